@@ -43,8 +43,11 @@ impl Level {
     /// Nothing that was revoked becomes active again by a later revocation, by an interrupted
     /// erasure, or since its session had expired before.
     pub const OF_LASTING_REVOCATIONS: Self = Self(12);
+    /// The work of commands and entries has a budget. All rules and rows that are new in release
+    /// 0.3 share this level.
+    pub const OF_BUDGETS: Self = Self(13);
     /// The highest level that this release supports.
-    pub const KNOWN: Self = Self::OF_LASTING_REVOCATIONS;
+    pub const KNOWN: Self = Self::OF_BUDGETS;
 
     /// Checks whether a release that supports levels up to `known` can work in a cluster at this
     /// level.

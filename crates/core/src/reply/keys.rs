@@ -68,7 +68,8 @@ impl KeyAnswer {
         let all = |answers: &[Self]| answers.iter().map(Self::bytes).sum::<usize>();
         8 + match self {
             Self::Text(text) => text.len(),
-            Self::Word(word) | Self::Error(KeyError::Said(word)) => word.len(),
+            Self::Word(words)
+            | Self::Error(KeyError::Said(words) | KeyError::OverLimit { words, .. }) => words.len(),
             Self::List(answers) | Self::Set(answers) => all(answers),
             Self::Map(pairs) | Self::Pairs(pairs) => {
                 pairs.iter().map(|(key, value)| key.bytes() + value.bytes()).sum()
@@ -170,6 +171,14 @@ pub enum KeyError {
     /// Any other error. Only nodes use it: no row contains one.
     #[error("{0}")]
     Said(Arc<str>),
+    /// A node refused the command for its size or cost. No row contains one.
+    #[error("{words}")]
+    OverLimit {
+        /// The limit's name in `docs/reference/limits.md`.
+        limit: Arc<str>,
+        /// The error, which begins with a code like `ERR`.
+        words: Arc<str>,
+    },
 }
 
 impl KeyError {
@@ -177,6 +186,24 @@ impl KeyError {
     #[must_use]
     pub fn new(words: &str) -> Self {
         Self::Said(Arc::from(words))
+    }
+
+    /// A refusal for size or cost. Nodes count these by the name of the limit.
+    #[must_use]
+    pub fn over_limit(limit: &'static str, words: &str) -> Self {
+        Self::OverLimit { limit: limit.into(), words: words.into() }
+    }
+
+    /// The name of the limit, if the command was refused for its size or cost.
+    #[must_use]
+    pub fn limit(&self) -> Option<&str> {
+        match self {
+            Self::NameTooLong { .. } => Some("KEY_NAME_BYTES_MAX"),
+            Self::ValueTooLarge { .. } => Some("KEY_VALUE_BYTES_MAX"),
+            Self::TooMuch => Some("KEY_READ_BYTES_MAX"),
+            Self::OverLimit { limit, .. } => Some(limit),
+            _ => None,
+        }
     }
 
     /// The number of arguments is wrong.
