@@ -24,6 +24,7 @@ macro_rules! never_shown {
 
 pub(crate) mod access;
 pub(crate) mod audit;
+mod budget;
 mod check;
 mod grace;
 pub(crate) mod identity;

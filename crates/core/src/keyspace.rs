@@ -10,6 +10,9 @@
 //! collects the changes. So each key is written at most once for each entry, and a script can run
 //! outside of the state machine.
 //!
+//! A draft has a [budget](crate::budget). It pays for each key that it reads or changes, and each
+//! command pays for the elements and patterns that it works through, before it does.
+//!
 //! A key has one row, which contains its whole value. `changed` is the position of its last change.
 //! No two changes have the same, so a guard can't confuse a key with a later one of the same name.
 //!
@@ -20,6 +23,7 @@ mod apply;
 mod draft;
 pub(crate) mod flush;
 mod hash;
+mod head;
 mod list;
 mod number;
 pub mod pattern;
@@ -31,5 +35,5 @@ mod text;
 
 pub(crate) use apply::{remove, run, visit};
 pub use draft::{Draft, Source};
-pub use read::{Page, answer, find, holds, page};
+pub use read::{Page, answer, find, guard, holds, page};
 pub use row::{Found, KeyEnd, KeyOwner, KeyType, KeyValue, StoredKey};

@@ -25,6 +25,7 @@
 // Modules are in layers, and import only from their own and earlier ones. `tests/house/imports.rs`
 // reads the layers from here: a blank line begins the next one.
 
+pub mod budget;
 pub mod causes;
 pub mod digest;
 pub mod hex;

@@ -40,6 +40,14 @@ pub const ROTATION_BURST_MAX: u32 = 1_000_000;
 pub const ROTATIONS_PER_S_MAX: u32 = 1_000;
 /// Encoded bytes of one log entry. A single command that is larger gets its own entry.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// [Work](crate::budget::Work) of one command or read.
+pub const WORK_MAX: usize = 128 * 1024 * 1024;
+/// Work after which one step of a sweep, a listing or a pipeline ends.
+pub const STEP_WORK_MAX: usize = 16 * 1024 * 1024;
+/// Work after which a log entry applies no more commands. A full batch of logins needs less.
+pub const ENTRY_WORK_MAX: usize = 64 * 1024 * 1024;
+/// Work of a command or read that nodes never delay.
+pub const ORDINARY_WORK_MAX: usize = 64 * 1024;
 /// Predecessors that a family row remembers.
 pub const RING_LEN: usize = 4;
 /// Rows that one sweep entry may visit.

@@ -6,6 +6,7 @@
 
 use crate::admission;
 use crate::audit;
+use crate::budget::{Budget, Metered, Work};
 use crate::clock;
 use crate::clock_correction;
 use crate::command::{Command, Entry, Operation, RequestName};
@@ -105,6 +106,9 @@ impl Machine {
 
     /// Applies the entry at `index`, and passes the reply to each of its commands to `replies`.
     ///
+    /// An entry ends early once its commands have done [`Work::ENTRY`]. The remaining ones have no
+    /// effect and get no reply: the leader proposes them again.
+    ///
     /// # Errors
     /// [`ApplyError`]. The entry may then be partly applied: use neither the rows nor this machine
     /// any more.
@@ -132,10 +136,16 @@ impl Machine {
         let mut turn = self.turn(tables, replies);
         clock::advance(&mut turn, entry.stamp.min(CLOCK_MAX))?;
         self.meta.clock = turn.now;
+        let (has_budgets, mut spent) = (level >= Level::OF_BUDGETS, Work::NONE);
         for (place, command) in entry.commands.iter().enumerate() {
+            if has_budgets && spent > Work::ENTRY {
+                break;
+            }
+            let max = if has_budgets { command.operation.budget() } else { Work::UNLIMITED };
+            let budget = Budget::new(max);
             let reply = if place < limits::BATCH_COMMANDS_MAX {
                 self.meta.position = Position::new(self.meta.base, index, place);
-                self.command(tables, command, replies)?
+                self.command(&mut Metered::new(&mut *tables, &budget), command, replies)?
             } else {
                 // A longer entry can't be proposed or decoded. Its later commands would have no
                 // position.
@@ -144,8 +154,12 @@ impl Machine {
                 let (position, at) = (self.meta.position, self.meta.clock);
                 Reply { position, at, outcome: Err(refusal) }
             };
+            spent += budget.spent();
             if replies.wanted() {
                 replies.reply(place, reply);
+                if budget.spent() > Work::ORDINARY {
+                    replies.costly(place, budget.spent());
+                }
             }
         }
         Ok(())

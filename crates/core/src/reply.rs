@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::budget::Work;
 use crate::command::access::StatusPlace;
 use crate::command::level::Level;
 use crate::command::signal::Signal;
@@ -26,6 +27,7 @@ use crate::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Generation, HolderId, Jti, Kid, LeaseMs, Position,
     RecordKind, SessionId, SubjectId, TenantId, UnixMs,
 };
+use crate::limits;
 
 pub use keys::{KeyAnswer, KeyError, KeysRan, float_text};
 pub use lease::{Flight, Granted, HeldView, LeaseNotice, LockView};
@@ -359,6 +361,11 @@ impl Refusal {
     pub(crate) fn limit(limit: &str, max: usize) -> Self {
         Self::LimitReached { limit: Arc::from(limit), max: max as u64 }
     }
+
+    /// The command or read needs more work than its budget.
+    pub(crate) fn too_costly() -> Self {
+        Self::limit("WORK_MAX", limits::WORK_MAX)
+    }
 }
 
 impl From<Violation> for Refusal {
@@ -471,9 +478,15 @@ pub trait Replies {
     /// Whether replies are needed at all.
     fn wanted(&self) -> bool;
 
-    /// Receives the reply to command number `place` of the entry. Called once for each command, in
-    /// order, if [`Replies::wanted`].
+    /// Receives the reply to command number `place` of the entry. Called once for each command that
+    /// is applied, in order, if [`Replies::wanted`].
     fn reply(&mut self, place: usize, reply: Reply);
+
+    /// Receives the work of command number `place`, if it is more than [`Work::ORDINARY`]. Only
+    /// called if [`Replies::wanted`].
+    fn costly(&mut self, place: usize, work: Work) {
+        let _ = (place, work);
+    }
 
     /// Receives the digest that [`crate::command::Operation::DigestAt`] asked for. Called on every
     /// node, even without [`Replies::wanted`], so that followers can compare their digests.

@@ -20,7 +20,7 @@ use crate::rows::dispatch;
 use crate::tables::Tables;
 use crate::turn::Turn;
 
-/// Visits rows that are due, at most `rows_max`.
+/// Visits rows that are due, at most `rows_max`, until the budget is spent.
 pub(crate) fn sweep<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outcome {
     if Jump::last(turn.tables)?.is_some_and(|jump| jump.is_doubted(turn.now)) {
         return Ok(Done::Swept { visited: 0, reclaimed: 0, more: false });
@@ -34,7 +34,7 @@ pub(crate) fn sweep<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outcom
     due.truncate(rows_max as usize);
     let (mut visited, mut reclaimed) = (0, 0);
     for (entry, value) in &due {
-        if visited >= rows_max {
+        if visited >= rows_max || turn.tables.is_spent() {
             more = true;
             break;
         }

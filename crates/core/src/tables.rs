@@ -5,6 +5,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use crate::budget::{Budget, Work};
+
 /// The row store failed: an I/O error, never a missing row. The machine stops on it.
 #[derive(Debug, thiserror::Error)]
 #[error("the row store failed: {0}")]
@@ -31,6 +33,24 @@ pub trait ReadTables {
         to: &[u8],
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError>;
+
+    /// The budget that pays for reads, if they are [metered](crate::budget::Metered).
+    fn budget(&self) -> Option<&Budget> {
+        None
+    }
+
+    /// Pays for other work than reading rows.
+    #[inline]
+    fn spend(&self, work: Work) {
+        if let Some(budget) = self.budget() {
+            budget.spend(work);
+        }
+    }
+
+    /// Whether the budget is spent, so that a loop over rows must end.
+    fn is_spent(&self) -> bool {
+        self.budget().is_some_and(Budget::is_spent)
+    }
 }
 
 /// Reads and writes of one log entry while it is applied. Reads see the entry's own writes.

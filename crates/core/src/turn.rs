@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 
+use crate::budget::{Work, unmetered};
 use crate::codec::encode;
 use crate::digest::row_digest;
 use crate::error::Outcome;
@@ -58,6 +59,7 @@ impl<T: Tables> Turn<'_, T> {
     /// Writes a row. `old` is its current value, which the caller has already read.
     pub(crate) fn put(&mut self, key: Vec<u8>, old: Option<&Bytes>, value: Vec<u8>) {
         self.check_old(&key, old);
+        self.tables.spend(Work::rows(1) + Work::written(key.len() + value.len()));
         if let Some(old) = old {
             *self.rows = self.rows.wrapping_sub(row_digest(&key, old));
         }
@@ -68,6 +70,7 @@ impl<T: Tables> Turn<'_, T> {
     /// Removes a row. `old` is its current value.
     pub(crate) fn delete(&mut self, key: &[u8], old: &Bytes) {
         self.check_old(key, Some(old));
+        self.tables.spend(Work::rows(1) + Work::read(old.len()));
         *self.rows = self.rows.wrapping_sub(row_digest(key, old));
         self.tables.delete(key);
     }
@@ -95,7 +98,7 @@ impl<T: Tables> Turn<'_, T> {
     /// With a wrong `old`, the digest would no longer match the rows. Debug builds compare it.
     fn check_old(&self, key: &[u8], old: Option<&Bytes>) {
         if cfg!(debug_assertions)
-            && let Ok(have) = self.tables.get(key)
+            && let Ok(have) = unmetered(self.tables, |tables| tables.get(key))
         {
             assert!(have.as_ref() == old, "the value given as old is not the row's");
         }
@@ -106,7 +109,8 @@ impl<T: Tables> Turn<'_, T> {
         if let Some(tenant) = self.tenants.get(id) {
             return Ok(Some(Arc::clone(tenant)));
         }
-        let Some(tenant) = Tenant::load(self.tables, id)? else { return Ok(None) };
+        let loaded = unmetered(self.tables, |tables| Tenant::load(tables, id))?;
+        let Some(tenant) = loaded else { return Ok(None) };
         let tenant = Arc::new(tenant);
         self.tenants.insert(id.clone(), Arc::clone(&tenant));
         Ok(Some(tenant))

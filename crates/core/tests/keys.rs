@@ -281,7 +281,7 @@ proptest! {
             if !writes {
                 let space = (&acme(), 0);
                 let steps = std::slice::from_ref(&command);
-                let read = keyspace::answer(&swept.tables, swept.now, space, steps).unwrap();
+                let read = keyspace::answer(&swept.tables, swept.now, space, steps, false).unwrap();
                 prop_assert_eq!(&read, &answers(unswept.ask(run(vec![command.clone()]))));
                 prop_assert_eq!(read, answers(swept.ask(run(vec![command]))));
             } else {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)] // tests have no seams
 
+mod budgets;
 mod clock;
 mod erasure;
 mod fixture;

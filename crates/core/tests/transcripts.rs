@@ -194,6 +194,7 @@ transcripts! {
     a_consumed_code_is_still_shown: "a consumed code is still shown.txt",
     keys_hold_strings: "keys hold strings.txt",
     keys_end: "keys end.txt",
+    keys_have_a_budget: "keys have a budget.txt",
     keys_hold_collections: "keys hold collections.txt",
     keys_are_watched_and_flushed: "keys are watched and flushed.txt",
     keys_belong_to_a_subject: "keys belong to a subject.txt",

@@ -33,6 +33,19 @@ impl Violation {
     pub fn new(field: &str, description: impl Into<String>) -> Self {
         Self { field: field.to_owned(), description: description.into() }
     }
+
+    /// Whether the field has more bytes or entries than its limit. All checks word that alike.
+    #[must_use]
+    pub fn is_too_large(&self) -> bool {
+        let units = ["bytes", "entries", "keys"];
+        self.description.split_once(": ").is_some_and(|(has, rest)| {
+            let names_limit =
+                ["the limit is ", "give 1 to ", "send 1 to "].iter().any(|it| rest.starts_with(it));
+            names_limit
+                && !has.starts_with("has 0 ")
+                && has.split(' ').any(|word| units.contains(&word))
+        })
+    }
 }
 
 type Checked = Result<(), Violation>;

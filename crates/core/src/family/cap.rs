@@ -14,6 +14,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::budget::Work;
 use crate::codec::{decode_row, encode};
 use crate::command::{CapPolicy, CapScope, CreateFamily, FamilyCap};
 use crate::error::Error;
@@ -116,6 +117,7 @@ fn first_roster(rows: TenantRows<'_, impl ReadTables>, index: &[u8]) -> Result<R
             if !matches!(member(rows, (created, family))?, Member::Dead) {
                 roster.members.push((created, family));
             }
+            afford(rows, Work::NONE)?;
         }
         if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
             return Err(Refusal::limit("ROSTER_MEMBERS_MAX", limits::ROSTER_MEMBERS_MAX).into());
@@ -163,6 +165,7 @@ fn make_room(
             Member::Lingers(loaded) => room.ended.push((named.1, loaded)),
             Member::Dead => {}
         }
+        afford(rows, Work::NONE)?;
     }
     let excess = (lives.len() + 1).saturating_sub(max);
     if excess > 0 && cap.policy == CapPolicy::Deny {
@@ -171,13 +174,25 @@ fn make_room(
     let staying = lives.split_off(excess);
     room.evicted.extend(lives.into_iter().map(|((_, family), loaded)| (family, loaded)));
     read.roster.members = staying.into_iter().map(|(named, _)| named).collect();
-    Ok(())
+    let revoked = room.evicted.iter().chain(&room.ended);
+    afford(rows, Work::written(revoked.map(|(_, loaded)| loaded.bytes.len()).sum()))
 }
 
+/// Refuses the creation if its budget is spent, or has no room for this work.
+fn afford(rows: TenantRows<'_, impl ReadTables>, work: Work) -> Result<(), Error> {
+    match rows.tables.budget() {
+        Some(budget) if budget.is_spent() || work > budget.left() => {
+            Err(Refusal::too_costly().into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Removes inactive members, as far as the budget lasts. A roster may contain inactive ones.
 fn strike_dead(rows: TenantRows<'_, impl ReadTables>, roster: &mut Roster) -> RowsResult<()> {
     let mut staying = Vec::new();
     for named in &roster.members {
-        if !matches!(member(rows, *named)?, Member::Dead) {
+        if rows.tables.is_spent() || !matches!(member(rows, *named)?, Member::Dead) {
             staying.push(*named);
         }
     }

@@ -98,7 +98,7 @@ pub struct FamilySlice {
 }
 
 /// Returns up to `most` active families from the smallest index, and whether there may be more. It
-/// skips ended families, at most about ten times as many.
+/// skips ended families, at most about ten times as many, and stops when the budget is spent.
 pub(crate) fn open(
     rows: TenantRows<'_, impl ReadTables>,
     query: &FamilyQuery,
@@ -111,6 +111,9 @@ pub(crate) fn open(
         let is_last = found.len() < most;
         after = found.last().copied();
         for Found { family, .. } in found {
+            if rows.tables.is_spent() {
+                return Ok((open, true));
+            }
             if super::lives(rows, family)? {
                 if open.len() == most {
                     return Ok((open, true));
@@ -130,13 +133,13 @@ pub(crate) fn list(
     now: UnixMs,
     id: &TenantId,
     query: &FamilyQuery,
-    after: Option<FamilyCursor>,
+    cursor: Option<FamilyCursor>,
     rows_max: usize,
 ) -> Result<FamilySlice, Error> {
     let tenant = Tenant::known(tables, id)?;
     let problem = "name a subject, client, device, session or grant";
     let index = query.index(id).ok_or_else(|| Refusal::invalid("subject", problem))?;
-    let after = after.map(|FamilyCursor { created, family }| Found { created, family });
+    let after = cursor.map(|FamilyCursor { created, family }| Found { created, family });
     let found = index::scan(tables, &index, after, rows_max)?;
     let more = found.len() == rows_max;
     let last = found.last().filter(|_| more);
@@ -149,6 +152,10 @@ pub(crate) fn list(
     order.sort_unstable_by_key(|at| found[*at].family);
     let mut all: Vec<_> = found.iter().map(|_| None).collect();
     for at in order {
+        if rows_max > 1 && tables.is_spent() {
+            // These families are so costly that they are listed one at a time.
+            return list(tables, now, id, query, cursor, 1);
+        }
         all[at] = super::load(rows, found[at].family)?;
     }
     for (Found { created, family }, loaded) in found.into_iter().zip(all) {

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use crate::budget::Work;
 use crate::codec::{decode_row, encode};
 use crate::command::{RequestName, RunKeys};
 use crate::error::Outcome;
@@ -13,14 +14,15 @@ use crate::ids::{DurationMs, UnixMs};
 use crate::keys::{self, redis::RedisKey};
 use crate::level::Level;
 use crate::limits;
-use crate::reply::{Done, KeysRan, Refusal};
+use crate::reply::{Done, KeyError, KeysRan, Refusal};
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
 use crate::turn::Turn;
 
-use super::draft::{Draft, IN_PROGRESS_MS, Key};
+use super::draft::{Draft, IN_PROGRESS_MS, Key, Run};
 use super::flush;
-use super::read::Rows;
+use super::head::KeyHead;
+use super::read::{Rows, pay_for_draft};
 use super::row::{KeyEnd, KeyOwner, State, StoredKey};
 
 /// How much longer than needed a row may stay, so that its entry in the expiry index stays, too.
@@ -52,10 +54,26 @@ pub(crate) fn run<T: Tables>(
     if !rows.hold(&command.guards)? {
         return ran(None);
     }
-    let mut draft = Draft::new(rows, turn.now, turn.position);
-    let answers = draft.run_all(&command.steps)?;
-    if command.whole && answers.len() < command.steps.len() {
-        return ran(Some(Vec::new()));
+    // A pipeline continues in another entry, so that others get their turn.
+    let (max, enough) = match (turn.level >= Level::OF_BUDGETS, command.whole) {
+        (false, _) => (Work::UNLIMITED, Work::UNLIMITED),
+        (true, true) => (Work::COMMAND, Work::COMMAND),
+        (true, false) => (Work::COMMAND, Work::STEP),
+    };
+    let mut draft = Draft::new(rows, turn.now, turn.position).within(max);
+    let Run { answers, went_too_far } = draft.run_all(&command.steps, enough)?;
+    let work = draft.budget().spent();
+    if went_too_far && (command.whole || answers.is_empty()) {
+        pay_for_draft(turn.tables, work);
+        return match (draft.budget().is_spent(), command.whole) {
+            (true, true) => Err(Refusal::too_costly().into()),
+            (true, false) => ran(Some(vec![KeyError::TooCostly.into()])),
+            (false, _) => ran(Some(Vec::new())),
+        };
+    }
+    if went_too_far {
+        draft = Draft::new(rows, turn.now, turn.position).within(max);
+        draft.run_all(&command.steps[..answers.len()], enough)?;
     }
     draft.own(&command.owners);
     let (flushed, changes) = draft.into_changes();
@@ -67,6 +85,7 @@ pub(crate) fn run<T: Tables>(
     for (name, key) in changes {
         write(turn, &keys::redis::key(&tenant.id, command.db, &name), key)?;
     }
+    pay_for_draft(turn.tables, work);
     ran(Some(answers))
 }
 
@@ -75,7 +94,7 @@ fn write<T: Tables>(turn: &mut Turn<'_, T>, at: &[u8], key: Option<Key>) -> Rows
     let old = turn.tables.get(at)?;
     match (key, old) {
         (Some(Key { value, end, owner }), old) => {
-            let was: Option<StoredKey> = old.as_ref().map(|old| decode_row(old)).transpose()?;
+            let was = old.as_ref().map(|old| KeyHead::decode(turn.tables, old)).transpose()?;
             let due =
                 schedule(turn, at, was.and_then(|was| was.due), visit_at(end, &owner, turn.now))?;
             let row = StoredKey { value, end, changed: turn.position, owner, due };
@@ -116,7 +135,7 @@ pub(crate) fn remove<T: Tables>(
     key: &[u8],
     bytes: &Bytes,
 ) -> RowsResult<()> {
-    if let Some(due) = decode_row::<StoredKey>(bytes)?.due {
+    if let Some(due) = KeyHead::decode(turn.tables, bytes)?.due {
         turn.remove(&keys::expiry(due, key))?;
     }
     turn.delete(key, bytes);
@@ -132,6 +151,7 @@ pub(crate) fn visit<T: Tables>(
     let RedisKey { tenant: id, db, .. } =
         RedisKey::of(key).expect("only keys of their kind are due");
     let mut row: StoredKey = decode_row(bytes)?;
+    turn.tables.spend(Work::built(row.value.elements()));
     let Some(tenant) = turn.tenant(&id)? else { return Ok(Fate::Remove) };
     let state = Rows::open(turn.rows_of(&tenant), db)?.state(&row)?;
     let due = match state {

@@ -3,12 +3,16 @@
 //! A draft reads each key once, and remembers what it read and changed. Its creator decides what
 //! becomes of the changes: apply writes them, reads have none, and a script's commands become an
 //! entry, with what the script read as guards.
+//!
+//! A command that spends the draft's budget may have done half of its work. Its answer is
+//! [`KeyError::TooCostly`], and the draft's changes must then be dropped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::budget::{Budget, Work};
 use crate::command::{EndChange, KeyCommand, KeyGuard, NewEnd};
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
@@ -41,7 +45,7 @@ impl Key {
 }
 
 /// What a draft knows of a key.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 struct Touched {
     /// The key now; `None`: there is none.
     key: Option<Arc<Key>>,
@@ -52,6 +56,23 @@ struct Touched {
     was_read: bool,
     /// The owner in the row, and whether the key existed.
     owner: Option<(KeyOwner, State)>,
+    /// The value has at most this size. Changes in place don't measure it again.
+    bytes_max: usize,
+    /// The size for whose writing the draft has paid.
+    bytes_paid: usize,
+}
+
+impl Touched {
+    /// Marks the key as changed, and returns what writing it costs in addition.
+    fn change(&mut self, name: &Bytes) -> Work {
+        let grown = self.bytes_max.saturating_sub(self.bytes_paid);
+        self.bytes_paid += grown;
+        match std::mem::replace(&mut self.is_changed, true) {
+            true => Work::written(grown),
+            // The old row is read again, and the expiry index changes.
+            false => Work::rows(3) + Work::written(name.len() + grown),
+        }
+    }
 }
 
 /// A late write of a request that was in progress can't bring a key back whose subject was revoked
@@ -69,9 +90,14 @@ pub struct Draft<S> {
     flushed: Option<bool>,
     /// Bytes of the values that were read.
     read: usize,
-    /// What was known of the keys that the current command has touched, if it may be undone.
-    /// `None`: nothing.
-    undo: Option<BTreeMap<Bytes, Option<Touched>>>,
+    budget: Budget,
+}
+
+/// The answers to the first of some commands.
+pub(super) struct Run {
+    pub(super) answers: Vec<KeyAnswer>,
+    /// The next command ran, too, but there was no room for it. Its changes are in the draft.
+    pub(super) went_too_far: bool,
 }
 
 /// Why a command has no regular answer.
@@ -106,16 +132,34 @@ pub(super) fn check(name: &Bytes, bytes: usize) -> Result<(), KeyError> {
     Ok(())
 }
 
+/// At most what these elements add to the size of a collection.
+pub(super) fn growth<'a>(elements: impl IntoIterator<Item = &'a Bytes>) -> usize {
+    let most = |element: &Bytes| element.len() + limits::KEY_ELEMENT_BYTES + size_of::<f64>();
+    elements.into_iter().map(most).sum()
+}
+
 impl<S: Source> Draft<S> {
     /// A draft over the keys of `source`. `position` is that of the entry, if there is one.
     #[must_use]
     pub fn new(source: S, now: UnixMs, position: Position) -> Self {
         let (touched, flushed) = (BTreeMap::new(), None);
-        Self { source, now, position, touched, flushed, read: 0, undo: None }
+        let budget = Budget::new(Work::COMMAND);
+        Self { source, now, position, touched, flushed, read: 0, budget }
+    }
+
+    /// The same draft with another budget than that of a command.
+    pub(super) fn within(self, max: Work) -> Self {
+        Self { budget: Budget::new(max), ..self }
+    }
+
+    /// The budget of all its commands together.
+    #[must_use]
+    pub fn budget(&self) -> &Budget {
+        &self.budget
     }
 
     /// Runs one command. If it is refused, it has changed nothing: a command that changes several
-    /// keys first does what can be refused.
+    /// keys first does what can be refused. The exception is [`KeyError::TooCostly`].
     ///
     /// # Errors
     /// [`TablesError`] if the store below can't answer.
@@ -128,51 +172,48 @@ impl<S: Source> Draft<S> {
             KeyCommand::Set(command) => command.run(self),
             KeyCommand::Sorted(command) => command.run(self),
         };
-        match ran {
-            // The same value may have been named many times.
-            Ok(answer) if answer.bytes() > limits::KEY_READ_BYTES_MAX => {
-                Ok(KeyError::TooMuch.into())
-            }
-            Ok(answer) => Ok(answer),
-            Err(Stop::Refused(error)) => Ok(KeyAnswer::Error(error)),
-            Err(Stop::Failed(error)) => Err(error),
-        }
+        let answer = match ran {
+            Ok(answer) => answer,
+            Err(Stop::Refused(error)) => error.into(),
+            Err(Stop::Failed(error)) => return Err(error),
+        };
+        let bytes = answer.bytes();
+        // The same value may have been named many times.
+        let is_too_much = bytes > limits::KEY_READ_BYTES_MAX;
+        // An answer is copied several times on its way.
+        self.budget.spend(Work::built(2) + Work::read(if is_too_much { 0 } else { 4 * bytes }));
+        Ok(match (self.budget.is_spent(), is_too_much) {
+            (true, _) => KeyError::TooCostly.into(),
+            (false, true) => KeyError::TooMuch.into(),
+            (false, false) => answer,
+        })
     }
 
-    /// Whether a command was refused because of what it and those before it have read.
-    pub(super) fn has_read_too_much(&self, answer: &KeyAnswer) -> bool {
-        self.read > limits::KEY_READ_BYTES_MAX && *answer == KeyAnswer::Error(KeyError::TooMuch)
+    /// Whether a command was refused because of what it and those before it have read or done.
+    pub(super) fn has_no_room(&self, answer: &KeyAnswer) -> bool {
+        let has_read_too_much = self.read > limits::KEY_READ_BYTES_MAX;
+        self.budget.is_spent() || has_read_too_much && *answer == KeyError::TooMuch.into()
     }
 
-    /// Runs commands as long as there is room for their answers, and for what they read.
-    pub(super) fn run_all(&mut self, commands: &[KeyCommand]) -> RowsResult<Vec<KeyAnswer>> {
+    /// Runs commands as long as there is room for their answers and for what they read, and until
+    /// they have done `enough` work.
+    pub(super) fn run_all(&mut self, commands: &[KeyCommand], enough: Work) -> RowsResult<Run> {
         let (mut answers, mut bytes) = (Vec::with_capacity(commands.len()), 0);
         for command in commands {
-            // Commands that change keys return at most one value, so only then is there anything to
-            // undo.
-            let largest = limits::KEY_VALUE_BYTES_MAX + 64;
-            let is_near = bytes + largest > limits::KEY_ANSWER_BYTES_MAX;
-            self.undo = is_near.then(BTreeMap::new);
-            let flushed = self.flushed;
-            let answer = self.run(command)?;
-            let undo = self.undo.take().unwrap_or_default();
-            if !answers.is_empty() && self.has_read_too_much(&answer) {
+            if self.budget.spent() > enough {
                 break;
             }
+            let answer = self.run(command)?;
             bytes += answer.bytes();
-            if bytes > limits::KEY_ANSWER_BYTES_MAX {
-                self.flushed = flushed;
-                for (name, before) in undo {
-                    match before {
-                        Some(before) => self.touched.insert(name, before),
-                        None => self.touched.remove(&name),
-                    };
-                }
-                break;
+            let has_no_room = self.budget.is_spent()
+                || bytes > limits::KEY_ANSWER_BYTES_MAX
+                || !answers.is_empty() && self.has_no_room(&answer);
+            if has_no_room {
+                return Ok(Run { answers, went_too_far: true });
             }
             answers.push(answer);
         }
-        Ok(answers)
+        Ok(Run { answers, went_too_far: false })
     }
 
     /// What must still be true for the changes to be correct: all keys that were read.
@@ -216,23 +257,40 @@ impl<S: Source> Draft<S> {
         Ok(true)
     }
 
+    /// Pays for work, and ends the command if the budget is spent.
+    pub(super) fn pay(&self, work: Work) -> Result<(), Stop> {
+        self.budget.spend(work);
+        if self.budget.is_spent() { Err(KeyError::TooCostly.into()) } else { Ok(()) }
+    }
+
+    /// Pays for one pass over the value of a key, at the `price` of its elements.
+    pub(super) fn pay_for_pass(
+        &mut self,
+        name: &Bytes,
+        price: fn(usize) -> Work,
+    ) -> Result<(), Stop> {
+        let elements = self.get(name)?.map_or(0, |key| key.value.elements());
+        self.pay(price(elements) + Work::read(self.touched[name].bytes_max))
+    }
+
     fn touch(&mut self, name: &Bytes) -> Result<&mut Touched, Stop> {
         check(name, 0)?;
-        if let Some(undo) = &mut self.undo
-            && !undo.contains_key(name)
-        {
-            undo.insert(name.clone(), self.touched.get(name).cloned());
-        }
+        self.pay(Work::NONE)?;
         if !self.touched.contains_key(name) {
             let was_read = self.flushed.is_none();
             let found = if was_read { self.source.find(name)? } else { None };
-            let mut touched =
-                Touched { key: None, is_changed: false, seen: None, was_read, owner: None };
+            let mut touched = Touched { was_read, ..Touched::default() };
+            self.budget.spend(Work::rows(1));
             if let Some(Found { key, state }) = found {
                 let StoredKey { value, end, changed, owner, due: _ } = key;
+                let (bytes, elements) = (value.bytes(), value.elements());
+                // An owner has cutoffs and suspensions.
+                let roots = Work::rows(if owner.is_some() { 2 } else { 0 });
+                self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
                 touched.owner = owner.clone().map(|owner| (owner, state));
                 if state == State::Exists {
-                    self.read += value.bytes();
+                    self.read += bytes;
+                    touched.bytes_max = bytes;
                     touched.seen = Some(changed);
                     touched.key = Some(Arc::new(Key { value, end, owner }));
                 }
@@ -257,14 +315,30 @@ impl<S: Source> Draft<S> {
         Ok(Some(V::of(&key.value).ok_or(KeyError::WrongType)?))
     }
 
-    /// Creates or replaces a key.
+    /// The same for a command that works through all its elements, at this `price`. It may pay for
+    /// more work from the budget.
+    pub(super) fn all_of<V: Typed>(
+        &mut self,
+        name: &Bytes,
+        price: fn(usize) -> Work,
+    ) -> Result<(Option<&V>, &Budget), Stop> {
+        self.pay_for_pass(name, price)?;
+        let key = self.touched[name].key.as_ref();
+        let value = key.map(|key| V::of(&key.value).ok_or(KeyError::WrongType)).transpose()?;
+        Ok((value, &self.budget))
+    }
+
+    /// Creates or replaces a key. Its value counts as newly built.
     pub(super) fn put(&mut self, name: &Bytes, key: Key) -> Result<(), Stop> {
-        check(name, key.value.bytes())?;
+        let bytes = key.value.bytes();
+        self.pay(Work::built(key.value.elements()))?;
+        check(name, bytes)?;
         let is_over = key.value.is_empty() || key.end.is_some_and(|end| end.at <= self.now);
         let touched = self.touch(name)?;
         touched.key = (!is_over).then(|| Arc::new(key));
-        touched.is_changed = true;
-        Ok(())
+        touched.bytes_max = if is_over { 0 } else { bytes };
+        let writing = touched.change(name);
+        self.pay(writing)
     }
 
     /// Replaces a key's value, or creates the key. The end stays.
@@ -276,13 +350,49 @@ impl<S: Source> Draft<S> {
         self.put(name, key)
     }
 
-    /// Changes a value, which is created if there is none. `edit` returns whether it changed
-    /// anything.
+    /// Changes a collection, which is created if there is none. `edit` adds at most `growth` bytes,
+    /// and returns whether it changed anything. It must change nothing before it refuses.
     pub(super) fn edit<V: Typed, A>(
+        &mut self,
+        name: &Bytes,
+        growth: usize,
+        edit: impl FnOnce(&mut V) -> Result<(A, bool), KeyError>,
+    ) -> Result<A, Stop> {
+        if self.get(name)?.is_none() || !self.has_room(name, growth)? {
+            return self.edit_copy(name, edit);
+        }
+        let touched = self.touched.get_mut(name).expect("it was read");
+        let key = unshare(touched.key.as_mut().expect("it exists"), &self.budget);
+        let value = V::of_mut(&mut key.value).ok_or(KeyError::WrongType)?;
+        let (answer, is_changed) = edit(value)?;
+        if is_changed {
+            touched.bytes_max += growth;
+            if key.value.is_empty() {
+                (touched.key, touched.bytes_max) = (None, 0);
+            }
+            self.budget.spend(touched.change(name));
+        }
+        Ok(answer)
+    }
+
+    /// Whether a value is certainly small enough after it has grown by this much.
+    fn has_room(&mut self, name: &Bytes, growth: usize) -> Result<bool, Stop> {
+        let fits = |touched: &Touched| touched.bytes_max + growth <= limits::KEY_VALUE_BYTES_MAX;
+        if !fits(&self.touched[name]) {
+            self.pay_for_pass(name, Work::visited)?;
+            let touched = self.touch(name)?;
+            touched.bytes_max = touched.key.as_ref().map_or(0, |key| key.value.bytes());
+        }
+        Ok(fits(&self.touched[name]))
+    }
+
+    /// Like [`Self::edit`], but changes a copy, which is dropped if it is too large.
+    pub(super) fn edit_copy<V: Typed, A>(
         &mut self,
         name: &Bytes,
         edit: impl FnOnce(&mut V) -> Result<(A, bool), KeyError>,
     ) -> Result<A, Stop> {
+        self.pay_for_pass(name, Work::built)?;
         let old = self.get(name)?.map(|key| Key::clone(key));
         let mut key = old.unwrap_or_else(|| Key::new(V::default().into(), None));
         let value = V::of_mut(&mut key.value).ok_or(KeyError::WrongType)?;
@@ -297,8 +407,10 @@ impl<S: Source> Draft<S> {
     pub(super) fn delete(&mut self, name: &Bytes) -> Result<bool, Stop> {
         let touched = self.touch(name)?;
         // A row without a key is removed, too. The subject may be suspended only for a while.
-        touched.is_changed = true;
         let deleted = touched.key.take();
+        touched.bytes_max = 0;
+        let removal = touched.change(name);
+        self.budget.spend(removal);
         // A deleted value takes no memory.
         self.read -= deleted.as_ref().map_or(0, |key| key.value.bytes()).min(self.read);
         Ok(deleted.is_some())
@@ -306,11 +418,17 @@ impl<S: Source> Draft<S> {
 
     /// Sets or removes the end of a key.
     pub(super) fn set_end(&mut self, name: &Bytes, change: EndChange) -> Result<bool, Stop> {
-        let Some(key) = self.get(name)?.cloned() else { return Ok(false) };
-        let end = self.end(change, key.end);
-        if end != key.end {
-            self.put(name, Key { end, ..Key::clone(&key) })?;
+        let Some(old) = self.get(name)?.map(|key| key.end) else { return Ok(false) };
+        let end = self.end(change, old);
+        if end == old {
+            return Ok(true);
         }
+        let touched = self.touched.get_mut(name).expect("it was read");
+        match touched.key.as_mut().filter(|_| end.is_none_or(|end| end.at > self.now)) {
+            Some(key) => unshare(key, &self.budget).end = end,
+            None => (touched.key, touched.bytes_max) = (None, 0),
+        }
+        self.budget.spend(touched.change(name));
         Ok(true)
     }
 
@@ -329,13 +447,9 @@ impl<S: Source> Draft<S> {
     /// Deletes all keys of the database, or of all databases.
     pub(super) fn flush(&mut self, all: bool) {
         self.flushed = Some(all || self.flushed == Some(true));
-        if let Some(undo) = &mut self.undo {
-            let before =
-                |(name, touched): (&Bytes, &Touched)| (name.clone(), Some(touched.clone()));
-            *undo = self.touched.iter().map(before).collect();
-        }
+        self.budget.spend(Work::visited(self.touched.len()));
         for touched in self.touched.values_mut() {
-            touched.key = None;
+            (touched.key, touched.bytes_max) = (None, 0);
         }
     }
 
@@ -343,7 +457,10 @@ impl<S: Source> Draft<S> {
     /// and the changed keys.
     pub(super) fn into_changes(self) -> (Option<bool>, Vec<(Bytes, Option<Key>)>) {
         let changed = self.touched.into_iter().filter(|(_, touched)| touched.is_changed);
-        let keys = changed.map(|(name, touched)| (name, touched.key.map(Arc::unwrap_or_clone)));
+        let keys = changed.map(|(name, Touched { key, bytes_max, .. })| {
+            debug_assert!(key.as_ref().is_none_or(|key| key.value.bytes() <= bytes_max));
+            (name, key.map(Arc::unwrap_or_clone))
+        });
         (self.flushed, keys.collect())
     }
 
@@ -364,4 +481,12 @@ impl<S: Source> Draft<S> {
             Arc::make_mut(key).owner = Some(KeyOwner { subject: subject.clone(), since });
         }
     }
+}
+
+/// Makes a key changeable. It is copied if a copy of the draft shares it.
+fn unshare<'a>(key: &'a mut Arc<Key>, budget: &Budget) -> &'a mut Key {
+    if Arc::strong_count(key) > 1 {
+        budget.spend(Work::built(key.value.elements()));
+    }
+    Arc::make_mut(key)
 }

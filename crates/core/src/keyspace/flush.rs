@@ -15,7 +15,7 @@ use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::turn::Turn;
 
 use super::apply::remove;
-use super::row::StoredKey;
+use super::head::KeyHead;
 
 /// The deletion of all keys of a database.
 #[derive(Debug, Serialize, Deserialize)]
@@ -62,17 +62,21 @@ pub(crate) fn visit<T: Tables>(
     }
     let rows_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
     let found = turn.tables.scan(&from, &to, rows_max)?;
-    let mut rows = 0;
-    for (key, bytes) in &found {
-        if decode_row::<StoredKey>(bytes)?.changed < flush.position {
+    let (mut rows, mut more) = (0, found.len() == rows_max);
+    for (at, (key, bytes)) in found.iter().enumerate() {
+        if at > 0 && turn.tables.is_spent() {
+            more = true;
+            break;
+        }
+        if KeyHead::decode(turn.tables, bytes)?.changed < flush.position {
             remove(turn, key, bytes)?;
             rows += 2;
         }
+        flush.swept = Some(key.clone());
     }
-    if found.len() < rows_max {
+    if !more {
         return Ok(Fate::Bulk { rows, next: None });
     }
-    flush.swept = found.last().map(|(key, _)| key.clone());
     turn.put(key.to_vec(), Some(&bytes), encode(&flush));
     Ok(Fate::Bulk { rows, next: Some(turn.now.plus(DurationMs(1))) })
 }

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::command::{HashCommand, float, integer};
+use crate::budget::{Budget, Work};
+use crate::command::{HashCommand, integer};
 use crate::reply::{KeyAnswer, KeyError};
 
-use super::draft::{Draft, Ran, Source};
-use super::number::{Dice, sum};
+use super::draft::{Draft, Ran, Source, Stop, growth};
+use super::number::{Dice, add_float};
 use super::pattern::matches;
 use super::row::Hash;
 
@@ -37,12 +38,13 @@ impl HashCommand {
                 KeyAnswer::count(value.map_or(0, Bytes::len))
             }
             Self::Scan { name, pattern } => {
-                let hash = keys.value(name)?.unwrap_or(&none).iter();
-                let found = hash.filter(|(field, _)| fits(pattern.as_ref(), field));
+                let (hash, budget) = keys.all_of(name, Work::visited)?;
+                let hash = hash.unwrap_or(&none).iter();
+                let found = hash.filter(|(field, _)| fits(pattern.as_ref(), field, budget));
                 page(found.flat_map(|(field, value)| [text(field), text(value)]))
             }
             Self::Random { name, count, with_values, seed } => {
-                let hash = keys.value::<Hash>(name)?.unwrap_or(&none);
+                let hash = keys.all_of(name, Work::built)?.0.unwrap_or(&none);
                 let all = hash.iter().map(|(field, value)| (text(field), text(value))).collect();
                 let chosen = Dice(*seed).choose(all, count.unwrap_or(1));
                 match count {
@@ -54,49 +56,69 @@ impl HashCommand {
                 }
             }
             Self::Set { name, pairs, counts } => {
-                let new = keys.edit(name, |hash: &mut Hash| {
+                let added = growth(pairs.iter().flat_map(|(field, value)| [field, value]));
+                let new = keys.edit(name, added, |hash: &mut Hash| {
                     let before = hash.len();
                     hash.extend(pairs.iter().cloned());
                     Ok((hash.len() - before, true))
                 })?;
                 if *counts { KeyAnswer::count(new) } else { KeyAnswer::Ok }
             }
-            Self::SetNew { name, field, value } => keys.edit(name, |hash: &mut Hash| {
-                let is_new = !hash.contains_key(field);
-                if is_new {
-                    hash.insert(field.clone(), value.clone());
-                }
-                Ok((is_new.into(), is_new))
-            })?,
-            Self::Delete { name, fields } => keys.edit(name, |hash: &mut Hash| {
+            Self::SetNew { name, field, value } => {
+                keys.edit(name, growth([field, value]), |hash: &mut Hash| {
+                    let is_new = !hash.contains_key(field);
+                    if is_new {
+                        hash.insert(field.clone(), value.clone());
+                    }
+                    Ok((is_new.into(), is_new))
+                })?
+            }
+            Self::Delete { name, fields } => keys.edit(name, 0, |hash: &mut Hash| {
                 let count = fields.iter().filter(|field| hash.remove(*field).is_some()).count();
                 Ok((KeyAnswer::count(count), count > 0))
             })?,
-            Self::Add { name, field, by } => keys.edit(name, |hash: &mut Hash| {
-                let old = match hash.get(field) {
-                    Some(text) => integer(text).ok_or(KeyError::FieldNotInteger)?,
-                    None => 0,
-                };
+            Self::Add { name, field, by } => {
+                let old = field_of(keys, name, field)?;
+                keys.pay(Work::read(old.as_ref().map_or(0, Bytes::len)))?;
+                let old = old.map_or(Some(0), |text| integer(&text));
+                let old = old.ok_or(KeyError::FieldNotInteger)?;
                 let new = old.checked_add(*by).ok_or(KeyError::Overflow)?;
-                hash.insert(field.clone(), new.to_string().into());
-                Ok((KeyAnswer::Int(new), true))
-            })?,
-            Self::AddFloat { name, field, by } => keys.edit(name, |hash: &mut Hash| {
-                let old = match hash.get(field) {
-                    Some(text) => float(text).ok_or(KeyError::FieldNotFloat)?,
-                    None => 0.0,
-                };
-                let new = Bytes::from(sum(old, *by).ok_or(KeyError::NotFinite)?);
-                hash.insert(field.clone(), new.clone());
-                Ok((KeyAnswer::Text(new), true))
-            })?,
+                set_field(keys, name, field, new.to_string().into())?;
+                KeyAnswer::Int(new)
+            }
+            Self::AddFloat { name, field, by } => {
+                let old = field_of(keys, name, field)?;
+                let new = add_float(keys, old.as_ref(), *by, KeyError::FieldNotFloat)?;
+                set_field(keys, name, field, new.clone())?;
+                KeyAnswer::Text(new)
+            }
         })
     }
 }
 
+fn field_of<S: Source>(
+    keys: &mut Draft<S>,
+    name: &Bytes,
+    field: &Bytes,
+) -> Result<Option<Bytes>, Stop> {
+    Ok(keys.value::<Hash>(name)?.and_then(|hash| hash.get(field)).cloned())
+}
+
+fn set_field<S: Source>(
+    keys: &mut Draft<S>,
+    name: &Bytes,
+    field: &Bytes,
+    value: Bytes,
+) -> Result<(), Stop> {
+    keys.edit(name, growth([field, &value]), |hash: &mut Hash| {
+        hash.insert(field.clone(), value);
+        Ok(((), true))
+    })
+}
+
 /// Whether a name matches a pattern, if there is one.
-pub(super) fn fits(pattern: Option<&Bytes>, name: &[u8]) -> bool {
-    pattern.is_none_or(|pattern| matches(pattern, name))
+pub(super) fn fits(pattern: Option<&Bytes>, name: &[u8], budget: &Budget) -> bool {
+    pattern.is_none_or(|pattern| matches(pattern, name, budget))
 }
 
 /// The only page of a scan through one value.

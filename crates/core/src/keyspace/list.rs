@@ -4,10 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::budget::Work;
 use crate::command::ListCommand;
 use crate::reply::{KeyAnswer, KeyError};
 
-use super::draft::{Draft, Ran, Source};
+use super::draft::{Draft, Ran, Source, growth};
 use super::row::List;
 
 /// The indexes from one to another, both included. Negative ones count from the end.
@@ -45,14 +46,14 @@ impl ListCommand {
                 KeyAnswer::texts(list.range(span(*from, *to, list.len())))
             }
             Self::Find { name, value, rank, count, looks_max } => {
-                let list = keys.value(name)?.unwrap_or(&none);
+                let list = keys.all_of(name, Work::visited)?.0.unwrap_or(&none);
                 find(list, value, (*rank, *count, *looks_max))
             }
             Self::Push { name, values, front, only_existing } => {
                 if *only_existing && keys.value::<List>(name)?.is_none() {
                     return Ok(KeyAnswer::Int(0));
                 }
-                keys.edit(name, |list: &mut List| {
+                keys.edit(name, growth(values), |list: &mut List| {
                     values.iter().for_each(|value| push(list, value.clone(), *front));
                     Ok((KeyAnswer::count(list.len()), true))
                 })?
@@ -61,7 +62,7 @@ impl ListCommand {
                 if keys.value::<List>(name)?.is_none() {
                     return Ok(if count.is_some() { KeyAnswer::NilList } else { KeyAnswer::Nil });
                 }
-                keys.edit(name, |list: &mut List| {
+                keys.edit(name, 0, |list: &mut List| {
                     let many = count.unwrap_or(1).min(list.len() as u64);
                     let taken: Vec<_> = (0..many).filter_map(|_| take(list, *front)).collect();
                     let answer = match count {
@@ -76,7 +77,7 @@ impl ListCommand {
                     return Ok(KeyAnswer::Nil);
                 }
                 if from == to {
-                    return keys.edit(from, |list: &mut List| {
+                    return keys.edit(from, 0, |list: &mut List| {
                         let moved = take(list, *from_front);
                         moved.iter().for_each(|moved| push(list, moved.clone(), *to_front));
                         Ok((KeyAnswer::text(moved.as_ref()), true))
@@ -86,11 +87,11 @@ impl ListCommand {
                 let moved = if *from_front { list.front() } else { list.back() }.cloned();
                 if let Some(moved) = &moved {
                     // First what may be refused: the other key may be full, or of another type.
-                    keys.edit(to, |list: &mut List| {
+                    keys.edit(to, growth([moved]), |list: &mut List| {
                         push(list, moved.clone(), *to_front);
                         Ok(((), true))
                     })?;
-                    keys.edit(from, |list: &mut List| Ok((take(list, *from_front), true)))?;
+                    keys.edit(from, 0, |list: &mut List| Ok((take(list, *from_front), true)))?;
                 }
                 KeyAnswer::text(moved.as_ref())
             }
@@ -98,7 +99,7 @@ impl ListCommand {
                 if keys.value::<List>(name)?.is_none() {
                     return Err(KeyError::NoSuchKey.into());
                 }
-                keys.edit(name, |list: &mut List| {
+                keys.edit(name, growth([value]), |list: &mut List| {
                     let at = index(*at, list.len()).ok_or(KeyError::NoSuchIndex)?;
                     list[at] = value.clone();
                     Ok((KeyAnswer::Ok, true))
@@ -108,7 +109,8 @@ impl ListCommand {
                 if keys.value::<List>(name)?.is_none() {
                     return Ok(KeyAnswer::Int(0));
                 }
-                keys.edit(name, |list: &mut List| {
+                keys.pay_for_pass(name, Work::visited)?;
+                keys.edit(name, growth([value]), |list: &mut List| {
                     let Some(at) = list.iter().position(|it| it == pivot) else {
                         return Ok((KeyAnswer::Int(-1), false));
                     };
@@ -116,24 +118,27 @@ impl ListCommand {
                     Ok((KeyAnswer::count(list.len()), true))
                 })?
             }
-            Self::Remove { name, count, value } => keys.edit(name, |list: &mut List| {
-                let (len, most) = (list.len(), count.unsigned_abs());
-                let mut left = if most == 0 { u64::MAX } else { most };
-                let mut stays = |it: &Bytes| {
-                    let goes = left > 0 && it == value;
-                    left -= u64::from(goes);
-                    !goes
-                };
-                if *count < 0 {
-                    let kept: Vec<_> = list.drain(..).rev().filter(|it| stays(it)).collect();
-                    list.extend(kept.into_iter().rev());
-                } else {
-                    list.retain(|it| stays(it));
-                }
-                let gone = len - list.len();
-                Ok((KeyAnswer::count(gone), gone > 0))
-            })?,
-            Self::Trim { name, from, to } => keys.edit(name, |list: &mut List| {
+            Self::Remove { name, count, value } => {
+                keys.pay_for_pass(name, Work::visited)?;
+                keys.edit(name, 0, |list: &mut List| {
+                    let (len, most) = (list.len(), count.unsigned_abs());
+                    let mut left = if most == 0 { u64::MAX } else { most };
+                    let mut stays = |it: &Bytes| {
+                        let goes = left > 0 && it == value;
+                        left -= u64::from(goes);
+                        !goes
+                    };
+                    if *count < 0 {
+                        let kept: Vec<_> = list.drain(..).rev().filter(|it| stays(it)).collect();
+                        list.extend(kept.into_iter().rev());
+                    } else {
+                        list.retain(|it| stays(it));
+                    }
+                    let gone = len - list.len();
+                    Ok((KeyAnswer::count(gone), gone > 0))
+                })?
+            }
+            Self::Trim { name, from, to } => keys.edit(name, 0, |list: &mut List| {
                 let (len, kept) = (list.len(), span(*from, *to, list.len()));
                 list.truncate(kept.end);
                 list.drain(..kept.start);

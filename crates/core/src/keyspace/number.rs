@@ -1,10 +1,31 @@
 //! Sums of numbers with fractions, and random choices.
 
+use bytes::Bytes;
+
+use crate::budget::Work;
+use crate::command::float;
 use crate::limits;
+use crate::reply::KeyError;
+
+use super::draft::{Draft, Source, Stop};
+
+/// Adds to the number in a text, which may have any number of digits. Without a text, it is 0.
+pub(super) fn add_float<S: Source>(
+    keys: &Draft<S>,
+    text: Option<&Bytes>,
+    by: f64,
+    no_number: KeyError,
+) -> Result<Bytes, Stop> {
+    keys.pay(Work::visited(text.map_or(0, Bytes::len)))?;
+    let old = text.map_or(Some(0.0), |text| float(text)).ok_or(no_number)?;
+    // Printing is slow for numbers like 1e-300.
+    keys.pay(Work::built(old.to_string().len() + by.to_string().len()))?;
+    Ok(sum(old, by).ok_or(KeyError::NotFinite)?.into())
+}
 
 /// Adds two numbers as one does with pencil and paper: 0.1 and 0.2 are 0.3. `None`: the sum is not
 /// a finite number.
-pub(super) fn sum(one: f64, other: f64) -> Option<String> {
+fn sum(one: f64, other: f64) -> Option<String> {
     let sum = Some(one + other).filter(|sum| sum.is_finite())?;
     let places = |number: f64| number.to_string().split_once('.').map_or(0, |(_, rest)| rest.len());
     // The exact sum has no more places than its parts.

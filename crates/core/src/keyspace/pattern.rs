@@ -1,13 +1,17 @@
 //! Patterns for names of keys: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a character that is meant
 //! itself.
 
-/// Whether a text matches a pattern. Takes at most as many steps as the product of their lengths.
+use crate::budget::{Budget, Work};
+
+/// Whether a text matches a pattern. That can take as many steps as the product of their lengths,
+/// which the budget pays for. Once it is spent, nothing matches: the caller must refuse its command.
 #[must_use]
-pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
+pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
     let (mut at, mut read) = (0, 0);
     // Where the pattern continues after the last `*`, and the text after what that stands for.
     let mut star = None;
-    loop {
+    while !budget.is_spent() {
+        budget.spend(Work::pattern(1));
         if pattern.get(at) == Some(&b'*') {
             at += 1;
             star = Some((at, read));
@@ -16,7 +20,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
         if at == pattern.len() && read == text.len() {
             return true;
         }
-        let len = text.get(read).and_then(|byte| first_matches(&pattern[at..], *byte));
+        let len = text.get(read).and_then(|byte| first_matches(&pattern[at..], *byte, budget));
         if let Some(len) = len {
             (at, read) = (at + len, read + 1);
             continue;
@@ -26,15 +30,17 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
         (at, read) = (after, from + 1);
         star = Some((at, read));
     }
+    false
 }
 
 /// Whether a byte matches the first element of a pattern. Returns the length of that element.
-fn first_matches(pattern: &[u8], byte: u8) -> Option<usize> {
+fn first_matches(pattern: &[u8], byte: u8, budget: &Budget) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
         [b'\\', plain, ..] => (*plain == byte).then_some(2),
         [b'[', rest @ ..] => {
             let (is_in, len) = class(rest, byte);
+            budget.spend(Work::pattern(len));
             is_in.then_some(len + 1)
         }
         [plain, ..] => (*plain == byte).then_some(1),
@@ -94,13 +100,29 @@ mod tests {
             ("*a", "aaab", false),
             ("*\\", "a\\", true),
         ] {
-            assert_eq!(matches(pattern.as_bytes(), text.as_bytes()), is, "{pattern} {text}");
+            let budget = Budget::new(Work::STEP);
+            assert_eq!(
+                matches(pattern.as_bytes(), text.as_bytes(), &budget),
+                is,
+                "{pattern} {text}"
+            );
         }
     }
 
+    /// Whether the text matches, and whether the budget is spent afterwards.
+    fn try_long(pattern: &str, text: &str) -> (bool, bool) {
+        let budget = Budget::new(Work::STEP);
+        let is = matches(pattern.as_bytes(), text.as_bytes(), &budget);
+        assert!(budget.spent() <= Work::STEP + Work::pattern(pattern.len() + 1));
+        (is, budget.is_spent())
+    }
+
     #[test]
-    fn many_stars_take_no_time() {
-        let (pattern, text) = ("a*".repeat(500), "a".repeat(2_000) + "b");
-        assert!(!matches(format!("{pattern}c").as_bytes(), text.as_bytes()));
+    fn many_stars_cost_little_and_endless_searches_end_with_the_budget() {
+        let long = "a".repeat(250_000);
+        assert_eq!(try_long(&("a*".repeat(500) + "c"), &long), (false, false));
+        assert_eq!(try_long("*a", &long), (true, false));
+        assert_eq!(try_long(&format!("*{}b", &long[..125_000]), &long), (false, true));
+        assert_eq!(try_long(&format!("*[{}]", "b".repeat(100_000)), &long), (false, true));
     }
 }

@@ -2,20 +2,22 @@
 
 use bytes::Bytes;
 
+use crate::budget::Work;
 use crate::codec::decode_row;
 use crate::command::{KeyCommand, KeyGuard};
 use crate::error::Error;
 use crate::ids::{Position, TenantId, UnixMs};
 use crate::keys::{self, redis::RedisKey};
 use crate::limits;
-use crate::reply::KeyAnswer;
+use crate::reply::{KeyAnswer, Refusal};
 use crate::roots::{self, Itself, Roots};
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::{Tenant, TenantRows};
 
 use super::draft::{Draft, Source};
 use super::flush;
-use super::row::{Found, KeyType, State, StoredKey};
+use super::head::KeyHead;
+use super::row::{Found, KeyEnd, KeyOwner, KeyType, State, StoredKey};
 
 /// The rows of a database at one moment.
 pub(super) struct Rows<'a, T> {
@@ -40,10 +42,26 @@ impl<'a, T: ReadTables> Rows<'a, T> {
     }
 
     pub(super) fn state(&self, key: &StoredKey) -> RowsResult<State> {
-        if key.changed < self.flushed || key.end.is_some_and(|end| self.rows.now >= end.at) {
+        self.state_of(key.changed, key.end, key.owner.as_ref())
+    }
+
+    /// The head of a row, if its key exists.
+    fn existing(&self, row: &[u8]) -> RowsResult<Option<KeyHead>> {
+        let head = KeyHead::decode(self.rows.tables, row)?;
+        let state = self.state_of(head.changed, head.end, head.owner.as_ref())?;
+        Ok((state == State::Exists).then_some(head))
+    }
+
+    fn state_of(
+        &self,
+        changed: Position,
+        end: Option<KeyEnd>,
+        owner: Option<&KeyOwner>,
+    ) -> RowsResult<State> {
+        if changed < self.flushed || end.is_some_and(|end| self.rows.now >= end.at) {
             return Ok(State::Over);
         }
-        let Some(owner) = &key.owner else { return Ok(State::Exists) };
+        let Some(owner) = owner else { return Ok(State::Exists) };
         let roots = Roots {
             itself: Itself::Record,
             subject: Some(&owner.subject),
@@ -64,12 +82,20 @@ impl<'a, T: ReadTables> Rows<'a, T> {
         })
     }
 
+    /// The position of a key's last change, if the key exists.
+    fn changed(&self, name: &[u8]) -> Result<Option<Position>, Error> {
+        if self.rows.tables.is_spent() {
+            return Err(Refusal::too_costly().into());
+        }
+        let key = keys::redis::key(self.rows.id(), self.db, name);
+        let Some(row) = self.rows.tables.get(&key)? else { return Ok(None) };
+        Ok(self.existing(&row)?.map(|head| head.changed))
+    }
+
     /// Whether nothing has changed since these guards were made.
-    pub(super) fn hold(&self, guards: &[KeyGuard]) -> RowsResult<bool> {
+    pub(super) fn hold(&self, guards: &[KeyGuard]) -> Result<bool, Error> {
         for guard in guards {
-            let found = self.find(&guard.name)?;
-            let changed = found.as_ref().and_then(Found::key).map(|key| key.changed);
-            if changed != guard.changed {
+            if self.changed(&guard.name)? != guard.changed {
                 return Ok(false);
             }
         }
@@ -88,15 +114,17 @@ impl<T: ReadTables> Source for Rows<'_, T> {
 }
 
 /// Answers commands that only read, in order. If the answers or the values take much memory, only
-/// the first ones, but at least one.
+/// the first ones, but at least one. The same after a step's work, unless they are wanted `whole`.
 ///
 /// # Errors
-/// Refused with [`crate::reply::Refusal::TenantUnknown`]. Failed if the rows can't be read.
+/// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::LimitReached`] for their cost.
+/// Failed if the rows can't be read.
 pub fn answer<T: ReadTables>(
     tables: &T,
     now: UnixMs,
     (tenant, db): (&TenantId, u8),
     commands: &[KeyCommand],
+    whole: bool,
 ) -> Result<Vec<KeyAnswer>, Error> {
     let known = Tenant::known(tables, tenant)?;
     let rows = Rows::open(known.rows(tables, now), db)?;
@@ -105,16 +133,43 @@ pub fn answer<T: ReadTables>(
     let mut draft = Draft::new(rows, now, Position::default());
     for command in commands {
         let answer = draft.run(command)?;
-        if !answers.is_empty() && draft.has_read_too_much(&answer) {
+        if !answers.is_empty() && draft.has_no_room(&answer) {
             break;
         }
         bytes += answer.bytes();
         answers.push(answer);
-        if bytes >= limits::PAGE_BYTES_MAX {
+        if bytes >= limits::PAGE_BYTES_MAX || !whole && draft.budget().spent() > Work::STEP {
             break;
         }
     }
+    pay_for_draft(tables, draft.budget().spent());
+    if whole && draft.budget().is_spent() {
+        return Err(Refusal::too_costly().into());
+    }
     Ok(answers)
+}
+
+/// Makes the budget of the rows pay for a draft's work. Both have counted the rows that the draft
+/// has read and written, so the budget pays the difference.
+pub(super) fn pay_for_draft(tables: &impl ReadTables, work: Work) {
+    if let Some(budget) = tables.budget() {
+        budget.spend(work - budget.spent());
+    }
+}
+
+/// Returns a guard that holds as long as a key stays as it is.
+///
+/// # Errors
+/// As [`answer`].
+pub fn guard<T: ReadTables>(
+    tables: &T,
+    now: UnixMs,
+    (tenant, db): (&TenantId, u8),
+    name: &[u8],
+) -> Result<KeyGuard, Error> {
+    let known = Tenant::known(tables, tenant)?;
+    let changed = Rows::open(known.rows(tables, now), db)?.changed(name)?;
+    Ok(KeyGuard { name: Bytes::copy_from_slice(name), changed })
 }
 
 /// Finds a key, for a [`Draft`] on a node.
@@ -142,7 +197,7 @@ pub fn holds<T: ReadTables>(
     guards: &[KeyGuard],
 ) -> Result<bool, Error> {
     let known = Tenant::known(tables, tenant)?;
-    Ok(Rows::open(known.rows(tables, now), db)?.hold(guards)?)
+    Rows::open(known.rows(tables, now), db)?.hold(guards)
 }
 
 /// A part of all keys of a database.
@@ -186,9 +241,9 @@ pub fn page<T: ReadTables>(
     }
     for (key, bytes) in &found {
         let Some(RedisKey { name, .. }) = RedisKey::of(key) else { continue };
-        let row: StoredKey = decode_row(bytes)?;
-        if rows.state(&row)? == State::Exists {
-            page.keys.push((key.slice_ref(name), row.value.kind()));
+        if let Some(head) = rows.existing(bytes)? {
+            // A part of the key would keep all that was read with it in memory.
+            page.keys.push((Bytes::copy_from_slice(name), head.kind()));
         }
     }
     Ok(page)

@@ -110,6 +110,17 @@ impl KeyValue {
         }
     }
 
+    /// The number of its elements. A field of a hash and its value are two.
+    pub(super) fn elements(&self) -> usize {
+        match self {
+            Self::Text(_) => 0,
+            Self::Hash(hash) => 2 * hash.len(),
+            Self::List(list) => list.len(),
+            Self::Set(set) => set.len(),
+            Self::Sorted(sorted) => sorted.len(),
+        }
+    }
+
     /// Whether it has no element. Redis has no such keys: they are deleted.
     pub(super) fn is_empty(&self) -> bool {
         match self {

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 
+use crate::budget::Work;
 use crate::command::{Combination, SetCommand};
 use crate::reply::KeyAnswer;
 
-use super::draft::{Draft, Key, Ran, Source, Stop};
+use super::draft::{Draft, Key, Ran, Source, Stop, growth};
 use super::hash::{fits, page};
 use super::number::Dice;
 use super::row::Set;
@@ -27,16 +28,16 @@ impl SetCommand {
             }
             Self::Count { name } => KeyAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
             Self::Scan { name, pattern } => {
-                let set = keys.value(name)?.unwrap_or(&none).iter();
-                page(set.filter(|it| fits(pattern.as_ref(), it)).map(text))
+                let (set, budget) = keys.all_of(name, Work::visited)?;
+                let set = set.unwrap_or(&none).iter();
+                page(set.filter(|it| fits(pattern.as_ref(), it, budget)).map(text))
             }
             Self::Random { name, count, seed } => {
-                let set = keys.value::<Set>(name)?.unwrap_or(&none);
-                let all = set.iter().cloned().collect();
-                let chosen = Dice(*seed).choose(all, count.unwrap_or(1));
+                let set = keys.all_of(name, Work::visited)?.0.unwrap_or(&none);
+                let chosen = Dice(*seed).choose(set.iter().collect(), count.unwrap_or(1));
                 match count {
-                    None => KeyAnswer::text(chosen.first()),
-                    Some(_) => KeyAnswer::texts(&chosen),
+                    None => KeyAnswer::text(chosen.first().copied()),
+                    Some(_) => KeyAnswer::texts(chosen),
                 }
             }
             Self::Combine { names, how, into } => {
@@ -56,26 +57,30 @@ impl SetCommand {
                 let count = combine(keys, names, Combination::Intersection)?.len();
                 KeyAnswer::count(if *max == 0 { count } else { count.min(*max as usize) })
             }
-            Self::Add { name, members } => keys.edit(name, |set: &mut Set| {
+            Self::Add { name, members } => keys.edit(name, growth(members), |set: &mut Set| {
                 let count = members.iter().filter(|it| set.insert((*it).clone())).count();
                 Ok((KeyAnswer::count(count), count > 0))
             })?,
-            Self::Remove { name, members } => keys.edit(name, |set: &mut Set| {
+            Self::Remove { name, members } => keys.edit(name, 0, |set: &mut Set| {
                 let count = members.iter().filter(|it| set.remove(*it)).count();
                 Ok((KeyAnswer::count(count), count > 0))
             })?,
-            Self::Pop { name, count, seed } => keys.edit(name, |set: &mut Set| {
-                let many = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-                let chosen = Dice(*seed).choose(set.iter().cloned().collect(), many);
-                for member in &chosen {
-                    set.remove(member);
-                }
-                let answer = match count {
-                    None => KeyAnswer::text(chosen.first()),
-                    Some(_) => KeyAnswer::Set(chosen.iter().map(text).collect()),
-                };
-                Ok((answer, !chosen.is_empty()))
-            })?,
+            Self::Pop { name, count, seed } => {
+                keys.pay_for_pass(name, Work::visited)?;
+                keys.edit(name, 0, |set: &mut Set| {
+                    let many = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
+                    let chosen = Dice(*seed).choose(set.iter().collect(), many);
+                    let chosen: Vec<Bytes> = chosen.into_iter().cloned().collect();
+                    for member in &chosen {
+                        set.remove(member);
+                    }
+                    let answer = match count {
+                        None => KeyAnswer::text(chosen.first()),
+                        Some(_) => KeyAnswer::Set(chosen.iter().map(text).collect()),
+                    };
+                    Ok((answer, !chosen.is_empty()))
+                })?
+            }
             Self::Move { from, to, member } => {
                 let Some(set) = keys.value::<Set>(from)? else { return Ok(false.into()) };
                 let has = set.contains(member);
@@ -83,8 +88,10 @@ impl SetCommand {
                 keys.value::<Set>(to)?;
                 if has && from != to {
                     // First what may be refused: the other set may be full.
-                    keys.edit(to, |set: &mut Set| Ok(((), set.insert(member.clone()))))?;
-                    keys.edit(from, |set: &mut Set| Ok(((), set.remove(member))))?;
+                    keys.edit(to, growth([member]), |set: &mut Set| {
+                        Ok(((), set.insert(member.clone())))
+                    })?;
+                    keys.edit(from, 0, |set: &mut Set| Ok(((), set.remove(member))))?;
                 }
                 has.into()
             }
@@ -95,12 +102,12 @@ impl SetCommand {
 /// Each set costs as many steps as it has members, however often it is named.
 fn combine<S: Source>(keys: &mut Draft<S>, names: &[Bytes], how: Combination) -> Result<Set, Stop> {
     let Some((first, rest)) = names.split_first() else { return Ok(Set::new()) };
-    let mut all = keys.value::<Set>(first)?.cloned().unwrap_or_default();
+    let mut all = keys.all_of::<Set>(first, Work::built)?.0.cloned().unwrap_or_default();
     let (mut rest, none) = (rest.to_vec(), Set::new());
     rest.sort_unstable();
     rest.dedup();
     for name in &rest {
-        let set = keys.value::<Set>(name)?.unwrap_or(&none);
+        let set = keys.all_of(name, Work::built)?.0.unwrap_or(&none);
         match how {
             Combination::Union => all.extend(set.iter().cloned()),
             Combination::Intersection => {

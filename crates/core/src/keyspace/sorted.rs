@@ -4,39 +4,90 @@ use std::ops::RangeBounds as _;
 
 use bytes::Bytes;
 
+use crate::budget::{Budget, Work};
 use crate::command::{ScoreWhen, SortedCommand, SortedRange, SortedSpan};
 use crate::reply::{KeyAnswer, KeyError, float_text};
 
-use super::draft::{Draft, Ran, Source};
+use super::draft::{Draft, Ran, Source, Stop, growth};
 use super::hash::{fits, page};
 use super::list::span;
 use super::row::Sorted;
 
-/// All members in their order.
-fn ranked(sorted: &Sorted) -> Vec<(&Bytes, f64)> {
-    let mut all: Vec<_> = sorted.iter().map(|(member, score)| (member, *score)).collect();
+/// Members with their scores.
+type Members<'a> = Vec<(&'a Bytes, f64)>;
+
+/// The members that are `meant`, in their order. It pays for sorting them.
+fn ranked<'a>(
+    sorted: &'a Sorted,
+    budget: &Budget,
+    meant: impl Fn(&Bytes, f64) -> bool,
+) -> Members<'a> {
+    let all = sorted.iter().map(|(member, score)| (member, *score));
+    let mut found: Members<'_> = all.filter(|(member, score)| meant(member, *score)).collect();
+    budget.spend(Work::built(found.len()));
     // Stable, and the names are in order already.
-    all.sort_by(|(_, one), (_, other)| one.total_cmp(other));
-    all
+    found.sort_by(|(_, one), (_, other)| one.total_cmp(other));
+    found
 }
 
 impl SortedSpan {
-    /// The members that are meant, in their order.
-    fn of<'a>(&self, sorted: &'a Sorted) -> Vec<(&'a Bytes, f64)> {
-        let mut all = ranked(sorted);
+    /// Whether a member may be meant: ranks are only known after sorting.
+    fn admits(&self, member: &Bytes, score: f64) -> bool {
         match self {
-            Self::Ranks(from, to) => all.drain(span(*from, *to, all.len())).collect(),
-            Self::Scores(from, to) => {
-                all.retain(|(_, score)| (*from, *to).contains(score));
-                all
-            }
-            Self::Names(from, to) => {
-                all.retain(|(member, _)| (from.as_ref(), to.as_ref()).contains(member));
-                all
-            }
-            Self::Nothing => Vec::new(),
+            Self::Ranks(..) => true,
+            Self::Scores(from, to) => (*from, *to).contains(&score),
+            Self::Names(from, to) => (from.as_ref(), to.as_ref()).contains(&member),
+            Self::Nothing => false,
         }
     }
+
+    /// The members that are meant, in their order or in reverse. Ranks then count from the other
+    /// end, scores and names don't.
+    fn of<'a>(&self, sorted: &'a Sorted, reverse: bool, budget: &Budget) -> Members<'a> {
+        let mut found = ranked(sorted, budget, |member, score| self.admits(member, score));
+        if reverse {
+            found.reverse();
+        }
+        match self {
+            Self::Ranks(from, to) => found.drain(span(*from, *to, found.len())).collect(),
+            _ => found,
+        }
+    }
+
+    /// The number of members that are meant.
+    fn count(&self, sorted: &Sorted) -> usize {
+        match self {
+            Self::Ranks(from, to) => span(*from, *to, sorted.len()).len(),
+            _ => sorted.iter().filter(|(member, score)| self.admits(member, **score)).count(),
+        }
+    }
+}
+
+/// The number of members before this one, if it is a member.
+fn rank(sorted: &Sorted, member: &Bytes) -> Option<usize> {
+    let own = sorted.get(member)?;
+    let is_before = |(other, score): &(&Bytes, &f64)| {
+        score.total_cmp(own).then_with(|| (*other).cmp(member)).is_lt()
+    };
+    Some(sorted.iter().filter(is_before).count())
+}
+
+/// Removes the members that `choose` returns, and returns them with their scores.
+fn take<S: Source>(
+    keys: &mut Draft<S>,
+    name: &Bytes,
+    choose: impl for<'a> FnOnce(&'a Sorted, &Budget) -> Members<'a>,
+) -> Result<Vec<(Bytes, f64)>, Stop> {
+    let (Some(sorted), budget) = keys.all_of(name, Work::visited)? else { return Ok(Vec::new()) };
+    let taken = choose(sorted, budget).into_iter().map(|(member, score)| (member.clone(), score));
+    let taken: Vec<_> = taken.collect();
+    keys.edit(name, 0, |sorted: &mut Sorted| {
+        for (member, _) in &taken {
+            sorted.remove(member);
+        }
+        Ok(((), !taken.is_empty()))
+    })?;
+    Ok(taken)
 }
 
 impl ScoreWhen {
@@ -67,20 +118,24 @@ impl SortedCommand {
                 KeyAnswer::List(members.iter().map(|member| score(sorted, member)).collect())
             }
             Self::Rank { name, member, reverse } => {
-                let all = ranked(keys.value(name)?.unwrap_or(&none));
-                match all.iter().position(|(it, _)| *it == member) {
-                    Some(at) if *reverse => KeyAnswer::count(all.len() - 1 - at),
+                let sorted = keys.all_of(name, Work::visited)?.0.unwrap_or(&none);
+                match rank(sorted, member) {
+                    Some(at) if *reverse => KeyAnswer::count(sorted.len() - 1 - at),
                     Some(at) => KeyAnswer::count(at),
                     None => KeyAnswer::Nil,
                 }
             }
             Self::CountRange { name, span } => {
-                KeyAnswer::count(span.of(keys.value(name)?.unwrap_or(&none)).len())
+                KeyAnswer::count(span.count(keys.all_of(name, Work::visited)?.0.unwrap_or(&none)))
             }
-            Self::Range(range) => range.run(keys.value(&range.name)?.unwrap_or(&none)),
+            Self::Range(range) => {
+                let (sorted, budget) = keys.all_of(&range.name, Work::visited)?;
+                range.run(sorted.unwrap_or(&none), budget)
+            }
             Self::Scan { name, pattern } => {
-                let all = ranked(keys.value(name)?.unwrap_or(&none)).into_iter();
-                let found = all.filter(|(it, _)| fits(pattern.as_ref(), it));
+                let (sorted, budget) = keys.all_of(name, Work::visited)?;
+                let fitting = |member: &Bytes, _| fits(pattern.as_ref(), member, budget);
+                let found = ranked(sorted.unwrap_or(&none), budget, fitting).into_iter();
                 page(found.flat_map(|(it, score)| {
                     [it.clone(), float_text(score).into()].map(KeyAnswer::Text)
                 }))
@@ -89,7 +144,8 @@ impl SortedCommand {
                 if when.present && keys.value::<Sorted>(name)?.is_none() {
                     return Ok(KeyAnswer::Int(0));
                 }
-                keys.edit(name, |sorted: &mut Sorted| {
+                let added = growth(pairs.iter().map(|(_, member)| member));
+                keys.edit(name, added, |sorted: &mut Sorted| {
                     let (mut new, mut changed) = (0, 0);
                     for (score, member) in pairs {
                         let old = sorted.get(member).copied();
@@ -103,69 +159,47 @@ impl SortedCommand {
                     Ok((KeyAnswer::count(if *changes { changed } else { new }), changed > 0))
                 })?
             }
-            Self::AddTo { name, member, by, when } => keys.edit(name, |sorted: &mut Sorted| {
-                let old = sorted.get(member).copied();
-                let new = old.unwrap_or_default() + by + 0.0;
-                if new.is_nan() {
-                    return Err(KeyError::ScoreNotNumber);
-                }
-                if !when.sets(old, new) {
-                    return Ok((KeyAnswer::Nil, false));
-                }
-                sorted.insert(member.clone(), new);
-                Ok((KeyAnswer::Float(new), true))
-            })?,
-            Self::Remove { name, members } => keys.edit(name, |sorted: &mut Sorted| {
+            Self::AddTo { name, member, by, when } => {
+                keys.edit(name, growth([member]), |sorted: &mut Sorted| {
+                    let old = sorted.get(member).copied();
+                    let new = old.unwrap_or_default() + by + 0.0;
+                    if new.is_nan() {
+                        return Err(KeyError::ScoreNotNumber);
+                    }
+                    if !when.sets(old, new) {
+                        return Ok((KeyAnswer::Nil, false));
+                    }
+                    sorted.insert(member.clone(), new);
+                    Ok((KeyAnswer::Float(new), true))
+                })?
+            }
+            Self::Remove { name, members } => keys.edit(name, 0, |sorted: &mut Sorted| {
                 let count = members.iter().filter(|it| sorted.remove(*it).is_some()).count();
                 Ok((KeyAnswer::count(count), count > 0))
             })?,
-            Self::RemoveRange { name, span } => keys.edit(name, |sorted: &mut Sorted| {
-                let gone = span.of(sorted).into_iter().map(|(member, _)| member.clone());
-                let gone: Vec<_> = gone.collect();
-                for member in &gone {
-                    sorted.remove(member);
-                }
-                Ok((KeyAnswer::count(gone.len()), !gone.is_empty()))
-            })?,
-            Self::Pop { name, count, max } => keys.edit(name, |sorted: &mut Sorted| {
-                let mut all = ranked(sorted);
-                if *max {
-                    all.reverse();
-                }
-                all.truncate(count.unwrap_or(1) as usize);
-                let taken: Vec<_> =
-                    all.into_iter().map(|(it, score)| (it.clone(), score)).collect();
-                for (member, _) in &taken {
-                    sorted.remove(member);
-                }
+            Self::RemoveRange { name, span } => {
+                let gone = take(keys, name, |sorted, budget| span.of(sorted, false, budget))?;
+                KeyAnswer::count(gone.len())
+            }
+            Self::Pop { name, count, max } => {
+                let taken = take(keys, name, |sorted, budget| {
+                    let mut all = SortedSpan::Ranks(0, -1).of(sorted, *max, budget);
+                    all.truncate(count.unwrap_or(1) as usize);
+                    all
+                })?;
                 let answers = taken.iter().map(|(member, score)| scored((member, *score)));
-                let answer = match count {
+                match count {
                     Some(_) => KeyAnswer::Pairs(answers.collect()),
                     None => KeyAnswer::List(answers.flat_map(|(it, score)| [it, score]).collect()),
-                };
-                Ok((answer, !taken.is_empty()))
-            })?,
+                }
+            }
         })
     }
 }
 
 impl SortedRange {
-    fn run(&self, sorted: &Sorted) -> KeyAnswer {
-        // Ranks count from the other end, scores and names don't.
-        let mut found = match (&self.span, self.reverse) {
-            (SortedSpan::Ranks(from, to), true) => {
-                let mut all = ranked(sorted);
-                all.reverse();
-                all.drain(span(*from, *to, all.len())).collect()
-            }
-            (span, reverse) => {
-                let mut found = span.of(sorted);
-                if reverse {
-                    found.reverse();
-                }
-                found
-            }
-        };
+    fn run(&self, sorted: &Sorted, budget: &Budget) -> KeyAnswer {
+        let mut found = self.span.of(sorted, self.reverse, budget);
         found.drain(..found.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX)));
         found.truncate(self.max.map_or(usize::MAX, |max| max as usize));
         match self.with_scores {

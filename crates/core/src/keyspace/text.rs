@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::command::{SetAnswer, SetText, SetWhen, TextCommand, float, integer};
+use crate::budget::Work;
+use crate::command::{SetAnswer, SetText, SetWhen, TextCommand, integer};
 use crate::limits;
 use crate::reply::{KeyAnswer, KeyError};
 
 use super::draft::{Draft, Key, Ran, Source, Stop, check};
 use super::list::span;
-use super::number::sum;
+use super::number::add_float;
 use super::row::KeyValue;
 
 impl TextCommand {
@@ -58,11 +59,11 @@ impl TextCommand {
                 keys.set_end(name, *end)?;
                 text
             }
-            Self::Append { name, value } => keys.edit(name, |text: &mut Bytes| {
+            Self::Append { name, value } => keys.edit_copy(name, |text: &mut Bytes| {
                 *text = [&text[..], value].concat().into();
                 Ok((KeyAnswer::count(text.len()), true))
             })?,
-            Self::Overwrite { name, at, value } => keys.edit(name, |text: &mut Bytes| {
+            Self::Overwrite { name, at, value } => keys.edit_copy(name, |text: &mut Bytes| {
                 if value.is_empty() {
                     return Ok((KeyAnswer::count(text.len()), false));
                 }
@@ -78,7 +79,7 @@ impl TextCommand {
                 Ok((KeyAnswer::count(text.len()), true))
             })?,
             Self::Add { name, by } => {
-                let old = match keys.value::<Bytes>(name)? {
+                let old = match keys.all_of::<Bytes>(name, Work::visited)?.0 {
                     Some(text) => integer(text).ok_or(KeyError::NotInteger)?,
                     None => 0,
                 };
@@ -87,11 +88,8 @@ impl TextCommand {
                 KeyAnswer::Int(new)
             }
             Self::AddFloat { name, by } => {
-                let old = match keys.value::<Bytes>(name)? {
-                    Some(text) => float(text).ok_or(KeyError::NotFloat)?,
-                    None => 0.0,
-                };
-                let new = Bytes::from(sum(old, *by).ok_or(KeyError::NotFinite)?);
+                let old = keys.value::<Bytes>(name)?.cloned();
+                let new = add_float(keys, old.as_ref(), *by, KeyError::NotFloat)?;
                 keys.put_value(name, KeyValue::Text(new.clone()))?;
                 KeyAnswer::Text(new)
             }

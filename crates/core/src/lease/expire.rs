@@ -26,10 +26,14 @@ pub(crate) fn expire<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outco
     let (from, to) = (keys::lease_due_from(LeaseMs(0)), keys::lease_due_from(behind));
     // Read one more than may be visited, to find out whether more entries are due.
     let mut due = turn.tables.scan(&from, &to, rows_max as usize + 1)?;
-    let more = due.len() > rows_max as usize;
+    let mut more = due.len() > rows_max as usize;
     due.truncate(rows_max as usize);
     let (mut visited, mut reclaimed) = (0, 0);
     for (entry, value) in &due {
+        if turn.tables.is_spent() {
+            more = true;
+            break;
+        }
         visited += 1;
         // An earlier visit may have removed this row together with its entry.
         if turn.tables.get(entry)?.as_ref() != Some(value) {

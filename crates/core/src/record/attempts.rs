@@ -104,7 +104,7 @@ fn first<T: Tables>(
     tenant: &Tenant,
     kind: &RecordKind,
     index: &KeyDigest,
-) -> RowsResult<Option<RecordView>> {
+) -> Result<Option<RecordView>, Error> {
     let mut after = None;
     for _ in 0..limits::NEWEST_RECORDS_MAX.div_ceil(limits::FIND_ROWS_MAX) {
         let page = view::page(turn.rows_of(tenant), kind, index, after.as_ref(), 1)?;
@@ -112,6 +112,9 @@ fn first<T: Tables>(
         let found = page.records.into_iter().next();
         if found.is_some() || after.is_none() || turn.level < Level::OF_LASTING_REVOCATIONS {
             return Ok(found);
+        }
+        if turn.tables.is_spent() {
+            return Err(Refusal::too_costly().into());
         }
     }
     Ok(None)

@@ -26,10 +26,14 @@ pub(crate) fn collect<T: Tables>(
     let from = keys::record::kept_from(id, kind, UnixMs(0));
     let to = keys::record::kept_from(id, kind, before);
     let mut due = turn.tables.scan(&from, &to, rows_max + 1)?;
-    let more = due.len() > rows_max;
+    let mut more = due.len() > rows_max;
     due.truncate(rows_max);
     let mut count = 0;
     for (entry, _) in &due {
+        if turn.tables.is_spent() {
+            more = true;
+            break;
+        }
         let Some(key) = keys::record::indexed_key(entry) else { continue };
         let Some(loaded) = super::load(turn.rows_of(tenant), kind, &key)? else {
             continue;

@@ -64,7 +64,12 @@ fn sweep_cut<T: Tables>(turn: &mut Turn<'_, T>, entry: &[u8], target: &[u8]) -> 
     }
     let mut visit = Visit::default();
     let entries = turn.tables.scan(&from, &to, limits::CUT_ROWS_MAX as usize)?;
+    let mut more = entries.len() == limits::CUT_ROWS_MAX as usize;
     for (entry, _) in &entries {
+        if visit.looked > 0 && turn.tables.is_spent() {
+            more = true;
+            break;
+        }
         visit.looked += 1;
         let Some(key) = keys::record::indexed_key(entry) else { continue };
         cut.swept = Some(key);
@@ -79,7 +84,7 @@ fn sweep_cut<T: Tables>(turn: &mut Turn<'_, T>, entry: &[u8], target: &[u8]) -> 
             super::write(turn, place, Some((&bytes, &row)), left.as_ref());
         }
     }
-    if entries.len() < limits::CUT_ROWS_MAX as usize {
+    if !more {
         turn.delete(target, &bytes);
         visit.reclaimed += 1;
     } else {

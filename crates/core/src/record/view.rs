@@ -69,6 +69,9 @@ pub(crate) fn newest(
         {
             newest = Some(found);
         }
+        if rows.tables.is_spent() {
+            return Err(Refusal::too_costly().into());
+        }
     }
     Ok(newest)
 }
@@ -100,7 +103,8 @@ pub(crate) fn page(
                 page.records.push(found);
             }
             page.next = Some(key);
-            if page.records.len() >= rows_max || looked >= limits::FIND_ROWS_MAX {
+            let is_full = page.records.len() >= rows_max || looked >= limits::FIND_ROWS_MAX;
+            if is_full || rows.tables.is_spent() {
                 return Ok(page);
             }
         }

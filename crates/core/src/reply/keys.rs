@@ -171,6 +171,12 @@ pub enum KeyError {
     /// Any other error. Only nodes use it: no row contains one.
     #[error("{0}")]
     Said(Arc<str>),
+    /// The command needs more work than its budget.
+    #[error(
+        "ERR this is too much work for one command, transaction or script (WORK_MAX), and nothing \
+         was changed: split it, and use fewer or smaller values, or a simpler pattern"
+    )]
+    TooCostly,
     /// A node refused the command for its size or cost. No row contains one.
     #[error("{words}")]
     OverLimit {
@@ -201,6 +207,7 @@ impl KeyError {
             Self::NameTooLong { .. } => Some("KEY_NAME_BYTES_MAX"),
             Self::ValueTooLarge { .. } => Some("KEY_VALUE_BYTES_MAX"),
             Self::TooMuch => Some("KEY_READ_BYTES_MAX"),
+            Self::TooCostly => Some("WORK_MAX"),
             Self::OverLimit { limit, .. } => Some(limit),
             _ => None,
         }

@@ -3,7 +3,8 @@
 //!
 //! Like every cutoff, this is one row. In addition, the few families of the grant are revoked
 //! individually. So watchers of revocations receive an event for each family, and need not know
-//! about grants.
+//! about grants. If the families are so large that the budget doesn't last, the remaining ones get
+//! only their event: the cutoff revokes them all the same.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::family::{self, index};
 use crate::ids::{GrantId, Position};
 use crate::keys;
 use crate::limits;
-use crate::reply::{Done, RevocationCause, RevokedWhere};
+use crate::reply::{Done, EventKind, RevocationCause, RevokedWhere};
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
 use crate::turn::Turn;
@@ -60,6 +61,10 @@ fn end<T: Tables>(
 ) -> RowsResult<()> {
     let index = keys::family_index(&tenant.id, keys::index::GRANT, &[grant.as_str()]);
     for found in index::scan(turn.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
+        if turn.tables.is_spent() {
+            turn.event(&tenant.id, Some(found.family), EventKind::FamilyRevoked { cause });
+            continue;
+        }
         let loaded = family::load(turn.rows_of(tenant), found.family)?;
         let Some(mut loaded) = loaded.filter(|loaded| loaded.row.created == found.created) else {
             continue;

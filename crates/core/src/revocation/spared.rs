@@ -69,7 +69,7 @@ impl Spared {
                 // one client, which would become active again. Only what it has spared stays.
                 Some(earlier) => {
                     hit.push(name);
-                    kept.extend(earlier.spared.families.iter().map(|(family, _)| *family));
+                    kept = earlier.spared.families.iter().map(|(family, _)| *family).collect();
                 }
             }
         }

@@ -29,6 +29,9 @@ use crate::turn::Turn;
 use super::ended;
 use super::predicate::{self, Predicate, Stage};
 
+/// Rows that are read at once. They may be large, and the budget may end before they are visited.
+const PAGE_ROWS: usize = 64;
+
 /// Where to find the rows that may match.
 pub(crate) enum Source {
     /// All rows of the tenant.
@@ -174,11 +177,12 @@ fn step<T: Tables>(
         return Ok((0, 0, true));
     };
     let (mut left, mut marked) = (rows_max as usize, 0);
-    while left > 0 && walk.oldest().stage != Stage::Done {
-        let (looked, hit) = look(turn, tenant, &mut walk, left)?;
+    while left > 0 && walk.oldest().stage != Stage::Done && !turn.tables.is_spent() {
+        let page = left.min(PAGE_ROWS);
+        let (looked, hit) = look(turn, tenant, &mut walk, page)?;
         walk.looked(looked);
         marked += hit;
-        if looked < left {
+        if looked < page && !turn.tables.is_spent() {
             let sessions = walk.0.iter().any(|walker| hits_sessions(&walker.predicate.matching));
             let oldest = walk.oldest();
             oldest.stage = match oldest.stage {
@@ -215,8 +219,8 @@ fn end<T: Tables>(turn: &mut Turn<'_, T>, tenant: &Tenant, walk: Walk) -> RowsRe
     tenant::store(turn, &tenant.id, &TenantRow { predicates, ..tenant.row.clone() })
 }
 
-/// Visits the next rows of the current stage. Returns how many it visited, and how many of them
-/// matched.
+/// Visits the next rows of the current stage, until the budget is spent. Returns how many it
+/// visited, and how many of them matched.
 fn look<T: Tables>(
     turn: &mut Turn<'_, T>,
     tenant: &Tenant,
@@ -230,15 +234,21 @@ fn look<T: Tables>(
     };
     let (from, to) = source.range(id, kind, oldest.after.as_ref());
     let rows = turn.tables.scan(&from, &to, rows_max)?;
-    oldest.after = rows.last().map(|(key, _)| key.to_vec()).or(oldest.after.take());
-    let mut marked = 0;
+    let (mut looked, mut marked) = (0, 0);
     for (key, found) in &rows {
         marked += u32::from(match kind {
             kind::FAMILY => mark_family(turn, tenant, walk, &source, (key, found))?,
             _ => mark_session(turn, tenant, walk, &source, (key, found))?,
         });
+        looked += 1;
+        if turn.tables.is_spent() {
+            break;
+        }
     }
-    Ok((rows.len(), marked))
+    if let Some((key, _)) = rows[..looked].last() {
+        walk.oldest().after = Some(key.to_vec());
+    }
+    Ok((looked, marked))
 }
 
 /// Marks a family's row as revoked if a predicate matches. Returns whether it did.

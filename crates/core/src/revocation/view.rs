@@ -179,7 +179,9 @@ impl MatchWalk {
         } else {
             self.look_at_families(rows, rows_max)?
         };
-        let through = seen < rows_max;
+        // A look at families ends early when the budget is spent. Sessions have no long chains.
+        let is_cut_short = !self.sessions && seen > 0 && tables.is_spent();
+        let through = seen < rows_max && !is_cut_short;
         if !through && self.looked < limits::COUNT_EXACT_MAX {
             return Ok(None);
         }
@@ -241,9 +243,12 @@ impl MatchWalk {
         let source = Source::of_families(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::FAMILY, self.after.as_ref());
         let found = rows.tables.scan(&from, &to, rows_max)?;
-        self.after = found.last().map(|(key, _)| key.to_vec());
-        self.looked += found.len() as u64;
+        let mut seen = 0;
         for (key, _) in &found {
+            if seen > 0 && rows.tables.is_spent() {
+                break;
+            }
+            seen += 1;
             let Some((family, created)) = source.family(key) else { continue };
             let Some(loaded) = family::load(rows, family)? else { continue };
             let row = &loaded.row;
@@ -255,7 +260,11 @@ impl MatchWalk {
             let lives = matches!(liveness, Liveness::Alive | Liveness::Suspended(_));
             self.add(&row.roots(family), lives, loaded.revoked.as_ref(), row.idle_expires_at);
         }
-        Ok(found.len())
+        if let Some((key, _)) = found[..seen].last() {
+            self.after = Some(key.to_vec());
+        }
+        self.looked += seen as u64;
+        Ok(seen)
     }
 
     fn look_at_sessions(

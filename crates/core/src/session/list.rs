@@ -63,7 +63,7 @@ pub fn sessions<T: ReadTables>(
 }
 
 /// Returns up to `most` active sessions of a subject, and whether there may be more. It skips ended
-/// sessions, at most about ten times as many.
+/// sessions, at most about ten times as many, and stops when the budget is spent.
 pub(crate) fn open<T: ReadTables>(
     rows: TenantRows<'_, T>,
     subject: &SubjectId,
@@ -74,6 +74,9 @@ pub(crate) fn open<T: ReadTables>(
         let (names, more) = index::sessions(rows, subject, after.as_ref(), most)?;
         after = names.last().cloned();
         for session in names {
+            if rows.tables.is_spent() {
+                return Ok((open, true));
+            }
             if super::lives(rows, &session)? {
                 if open.len() == most {
                     return Ok((open, true));

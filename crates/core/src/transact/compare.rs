@@ -37,6 +37,9 @@ pub(super) fn first_unmet<T: ReadTables>(
         if !holds(turn, tenant, request, comparison)? {
             return Ok(Some(at));
         }
+        if turn.tables.is_spent() {
+            return Err(Refusal::too_costly().into());
+        }
     }
     Ok(None)
 }

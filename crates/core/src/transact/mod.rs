@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 
 use crate::codec::encode;
 use crate::command::{Part, ROTATED_TWICE, RequestName, Transact};
-use crate::error::Outcome;
+use crate::error::{Error, Outcome};
 use crate::family::{create, opaque, revoke, rotate, touch, update};
 use crate::level::Level;
 use crate::limits;
@@ -72,7 +72,8 @@ pub(crate) fn transact<T: Tables>(
             }
             drop(draft);
             let part = &parts[at];
-            let (alone, draft) = overlay::draft(turn, |over| perform(over, tenant, name, part))?;
+            let (alone, draft) =
+                overlay::draft(turn, |over| Ok(perform(over, tenant, name, part)?))?;
             if alone == **answer {
                 draft.commit(turn);
             }
@@ -81,13 +82,13 @@ pub(crate) fn transact<T: Tables>(
     Ok(Done::Transacted(Box::new(Transacted { unmet, ran })))
 }
 
-/// Performs the operations in order, until one is refused.
+/// Performs the operations in order, until one is refused, or the budget is spent.
 fn run<T: Tables>(
     turn: &mut Turn<'_, T>,
     tenant: &Tenant,
     name: RequestName,
     parts: &[Part],
-) -> RowsResult<Ran> {
+) -> Result<Ran, Error> {
     let mut answers = Vec::with_capacity(parts.len());
     let mut rotated = BTreeSet::new();
     for (operation, part) in (0..).zip(parts) {
@@ -104,6 +105,9 @@ fn run<T: Tables>(
         };
         if matches!(answer.outcome, Err(_) | Ok(Done::Superseded { .. })) {
             return Ok(Ran::Stopped { operation, answer: Box::new(answer) });
+        }
+        if turn.tables.is_spent() {
+            return Err(Refusal::too_costly().into());
         }
         answers.push(answer);
     }

@@ -8,6 +8,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use crate::budget::{Budget, Work};
+use crate::error::Error;
 use crate::feed::Change;
 use crate::ids::{SubjectId, TenantId};
 use crate::reply::{Event, LoginEvent, Replies, Reply};
@@ -24,7 +26,10 @@ pub(super) struct Overlay<'a, T> {
 impl<T: ReadTables> ReadTables for Overlay<'_, T> {
     fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
         match self.changes.get(key) {
-            Some(changed) => Ok(changed.clone()),
+            Some(changed) => {
+                self.spend(Work::rows(1) + Work::read(changed.as_ref().map_or(0, Bytes::len)));
+                Ok(changed.clone())
+            }
             None => self.base.get(key),
         }
     }
@@ -48,6 +53,10 @@ impl<T: ReadTables> ReadTables for Overlay<'_, T> {
             }
         }
         Ok(rows.into_iter().take(rows_max).collect())
+    }
+
+    fn budget(&self) -> Option<&Budget> {
+        self.base.budget()
     }
 }
 
@@ -96,8 +105,8 @@ pub(super) struct Draft {
 /// Runs `work` over the rows of `turn` without changing them.
 pub(super) fn draft<T: Tables, W>(
     turn: &Turn<'_, T>,
-    work: impl FnOnce(&mut Turn<'_, Overlay<'_, T>>) -> RowsResult<W>,
-) -> RowsResult<(W, Draft)> {
+    work: impl FnOnce(&mut Turn<'_, Overlay<'_, T>>) -> Result<W, Error>,
+) -> Result<(W, Draft), Error> {
     let mut tables = Overlay { base: &*turn.tables, changes: BTreeMap::new() };
     let (mut raised, mut rows) = (CollectedEvents::default(), *turn.rows);
     let mut over = Turn {

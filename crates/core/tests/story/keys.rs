@@ -67,7 +67,7 @@ impl<S: Store> Story<S> {
         }
         let mut out = String::new();
         if !writes && options.get("whole").is_none() {
-            match keyspace::answer(&self.store, self.now, space, &steps) {
+            match keyspace::answer(&self.store, self.now, space, &steps, false) {
                 Ok(answers) => show_all(&mut out, &answers),
                 Err(error) => words::refusal(&mut out, &super::store::refused(error)),
             }

@@ -1,0 +1,202 @@
+//! Work: what a command or a read costs. It is counted, never timed, so all replicas agree on it.
+//!
+//! ```text
+//!  rule ──► Metered ──► rows        every row that is read or written is paid from the budget
+//!    └── is_spent? ──► stop, or refuse before anything has changed
+//! ```
+//!
+//! A budget interrupts nothing by itself. Each loop over rows asks [`ReadTables::is_spent`], and
+//! knows what is right then: a sweep leaves the rest to its next step, a listing ends its page, a
+//! creation is refused, and a revocation takes a cheaper way. [`Operation::budget`] lists what
+//! bounds each operation.
+//!
+//! From [`Level::OF_BUDGETS`] on, the prices decide what apply does. So a price can only change with
+//! a level, and what apply reads must never depend on a cache or on the kind of build: see
+//! [`unmetered`].
+//!
+//! [`Operation::budget`]: crate::command::Operation::budget
+//! [`Level::OF_BUDGETS`]: crate::level::Level::OF_BUDGETS
+
+use std::cell::Cell;
+use std::ops::{Add, AddAssign, Deref, DerefMut, Sub};
+
+use bytes::Bytes;
+
+use crate::limits;
+use crate::tables::{ReadTables, Tables, TablesError};
+
+/// An amount of work. Its unit is the work of reading one byte.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Work(pub u64);
+
+impl Work {
+    /// No work.
+    pub const NONE: Self = Self(0);
+    /// The budget of one command, or of one read.
+    pub const COMMAND: Self = Self(limits::WORK_MAX as u64);
+    /// The budget of one step of a sweep, a listing or a pipeline, which continues afterwards.
+    pub const STEP: Self = Self(limits::STEP_WORK_MAX as u64);
+    /// After this much work, a log entry leaves its remaining commands to a later one.
+    pub const ENTRY: Self = Self(limits::ENTRY_WORK_MAX as u64);
+    /// A command or read with more work is *costly*: nodes pace such work by tenant.
+    pub const ORDINARY: Self = Self(limits::ORDINARY_WORK_MAX as u64);
+    /// More than any command can do.
+    pub const UNLIMITED: Self = Self(u64::MAX);
+
+    /// Finding, writing or removing rows, without their bytes.
+    #[must_use]
+    pub const fn rows(count: usize) -> Self {
+        Self(count as u64 * 1_024)
+    }
+
+    /// Reading, comparing or copying bytes.
+    #[must_use]
+    pub const fn read(bytes: usize) -> Self {
+        Self(bytes as u64)
+    }
+
+    /// Writing bytes. They also pass through digests, checkpoints and base files.
+    #[must_use]
+    pub const fn written(bytes: usize) -> Self {
+        Self(bytes as u64 * 16)
+    }
+
+    /// Looking at elements of a collection.
+    #[must_use]
+    pub const fn visited(elements: usize) -> Self {
+        Self(elements as u64 * 16)
+    }
+
+    /// Decoding, copying or sorting elements of a collection.
+    #[must_use]
+    pub const fn built(elements: usize) -> Self {
+        Self(elements as u64 * 256)
+    }
+
+    /// Steps of matching a pattern.
+    #[must_use]
+    pub const fn pattern(steps: usize) -> Self {
+        Self(steps as u64 * 8)
+    }
+}
+
+impl Add for Work {
+    type Output = Self;
+
+    fn add(self, more: Self) -> Self {
+        Self(self.0.saturating_add(more.0))
+    }
+}
+
+impl AddAssign for Work {
+    fn add_assign(&mut self, more: Self) {
+        *self = *self + more;
+    }
+}
+
+impl Sub for Work {
+    type Output = Self;
+
+    /// Never less than no work.
+    fn sub(self, less: Self) -> Self {
+        Self(self.0.saturating_sub(less.0))
+    }
+}
+
+/// How much work may be done, and how much was done.
+#[derive(Debug, Clone)]
+pub struct Budget {
+    max: Work,
+    spent: Cell<Work>,
+}
+
+impl Budget {
+    /// A budget of which nothing is spent.
+    #[must_use]
+    pub fn new(max: Work) -> Self {
+        Self { max, spent: Cell::default() }
+    }
+
+    /// Counts work.
+    #[inline]
+    pub fn spend(&self, work: Work) {
+        self.spent.set(self.spent.get() + work);
+    }
+
+    /// The work so far.
+    #[must_use]
+    pub fn spent(&self) -> Work {
+        self.spent.get()
+    }
+
+    /// The work that may still be done.
+    #[must_use]
+    pub fn left(&self) -> Work {
+        self.max - self.spent()
+    }
+
+    /// Whether there was more work than the budget allows.
+    #[must_use]
+    pub fn is_spent(&self) -> bool {
+        self.spent() > self.max
+    }
+}
+
+/// Rows whose reads are paid from a budget. Writes are paid where they begin, in `Turn`, since a
+/// transaction collects them before they arrive here.
+pub struct Metered<'a, R> {
+    tables: R,
+    budget: &'a Budget,
+}
+
+impl<'a, R> Metered<'a, R> {
+    /// `tables` is a reference to rows.
+    pub fn new(tables: R, budget: &'a Budget) -> Self {
+        Self { tables, budget }
+    }
+}
+
+impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {
+    #[inline]
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
+        let found = self.tables.get(key)?;
+        self.budget.spend(Work::rows(1) + Work::read(found.as_ref().map_or(0, Bytes::len)));
+        Ok(found)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        rows_max: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
+        let found = self.tables.scan(from, to, rows_max)?;
+        let bytes = found.iter().map(|(key, value)| key.len() + value.len()).sum();
+        self.budget.spend(Work::rows(1 + found.len()) + Work::read(bytes));
+        Ok(found)
+    }
+
+    fn budget(&self) -> Option<&Budget> {
+        Some(self.budget)
+    }
+}
+
+impl<R: DerefMut<Target: Tables>> Tables for Metered<'_, R> {
+    fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.tables.put(key, value);
+    }
+
+    fn delete(&mut self, key: &[u8]) {
+        self.tables.delete(key);
+    }
+}
+
+/// Reads rows without paying for them, because not every replica does.
+pub(crate) fn unmetered<T: ReadTables, R>(tables: &T, read: impl FnOnce(&T) -> R) -> R {
+    let before = tables.budget().map(|budget| (budget, budget.spent()));
+    let found = read(tables);
+    if let Some((budget, spent)) = before {
+        budget.spent.set(spent);
+    }
+    found
+}

@@ -1,0 +1,400 @@
+//! The work of commands and entries is bounded, and all replicas count it alike.
+
+use bytes::Bytes;
+use jeton_core::budget::{Budget, Metered, Work};
+use jeton_core::command::*;
+use jeton_core::ids::*;
+use jeton_core::level::Level;
+use jeton_core::machine::Machine;
+use jeton_core::read::{self, Counted, FamilyQuery, MatchWalk};
+use jeton_core::reply::*;
+use jeton_core::{keyspace, limits};
+
+use crate::fixture::{State, acme, family, number};
+use crate::story::keys::parse;
+
+/// What an entry reported.
+#[derive(Default)]
+struct Report {
+    outcomes: Vec<Result<Done, Refusal>>,
+    work: Work,
+    events: Vec<Event>,
+}
+
+impl Replies for Report {
+    fn wanted(&self) -> bool {
+        true
+    }
+    fn reply(&mut self, _: usize, reply: Reply) {
+        self.outcomes.push(reply.outcome);
+    }
+    fn costly(&mut self, _: usize, work: Work) {
+        self.work += work;
+    }
+    fn event(&mut self, event: Event) {
+        self.events.push(event);
+    }
+}
+
+fn state() -> State {
+    let mut state = State::new();
+    state.ask(Operation::RaiseLevel(Level::OF_BUDGETS)).unwrap();
+    state
+}
+
+/// Applies an entry, also on a replica that has just started, which must count the same work.
+fn apply(state: &mut State, operations: Vec<Operation>) -> Report {
+    let commands = operations.into_iter().map(|it| state.command("acme", it, DurationMs(0)));
+    let commands = commands.collect();
+    let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
+    state.index += 1;
+    let index = LogIndex(state.index);
+    let (mut started, mut rows) = (Machine::restore(state.machine.meta()), state.tables.clone());
+    let (mut report, mut other) = (Report::default(), Report::default());
+    state.machine.apply(&mut state.tables, index, &entry, &mut report).unwrap();
+    started.apply(&mut rows, index, &entry, &mut other).unwrap();
+    assert_eq!((report.work, state.machine.meta().digest()), (other.work, started.meta().digest()));
+    report
+}
+
+/// The outcome of one command, which must stay near its budget.
+fn within_budget(state: &mut State, operation: Operation) -> Result<Done, Refusal> {
+    let max = operation.budget();
+    let mut report = apply(state, vec![operation]);
+    assert!(report.work <= max + Work::STEP, "{:?} of {max:?}", report.work);
+    report.outcomes.remove(0)
+}
+
+fn too_costly() -> Result<Done, Refusal> {
+    Err(Refusal::LimitReached { limit: "WORK_MAX".into(), max: limits::WORK_MAX as u64 })
+}
+
+fn steps(count: usize, line: impl Fn(usize) -> String) -> Vec<KeyCommand> {
+    (0..count).map(|at| parse(&line(at), 7).0.unwrap()).collect()
+}
+
+fn transaction(steps: Vec<KeyCommand>) -> Operation {
+    let run = RunKeys { db: 0, guards: Vec::new(), steps, whole: true, owners: Vec::new() };
+    Operation::RunKeys(Box::new(run))
+}
+
+fn succeeds(state: &mut State, steps: Vec<KeyCommand>) {
+    let (count, first) = (steps.len(), format!("{:.80}", format!("{:?}", steps[0])));
+    let Ok(Done::KeysRan(ran)) = within_budget(state, transaction(steps)) else {
+        panic!("{count} times {first} was refused")
+    };
+    let answers = ran.answers.unwrap();
+    assert_eq!(answers.len(), count, "{first}");
+    assert!(!answers.iter().any(|answer| matches!(answer, KeyAnswer::Error(_))), "{first}");
+}
+
+fn words(count: usize, word: impl Fn(usize) -> String) -> String {
+    (0..count).map(word).collect::<Vec<_>>().join(" ")
+}
+
+/// A state with a full value of each type.
+fn with_full_keys() -> State {
+    let mut state = state();
+    for line in [
+        "SET text 1*250000".to_owned(),
+        "SADD long a*250000".to_owned(),
+        format!("SADD set {}", words(18_000, |at| format!("m{at}"))),
+        format!("ZADD sorted {}", words(10_000, |at| format!("{} m{at}", at * 7_919 % 10_007))),
+        format!("HSET hash {}", words(10_000, |at| format!("f{at} 1"))),
+        format!("RPUSH list {}", words(28_000, |_| "e".to_owned())),
+    ] {
+        succeeds(&mut state, steps(1, |_| line.clone()));
+    }
+    state
+}
+
+#[test]
+fn transactions_that_multiply_large_values_are_refused_and_change_nothing() {
+    let mut state = with_full_keys();
+    let pattern = format!("*{}b", "a".repeat(125_000));
+    for (count, line) in [
+        (9_000, "COPY text {}"),
+        (9_000, "COPY list {}"),
+        (9_000, "SETRANGE {} 250000 x"),
+        (9_000, "APPEND text 1"),
+        (9_000, "INCRBYFLOAT text 1"),
+        (9_000, "INCRBYFLOAT {} 1e-300"),
+        (9_000, "SUNIONSTORE {} set"),
+        (9_000, "SINTERCARD 2 set long"),
+        (9_000, "SRANDMEMBER set"),
+        (9_000, "SPOP set"),
+        (9_000, "HRANDFIELD hash"),
+        (9_000, "HSCAN hash 0 MATCH nothing"),
+        (9_000, "ZRANK sorted m5"),
+        (9_000, "ZRANGE sorted 0 0"),
+        (9_000, "ZPOPMIN sorted"),
+        (9_000, "ZCOUNT sorted 0 1"),
+        (9_000, "LPOS list none"),
+        (9_000, "LREM list 0 none"),
+        (9_000, "LINSERT list BEFORE none e"),
+        (9_000, "SADD set x*100000"),
+        (1, &format!("SSCAN long 0 MATCH {pattern}")),
+    ] {
+        let mut all = steps(1, |_| "SET marker 1".to_owned());
+        match line.contains("{}") {
+            true => all.extend(steps(count, |at| line.replace("{}", &format!("k{at}")))),
+            false => all.extend(vec![parse(line, 7).0.unwrap(); count]),
+        }
+        assert_eq!(within_budget(&mut state, transaction(all)), too_costly(), "{line:.40}");
+        let marker = keyspace::find(&state.tables, state.now, (&acme(), 0), b"marker").unwrap();
+        assert!(marker.is_none(), "{line:.40}");
+    }
+}
+
+#[test]
+fn the_longest_transactions_of_ordinary_commands_fit() {
+    let mut state = state();
+    for (count, line) in [
+        (10_000, "SET session:{} x*30 EX 100"),
+        (10_000, "EXPIRE session:{} 200"),
+        (10_000, "SADD set member{}"),
+        (10_000, "SREM set member{}"),
+        (10_000, "ZADD sorted {} m{}"),
+        (10_000, "RPUSH list element{}"),
+        (10_000, "HINCRBY hash field 1"),
+        (10_000, "HINCRBYFLOAT hash sum 0.25"),
+        (10_000, "HSET hash f{} v"),
+        (10_000, "EXPIRE hash 1{}"),
+        (100, "ZREMRANGEBYSCORE sorted -inf {}"),
+        (100, "ZRANK sorted m5000"),
+    ] {
+        succeeds(&mut state, steps(count, |at| line.replace("{}", &at.to_string())));
+    }
+    for part in 0..10 {
+        succeeds(&mut state, steps(1_000, |at| format!("SET s{part}:{at} x*4000 EX 100")));
+    }
+    let all = words(9_999, |at| format!("s{}:{}", at / 1_000, at % 1_000));
+    succeeds(&mut state, steps(1, |_| format!("DEL {all}")));
+}
+
+#[test]
+fn a_read_is_refused_like_a_write() {
+    let state = with_full_keys();
+    let read = |steps: &[KeyCommand], whole| {
+        keyspace::answer(&state.tables, state.now, (&acme(), 0), steps, whole).map_err(drop)
+    };
+    let scan = steps(1, |_| format!("SSCAN long 0 MATCH *{}b", "a".repeat(125_000)));
+    assert_eq!(read(&scan, false), Ok(vec![KeyError::TooCostly.into()]));
+    let ranks = steps(9_000, |_| "ZRANK sorted m5".to_owned());
+    assert_eq!(read(&ranks, true), Err(()));
+    assert!((1..100).contains(&read(&ranks, false).unwrap().len()), "a pipeline goes on later");
+}
+
+#[test]
+fn older_levels_have_no_budget() {
+    let mut state = State::new();
+    state.ask(Operation::RaiseLevel(Level::OF_LASTING_REVOCATIONS)).unwrap();
+    state.ask(transaction(steps(1, |_| "SET text x*250000".to_owned()))).unwrap();
+    let copies = transaction(steps(40, |at| format!("COPY text {at} REPLACE")));
+    let report = apply(&mut state, vec![copies.clone(), copies]);
+    assert!(report.outcomes.len() == 2 && report.outcomes.iter().all(Result::is_ok));
+}
+
+#[test]
+fn an_entry_ends_when_its_budget_is_spent_but_holds_a_full_batch_of_logins() {
+    let mut state = state();
+    let write = |at| transaction(steps(1, |_| format!("SETRANGE k{at} 250000 x")));
+    let report = apply(&mut state, (0..1_000).map(write).collect());
+    let applied = report.outcomes.len();
+    assert!((2..20).contains(&applied), "{applied}");
+    let exists = |at: usize| {
+        let name = format!("k{at}");
+        keyspace::find(&state.tables, state.now, (&acme(), 0), name.as_bytes()).unwrap().is_some()
+    };
+    assert!(exists(applied - 1) && !exists(applied));
+
+    let logins = (0..limits::BATCH_COMMANDS_MAX as u64).map(|at| {
+        family(|new| (new.family, new.payload) = (FamilyId(number(at)), vec![0; 500].into()))
+    });
+    let report = apply(&mut state, logins.collect());
+    assert_eq!((report.outcomes.len(), report.work), (limits::BATCH_COMMANDS_MAX, Work::NONE));
+}
+
+const LARGE_FAMILIES: u64 = 300;
+
+fn grant() -> GrantId {
+    GrantId::new("grant").unwrap()
+}
+
+/// A state in which alice has many families of one grant, each with the largest payload.
+fn with_large_families() -> State {
+    let mut state = state();
+    for at in 0..LARGE_FAMILIES {
+        let new = family(|new| {
+            (new.family, new.grant) = (FamilyId(number(at)), Some(grant()));
+            new.payload = vec![0; limits::PAYLOAD_BYTES_MAX].into();
+        });
+        state.ask(new).unwrap();
+    }
+    state
+}
+
+fn active_families(state: &State) -> u64 {
+    let view = |at| read::family(&state.tables, state.now, &acme(), FamilyId(number(at)));
+    (0..LARGE_FAMILIES).filter(|at| view(*at).is_ok_and(|it| it.dead.is_none())).count() as u64
+}
+
+/// Repeats a step until it reports that there is no more. Returns the number of steps.
+fn finish(state: &mut State, step: &Operation) -> usize {
+    for steps in 1..1_000 {
+        state.now = state.now.plus(DurationMs(1));
+        match within_budget(state, step.clone()).unwrap() {
+            Done::Swept { more: true, .. } | Done::Collected { more: true, .. } => {}
+            _ => return steps,
+        }
+    }
+    panic!("{step:?} makes no progress");
+}
+
+#[test]
+fn a_cap_that_would_evict_too_much_is_refused_and_evicts_nothing() {
+    let mut state = with_large_families();
+    let cap = FamilyCap { max: 1, scope: CapScope::Subject, policy: CapPolicy::EvictOldest };
+    assert_eq!(within_budget(&mut state, family(|new| new.cap = Some(cap))), too_costly());
+    assert_eq!(active_families(&state), LARGE_FAMILIES);
+}
+
+#[test]
+fn a_grant_of_large_families_is_revoked_whole_and_watchers_learn_of_each() {
+    let mut state = with_large_families();
+    let report = apply(
+        &mut state,
+        vec![Operation::RevokeGrant(RevokeGrant { grant: grant(), reason: None }.into())],
+    );
+    assert!(report.outcomes[0].is_ok() && report.work <= Work::COMMAND + Work::STEP);
+    let revoked = |event: &&Event| matches!(event.kind, EventKind::FamilyRevoked { .. });
+    assert_eq!(report.events.iter().filter(revoked).count() as u64, LARGE_FAMILIES);
+    assert_eq!(active_families(&state), 0);
+}
+
+#[test]
+fn sweeps_over_large_families_take_small_steps_and_miss_none() {
+    let mut state = with_large_families();
+    state.now = state.now.plus(DurationMs(1));
+    let matching = Criteria { created_before: Some(state.now), ..Criteria::default() };
+    state
+        .ask(Operation::RevokeWhere(
+            RevokeWhere { matching, except: Except::default(), reason: None }.into(),
+        ))
+        .unwrap();
+    let revocation = state.machine.meta().position;
+    let step = SweepRevocation { tenant: acme(), revocation, rows_max: 1_000 };
+    assert!(finish(&mut state, &Operation::SweepRevocation(step)) > 10);
+    assert_eq!(active_families(&state), 0);
+
+    state.now = state.now.plus(DurationMs(3 * limits::FAMILY_LIFETIME_MAX.0));
+    // A sweep does nothing soon after a jump of the clock.
+    state.ask(Operation::DigestAt).unwrap();
+    state.now = state.now.plus(limits::RETENTION);
+    assert!(finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 1);
+    assert!(state.tables.rows().all(|(_, row)| row.len() < limits::PAYLOAD_BYTES_MAX));
+}
+
+#[test]
+fn listings_and_counts_find_everything_with_the_smallest_budget() {
+    let state = with_large_families();
+    let subject = Some(SubjectId::new("alice").unwrap());
+    let query = FamilyQuery { subject: subject.clone(), ..FamilyQuery::default() };
+    let (mut listed, mut after) = (0, None);
+    loop {
+        let budget = Budget::new(Work::NONE);
+        let rows = Metered::new(&state.tables, &budget);
+        let slice = read::families(&rows, state.now, &acme(), &query, after, 32).unwrap();
+        assert!(slice.families.len() <= 1);
+        (listed, after) = (listed + slice.families.len() as u64, slice.next);
+        if after.is_none() {
+            break;
+        }
+    }
+    let matching = Criteria { subject, ..Criteria::default() };
+    let mut walk = MatchWalk::new(matching, Counted::Would(Except::default()));
+    let mut looks = std::iter::repeat_with(|| {
+        let budget = Budget::new(Work::NONE);
+        walk.look(&Metered::new(&state.tables, &budget), state.now, &acme(), 32).unwrap()
+    });
+    let count = looks.by_ref().take(1_000).flatten().next().unwrap();
+    assert_eq!((listed, count.families, count.exact), (LARGE_FAMILIES, LARGE_FAMILIES, true));
+}
+
+const LARGE_RECORDS: u64 = 600;
+
+fn kind() -> RecordKind {
+    RecordKind::new("large").unwrap()
+}
+
+fn key(at: u64) -> KeyDigest {
+    KeyDigest(number(at))
+}
+
+/// A state with many records of the largest size under one index key.
+fn with_large_records() -> State {
+    let mut state = state();
+    let value = Bytes::from(vec![0; limits::RECORD_VALUE_BYTES_MAX]);
+    for at in 0..LARGE_RECORDS {
+        let new = PutRecord {
+            kind: kind(),
+            key: key(at),
+            when: PutWhen::Absent,
+            value: value.clone(),
+            lifetime: None,
+            index: vec![key(0)],
+            roots: RecordRoots::default(),
+            family: None,
+            preconditions: Vec::new(),
+            authenticated_at: None,
+            ends_at: None,
+            idle: None,
+            made_from: None,
+            created: None,
+        };
+        state.ask(new.into()).unwrap();
+    }
+    state
+}
+
+#[test]
+fn large_records_are_refused_in_bulk_and_removed_in_steps() {
+    let mut state = with_large_records();
+    let budget = Budget::new(Work::COMMAND);
+    let rows = Metered::new(&state.tables, &budget);
+    let newest = read::newest_record(&rows, state.now, &acme(), &kind(), &key(0));
+    assert_eq!(newest.unwrap_err().refusal().unwrap(), too_costly().unwrap_err());
+
+    let update = |at| {
+        let touch = UpdateRecord::touch(kind(), key(at));
+        Part::UpdateRecord(UpdateRecord { lifetime: Some(DurationMs(60_000)), ..touch }.into())
+    };
+    let then = (0..limits::TRANSACTION_OPERATIONS_MAX as u64).map(update).collect();
+    let all = Transact { compare: Vec::new(), then, otherwise: Vec::new() };
+    assert_eq!(within_budget(&mut state, Operation::Transact(all.into())), too_costly());
+    let first = read::record(&state.tables, state.now, &acme(), &kind(), &key(0)).unwrap();
+    assert_eq!(first.version, 1);
+
+    state.ask(DeleteRecords { kind: kind(), index: key(0) }.into()).unwrap();
+    assert!(finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 10);
+    assert!(state.tables.rows().all(|(_, row)| row.len() < limits::RECORD_VALUE_BYTES_MAX));
+}
+
+#[test]
+fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
+    let mut state = with_full_keys();
+    for part in 0..20 {
+        succeeds(&mut state, steps(10, |at| format!("COPY text {part}:{at}")));
+    }
+    let budget = Budget::new(Work::COMMAND);
+    let rows = Metered::new(&state.tables, &budget);
+    let guard = keyspace::guard(&rows, state.now, (&acme(), 0), b"list").unwrap();
+    assert!(budget.spent() < Work::built(28_000));
+    let guards = vec![guard; 1_000];
+    let run = RunKeys { db: 0, guards, steps: Vec::new(), whole: true, owners: Vec::new() };
+    assert_eq!(within_budget(&mut state, Operation::RunKeys(Box::new(run))), too_costly());
+
+    succeeds(&mut state, steps(1, |_| "FLUSHDB".to_owned()));
+    assert!(finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 3);
+    assert!(state.tables.rows().all(|(_, row)| row.len() < 50_000));
+}
