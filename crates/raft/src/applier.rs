@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use jeton_core::budget::Work;
 use jeton_core::codec;
 use jeton_core::command::{Command, Entry as CoreEntry};
 use jeton_core::ids::{DurationMs, LeaseMs, LogIndex, Position, SubjectId, TenantId};
@@ -147,15 +148,15 @@ impl Applier {
     fn apply_chunk(&mut self, chunk: Chunk) -> io::Result<()> {
         self.long = self.long.saturating_sub(chunk.len() as u32);
         for (entry, responder) in chunk {
-            let replies = self.apply(entry, responder.is_some())?;
+            let applied = self.apply(entry, responder.is_some())?;
             if let Some(responder) = responder {
-                responder.send(Applied { replies });
+                responder.send(applied);
             }
         }
         Ok(())
     }
 
-    fn apply(&mut self, mut entry: Entry, wanted: bool) -> io::Result<Vec<Reply>> {
+    fn apply(&mut self, mut entry: Entry, wanted: bool) -> io::Result<Applied> {
         let mut changes = self.state.begin().map_err(io::Error::other)?;
         let mut out = EntryOutput::new(self.events.clone(), wanted, false);
         let marker = self.evaluate(&mut changes, &mut entry, &mut out)?;
@@ -169,15 +170,15 @@ impl Applier {
     /// up, and the thread applies it from the start.
     pub(crate) fn apply_short(&mut self, chunk: &mut Chunk) -> io::Result<()> {
         while let Some((entry, responder)) = chunk.front_mut() {
-            let Some(replies) = self.try_apply(entry, responder.is_some())? else { break };
+            let Some(applied) = self.try_apply(entry, responder.is_some())? else { break };
             if let Some((_, Some(responder))) = chunk.pop_front() {
-                responder.send(Applied { replies });
+                responder.send(applied);
             }
         }
         Ok(())
     }
 
-    fn try_apply(&mut self, entry: &mut Entry, wanted: bool) -> io::Result<Option<Vec<Reply>>> {
+    fn try_apply(&mut self, entry: &mut Entry, wanted: bool) -> io::Result<Option<Applied>> {
         if self.is_ahead || self.long > 0 || !is_short(entry)? {
             return Ok(None);
         }
@@ -232,8 +233,8 @@ impl Applier {
     }
 
     /// Publishes what came of an entry whose rows are visible now. Returns the replies.
-    fn publish_entry(&self, id: LogId, out: EntryOutput) -> Vec<Reply> {
-        let EntryOutput { replies, digest, notices, lease_due, raised, .. } = out;
+    fn publish_entry(&self, id: LogId, out: EntryOutput) -> Applied {
+        let EntryOutput { replies, costly, digest, notices, lease_due, raised, .. } = out;
         self.progress.commands.fetch_add(out.commands as u64, Ordering::Relaxed);
         if let (true, Some(events)) = (raised, &self.events) {
             events.visible();
@@ -258,7 +259,7 @@ impl Applier {
                 sink.login(&tenant, &subject, event);
             }
         }
-        replies
+        Applied { replies, costly }
     }
 
     fn marker(&self, id: &LogId) -> Marker {
@@ -330,6 +331,7 @@ fn is_short(entry: &mut Entry) -> io::Result<bool> {
 struct EntryOutput {
     wanted: bool,
     replies: Vec<Reply>,
+    costly: Vec<(usize, Work)>,
     commands: usize,
     digest: Option<(Position, StateDigest)>,
     notices: Vec<LeaseNotice>,
@@ -359,6 +361,10 @@ impl Replies for EntryOutput {
     fn reply(&mut self, place: usize, reply: Reply) {
         debug_assert_eq!(place, self.replies.len(), "replies come in the order of the commands");
         self.replies.push(reply);
+    }
+
+    fn costly(&mut self, place: usize, work: Work) {
+        self.costly.push((place, work));
     }
 
     fn digest(&mut self, position: Position, digest: StateDigest) {

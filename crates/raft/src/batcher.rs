@@ -2,14 +2,16 @@
 //! follower it forwards them.
 //!
 //! Only the leader forms batches. A batch starts when fewer than two are in flight, or when a full
-//! one waits (up to 32, for distant quorums). Commands that arrive meanwhile fill the next one. So
-//! the sync and the round trip in progress set the pace, not a timer. Replies go from the applying
-//! thread directly into the callers' sinks.
+//! one waits and applying keeps up (up to 32, for distant quorums). Commands that arrive meanwhile
+//! fill the next one. So the sync and the round trip in progress set the pace, and a revocation
+//! finds little work ahead of it. Replies go from the applying thread directly into the callers'
+//! sinks.
 //!
 //! What can go wrong with a batch, and the result for its callers:
 //!
 //! | openraft's answer | the batch was | its commands |
 //! |---|---|---|
+//! | fewer replies than commands | applied until its budget was spent | that remain wait again |
 //! | `ForwardToLeader` (also a fresh leader before its first quorum) | not proposed | wait again |
 //! | `LogEntryDiscarded` | perhaps proposed | are proposed again under their request ids |
 //! | none, the callback is dropped | perhaps proposed | are answered: outcome unknown |
@@ -20,8 +22,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use jeton_core::budget::Work;
+use jeton_core::codec;
 use jeton_core::command::Entry as CoreEntry;
-use jeton_core::{codec, limits};
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
@@ -32,12 +36,17 @@ use crate::engine::Engine;
 use crate::errors::ProposeError;
 use crate::forwarding::Link;
 use crate::leadership::{Health, Leadership, Role};
+use crate::pacing::WorkTicket;
 use crate::types::{Applied, Callback, Proposal, TypeConfig};
 
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
-/// How often deadlines are checked while commands wait.
+/// Shortest time between two further batches: enough to notice that applying falls behind.
+const BATCHES_APART: Duration = Duration::from_millis(2);
+/// How often deadlines and debts are checked while commands wait.
 const TICK: Duration = Duration::from_millis(20);
+/// How long a caller waits before it repeats a costly command that has waited too long.
+const SHED_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after the leader, or openraft, turned commands away.
 const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(5);
 /// Batches that were proposed and are not answered yet.
@@ -49,6 +58,7 @@ pub(crate) struct OpenBatches {
 
 struct Batch {
     waiting: Mutex<Vec<Option<Waiting>>>,
+    tickets: Vec<WorkTicket>,
     earliest: Instant,
 }
 
@@ -67,6 +77,7 @@ impl OpenBatches {
         let earliest = waiting.iter().map(|it| it.deadline).min();
         let batch = Arc::new(Batch {
             earliest: earliest.unwrap_or_else(Instant::now),
+            tickets: waiting.iter().map(WorkTicket::of).collect(),
             waiting: Mutex::new(waiting.into_iter().map(Some).collect()),
         });
         let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -115,15 +126,28 @@ impl Completion {
         self.close();
     }
 
-    fn reply(&self, applied: Applied) {
-        let slots = std::mem::take(&mut *self.batch.waiting.lock());
-        debug_assert_eq!(slots.len(), applied.replies.len(), "one reply for each command");
-        let mut replies = applied.replies.into_iter();
-        for slot in slots {
-            let result =
-                replies.next().ok_or(ProposeError::Unknown { why: "the reply is missing" });
+    fn reply(&self, Applied { replies, costly }: Applied) {
+        self.settle_work(replies.len(), &costly);
+        let mut slots = std::mem::take(&mut *self.batch.waiting.lock()).into_iter();
+        for (reply, slot) in replies.into_iter().zip(slots.by_ref()) {
             if let Some(waiting) = slot {
-                self.engine.answer(waiting, result);
+                self.engine.answer(waiting, Ok(reply));
+            }
+        }
+        if slots.len() > 0 {
+            self.engine.queue.give_back(slots.flatten().collect());
+        }
+    }
+
+    /// Accounts for the work of the commands that were costly, or were expected to be.
+    fn settle_work(&self, applied: usize, costly: &[(usize, Work)]) {
+        let mut costly = costly.iter().peekable();
+        for (place, ticket) in self.batch.tickets.iter().enumerate() {
+            let work = costly.next_if(|(at, _)| *at == place).map(|(_, work)| *work);
+            if work.is_some() || ticket.is_prepaid() {
+                self.engine
+                    .queue
+                    .settle(ticket, (place < applied).then(|| work.unwrap_or_default()));
             }
         }
     }
@@ -156,6 +180,8 @@ impl Drop for Completion {
 struct Pump {
     /// The term that this node leads in.
     leading: Option<u64>,
+    /// When the last batch started.
+    launched_at: Option<Instant>,
     link: Option<Link>,
     /// Streams to former leaders that still owe answers, and when those leaders were replaced.
     draining: Vec<(Instant, Link)>,
@@ -218,7 +244,7 @@ impl Engine {
                     self.digests.lock().clear();
                     pump.leading = Some(leadership.term);
                 }
-                self.propose_waiting().await;
+                self.propose_waiting(pump).await;
             }
             Role::Follower { leader, member } => {
                 self.turn_away_foreign();
@@ -265,23 +291,36 @@ impl Engine {
         }
     }
 
-    async fn propose_waiting(self: &Arc<Self>) {
+    /// Whether one more full batch may start. It only helps while entries wait for the network. If
+    /// they wait to be applied, it would just be in the way of later revocations.
+    fn has_room_for_further_batch(&self, pump: &Pump) -> bool {
+        let committed = self.raft.metrics().borrow_watched().local_committed.map(|id| id.index());
+        pump.launched_at.is_none_or(|at| at.elapsed() >= BATCHES_APART)
+            && committed.unwrap_or_default() <= *self.progress.applied.borrow() + 1
+    }
+
+    async fn propose_waiting(self: &Arc<Self>, pump: &mut Pump) {
         loop {
             let (waiting, full) = self.queue.waiting();
             let in_flight = self.queue.in_flight.load(Ordering::Acquire);
-            let starts = in_flight < BATCHES_MIN || (full && in_flight < BATCHES_MAX);
+            let starts = in_flight < BATCHES_MIN
+                || (full && in_flight < BATCHES_MAX && self.has_room_for_further_batch(pump));
             if waiting == 0 || !starts || self.turned_away.load(Ordering::Acquire) {
                 return;
             }
             let now = Instant::now();
             // The voters report as soon as they know this leader, and that wakes the pump.
             let Some(stamp) = self.stamp(now) else { return };
-            let batch = self.queue.take(limits::BATCH_COMMANDS_MAX, limits::BATCH_BYTES_MAX);
+            let (batch, shed) = self.queue.take_paced(now);
+            for waiting in shed {
+                self.answer(waiting, Err(ProposeError::Overloaded { retry_after: SHED_PAUSE }));
+            }
             if batch.is_empty() {
                 return;
             }
             let batch = self.with_room(batch);
             if !batch.is_empty() {
+                pump.launched_at = Some(now);
                 self.launch(batch, stamp).await;
             }
         }

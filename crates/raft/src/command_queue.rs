@@ -1,19 +1,21 @@
 //! The queue in which a node's commands wait until it proposes or forwards them.
 //!
-//! Revocations come first. All other commands take turns by origin, tenant and caller, so no tenant
-//! or caller can starve another or get its commands shed. When the queue is full, a caller that
-//! holds less than its share still finds room.
+//! Commands wait in [lanes](lanes), so no tenant or caller can starve another or get its commands
+//! shed. When the queue is full, a caller that holds less than its share still finds room.
 //!
 //! Equal rotations (same tenant, token, client and bindings) wait for the first of them instead of
 //! entering the queue. Once that one is applied, a read decides the others. A command that was not
 //! proposed returns to the front of the queue. No command is answered twice.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+mod lanes;
+
+use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use jeton_core::budget::Work;
 use jeton_core::codec::Needs;
 use jeton_core::command::{Binding, Command, Operation, Presented, PresentedToken};
 use jeton_core::ids::{ClientId, DurationMs, TenantId};
@@ -26,14 +28,15 @@ use tokio::time::Instant;
 
 use crate::config::millis;
 use crate::errors::ProposeError;
+use crate::pacing::WorkTicket;
 use crate::types::NodeId;
+use lanes::Lanes;
 
-/// Commands that may wait. Revocations may exceed it, and so may lanes that hold less than their
-/// share.
+/// Commands that may wait. Lanes that hold less than their share may exceed it.
 const QUEUE_COMMANDS_MAX: usize = 65_536;
 /// Bytes that may wait.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Revocations and lanes below their share are shed only beyond this many times the limits.
+/// Lanes below their share are shed only beyond this many times the limits.
 const RESERVE: usize = 2;
 /// A batch starts whenever fewer than this many are in flight.
 pub(crate) const BATCHES_MIN: usize = 2;
@@ -75,6 +78,8 @@ pub(crate) struct Waiting {
     pub(crate) group: Option<RotationKey>,
     /// The command was sent before, and the outcome is unknown.
     pub(crate) in_doubt: bool,
+    /// The work that its tenant has paid for when it was taken into a batch.
+    pub(crate) prepaid: Work,
 }
 
 impl Waiting {
@@ -88,8 +93,21 @@ impl Waiting {
         let Needs { bytes, level } = Needs::of(&command);
         let bytes = bytes + WAITING_BYTES;
         let (since, caller) = (Instant::now(), sink.caller());
-        let (group, in_doubt) = (None, false);
-        Self { command, bytes, level, since, deadline, tag, sink, origin, caller, group, in_doubt }
+        let (group, in_doubt, prepaid) = (None, false, Work::NONE);
+        Self {
+            command,
+            bytes,
+            level,
+            since,
+            deadline,
+            tag,
+            sink,
+            origin,
+            caller,
+            group,
+            in_doubt,
+            prepaid,
+        }
     }
 
     /// Answers the caller. A command in doubt may have taken effect at an earlier attempt. So a
@@ -178,22 +196,10 @@ pub(crate) fn is_urgent(command: &Command) -> bool {
     )
 }
 
-type LaneKey = (Option<NodeId>, u64, Option<TenantId>);
-
-fn lane_of(waiting: &Waiting) -> LaneKey {
-    (waiting.origin, waiting.caller, waiting.command.tenant.clone())
-}
-
 #[derive(Default)]
 struct Queue {
-    urgent: VecDeque<Waiting>,
-    /// There are few lanes, and every command looks one up: comparing is faster than hashing.
-    lanes: BTreeMap<LaneKey, VecDeque<Waiting>>,
-    /// Lanes that hold commands, in the order of their turns.
-    ring: VecDeque<LaneKey>,
+    lanes: Lanes,
     groups: HashMap<RotationKey, Vec<Waiting>>,
-    len: usize,
-    bytes: usize,
     /// Number of commands in groups, and their bytes.
     grouped: usize,
     grouped_bytes: usize,
@@ -259,27 +265,27 @@ impl CommandQueue {
         self.more.notify_one();
     }
 
-    /// Takes the next batch: at most `commands_max` commands and about `bytes_max` bytes, at least
-    /// one.
+    /// Takes the next commands to forward: at most `commands_max` and about `bytes_max` bytes, at
+    /// least one.
     pub(crate) fn take(&self, commands_max: usize, bytes_max: usize) -> Vec<Waiting> {
-        let mut queue = self.queue.lock();
-        let mut batch = Vec::with_capacity(queue.len.min(commands_max));
-        let mut bytes = 0;
-        while batch.len() < commands_max {
-            let Some(next) = queue.peek_bytes() else { break };
-            if !batch.is_empty() && bytes + next > bytes_max {
-                break;
-            }
-            bytes += next;
-            batch.extend(queue.pop());
-        }
-        batch
+        self.queue.lock().lanes.take(commands_max, bytes_max)
+    }
+
+    /// Takes the next batch to propose, which may be empty while costly commands wait. Also returns
+    /// the costly commands that have waited too long, and must be refused.
+    pub(crate) fn take_paced(&self, now: Instant) -> (Vec<Waiting>, Vec<Waiting>) {
+        self.queue.lock().lanes.take_paced(now)
+    }
+
+    /// Accounts for the work of a proposed command; `None` if it was not applied.
+    pub(crate) fn settle(&self, ticket: &WorkTicket, work: Option<Work>) {
+        self.queue.lock().lanes.pacer.settle(ticket, work, Instant::now());
     }
 
     /// Number of waiting commands, and whether they fill a batch.
     pub(crate) fn waiting(&self) -> (usize, bool) {
         let queue = self.queue.lock();
-        (queue.len, queue.is_full())
+        (queue.lanes.len, queue.is_full())
     }
 
     /// Takes out the equal rotations that waited for one that now has an answer, or will never get
@@ -348,100 +354,42 @@ impl Queue {
             return Err(ProposeError::TooLarge { bytes, max });
         }
         let is_full = |times| {
-            self.len + self.grouped >= QUEUE_COMMANDS_MAX * times
-                || self.bytes + self.grouped_bytes >= QUEUE_BYTES_MAX * times
+            self.lanes.len + self.grouped >= QUEUE_COMMANDS_MAX * times
+                || self.lanes.bytes + self.grouped_bytes >= QUEUE_BYTES_MAX * times
         };
-        let is_spared = || is_urgent(&waiting.command) || self.has_less_than_share(waiting, equals);
+        // A rotation that waits for an equal one is in no lane.
+        let is_spared = || {
+            !equals.is_some_and(|key| self.groups.contains_key(key))
+                && self.lanes.has_less_than_share(waiting, QUEUE_COMMANDS_MAX, QUEUE_BYTES_MAX)
+        };
         if is_full(1) && (is_full(RESERVE) || !is_spared()) {
             return Err(ProposeError::Overloaded { retry_after: Duration::from_millis(100) });
         }
         Ok(())
     }
 
-    /// Whether the command's lane holds less than an equal share. A rotation that waits for an
-    /// equal one is in no lane.
-    fn has_less_than_share(&self, waiting: &Waiting, equals: Option<&RotationKey>) -> bool {
-        let held = self.lanes.get(&lane_of(waiting)).map_or(0, VecDeque::len);
-        !equals.is_some_and(|key| self.groups.contains_key(key))
-            && held < QUEUE_COMMANDS_MAX / (self.lanes.len() + 1)
-    }
-
     fn is_full(&self) -> bool {
-        self.len >= limits::BATCH_COMMANDS_MAX || self.bytes >= limits::BATCH_BYTES_MAX
+        self.lanes.len >= limits::BATCH_COMMANDS_MAX || self.lanes.bytes >= limits::BATCH_BYTES_MAX
     }
 
     fn note_deadline(&mut self, deadline: Instant) {
         self.earliest = Some(self.earliest.map_or(deadline, |earliest| earliest.min(deadline)));
     }
 
-    fn lane(&mut self, waiting: &Waiting) -> &mut VecDeque<Waiting> {
-        let lane = self.lanes.entry(lane_of(waiting)).or_insert_with_key(|key| {
-            self.ring.push_back(key.clone());
-            VecDeque::new()
-        });
-        self.len += 1;
-        self.bytes += waiting.bytes;
-        lane
-    }
-
     fn put_back(&mut self, waiting: Waiting) {
         self.note_deadline(waiting.deadline);
-        if is_urgent(&waiting.command) {
-            self.count_urgent(&waiting);
-            self.urgent.push_back(waiting);
-        } else {
-            self.lane(&waiting).push_back(waiting);
-        }
+        self.lanes.push_back(waiting);
     }
 
     fn put_front(&mut self, waiting: Waiting) {
         self.note_deadline(waiting.deadline);
-        if is_urgent(&waiting.command) {
-            self.count_urgent(&waiting);
-            self.urgent.push_front(waiting);
-        } else {
-            self.lane(&waiting).push_front(waiting);
-        }
-    }
-
-    fn count_urgent(&mut self, waiting: &Waiting) {
-        self.len += 1;
-        self.bytes += waiting.bytes;
-    }
-
-    fn peek_bytes(&self) -> Option<usize> {
-        let next = match self.urgent.front() {
-            Some(next) => Some(next),
-            None => self.lanes.get(self.ring.front()?)?.front(),
-        };
-        next.map(|waiting| waiting.bytes)
-    }
-
-    fn pop(&mut self) -> Option<Waiting> {
-        let waiting = match self.urgent.pop_front() {
-            Some(waiting) => waiting,
-            None => {
-                let key = self.ring.pop_front()?;
-                let lane = self.lanes.get_mut(&key)?;
-                let waiting = lane.pop_front()?;
-                // Empty lanes are removed, so that former callers cost nothing.
-                if lane.is_empty() {
-                    self.lanes.remove(&key);
-                } else {
-                    self.ring.push_back(key);
-                }
-                waiting
-            }
-        };
-        self.len -= 1;
-        self.bytes -= waiting.bytes;
-        Some(waiting)
+        self.lanes.push_front(waiting);
     }
 
     fn drain_where(&mut self, goes: impl Fn(&Waiting) -> bool, out: &mut Vec<Waiting>) {
-        let mut kept = Vec::with_capacity(self.len);
+        let mut kept = Vec::with_capacity(self.lanes.len);
         let mut leaderless = Vec::new();
-        while let Some(mut waiting) = self.pop() {
+        for mut waiting in self.lanes.take(usize::MAX, usize::MAX) {
             if goes(&waiting) {
                 leaderless.extend(waiting.group.take());
                 out.push(waiting);
@@ -534,6 +482,87 @@ mod tests {
         queue.push(waiting(revoke, 100, LONG), true);
         assert_eq!(tags(&queue.take(10, usize::MAX)), [100, 0, 9, 1, 2, 3]);
         assert_eq!(queue.waiting().0, 0);
+    }
+
+    fn revocation(of: &str) -> Command {
+        let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
+        named(tenant(of), Operation::RevokeFamily(revoke))
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_revocations_neither_delays_nor_sheds_those_of_another_tenant() {
+        let (queue, answers) = (CommandQueue::default(), Arc::<Answers>::default());
+        for (of, count) in [("loud", RESERVE * QUEUE_COMMANDS_MAX), ("quiet", 1)] {
+            answers.0.lock().clear();
+            for _ in 0..count {
+                let mut next = waiting(revocation(of), count as u64, LONG);
+                next.sink = answers.clone();
+                queue.push(next, true);
+            }
+        }
+        assert!(answers.0.lock().is_empty());
+        assert_eq!(tags(&queue.take(2, usize::MAX))[1], 1);
+    }
+
+    #[tokio::test]
+    async fn a_caller_of_large_commands_leaves_room_for_others() {
+        let (queue, answers) = (CommandQueue::default(), Arc::<Answers>::default());
+        for tag in 0..1_000 {
+            let mut large = asked_by(1, tag, &answers);
+            large.bytes = COMMAND_BYTES_MAX;
+            queue.push(large, false);
+        }
+        assert!(!std::mem::take(&mut *answers.0.lock()).is_empty());
+        queue.push(asked_by(2, 0, &answers), false);
+        assert!(answers.0.lock().is_empty());
+    }
+
+    /// A queue in which the rotations of "loud" have just spent a whole budget, with three more.
+    fn after_costly_rotation() -> CommandQueue {
+        let queue = CommandQueue::default();
+        for tag in 0..3 {
+            queue.push(waiting(rotation("loud", tag), u64::from(tag), LONG), true);
+        }
+        queue.settle(&WorkTicket::of(&waiting(rotation("loud", 9), 9, LONG)), Some(Work::COMMAND));
+        queue
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn costly_commands_wait_for_the_debt_of_their_tenant_and_come_last() {
+        let (queue, now) = (after_costly_rotation(), Instant::now());
+        queue.push(waiting(rotation("quiet", 7), 7, LONG), true);
+        queue.push(waiting(revocation("loud"), 8, LONG), true);
+        assert_eq!(tags(&queue.take_paced(now).0), [8, 7]);
+        assert!(queue.take_paced(now).0.is_empty());
+
+        let later = now + Duration::from_secs(1);
+        queue.push(waiting(rotation("quiet", 6), 6, LONG), true);
+        assert_eq!(tags(&queue.take_paced(later).0), [6, 0]);
+        assert!(queue.take_paced(later).0.is_empty(), "its estimate is paid in advance");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commands_that_turn_out_cheap_soon_wait_no_more() {
+        let queue = after_costly_rotation();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        for tag in 3..100 {
+            queue.push(waiting(rotation("loud", tag), u64::from(tag), LONG), true);
+        }
+        let mut rounds = 0;
+        while queue.waiting().0 > 0 {
+            for taken in queue.take_paced(Instant::now()).0 {
+                queue.settle(&WorkTicket::of(&taken), Some(Work::NONE));
+            }
+            rounds += 1;
+            assert!(rounds < 12);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn costly_commands_are_refused_before_their_callers_give_up() {
+        let queue = after_costly_rotation();
+        let (batch, shed) = queue.take_paced(Instant::now() + Duration::from_secs(4));
+        assert_eq!((tags(&batch), tags(&shed)), (vec![0], vec![1, 2]));
     }
 
     /// A rotation of the tenant "a", submitted by `caller`.

@@ -47,7 +47,10 @@ pub enum ProposeError {
     )]
     BeyondLevel { needed: Level, in_force: Level },
     /// Too many commands wait; this one was not proposed. Try again after this time.
-    #[error("too many commands are waiting; this one was not proposed")]
+    #[error(
+        "too many commands are waiting, or too many costly ones of this tenant; this one was not \
+         proposed: send fewer at once"
+    )]
     Overloaded { retry_after: Duration },
     /// The leader's disk is full, or those of too many voters. The command was not proposed.
     /// Revocations are still accepted.

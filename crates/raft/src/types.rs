@@ -118,11 +118,13 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// The result of an applied entry: one reply for each command, if a caller waits for them.
+/// The result of an applied entry: one reply for each applied command, if a caller waits for them.
 #[derive(Debug, Default)]
 pub struct Applied {
     /// Replies in the order of the commands.
     pub replies: Vec<Reply>,
+    /// The places of the costly commands, in order, with their work.
+    pub costly: Vec<(usize, jeton_core::budget::Work)>,
 }
 
 /// Receives the outcome of a write from openraft: a closure, called on the applying thread. Dropped

@@ -80,7 +80,7 @@ pub(crate) struct Dispatcher {
     limits: Arc<Limits>,
     keys: Arc<KeyCache>,
     lock_waiters: Arc<LockWaiters>,
-    reader: Arc<Reader>,
+    pub(crate) reader: Arc<Reader>,
     responses: ResponseWriter,
     outstanding: Gauge,
     draining: AtomicBool,
@@ -101,7 +101,12 @@ impl Dispatcher {
     ) -> Arc<Self> {
         let keys = Arc::new(KeyCache::new(node.clone()));
         let (lock_waiters, feeds) = (events.lock_waiters.clone(), events.feeds.clone());
-        let reader = Reader { keys: keys.clone(), lock_waiters: lock_waiters.clone() };
+        let reader = Reader {
+            keys: keys.clone(),
+            lock_waiters: lock_waiters.clone(),
+            pacer: Arc::default(),
+            over_limit: Arc::clone(&metrics.over_limit),
+        };
         let node_account = metrics.limit.get().map(|limit| Arc::clone(&limit.node));
         let (of_node, latencies) = (node_account.unwrap_or_default(), metrics.latencies.clone());
         let outstanding = Gauge { node: of_node, latencies };
@@ -215,7 +220,7 @@ impl Dispatcher {
         let until = received + CATCH_UP;
         let (kind, own) = (Kind::Validate, Arc::clone(caller));
         let call = Call { tag: 0, kind, received, deadline: until, caller: own };
-        let slot = caller.open(call.pending(Needs::Nothing));
+        let slot = caller.open(call.pending(Arc::default()));
         let bytes = |it: &v1::Operation| it.encoded_len() + size_of::<v1::Operation>();
         let held = caller.unread.hold(doubtful.iter().map(bytes).sum());
         let (dispatcher, caller) = (Arc::clone(self), Arc::clone(caller));
@@ -302,7 +307,7 @@ impl Dispatcher {
         received: Instant,
         caller: &Arc<ResponseQueue>,
     ) {
-        let mut asking = Vec::new();
+        let (mut asking, mut tenant) = (Vec::new(), Arc::<str>::default());
         for operation in operations {
             let tag = operation.tag;
             let counted = match self.count(&operation, caller) {
@@ -312,8 +317,14 @@ impl Dispatcher {
                     continue;
                 }
             };
-            let taken = self.take_one(operation, counted, received, caller, &mut asking);
+            // The operations of a message usually have the same tenant.
+            let named = operation.request.as_ref().map_or("", operation::tenant);
+            if *tenant != *named {
+                tenant = named.into();
+            }
+            let taken = self.take_one(operation, &tenant, counted, received, caller, &mut asking);
             if let Err(failure) = taken {
+                self.metrics.over_limit.count_failure(&tenant, &failure);
                 caller.answer(tag, Err(failure));
             }
         }
@@ -339,6 +350,7 @@ impl Dispatcher {
     fn take_one(
         self: &Arc<Self>,
         operation: v1::Operation,
+        tenant: &Arc<str>,
         counted: Option<Arc<CountedOperation>>,
         received: Instant,
         caller: &Arc<ResponseQueue>,
@@ -354,7 +366,7 @@ impl Dispatcher {
         let kind = Kind::of(&request);
         let noted = self.noted(&request, &traceparent, caller)?;
         let call = Call { tag, kind, received, deadline, caller: Arc::clone(caller) };
-        let pending = Pending { minted, noted, counted, ..call.pending(Needs::Nothing) };
+        let pending = Pending { minted, noted, counted, ..call.pending(Arc::clone(tenant)) };
         let relayed = self.node.lags().then(|| relayed::handed_on(request.clone(), deadline));
         match operation::decode(Some(request))? {
             Asked::Read(read) => {
@@ -472,6 +484,7 @@ impl Dispatcher {
                 Err(error) => {
                     let leader = leader.get_or_insert_with(|| self.leader());
                     let failure = failures::of_proposal(&error, leader.clone());
+                    self.metrics.over_limit.count_failure(&pending.tenant, &failure);
                     Some(Err(failure))
                 }
             };
@@ -500,8 +513,10 @@ impl Dispatcher {
         caller: &Arc<ResponseQueue>,
     ) -> Option<Result<Response, Failure>> {
         responses::audit(&pending, &reply);
+        self.metrics.over_limit.count_outcome(&pending.tenant, &reply.outcome);
         let again = !self.is_draining();
-        let reply = revocations::settle(&self.node, &pending, reply, caller, again)?;
+        let reply =
+            revocations::settle(&self.node, &self.reader.pacer, &pending, reply, caller, again)?;
         match self.responses.write(&pending, reply) {
             Ok(WriteResult::Response(response)) => Some(Ok(response)),
             Ok(WriteResult::KeyUnknown(reply)) => {
@@ -536,9 +551,9 @@ struct Call {
 }
 
 impl Call {
-    fn pending(&self, needs: Needs) -> Pending {
+    fn pending(&self, tenant: Arc<str>) -> Pending {
         let Self { tag, kind, received, deadline, .. } = *self;
-        let (minted, noted, counted) = (None, None, None);
-        Pending { tag, kind, received, deadline, needs, minted, noted, counted }
+        let (needs, minted, noted, counted) = (Needs::Nothing, None, None, None);
+        Pending { tag, kind, tenant, received, deadline, needs, minted, noted, counted }
     }
 }

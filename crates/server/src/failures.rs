@@ -160,6 +160,14 @@ pub(crate) fn not_taken(what: &str) -> Failure {
     unexecuted(Code::ResourceExhausted, reason::SLOW_CONSUMER, words)
 }
 
+/// A read has waited in vain for the costly reads of its tenant.
+pub(crate) fn reads_too_costly() -> Failure {
+    let words = "too many costly reads of this tenant are waiting; this one was not executed: send \
+                 fewer at once, or read less with each";
+    let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, words);
+    failure.retry_after(Duration::from_secs(1))
+}
+
 /// The node is stopping.
 pub(crate) fn shutting_down() -> Failure {
     let words = "this node is stopping; it was not executed: ask another node";

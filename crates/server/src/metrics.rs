@@ -13,6 +13,7 @@ mod latencies;
 pub mod list;
 mod logins;
 mod operations;
+mod over_limit;
 mod page;
 mod redis;
 mod status;
@@ -34,6 +35,7 @@ use crate::login_counts::LoginCounts;
 
 pub(crate) use latencies::Latencies;
 pub(crate) use operations::Operations;
+pub(crate) use over_limit::{OverLimit, REQUEST_SIZE};
 pub(crate) use page::CONTENT_TYPE;
 use page::Page;
 pub(crate) use redis::RedisCommands;
@@ -102,6 +104,7 @@ pub(crate) struct Metrics {
     /// Operations that limits refused, and operations near a limit.
     pub(crate) limited: Arc<Tally>,
     pub(crate) near_limit: Arc<Tally>,
+    pub(crate) over_limit: Arc<OverLimit>,
     pub(crate) watching: Arc<Watching>,
     /// Results of calls to receivers.
     pub(crate) signals: Tally,
@@ -147,6 +150,7 @@ impl Metrics {
         self.http.show(&mut page);
         self.limited.show(&mut page, &list::LIMITED);
         self.near_limit.show(&mut page, &list::NEAR_LIMIT);
+        self.over_limit.show(&mut page, names);
         self.signals.show(&mut page, &list::SIGNALS);
         self.signals_refused.show(&mut page, &list::SIGNALS_REFUSED);
         self.redis.show(&mut page);

@@ -23,6 +23,8 @@ pub(crate) struct Pending {
     /// Chosen by the caller.
     pub(crate) tag: u64,
     pub(crate) kind: Kind,
+    /// The tenant as the caller named it, for metrics.
+    pub(crate) tenant: Arc<str>,
     /// When the operation arrived.
     pub(crate) received: Instant,
     /// When the caller stops waiting.

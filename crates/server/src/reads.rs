@@ -1,6 +1,7 @@
 //! Answers the reads of one message. Reads with the same consistency share one barrier. After it,
 //! they are answered from this node's own rows.
 
+pub(crate) mod pacing;
 pub(crate) mod questions;
 pub(crate) mod relayed;
 pub(crate) mod rows;
@@ -19,14 +20,18 @@ use tokio::time::Instant;
 use crate::failures;
 use crate::key_cache::KeyCache;
 use crate::lock_waiters::LockWaiters;
+use crate::metrics::OverLimit;
 use crate::response_queue::{ResponseQueue, Slot};
 use crate::state::reach;
+use pacing::{PacedReads, ReadPacer};
 use rows::{NoAnswer, RowReader};
 
 /// What is needed to answer reads.
 pub(crate) struct Reader {
     pub(crate) keys: Arc<KeyCache>,
     pub(crate) lock_waiters: Arc<LockWaiters>,
+    pub(crate) pacer: Arc<ReadPacer>,
+    pub(crate) over_limit: Arc<OverLimit>,
 }
 
 /// A read that waits for its barrier.
@@ -101,17 +106,28 @@ impl Reader {
                     break;
                 }
                 looked_at += 1;
-                match self.answer_one(asking, point, caller) {
+                let reads = PacedReads {
+                    pacer: &self.pacer,
+                    node: &self.keys.node,
+                    tenant: &asking.read.tenant,
+                    caller: caller.who.asker.number,
+                    kind: asking.kind.label(),
+                };
+                let answer = match reads.turn(asking.deadline).await {
+                    Ok(_turn) => self.answer_one(asking, reads, point, caller),
+                    Err(failure) => Answer::Now(Err(failure.into())),
+                };
+                match answer {
                     Answer::Now(shown) => {
-                        caller.complete(asking.slot, response_of(asking, point, shown))
+                        caller.complete(asking.slot, self.response_of(asking, point, shown))
                     }
                     Answer::Later(shown) => later.push(async move {
-                        caller.complete(asking.slot, response_of(asking, point, shown.await));
+                        caller.complete(asking.slot, self.response_of(asking, point, shown.await));
                     }),
                     Answer::Page(shown) => pages.push(async move {
                         let room = caller.page(asking.deadline).await;
                         let page = match room {
-                            Some(_) => response_of(asking, point, shown.await),
+                            Some(_) => self.response_of(asking, point, shown.await),
                             None => Err(failures::not_taken("pages of listings")),
                         };
                         caller.complete_page(asking.slot, page, room);
@@ -138,10 +154,11 @@ impl Reader {
     fn answer_one<'a>(
         &'a self,
         asking: &'a Asking,
+        reads: PacedReads<'a>,
         point: &ReadPoint,
         caller: &Arc<ResponseQueue>,
     ) -> Answer<'a> {
-        let rows = RowReader::new(&self.keys.node, &asking.read.tenant, point, asking.deadline);
+        let rows = RowReader::new(reads, point, asking.deadline);
         match &asking.read.query {
             Query::Validate { token, mac, client, binding } => {
                 let shown = (token, mac.as_ref());
@@ -150,6 +167,9 @@ impl Reader {
             Query::Family(family) => Answer::Now(questions::family(&rows, *family)),
             Query::FamilyOf { token, mac } => {
                 Answer::Now(questions::family_of(&rows, &self.keys, (token, mac.as_ref())))
+            }
+            Query::Access(tokens) if tokens.len() > questions::CHECKS_A_LOOK => {
+                Answer::Later(Box::pin(questions::check_many(rows, tokens)))
             }
             Query::Access(tokens) => Answer::Now(questions::check_access(&rows, tokens)),
             Query::Revocation(at) => Answer::Now(questions::revocation(&rows, *at)),
@@ -175,21 +195,31 @@ impl Reader {
             Query::Matching(asked) => Answer::Later(Box::pin(questions::dry_run(rows, asked))),
         }
     }
+
+    /// Converts the result into the caller's response.
+    fn response_of(
+        &self,
+        asking: &Asking,
+        point: &ReadPoint,
+        shown: ReadResult,
+    ) -> Result<Response, Failure> {
+        let tenant = asking.read.tenant.as_str();
+        match shown {
+            Ok(response) => Ok(response),
+            Err(NoAnswer::Refused(refusal)) => {
+                self.over_limit.count_refusal(tenant, &refusal);
+                operation::refuse(asking.kind, rows::mark(point), refusal)
+            }
+            Err(NoAnswer::Failed(failure)) => {
+                self.over_limit.count_failure(tenant, &failure);
+                Err(failure)
+            }
+        }
+    }
 }
 
 fn refuse(group: &[Asking], failure: &Failure, caller: &ResponseQueue) {
     for asking in group {
         caller.complete(asking.slot, Err(failure.clone()));
-    }
-}
-
-/// Converts the result into the caller's response.
-fn response_of(asking: &Asking, point: &ReadPoint, shown: ReadResult) -> Result<Response, Failure> {
-    match shown {
-        Ok(response) => Ok(response),
-        Err(NoAnswer::Refused(refusal)) => {
-            operation::refuse(asking.kind, rows::mark(point), refusal)
-        }
-        Err(NoAnswer::Failed(failure)) => Err(failure),
     }
 }

@@ -39,6 +39,7 @@ use tonic::Code;
 
 use crate::access::Access;
 use crate::dispatcher::Dispatcher;
+use crate::metrics::REQUEST_SIZE;
 
 pub(crate) use divert::{HttpConnection, divert};
 use scripts::Scripts;
@@ -113,5 +114,10 @@ fn error_of(failure: &Failure) -> KeyError {
         (Code::Unavailable | Code::DeadlineExceeded, _) => "ERR outcome unknown:",
         _ => "ERR",
     };
-    KeyError::new(&format!("{code} {}", failure.message))
+    let words = format!("{code} {}", failure.message);
+    match &*failure.reason {
+        reason::OVERLOADED => KeyError::over_limit(reason::OVERLOADED, &words),
+        reason::TOO_LARGE => KeyError::over_limit(REQUEST_SIZE, &words),
+        _ => KeyError::new(&words),
+    }
 }

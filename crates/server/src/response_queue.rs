@@ -456,6 +456,7 @@ mod tests {
         let received = Instant::now();
         let deadline = received + Duration::from_secs(60);
         Pending {
+            tenant: "".into(),
             tag,
             kind: Kind::Touch,
             received,

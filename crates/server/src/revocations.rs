@@ -16,6 +16,7 @@ use jeton_wire::revocation::revoke_where;
 use tokio::time::Instant;
 
 use crate::pending::{MatchingRevocation, Needs, Pending};
+use crate::reads::pacing::{PacedReads, ReadPacer};
 use crate::reads::questions::count_matching;
 use crate::reads::rows::RowReader;
 use crate::response_queue::ResponseQueue;
@@ -29,6 +30,7 @@ const WAY_BACK: Duration = Duration::from_millis(100);
 /// `may_try_again` is false while the node stops.
 pub(crate) fn settle(
     node: &Node,
+    pacer: &Arc<ReadPacer>,
     pending: &Pending,
     reply: Reply,
     caller: &Arc<ResponseQueue>,
@@ -40,8 +42,11 @@ pub(crate) fn settle(
         Ok(Done::RevokedWhere(revoked)) => {
             let (node, deadline) = (node.clone(), pending.deadline);
             let revocation = Arc::clone(revocation);
+            let (pacer, number, kind) = (Arc::clone(pacer), caller.who.asker.number, pending.kind);
             caller.complete_later(pending.clone(), async move {
-                let matched = hits(&node, &revocation, position, deadline).await;
+                let (node, tenant, kind) = (&node, &revocation.tenant, kind.label());
+                let reads = PacedReads { pacer: &pacer, node, tenant, caller: number, kind };
+                let matched = hits(reads, &revocation, position, deadline).await;
                 let response = revoke_where::reply_counted(position.0, &revoked, matched);
                 Ok(Response::RevokeWhere(response))
             });
@@ -81,14 +86,14 @@ fn try_again(
 }
 
 async fn hits(
-    node: &Node,
+    reads: PacedReads<'_>,
     revocation: &MatchingRevocation,
     position: Position,
     deadline: Instant,
 ) -> Option<MatchCount> {
     let deadline = (Instant::now() + COUNT_WITHIN).min(deadline.checked_sub(WAY_BACK)?);
-    let point = node.read_point(Consistency::AtLeast(position), deadline).await.ok()?;
-    let rows = RowReader::new(node, &revocation.tenant, &point, deadline);
+    let point = reads.node.read_point(Consistency::AtLeast(position), deadline).await.ok()?;
+    let rows = RowReader::new(reads, &point, deadline);
     let matching = revocation.matching.clone();
     count_matching(&rows, matching, Counted::Has(position)).await.ok()
 }

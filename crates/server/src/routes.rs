@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use jeton_wire::operation::Kind;
 use jeton_wire::rpc::server::Limits;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, http};
+use tonic::{Code, Status};
 
 use crate::access;
 use crate::dispatcher::Dispatcher;
@@ -53,7 +53,17 @@ impl Routes {
             let call = move |request| -> BoxFuture<_, _> {
                 Box::pin(unary::call(dispatcher, kind, request))
             };
-            return self.limits.bytes(request, Box::new(call));
+            let answering = self.limits.bytes(request, Box::new(call));
+            let over_limit = Arc::clone(&self.dispatcher.metrics.over_limit);
+            return Box::pin(async move {
+                let answer = answering.await?;
+                // The transport refuses a message that is too large, before the call begins.
+                let status = Status::from_header_map(answer.headers());
+                if let Some(status) = status.filter(|it| it.code() == Code::OutOfRange) {
+                    over_limit.count_status(&status);
+                }
+                Ok(answer)
+            });
         }
         let Some(service) = self.service(path) else {
             return Box::pin(async {

@@ -265,7 +265,14 @@ pub fn message(refusal: &Refusal) -> String {
         }
         Refusal::TenantUnknown => "there is no such tenant: create it first",
         Refusal::LimitReached { limit, max } => {
-            return format!("the limit {limit} of {max} is reached");
+            let advice = match &**limit {
+                "WORK_MAX" => {
+                    ": this is too much work for one request, and nothing was changed. Split a \
+                     transaction, or use fewer or smaller families and records under one name"
+                }
+                _ => "",
+            };
+            return format!("the limit {limit} of {max} is reached{advice}");
         }
         Refusal::Invalid { field, problem } => return format!("{field}: {problem}"),
         Refusal::Spent { .. } => "the token was exchanged: use the newest one of its family",

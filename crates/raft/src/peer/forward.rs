@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   node ── send ──► [gate] queue of 2 messages ── [gate] ──► transport ══► leader
-//!                      ▲ waits when the leader doesn't read (window of 8 MiB)
+//!                      ▲ waits when the leader doesn't read
 //! ```
 //!
 //! Commands age while they wait here. Their waiting time is added to them when they are sent.

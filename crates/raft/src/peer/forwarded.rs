@@ -1,10 +1,11 @@
 //! The leader's end of a stream of forwarded commands.
 //!
 //! The stream that the transport polls both reads requests and writes answers. So the leader reads
-//! nothing from a follower that doesn't read its answers. Commands beyond a limit of bytes wait in
-//! the transport's window, and so at the follower.
+//! nothing from a follower that doesn't read its answers. Otherwise it reads on, however many
+//! commands wait: those of one tenant must not block the stream for all. The node's queue refuses
+//! what it has no room for.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -22,14 +23,10 @@ use crate::command_queue::ReplySink;
 use crate::config::millis;
 use crate::errors::{DISK_FULL_PAUSE, ProposeError};
 
-/// Bytes of one stream's commands that wait for their answers. Beyond this, nothing more is read.
-const WAITING_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Largest number of answers in one message.
 const REPLIES_PER_MESSAGE_MAX: usize = 4096;
 /// Approximate bytes of answers in one message. A larger answer is sent alone.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
-/// Memory of a command beside its own bytes.
-const COMMAND_OVERHEAD_BYTES: usize = 64;
 
 /// Collects the answers of one stream. Passed to the node with each batch.
 #[derive(Default)]
@@ -39,9 +36,8 @@ pub(super) struct Replies {
 
 #[derive(Default)]
 struct State {
-    /// Bytes of each command without an answer, by tag.
-    waiting: BTreeMap<u64, usize>,
-    waiting_bytes: usize,
+    /// The tags of the commands without an answer.
+    waiting: BTreeSet<u64>,
     ready: Vec<pb::ForwardedReply>,
     /// Wakes the transport's task when an answer is ready.
     waker: Option<Waker>,
@@ -64,11 +60,10 @@ impl ReplySink for Replies {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         let reply = result_to_pb(tag, result);
         let mut state = self.state.lock();
-        let Some(bytes) = state.waiting.remove(&tag) else {
+        if !state.waiting.remove(&tag) {
             debug_assert!(false, "command {tag} was answered twice");
             return;
-        };
-        state.waiting_bytes -= bytes;
+        }
         state.ready.push(reply);
         if let Some(waker) = state.waker.take() {
             waker.wake();
@@ -130,12 +125,9 @@ impl ForwardedStream {
         Self { requests: Some(requests), fault: None, take, replies, over: false }
     }
 
-    /// Reads until there are no more requests, or too many bytes wait.
+    /// Reads until there are no more requests.
     fn read(&mut self, cx: &mut Context<'_>) {
         while let Some(requests) = &mut self.requests {
-            if self.replies.state.lock().waiting_bytes >= WAITING_BYTES_MAX {
-                return;
-            }
             match Pin::new(requests).poll_next(cx) {
                 Poll::Pending => return,
                 Poll::Ready(None) => self.requests = None,
@@ -152,12 +144,10 @@ impl ForwardedStream {
     fn admit(&self, request: &pb::ForwardRequest) -> Result<(), Status> {
         let mut state = self.replies.state.lock();
         for command in &request.commands {
-            let bytes = command.command.len() + COMMAND_OVERHEAD_BYTES;
-            if state.waiting.insert(command.tag, bytes).is_some() {
+            if !state.waiting.insert(command.tag) {
                 let words = format!("tag {} is already in use on this stream", command.tag);
                 return Err(Status::invalid_argument(words));
             }
-            state.waiting_bytes += bytes;
         }
         Ok(())
     }

@@ -74,6 +74,7 @@ const ROWS: [(&str, &[&str]); 5] = [
             "audit",
             "limited",
             "near",
+            "over",
             "signals",
         ],
     ),

@@ -12,6 +12,7 @@ use super::oauth::{self, Clients};
 use super::problem::Problem;
 use super::{console, events, json, openapi, probes, services, signals};
 use crate::dispatcher::Dispatcher;
+use crate::metrics::REQUEST_SIZE;
 use crate::service::local::{Answering, LocalService};
 use crate::signals::status_list::StatusLists;
 use crate::token_keys::AllTokenKeys;
@@ -81,6 +82,10 @@ impl Web {
 
     /// Counts an answer.
     pub(super) fn count<B>(&self, answer: &http::Response<B>) {
-        self.shared.dispatcher.metrics.http.count(answer.status().as_u16());
+        let (metrics, status) = (&self.shared.dispatcher.metrics, answer.status());
+        metrics.http.count(status.as_u16());
+        if status == http::StatusCode::PAYLOAD_TOO_LARGE {
+            metrics.over_limit.count("", REQUEST_SIZE, &status);
+        }
     }
 }

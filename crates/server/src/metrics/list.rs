@@ -114,6 +114,9 @@ metrics! {
     Counter LIMITED = "jeton_limited_total", ["limit"], "operations";
     /// Operations accepted while more than four fifths of one of the `limits` were used.
     Counter NEAR_LIMIT = "jeton_near_limit_total", ["limit"], "operations";
+    /// Requests that were refused for their size or cost, at any protocol. The node's log names
+    /// them, too. The tenant is empty if it is not known, or if the reader may not see names.
+    Counter OVER_LIMIT = "jeton_over_limit_total", ["tenant", "limit"], "requests";
     /// Calls to receivers of revocation events: `told` (accepted), `refused` (the receiver rejected
     /// the event, and gets it again later) or `failed` (all its events wait). Only the leader
     /// calls.

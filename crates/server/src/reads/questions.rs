@@ -80,16 +80,23 @@ fn genuine(rows: &RowReader<'_>, keys: &KeyCache, (token, mac): Token<'_>) -> Re
 }
 
 /// Access tokens that one look checks. Each takes a handful of rows.
-const CHECKS_A_LOOK: usize = 8;
+pub(super) const CHECKS_A_LOOK: usize = 8;
+
+pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
+    let answers =
+        rows.look(|tables, _| read::check_access(tables, rows.now, rows.tenant, tokens))?;
+    Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))
+}
 
 /// Checks a few tokens at a time, since applying commands waits meanwhile. The results of later
 /// ones may be newer than the read point, never older.
-pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
+pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
     let mut answers = Vec::with_capacity(tokens.len());
     for tokens in tokens.chunks(CHECKS_A_LOOK) {
         let checked =
-            rows.look(|tables, _| read::check_access(tables, rows.now, rows.tenant, tokens));
-        answers.extend(checked?);
+            rows.look_in_turn(|tables| read::check_access(tables, rows.now, rows.tenant, tokens));
+        answers.extend(checked.await?);
+        tokio::task::coop::consume_budget().await;
     }
     Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))
 }
@@ -170,7 +177,7 @@ pub(super) fn record(rows: &RowReader<'_>, kind: &RecordKind, by: &RecordName) -
         RecordName::Index(index) => read::newest_record(tables, rows.now, rows.tenant, kind, index),
     })?;
     if record.to_renew {
-        renew(rows.node, rows.tenant, &record);
+        renew(rows.reads.node, rows.tenant, &record);
     }
     Ok(Response::GetRecord(get_record::reply(rows.read, record)))
 }

@@ -2,20 +2,22 @@
 //!
 //! Applying commands waits while rows are read. So a query with many rows uses many short looks,
 //! each at a later position than the one before. Every index has an order that never changes.
-//! Therefore a row that matches all the time is found exactly once.
+//! Therefore a row that matches all the time is found exactly once. Each look has a budget, and
+//! costly ones are [paced](super::pacing).
 
+use jeton_core::budget::Work;
 use jeton_core::error::Error;
 use jeton_core::ids::{DurationMs, TenantId, UnixMs};
 use jeton_core::limits;
 use jeton_core::machine::Meta;
 use jeton_core::reply::{Page, Refusal};
-use jeton_raft::{Node, ReadPoint};
-use jeton_storage::state::View;
+use jeton_raft::ReadPoint;
 use jeton_wire::Failure;
 use jeton_wire::operation;
 use jeton_wire::pb::v1;
 use tokio::time::Instant;
 
+use super::pacing::{MeteredRows, PacedReads};
 use crate::failures::{self, unreadable};
 
 /// Rows that one look reads.
@@ -43,7 +45,7 @@ impl From<Failure> for NoAnswer {
 
 /// See the module.
 pub(crate) struct RowReader<'a> {
-    pub(super) node: &'a Node,
+    pub(super) reads: PacedReads<'a>,
     pub(crate) tenant: &'a TenantId,
     /// The time that decides lifetimes.
     pub(crate) now: UnixMs,
@@ -54,34 +56,47 @@ pub(crate) struct RowReader<'a> {
 
 impl<'a> RowReader<'a> {
     /// Reads a tenant's rows at this point or later.
-    pub(crate) fn new(
-        node: &'a Node,
-        tenant: &'a TenantId,
-        point: &ReadPoint,
-        deadline: Instant,
-    ) -> Self {
-        Self { node, tenant, now: point.now, read: mark(point), deadline }
+    pub(crate) fn new(reads: PacedReads<'a>, point: &ReadPoint, deadline: Instant) -> Self {
+        Self { reads, tenant: reads.tenant, now: point.now, read: mark(point), deadline }
     }
 
-    /// Runs one look, unless the deadline has passed.
+    /// Runs the only look of a read, whose turn has come.
     pub(crate) fn look<T>(
         &self,
-        question: impl FnOnce(&View<'_>, &Meta) -> Result<T, Error>,
+        question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
     ) -> Result<T, NoAnswer> {
-        if self.deadline <= Instant::now() {
-            return Err(failures::overdue().not_executed().into());
-        }
-        Ok(self.node.ask(question).map_err(|error| unreadable(&error))??)
+        self.look_within(Work::COMMAND, question)
     }
 
     /// Runs the next one of many looks. Other tasks on this thread, and the thread that applies
     /// commands, run before it.
     pub(crate) async fn next_look<T>(
         &self,
-        question: impl FnOnce(&View<'_>) -> Result<T, Error>,
+        question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
     ) -> Result<T, NoAnswer> {
         tokio::task::yield_now().await;
-        self.look(|rows, _| question(rows))
+        self.look_in_turn(question).await
+    }
+
+    /// The same, but others run before it only if its tenant is in debt.
+    pub(crate) async fn look_in_turn<T>(
+        &self,
+        question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
+    ) -> Result<T, NoAnswer> {
+        let _turn = self.reads.turn(self.deadline).await?;
+        self.look_within(Work::STEP, |rows, _| question(rows))
+    }
+
+    /// Runs one look, unless the deadline has passed.
+    fn look_within<T>(
+        &self,
+        max: Work,
+        question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+    ) -> Result<T, NoAnswer> {
+        if self.deadline <= Instant::now() {
+            return Err(failures::overdue().not_executed().into());
+        }
+        Ok(self.reads.look(max, question).map_err(|error| unreadable(&error))??)
     }
 
     /// Reads a page of at most `rows_max` rows after `after`. `look` returns up to a number of rows
@@ -91,7 +106,7 @@ impl<'a> RowReader<'a> {
         mut after: Option<Key>,
         rows_max: u32,
         bytes_of: impl Fn(&Row) -> usize,
-        look: impl Fn(&View<'_>, Option<&Key>, u32) -> Result<Page<Row, Key>, Error>,
+        look: impl Fn(&MeteredRows<'_, '_>, Option<&Key>, u32) -> Result<Page<Row, Key>, Error>,
     ) -> Result<Page<Row, Key>, NoAnswer> {
         let (mut rows, mut bytes, mut looked_at) = (Vec::new(), 0, 0);
         loop {

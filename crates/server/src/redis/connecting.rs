@@ -1,6 +1,7 @@
 //! What clients ask when they connect, and about the server.
 
 use bytes::Bytes;
+use jeton_core::budget::{Budget, Work};
 use jeton_core::command::Spoken;
 use jeton_core::keyspace::pattern;
 use jeton_core::release;
@@ -176,13 +177,17 @@ impl Session {
             ("client", [what, rest @ ..]) => self.client(&lower(what), rest),
             ("info", _) => Ok(text(self.info())),
             ("config", [what, patterns @ ..]) if lower(what) == "get" => {
+                let patterns: Vec<_> = patterns.iter().map(|it| lower(it)).collect();
+                // Anybody may ask, and nothing paces this.
+                let budget = Budget::new(Work::pattern(100_000));
                 let fits = |name: &str| {
                     patterns
                         .iter()
-                        .any(|it| pattern::matches(lower(it).as_bytes(), name.as_bytes()))
+                        .any(|it| pattern::matches(it.as_bytes(), name.as_bytes(), &budget))
                 };
                 let found = SETTINGS.into_iter().filter(|(name, _)| fits(name));
-                Ok(KeyAnswer::Map(found.map(|(name, value)| (text(name), text(value))).collect()))
+                let found = found.map(|(name, value)| (text(name), text(value))).collect();
+                if budget.is_spent() { Err(KeyError::TooCostly) } else { Ok(KeyAnswer::Map(found)) }
             }
             ("config", [what, ..]) if lower(what) == "resetstat" => Ok(KeyAnswer::Ok),
             ("config", _) => Err(KeyError::new(

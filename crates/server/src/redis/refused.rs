@@ -239,6 +239,8 @@ fn reason(name: &str) -> Option<(&'static str, &'static str)> {
 /// A refusal by the state machine.
 pub(super) fn by_state(tenant: &TenantId, refusal: &Refusal) -> KeyError {
     KeyError::new(&match refusal {
+        // Commands on keys have no other limit that refuses them all.
+        Refusal::LimitReached { .. } => return KeyError::TooCostly,
         Refusal::TenantUnknown => format!(
             "ERR there is no tenant {tenant}: create it with `jeton tenant create {tenant}`, or \
              name another one as the user in the URL"

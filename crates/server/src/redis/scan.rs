@@ -1,16 +1,15 @@
-//! `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`: read the names of keys page by page.
+//! `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`: read the names of keys page by page. Each page has
+//! a budget of its own, and costly pages are paced.
 
 use bytes::Bytes;
-use jeton_core::ids::{TenantId, UnixMs};
-use jeton_core::keyspace::{self, Page, pattern};
+use jeton_core::budget::{Budget, Work};
+use jeton_core::ids::TenantId;
+use jeton_core::keyspace::{self, pattern};
 use jeton_core::reply::{KeyAnswer, KeyError};
-use jeton_raft::{Consistency, Node};
-use tokio::time::Instant;
+use jeton_core::tables::ReadTables as _;
 
-use super::session::{PATIENCE, Session, random};
-use super::{error_of, refused};
-use crate::failures::unreadable;
-use crate::state::reach;
+use super::session::{Session, random};
+use super::steps::KeyReader;
 
 /// Rows that are read at once. Meanwhile the node applies nothing.
 const ROWS_MAX: usize = 64;
@@ -20,35 +19,43 @@ const COUNT_MAX: usize = 1_000;
 const KEYS_MAX: usize = 10_000;
 
 /// Which keys are wanted.
+#[derive(Default)]
 struct Wanted<'a> {
     pattern: Option<&'a Bytes>,
     kind: Option<String>,
 }
 
-impl Wanted<'_> {
-    fn names(&self, page: Page) -> impl Iterator<Item = Bytes> {
-        let fits = |(name, kind): &(Bytes, keyspace::KeyType)| {
-            self.pattern.is_none_or(|wanted| pattern::matches(wanted, name))
-                && self.kind.as_ref().is_none_or(|wanted| wanted == kind.name())
-        };
-        page.keys.into_iter().filter(move |key| fits(key)).map(|(name, _)| name)
-    }
-}
-
 /// The keys of a database at a moment.
 struct Keys<'a> {
-    node: &'a Node,
+    reader: KeyReader<'a>,
     space: (&'a TenantId, u8),
-    now: UnixMs,
 }
 
 impl Keys<'_> {
-    fn page(&self, cursor: u64, rows: usize) -> Result<Page, KeyError> {
-        let page = self.node.ask(|rows_now, meta| {
-            keyspace::page(rows_now, self.now.max(meta.clock), self.space, cursor, rows)
+    /// Returns the wanted names among the next rows, and where to continue; 0: nowhere.
+    async fn page(
+        &self,
+        cursor: u64,
+        rows_max: usize,
+        wanted: &Wanted<'_>,
+    ) -> Result<(Vec<KeyAnswer>, u64), KeyError> {
+        let page = self.reader.look(|rows, now| {
+            let page = keyspace::page(rows, now, self.space, cursor, rows_max)?;
+            let budget = Budget::new(Work::STEP);
+            let fits = |(name, kind): &(Bytes, keyspace::KeyType)| {
+                wanted.pattern.is_none_or(|wanted| pattern::matches(wanted, name, &budget))
+                    && wanted.kind.as_ref().is_none_or(|wanted| wanted == kind.name())
+            };
+            let names = page.keys.into_iter().filter(fits).map(|(name, _)| KeyAnswer::Text(name));
+            let names = names.collect();
+            rows.spend(budget.spent());
+            Ok((!budget.is_spent()).then_some((names, page.next)))
         });
-        let page = page.map_err(|error| error_of(&unreadable(&error)))?;
-        page.map_err(|refusal| refused::by_state(self.space.0, &refusal))
+        let (names, next) = page.await?.ok_or(KeyError::TooCostly)?;
+        if next != 0 {
+            tokio::task::yield_now().await;
+        }
+        Ok((names, next))
     }
 }
 
@@ -60,40 +67,34 @@ impl Session {
         args: &[Bytes],
     ) -> Result<KeyAnswer, KeyError> {
         let _counted = self.enter_alone().await?;
-        let node = self.door.dispatcher()?.node.clone();
-        let until = Instant::now() + PATIENCE;
-        let point = reach(&node, Consistency::Linearizable, until).await;
-        let now = point.map_err(|failure| error_of(&failure))?.now;
-        let keys = Keys { node: &node, space: (tenant, self.db), now };
+        let reader = self.key_reader(tenant, "redis scan").await?;
+        let (keys, all) = (Keys { reader, space: (tenant, self.db) }, Wanted::default());
         match (name, args) {
-            ("scan", [cursor, options @ ..]) => scan(&keys, cursor, options),
+            ("scan", [cursor, options @ ..]) => scan(&keys, cursor, options).await,
             ("keys", [pattern]) => {
                 let wanted = Wanted { pattern: Some(pattern), kind: None };
                 let (mut names, mut cursor) = (Vec::new(), 0);
                 loop {
-                    let page = keys.page(cursor, ROWS_MAX)?;
-                    cursor = page.next;
-                    names.extend(wanted.names(page).map(KeyAnswer::Text));
+                    let (page, next) = keys.page(cursor, ROWS_MAX, &wanted).await?;
+                    names.extend(page);
                     if names.len() > KEYS_MAX {
                         let words = format!("ERR more than {KEYS_MAX} keys match: use SCAN");
-                        return Err(KeyError::new(&words));
+                        return Err(KeyError::over_limit("KEYS_MAX", &words));
                     }
+                    cursor = next;
                     if cursor == 0 {
                         return Ok(KeyAnswer::List(names));
                     }
-                    tokio::task::yield_now().await;
                 }
             }
             ("dbsize", []) => {
                 let (mut count, mut cursor) = (0, 0);
                 loop {
-                    let page = keys.page(cursor, ROWS_MAX)?;
-                    count += page.keys.len();
-                    cursor = page.next;
+                    let (page, next) = keys.page(cursor, ROWS_MAX, &all).await?;
+                    (count, cursor) = (count + page.len(), next);
                     if cursor == 0 {
                         return Ok(KeyAnswer::count(count));
                     }
-                    tokio::task::yield_now().await;
                 }
             }
             ("randomkey", []) => {
@@ -101,11 +102,11 @@ impl Session {
                 for begin in [random() >> 16, 0] {
                     let mut cursor = begin;
                     loop {
-                        let page = keys.page(cursor, ROWS_MAX)?;
-                        if let Some((name, _)) = page.keys.first() {
-                            return Ok(KeyAnswer::Text(name.clone()));
+                        let (page, next) = keys.page(cursor, ROWS_MAX, &all).await?;
+                        if let Some(name) = page.into_iter().next() {
+                            return Ok(name);
                         }
-                        cursor = page.next;
+                        cursor = next;
                         if cursor == 0 {
                             break;
                         }
@@ -118,7 +119,7 @@ impl Session {
     }
 }
 
-fn scan(keys: &Keys<'_>, cursor: &[u8], options: &[Bytes]) -> Result<KeyAnswer, KeyError> {
+async fn scan(keys: &Keys<'_>, cursor: &[u8], options: &[Bytes]) -> Result<KeyAnswer, KeyError> {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
     let mut cursor = number(cursor).ok_or_else(|| KeyError::new("ERR invalid cursor"))?;
     let (mut wanted, mut count) = (Wanted { pattern: None, kind: None }, 10);
@@ -143,9 +144,9 @@ fn scan(keys: &Keys<'_>, cursor: &[u8], options: &[Bytes]) -> Result<KeyAnswer, 
     let (mut names, mut left) = (Vec::new(), count.min(COUNT_MAX));
     while left > 0 {
         let rows = left.min(ROWS_MAX);
-        let page = keys.page(cursor, rows)?;
-        (cursor, left) = (page.next, left - rows);
-        names.extend(wanted.names(page).map(KeyAnswer::Text));
+        let (page, next) = keys.page(cursor, rows, &wanted).await?;
+        (cursor, left) = (next, left - rows);
+        names.extend(page);
         if cursor == 0 {
             break;
         }

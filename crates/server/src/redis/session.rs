@@ -232,7 +232,7 @@ impl Session {
             self.run_group(&mut group, out).await?;
             let answer = self.one(&name, &words[1..], &mut out.bytes).await;
             if let Some(answer) = answer {
-                out.put(self.version, answer).await?;
+                self.reply(out, answer).await?;
             }
             if self.ends {
                 return Ok(());

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jeton_core::budget::Work;
 use jeton_core::command::{Command, KeyCommand, Operation, RequestName, RunKeys, Spoken};
-use jeton_core::ids::{DurationMs, RequestId, TenantId};
+use jeton_core::error::Error;
+use jeton_core::ids::{DurationMs, RequestId, TenantId, UnixMs};
 use jeton_core::keyspace;
 use jeton_core::reply::{Done, KeyAnswer, KeyError, Reply};
 use jeton_raft::{Consistency, Node, ProposeError, ReplySink};
@@ -19,6 +21,7 @@ use super::{error_of, refused};
 use crate::audit::{Deed, Outcome};
 use crate::failures::{self, unreadable};
 use crate::limits::CountedOperation;
+use crate::reads::pacing::{MeteredRows, PacedReads};
 use crate::state::reach;
 
 /// Commands that run together.
@@ -132,18 +135,36 @@ impl Session {
             steps.drain(..ran.len());
             for answer in ran {
                 while let Some(known) = answers.next_if(Option::is_some).flatten() {
-                    out.put(self.version, known).await?;
+                    self.reply(out, known).await?;
                 }
                 answers.next();
-                out.put(self.version, answer).await?;
+                self.reply(out, answer).await?;
             }
         }
         for known in answers.flatten() {
-            out.put(self.version, known).await?;
+            self.reply(out, known).await?;
         }
         drop(counted);
         names.into_iter().for_each(|name| self.count(name, begun));
         Ok(())
+    }
+
+    /// Writes an answer, and counts the refusals for size or cost in it.
+    pub(super) async fn reply(&self, out: &mut Output, answer: KeyAnswer) -> io::Result<()> {
+        // The answer of a transaction is a list of answers.
+        let answers = match &answer {
+            KeyAnswer::List(answers) => &answers[..],
+            one => std::slice::from_ref(one),
+        };
+        for answer in answers {
+            if let KeyAnswer::Error(error) = answer
+                && let (Some(limit), Some(dispatcher)) = (error.limit(), self.door.dispatcher.get())
+            {
+                let tenant = self.tenant().map_or("", TenantId::as_str);
+                dispatcher.metrics.over_limit.count(tenant, limit, error);
+            }
+        }
+        out.put(self.version, answer).await
     }
 
     /// Runs the first commands, as many as there is room for their answers.
@@ -183,18 +204,29 @@ impl Session {
             // The state machine answers with newer rows than this node has.
             return self.write(tenant, run).await;
         }
-        let until = Instant::now() + PATIENCE;
-        let point = reach(node, Consistency::Linearizable, until).await;
-        let point = point.map_err(|failure| error_of(&failure))?;
-        let answered = node.ask(|rows, meta| {
-            let (now, space) = (point.now.max(meta.clock), (tenant, run.db));
-            match keyspace::holds(rows, now, space, &run.guards)? {
-                true => keyspace::answer(rows, now, space, &run.steps).map(Some),
+        let (keys, space) = (self.key_reader(tenant, "redis").await?, (tenant, run.db));
+        let look =
+            |rows: &MeteredRows<'_, '_>, now| match keyspace::holds(rows, now, space, &run.guards)?
+            {
+                true => keyspace::answer(rows, now, space, &run.steps, run.whole).map(Some),
                 false => Ok(None),
-            }
-        });
-        let answered = answered.map_err(|error| error_of(&unreadable(&error)))?;
-        answered.map_err(|refusal| refused::by_state(tenant, &refusal))
+            };
+        keys.look(look).await
+    }
+
+    /// Waits until this node has applied all acknowledged changes. Reads of one `kind` wait for each
+    /// other if they are costly.
+    pub(super) async fn key_reader<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        kind: &'static str,
+    ) -> Result<KeyReader<'a>, KeyError> {
+        let dispatcher = self.door.dispatcher()?;
+        let (node, pacer) = (&dispatcher.node, &dispatcher.reader.pacer);
+        let point = reach(node, Consistency::Linearizable, Instant::now() + PATIENCE).await;
+        let now = point.map_err(|failure| error_of(&failure))?.now;
+        let caller = dispatcher.asker(&self.caller).number;
+        Ok(KeyReader { reads: PacedReads { pacer, node, tenant, caller, kind }, now })
     }
 
     /// Runs commands as one entry. `None`: a guard failed.
@@ -219,6 +251,27 @@ impl Session {
         let outcome = if is_done { Outcome::Success } else { Outcome::Unknown };
         let deed = Deed::new(&actor, "FlushKeys", outcome);
         self.door.access.audit.note(&Deed { tenant: Some(tenant.as_str()), ..deed });
+    }
+}
+
+/// Reads a tenant's keys after a barrier.
+pub(super) struct KeyReader<'a> {
+    pub(super) reads: PacedReads<'a>,
+    now: UnixMs,
+}
+
+impl KeyReader<'_> {
+    /// Looks at the rows when its turn has come. `question` also gets the time by which keys end.
+    pub(super) async fn look<T>(
+        &self,
+        question: impl FnOnce(&MeteredRows<'_, '_>, UnixMs) -> Result<T, Error>,
+    ) -> Result<T, KeyError> {
+        let turn = self.reads.turn(Instant::now() + PATIENCE).await;
+        let _turn = turn.map_err(|failure| error_of(&failure))?;
+        let found =
+            self.reads.look(Work::COMMAND, |rows, meta| question(rows, self.now.max(meta.clock)));
+        let found = found.map_err(|error| error_of(&unreadable(&error)))?;
+        found.map_err(|refusal| refused::by_state(self.reads.tenant, &refusal))
     }
 }
 

@@ -102,6 +102,7 @@ async fn read(
             Err(status) => break Some(status),
         }
     };
+    end.iter().for_each(|status| dispatcher.metrics.over_limit.count_status(status));
     queue.close(end);
 }
 

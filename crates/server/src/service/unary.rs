@@ -28,7 +28,8 @@ pub(crate) async fn call(
     let left = deadline.saturating_duration_since(received).as_millis();
     let left_ms = u64::try_from(left).unwrap_or(u64::MAX).max(1);
     let queue = dispatcher.queue(1, request.extensions());
-    let request = operation::request_from_bytes(kind, request.into_inner())?;
+    let request = operation::request_from_bytes(kind, request.into_inner())
+        .inspect_err(|failure| dispatcher.metrics.over_limit.count_failure("", failure))?;
     Ok(Response::new(one(&dispatcher, kind, request, left_ms, received, &queue).await?))
 }
 

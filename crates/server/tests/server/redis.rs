@@ -1,5 +1,7 @@
 //! The Redis protocol on the client port, byte by byte as libraries speak it.
 
+mod costs;
+
 use std::time::Duration;
 
 use jeton_client::{ApiKey, SeededEntropy};
