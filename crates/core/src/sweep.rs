@@ -88,5 +88,6 @@ pub(crate) fn sweep<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outcom
             }
         }
     }
-    Ok(Done::Swept { visited, reclaimed, more })
+    // The last visit may have left something for the next sweep.
+    Ok(Done::Swept { visited, reclaimed, more: more || turn.tables.is_spent() })
 }

@@ -70,7 +70,7 @@ impl<T: Tables> Turn<'_, T> {
     /// Removes a row. `old` is its current value.
     pub(crate) fn delete(&mut self, key: &[u8], old: &Bytes) {
         self.check_old(key, Some(old));
-        self.tables.spend(Work::rows(1) + Work::read(old.len()));
+        self.tables.spend(Work::rows(1));
         *self.rows = self.rows.wrapping_sub(row_digest(key, old));
         self.tables.delete(key);
     }

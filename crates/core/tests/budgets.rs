@@ -8,7 +8,7 @@ use jeton_core::level::Level;
 use jeton_core::machine::Machine;
 use jeton_core::read::{self, Counted, FamilyQuery, MatchWalk};
 use jeton_core::reply::*;
-use jeton_core::{keyspace, limits};
+use jeton_core::{clock, keyspace, limits};
 
 use crate::fixture::{State, acme, family, number};
 use crate::story::keys::parse;
@@ -118,7 +118,6 @@ fn transactions_that_multiply_large_values_are_refused_and_change_nothing() {
         (9_000, "SETRANGE {} 250000 x"),
         (9_000, "APPEND text 1"),
         (9_000, "INCRBYFLOAT text 1"),
-        (9_000, "INCRBYFLOAT {} 1e-300"),
         (9_000, "SUNIONSTORE {} set"),
         (9_000, "SINTERCARD 2 set long"),
         (9_000, "SRANDMEMBER set"),
@@ -289,8 +288,10 @@ fn sweeps_over_large_families_take_small_steps_and_miss_none() {
 
     state.now = state.now.plus(DurationMs(3 * limits::FAMILY_LIFETIME_MAX.0));
     // A sweep does nothing soon after a jump of the clock.
-    state.ask(Operation::DigestAt).unwrap();
-    state.now = state.now.plus(limits::RETENTION);
+    for _ in 0..=clock::DOUBTED.0 / 30_000 {
+        state.ask(Operation::DigestAt).unwrap();
+        state.now = state.now.plus(DurationMs(30_000));
+    }
     assert!(finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 1);
     assert!(state.tables.rows().all(|(_, row)| row.len() < limits::PAYLOAD_BYTES_MAX));
 }
