@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use rustix::process::{Resource, getrlimit};
+
 /// Assumed if the system doesn't report a limit.
 const UNKNOWN: u64 = 2 << 30;
 
@@ -9,9 +11,16 @@ const UNKNOWN: u64 = 2 << 30;
 /// answers, and for the system's file cache.
 pub fn for_state() -> usize {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = [machine(), cgroup(&groups, Path::new("/sys/fs/cgroup"))];
+    let limits = [machine(), cgroup(&groups, Path::new("/sys/fs/cgroup")), resource_limit()];
     let least = limits.into_iter().flatten().min().unwrap_or(UNKNOWN);
     usize::try_from(least / 2).unwrap_or(usize::MAX)
+}
+
+/// What `ulimit -d` and `ulimit -v` leave for use. They also count memory that the allocator has
+/// reserved or given back, which can be as much again.
+fn resource_limit() -> Option<u64> {
+    let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
+    limits.into_iter().flatten().min().map(|bytes| bytes / 2)
 }
 
 fn machine() -> Option<u64> {
