@@ -11,6 +11,7 @@ use jeton_server::offline::{
     self, Incoming, OfflineError, OperatorKeys, Outgoing, Passphrase, Restore, TenantRecords,
     Verified,
 };
+use jeton_server::waiting::Wait;
 use serde_json::Value;
 
 use crate::args::{Connection, OfCluster, default_endpoint, default_peer, host_port};
@@ -245,7 +246,10 @@ async fn create(
     let is_encrypted_here = passphrase.is_some();
     let mut target = match to == Path::new(STANDARD) {
         true => Target::NotBegun(passphrase),
-        false => Target::File(Incoming::create(to, passphrase)?),
+        false => {
+            let _wait = Wait::for_file(to);
+            Target::File(Incoming::create(to, passphrase)?)
+        }
     };
     let admin = connect::client(connection).await?.admin();
     progress("a node makes the backup");
@@ -256,6 +260,7 @@ async fn create(
     };
     let mut printed = 0;
     while let Some(bytes) = stream.next().await? {
+        let _wait = Wait::for_file(to);
         let written = target.write(&bytes, stream.total())?;
         if written - printed >= PROGRESS_BYTES {
             printed = written;

@@ -3,6 +3,8 @@
 use clap::Args;
 use jeton_server::config::encryption_keys;
 use jeton_server::offline::OperatorKeys;
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 
 use crate::exit::Usage;
 
@@ -21,6 +23,9 @@ impl DiskKeys {
     pub fn read(&self) -> anyhow::Result<OperatorKeys> {
         let entries: Vec<String> =
             self.encryption_keys.iter().map(|entry| entry.trim().to_owned()).collect();
-        encryption_keys::read(&entries).map_err(|error| Usage::error(error.to_string()))
+        // Commands run on the main thread, and other threads drive the runtime meanwhile.
+        let read = encryption_keys::read(&entries);
+        block_in_place(|| Handle::current().block_on(read))
+            .map_err(|error| Usage::error(error.to_string()))
     }
 }

@@ -89,6 +89,7 @@ pub fn main() -> ExitCode {
     if let Some(exit) = lock::guard::play_if_asked() {
         return exit;
     }
+    jeton_server::waiting::print_with(say);
     let mut root = Cli::command();
     root.build();
     let words = Words::read(&root, std::env::args_os());

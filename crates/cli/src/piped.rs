@@ -32,6 +32,7 @@ pub fn file(name: &str) -> anyhow::Result<String> {
     if name == "-" {
         std::io::stdin().read_to_end(&mut bytes)?;
     } else {
+        let _wait = jeton_server::waiting::Wait::for_file(name.as_ref());
         let opened = std::fs::OpenOptions::new().read(true).open(name);
         opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(unread)?;
     }

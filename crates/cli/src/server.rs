@@ -4,12 +4,13 @@ mod service_manager;
 
 use std::os::fd::AsFd as _;
 use std::path::PathBuf;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use clap::Args;
 use jeton_harness::process::ENDS_WITH_STDIN;
 use jeton_server::config::{ConfigError, KEYS, Layers};
 use jeton_server::logging::Reload;
+use jeton_server::waiting::aside;
 use jeton_server::{App, Config, RunError, StartError, TAKEN_ANEW};
 use tokio::net::unix::pipe;
 use tracing::{error, info, warn};
@@ -76,8 +77,9 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<Exit> {
     for doubt in variables::doubts() {
         warn!("{doubt}");
     }
-    let reloading = Reloading { args, logging, running: config.clone() };
-    serve(config, Signals::stopping()?, &reloading.logging, || reloading.reload()).await
+    let reloading = Arc::new(Reloading { args, logging, running: config.clone() });
+    let own = Arc::clone(&reloading);
+    serve(config, Signals::stopping()?, &reloading.logging, move || own.reload()).await
 }
 
 impl ServerArgs {
@@ -138,21 +140,29 @@ pub async fn serve(
     config: Config,
     mut stop: Signals,
     logging: &Reload,
-    reload: impl Fn() -> Option<Config>,
+    reload: impl Fn() -> Option<Config> + Send + Sync + 'static,
 ) -> anyhow::Result<Exit> {
     let mut hang_up = Signals::reloading()?;
     tokio::spawn(end_with_stdin());
-    let manager = ServiceManager::of_environment();
-    let rereading = OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new();
+    let manager = Arc::new(ServiceManager::of_environment());
+    let rereading = Arc::new(OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new());
+    let shared = (Arc::clone(&manager), Arc::clone(&rereading), Arc::new(reload));
     let reloading = async {
         loop {
             hang_up.next().await;
-            manager.reloading(|| {
-                let config = reload();
-                if let Some(reread) = rereading.get() {
-                    reread(config.as_ref());
-                }
+            let (manager, rereading, reload) = shared.clone();
+            // On another thread, so that the node serves and can be stopped while a file hangs.
+            let reloaded = aside("reloading", move || {
+                manager.reloading(|| {
+                    let config = reload();
+                    if let Some(reread) = rereading.get() {
+                        reread(config.as_ref());
+                    }
+                });
             });
+            if let Err(error) = reloaded.await {
+                error!(%error, "the configuration could not be reloaded: send SIGHUP again");
+            }
         }
     };
     let serving = async {

@@ -107,6 +107,7 @@ impl KeySource {
             Self::None => None,
             Self::Text(key) => Some(key.clone()),
             Self::File(path) => {
+                let _wait = jeton_tls::waiting::Wait::for_file(path);
                 let text = std::fs::read_to_string(path).map(Zeroizing::new);
                 let text = text.map_err(|error| format!("{}: {error}", path.display()))?;
                 Some(ApiKey::new(&text).map_err(|error| format!("{}: {error}", path.display()))?)

@@ -370,7 +370,8 @@ impl Bootstrap {
     async fn look_up(&self) -> Result<(), BootstrapError> {
         let flags = &self.lobby.flags;
         let found = resolver::all_behind(self.resolver.as_ref(), &flags.join).await;
-        let found: Vec<_> = found.into_iter().collect();
+        self.lobby.change(|scene| scene.unresolved = found.failures.into_iter().collect());
+        let found: Vec<_> = found.addresses.into_iter().collect();
         let visits = self.probe_all(&found).await;
         let own = &self.door.own().peer_addr;
         let mut there = BTreeSet::from([own.clone()]);

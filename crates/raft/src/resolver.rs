@@ -33,7 +33,7 @@ pub struct SystemResolver;
 
 impl Resolver for SystemResolver {
     fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-        Box::pin(async move { Ok(tokio::net::lookup_host((host, port)).await?.collect()) })
+        Box::pin(async move { jeton_tls::addresses::look_up(&host, port).await })
     }
 
     fn service(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
@@ -61,30 +61,52 @@ fn is_address(host: &str) -> bool {
     host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok()
 }
 
-/// Returns every address behind the entries of `--join`. An entry that can't be resolved is
-/// omitted, and tried again next time.
-pub(crate) async fn all_behind(resolver: &dyn Resolver, join: &[String]) -> BTreeSet<String> {
-    let found = join_all(join.iter().map(|entry| async move {
-        let found = timeout(LOOK_UP_TIMEOUT, behind(resolver, entry)).await;
-        found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).unwrap_or_else(|error| {
-            tracing::debug!(%error, entry, "a name in --join can't be resolved");
-            Vec::new()
-        })
-    }));
-    found.await.into_iter().flatten().collect()
+/// What is behind the entries of `--join`.
+#[derive(Debug, Default)]
+pub(crate) struct ResolvedNames {
+    pub(crate) addresses: BTreeSet<String>,
+    /// Each name that can't be resolved now, with the reason. It is tried again next time.
+    pub(crate) failures: BTreeSet<String>,
 }
 
-async fn behind(resolver: &dyn Resolver, entry: &str) -> io::Result<Vec<String>> {
-    let hosts = match (entry.strip_prefix(SERVICE), split(entry)) {
-        (Some(service), _) => resolver.service(service.to_owned()).await?,
-        (None, Some((host, port))) if !is_address(host) => vec![(host.to_owned(), port)],
-        _ => return Ok(vec![entry.to_owned()]),
-    };
-    let mut found = Vec::new();
-    for (host, port) in hosts {
-        found.extend(resolver.host(host, port).await?.iter().map(SocketAddr::to_string));
+/// Resolves the entries of `--join`. A name without an answer hides no other.
+pub(crate) async fn all_behind(resolver: &dyn Resolver, join: &[String]) -> ResolvedNames {
+    let mut all = ResolvedNames::default();
+    let found = join_all(join.iter().map(|entry| behind(resolver, entry))).await;
+    for found in found.into_iter().flatten() {
+        match found {
+            Ok(addresses) => all.addresses.extend(addresses),
+            Err(failure) => {
+                tracing::debug!(failure, "a name in --join can't be resolved");
+                all.failures.insert(failure);
+            }
+        }
     }
-    Ok(found)
+    all
+}
+
+/// The addresses of each host behind an entry.
+async fn behind(resolver: &dyn Resolver, entry: &str) -> Vec<Result<Vec<String>, String>> {
+    let hosts = match (entry.strip_prefix(SERVICE), split(entry)) {
+        (Some(service), _) => match in_time(service, resolver.service(service.to_owned())).await {
+            Ok(hosts) => hosts,
+            Err(failure) => return vec![Err(failure)],
+        },
+        (None, Some((host, port))) if !is_address(host) => vec![(host.to_owned(), port)],
+        _ => return vec![Ok(vec![entry.to_owned()])],
+    };
+    let found = hosts.into_iter().map(|(host, port)| async move {
+        let found = in_time(&host, resolver.host(host.clone(), port)).await?;
+        Ok(found.iter().map(SocketAddr::to_string).collect())
+    });
+    join_all(found).await
+}
+
+async fn in_time<T>(name: &str, look_up: BoxFuture<'static, io::Result<T>>) -> Result<T, String> {
+    match timeout(LOOK_UP_TIMEOUT, look_up).await {
+        Ok(found) => found.map_err(|error| format!("{name} ({error})")),
+        Err(_) => Err(format!("{name} (no answer within {} s)", LOOK_UP_TIMEOUT.as_secs())),
+    }
 }
 
 #[cfg(test)]
@@ -93,6 +115,36 @@ mod tests {
 
     fn all(expect: usize, join: &[&str]) -> bool {
         stand_for_all(expect, &join.iter().map(ToString::to_string).collect::<Vec<_>>())
+    }
+
+    /// Never answers for a name that begins with `stuck`.
+    struct HalfStuck;
+
+    impl Resolver for HalfStuck {
+        fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+            answer(&host, vec![SocketAddr::from(([127, 0, 0, 1], port))])
+        }
+
+        fn service(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
+            answer(&name, vec![("stuck-host".to_owned(), 1), ("good".to_owned(), 2)])
+        }
+    }
+
+    fn answer<T: Send + 'static>(name: &str, found: T) -> BoxFuture<'static, io::Result<T>> {
+        match name.starts_with("stuck") {
+            true => Box::pin(std::future::pending()),
+            false => Box::pin(async { Ok(found) }),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_without_an_answer_is_reported_and_hides_no_other() {
+        let join = ["dns+srv://peers", "dns+srv://stuck-service", "good:3"].map(str::to_owned);
+        let found = all_behind(&HalfStuck, &join).await;
+        assert_eq!(Vec::from_iter(found.addresses), ["127.0.0.1:2", "127.0.0.1:3"]);
+        let failures =
+            ["stuck-host (no answer within 2 s)", "stuck-service (no answer within 2 s)"];
+        assert_eq!(Vec::from_iter(found.failures), failures);
     }
 
     #[test]

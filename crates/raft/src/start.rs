@@ -15,13 +15,14 @@ use jeton_storage::disk::Disk;
 use jeton_storage::encryption;
 use jeton_storage::lives::Lives;
 use jeton_storage::state::Checkpointer;
-use jeton_tls::Accepted;
+use jeton_tls::{Accepted, OpenConnections};
 use openraft::errors::{InitializeError, RaftError};
 use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tokio_stream::wrappers::ReceiverStream;
 
 use crate::answering::Questions;
 use crate::batcher::OpenBatches;
@@ -56,6 +57,11 @@ use crate::worker;
 
 /// Pause after a failed accept (mostly for lack of descriptors), so that the loop doesn't spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Connections to the peer port whose callers have not identified themselves. As many again may be
+/// closing.
+const UNIDENTIFIED_MAX: u64 = 32;
+/// Bytes that they may send together.
+const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 
 type Boxed = Box<dyn Error + Send + Sync>;
 
@@ -240,18 +246,24 @@ async fn listen(config: &NodeConfig, seams: &mut Seams) -> Result<TcpListener, S
 
 type Accepting = BoxStream<'static, std::io::Result<Accepted>>;
 
+/// Accepts connections. Each is on probation until it shows a node's certificate or makes a call
+/// that this node accepts, so strangers can't take the files that the node needs.
 fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Accepting {
-    let accepted = TcpListenerStream::new(listener).then(move |stream| {
-        let accepted = stream.and_then(|stream| {
+    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    let room = (files / 32).clamp(4, UNIDENTIFIED_MAX) as usize;
+    let open = OpenConnections::new(room, room, UNIDENTIFIED_BYTES_MAX);
+    let accepted = futures::stream::unfold((listener, names, open), |port| async move {
+        let (listener, names, open) = &port;
+        let socket = open.socket().await;
+        let accepted = listener.accept().await.and_then(|(stream, from)| {
             stream.set_nodelay(true)?;
-            Ok(names.accept(stream))
+            Ok(names.accept(stream).on_probation(open.admit(Some(from.ip()), socket)))
         });
-        async move {
-            if accepted.is_err() {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-            accepted
+        if accepted.is_err() {
+            open.make_room();
+            tokio::time::sleep(ACCEPT_PAUSE).await;
         }
+        Some((accepted, port))
     });
     accepted.boxed()
 }

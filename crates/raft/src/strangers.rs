@@ -85,7 +85,7 @@ impl Engine {
     }
 
     async fn look_for_strangers(&self, calls: &DoorCalls) -> Vec<Trouble> {
-        let named = resolver::all_behind(self.resolver.as_ref(), &self.config.join).await;
+        let named = resolver::all_behind(self.resolver.as_ref(), &self.config.join).await.addresses;
         let members = self.peers.addresses().all();
         let visits = named.iter().map(async |address| {
             let mut visit = calls.probe(address, PROBE_TIMEOUT).await.ok()?;

@@ -190,7 +190,8 @@ impl Engine {
     ) -> BTreeSet<String> {
         let mut addresses = hints;
         addresses.extend(self.peers.addresses().all());
-        addresses.extend(resolver::all_behind(self.resolver.as_ref(), &self.config.join).await);
+        let named = resolver::all_behind(self.resolver.as_ref(), &self.config.join).await;
+        addresses.extend(named.addresses);
         addresses.remove(&self.whereabouts.own.peer_addr);
         let own = self.introduction();
         let visits = addresses.iter().map(|at| calls.introduce(at, &own, INTRODUCE_TIMEOUT));

@@ -353,7 +353,8 @@ impl Access {
         directory.find(proof, None).map(Some)
     }
 
-    /// The identity of a caller; `None`: access control is off.
+    /// The identity of a caller; `None`: access control is off. The connection of a known caller
+    /// ends its probation here.
     pub(crate) fn who(&self, caller: &Caller) -> Result<Option<CallerIdentity>, Failure> {
         let Some(directory) = &self.directory else { return Ok(None) };
         let (from_leader, forgotten) = {
@@ -370,7 +371,18 @@ impl Access {
             identity.known = Some(known.clone());
         }
         drop(identity);
+        if known.is_ok() {
+            caller.line.identify();
+        }
         known.map(Some)
+    }
+
+    /// Ends the probation of a caller's connection, if this node knows the caller.
+    pub(crate) fn recognize(&self, caller: &Caller) {
+        if !caller.is_nobody() {
+            // An unknown caller is refused when it needs a permission.
+            let _ = self.who(caller);
+        }
     }
 
     /// The name under which limits count a caller: its identity, or its address if access control

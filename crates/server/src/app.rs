@@ -18,19 +18,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, stream};
 use jeton_raft::bootstrap::Lobby;
 use jeton_raft::{Clock, Health as NodeHealth, Incoming, Node, NodeConfig, Seams, Starting};
-use jeton_storage::background;
 use jeton_storage::disk::{Disk, RealDisk};
-use jeton_storage::encryption::OperatorKeys;
+use jeton_tls::waiting::{Wait, aside};
 use jeton_wire::decode::DEADLINE_MS_MAX;
 use jeton_wire::pb::v1::pipeline_service_server::PipelineServiceServer;
 use jeton_wire::pb::v1::watch_service_server::WatchServiceServer;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Server;
+use tonic::transport::server::Connected as _;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 use tracing::{error, info, warn};
@@ -41,7 +41,7 @@ use crate::backups::Backups;
 use crate::calling::Calling;
 use crate::certificates::Certificates;
 use crate::config::{self, Config};
-use crate::connection_limit::ConnectionLimit;
+use crate::connection_limit::{ConnectionLimit, ConnectionSizes};
 use crate::connections::{self, ClientPort};
 use crate::dispatcher::Dispatcher;
 use crate::events::EventLog;
@@ -80,6 +80,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
 /// Streams that a peer may reset before they were accepted (rapid reset, CVE-2023-44487).
 const PENDING_RESETS_MAX: usize = 64;
+/// Bytes that all callers may send together before they have identified themselves.
+const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 /// How long connections may take to close after all calls have ended.
 const CLOSE_TIME: Duration = Duration::from_secs(2);
 /// How often a starting node checks what it waits for. Faster starts log nothing about it.
@@ -174,10 +176,15 @@ impl App {
             config.check()?;
         }
         let clock = Arc::clone(&seams.clock);
-        let certificates = Certificates::open(&config)?;
-        let token_keys = AllTokenKeys::open(&config.access_token_keys)?;
-        let keys: Vec<_> = config.gateway_clients.iter().filter_map(|it| it.token_keys()).collect();
-        let client_keys = AllTokenKeys::open(&keys)?;
+        let (certificates, token_keys, client_keys) = match simulated {
+            Some(_) => read_keys(&config)?,
+            // On another thread, so that the node can be stopped while a file hangs.
+            None => {
+                let config = config.clone();
+                let read = aside("the start", move || read_keys(&config)).await;
+                read.map_err(jeton_raft::StartError::Thread)??
+            }
+        };
         let client = |error| StartError::listen(config.client_listen, "client_listen", error);
         let peer = |error| StartError::listen(config.peer_listen, "peer_listen", error);
         // A port in use is reported before anything is opened.
@@ -194,11 +201,12 @@ impl App {
         }
         let mut node_config = node_config(&config, client_addr, peer_addr);
         if !config.encryption_keys.is_empty() {
-            node_config.encryption_keys = encryption_keys(&config).await?;
+            node_config.encryption_keys =
+                config::encryption_keys::read(&config.encryption_keys).await?;
         }
-        let backups = Backups::new(&config, node_config.encryption_keys.clone());
         let own_clock = Arc::clone(&clock);
         let metrics = Arc::new(Metrics { started: clock.wall(), ..Metrics::default() });
+        let backups = Backups::new(&config, node_config.encryption_keys.clone(), &metrics);
         metrics.events.begin(&["integrity", "reuse"]);
         let log = EventLog(metrics.events.clone());
         // A simulation has no threads for it.
@@ -449,20 +457,24 @@ fn connection_limit(config: &Config) -> ConnectionLimit {
              files: raise its hard limit (ulimit -Hn, LimitNOFILE)"
         );
     }
-    ConnectionLimit::new(connections_max, memory::for_state() / 4)
+    ConnectionLimit::new(&ConnectionSizes {
+        connections_max,
+        excess_max: descriptors::excess(files),
+        // Without access control, a first request of the largest size must fit.
+        unidentified_bytes_max: config
+            .message_bytes_max
+            .saturating_mul(2)
+            .max(UNIDENTIFIED_BYTES_MAX),
+        unread_bytes_max: memory::for_state() / 4,
+    })
 }
 
-/// Reads the keys on another thread: a command that prints one may take long, or never end.
-async fn encryption_keys(config: &Config) -> Result<OperatorKeys, StartError> {
-    let (sender, read) = oneshot::channel();
-    let entries = config.encryption_keys.clone();
-    let started = background::start("jeton-keys", move || {
-        // Nobody waits any more if the server is stopped meanwhile.
-        let _ = sender.send(config::encryption_keys::read(&entries));
-    });
-    let thread = |error: io::Error| StartError::Node(jeton_raft::StartError::Thread(error));
-    started.map_err(thread)?;
-    Ok(read.await.map_err(|error| thread(io::Error::other(error)))??)
+/// Reads the certificates, and the public keys of access tokens and of OAuth clients.
+fn read_keys(config: &Config) -> Result<(Certificates, AllTokenKeys, AllTokenKeys), StartError> {
+    let certificates = Certificates::open(config)?;
+    let token_keys = AllTokenKeys::open(&config.access_token_keys)?;
+    let keys: Vec<_> = config.gateway_clients.iter().filter_map(|it| it.token_keys()).collect();
+    Ok((certificates, token_keys, AllTokenKeys::open(&keys)?))
 }
 
 fn audit_log(
@@ -482,6 +494,7 @@ fn audit_log(
         encrypt: config.audit_log_encrypted,
     };
     let counted = Arc::clone(&metrics.audit);
+    let _wait = Wait::for_file(file);
     Audit::open(file, (data_disk, &config.data_dir), limits, required, counted, clock)
         .map_err(|source| StartError::Audit { file: file.clone(), source })
 }
@@ -566,17 +579,15 @@ fn port(
     Port { grpc, web }
 }
 
+/// Serves gRPC and HTTP. Each connection has a server of its own: only a server that stops says
+/// goodbye (`GOAWAY`), and a connection that fails its probation needs that, too.
 async fn serve(
     calls_per_connection_max: u32,
     incoming: impl Stream<Item = io::Result<HttpConnection>> + Send + 'static,
     gate: LocalService,
     mut closing: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
-    let closed = async move {
-        // If the sender is gone, nobody can request a stop any more: stop, too.
-        let _ = closing.wait_for(|closing| *closing).await;
-    };
-    Server::builder()
+    let server = Server::builder()
         .accept_http1(true)
         .max_concurrent_streams(calls_per_connection_max)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -586,9 +597,36 @@ async fn serve(
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
         // Calls have their own deadlines. This one ends calls whose body never arrives.
-        .timeout(Duration::from_millis(DEADLINE_MS_MAX))
-        .serve_with_incoming_shutdown(gate, incoming, closed)
-        .await
+        .timeout(Duration::from_millis(DEADLINE_MS_MAX));
+    let (mut incoming, mut servers) = (Box::pin(incoming), JoinSet::new());
+    loop {
+        let connection = tokio::select! {
+            biased;
+            // If the sender is gone, nobody can request a stop any more: stop, too.
+            _ = closing.wait_for(|closing| *closing) => break,
+            Some(served) = servers.join_next() => {
+                served.unwrap_or(Ok(()))?;
+                continue;
+            }
+            connection = incoming.next() => connection,
+        };
+        let Some(connection) = connection else { break };
+        let Ok(connection) = connection else { continue };
+        let (admission, mut closing) = (connection.connect_info(), closing.clone());
+        let leaves = async move {
+            tokio::select! {
+                biased;
+                _ = closing.wait_for(|closing| *closing) => {}
+                () = admission.probation().asked_to_leave() => {}
+            }
+        };
+        let one = stream::iter([io::Result::Ok(connection)]).chain(stream::pending());
+        servers.spawn(server.clone().serve_with_incoming_shutdown(gate.clone(), one, leaves));
+    }
+    // This closes the port.
+    drop(incoming);
+    while servers.join_next().await.is_some() {}
+    Ok(())
 }
 
 fn node_config(config: &Config, client_addr: SocketAddr, peer_addr: SocketAddr) -> NodeConfig {

@@ -2,6 +2,8 @@
 //! `backup_every_s`, reads all of it again, and removes the oldest beyond `backup_keep`. Once a day
 //! it restores the newest one, as a trial, into a directory that it removes again.
 //!
+//! Each [step](steps) that waits for storage has a deadline.
+//!
 //! A crash leaves
 //!
 //! - during a backup into a folder: `NAME.partial` there. A later backup removes it after a day.
@@ -11,6 +13,7 @@
 mod bucket;
 mod name;
 mod place;
+mod steps;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,21 +25,24 @@ use bytes::Bytes;
 use jeton_core::backup::PROOFS_LIVE;
 use jeton_core::causes::in_words;
 use jeton_core::ids::{DurationMs, UnixMs};
-use jeton_raft::{Clock as _, SystemClock, Trouble, TroubleKind};
+use jeton_raft::{Clock as _, SystemClock};
 use jeton_storage::background;
 use jeton_storage::disk::{Disk as _, RealDisk, check_room};
-use tokio::sync::{mpsc, oneshot};
+use jeton_tls::waiting::aside;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::dispatcher::Dispatcher;
+use crate::metrics::Metrics;
 use crate::offline::{self, Incoming, OfflineError, OperatorKeys, Passphrase, Restore};
 use crate::passphrase::TypedPassphrase;
 use crate::state::catch_up;
 use crate::text;
 use name::Name;
 use place::Place;
+use steps::Steps;
 
 pub(crate) use place::problems;
 
@@ -57,8 +63,6 @@ const LEFT_FREE: u64 = 256 << 20;
 /// A trial needs this many times the backup's size: the backup, its rows in a base file and a
 /// checkpoint, and room for the node itself.
 const TRIAL_ROOM: u64 = 4;
-const ADVICE: &str = "correct the settings that begin with backup_, or make room: the node tries \
-                      again every minute";
 
 /// Why there is no new backup.
 type Why = String;
@@ -77,6 +81,7 @@ pub(crate) struct Backups {
     keys: OperatorKeys,
     /// For files that are on their way, and for trials.
     own_dir: PathBuf,
+    steps: Steps,
 }
 
 /// What the leader knows of its backups.
@@ -93,7 +98,7 @@ struct BackupHistory {
 
 impl Backups {
     /// `None` if the settings name no place.
-    pub(crate) fn new(config: &Config, keys: OperatorKeys) -> Option<Self> {
+    pub(crate) fn new(config: &Config, keys: OperatorKeys, metrics: &Arc<Metrics>) -> Option<Self> {
         Some(Self {
             place: Place::of(config).ok()??,
             every: DurationMs::from_secs(config.backup_every_s),
@@ -101,6 +106,7 @@ impl Backups {
             passphrase_file: config.backup_passphrase_file.clone(),
             keys,
             own_dir: config.data_dir.join(SCRATCH),
+            steps: Steps::new(Arc::clone(metrics)),
         })
     }
 
@@ -135,11 +141,7 @@ impl Backups {
                 known = None;
                 None
             };
-            let failed = failed.map(|why| {
-                let what = format!("it can't make backups by itself: {why}");
-                Trouble::new(TroubleKind::BackupFailed, what, ADVICE)
-            });
-            *dispatcher.metrics.backup_trouble.lock() = failed;
+            self.steps.report(failed);
             sleep(pause).await;
         }
     }
@@ -147,7 +149,7 @@ impl Backups {
     async fn turn(&self, dispatcher: &Dispatcher, known: &mut BackupHistory) -> Result<(), Why> {
         let cluster = dispatcher.node.cluster();
         let kept = || async {
-            let all = self.place.list().await?;
+            let all = self.place.list(&self.steps).await?;
             let mut names: Vec<_> = all.iter().filter_map(|name| Name::parse(name)).collect();
             names.retain(|name| name.cluster == cluster);
             names.sort();
@@ -172,7 +174,7 @@ impl Backups {
             let mut names = kept().await?;
             names.retain(|name| name.at <= now);
             for old in &names[..names.len().saturating_sub(self.keep)] {
-                self.place.remove(&old.to_string()).await?;
+                self.place.remove(&self.steps, &old.to_string()).await?;
             }
         }
         let due = known.trial.is_none_or(|at| Instant::now() >= at);
@@ -193,20 +195,22 @@ impl Backups {
     async fn make(&self, dispatcher: &Dispatcher, name: &Name) -> Result<UnixMs, Why> {
         let caught_up = catch_up(&dispatcher.node, Instant::now() + BARRIER_TIME).await;
         let at = caught_up.map_err(|failure| failure.message.into_owned())?;
-        let passphrase = self.passphrase()?.typed();
+        let passphrase = self.passphrase().await?.typed();
         let dir = self.place.folder().unwrap_or(&self.own_dir);
         self.tidy(dir, name).await?;
         let backup = dispatcher.node.backup(passphrase.is_none()).await.map_err(explain)?;
-        check_room(&RealDisk, dir, backup.bytes + LEFT_FREE).map_err(explain)?;
+        let (checked, size) = (dir.to_owned(), backup.bytes);
+        let room = move || check_room(&RealDisk, &checked, size + LEFT_FREE);
+        self.steps.in_file(dir, 0, room).await?.map_err(explain)?;
         let pieces = backup.stream().map_err(explain)?;
         let file = dir.join(name.to_string());
         let (written, keys) = (file.clone(), self.keys.clone());
         let write = move || write(pieces, &written, passphrase, &keys);
-        let bytes = aside("jeton-backup", write).await?.map_err(explain)?;
+        let bytes = self.steps.in_file(&file, size, write).await?.map_err(explain)?;
         if let Place::Bucket(bucket) = &self.place {
-            let stored = bucket.put(&name.to_string(), &file).await;
+            let stored = self.steps.in_bucket(bytes, bucket.put(&name.to_string(), &file)).await;
             RealDisk.remove_dir_all(&self.own_dir).map_err(explain)?;
-            stored.map_err(explain)?;
+            stored?;
         }
         info!(%name, bytes, "made a backup");
         Ok(at)
@@ -214,7 +218,7 @@ impl Backups {
 
     /// Creates the directory for a new backup, and removes what earlier attempts have left.
     async fn tidy(&self, dir: &Path, new: &Name) -> Result<(), Why> {
-        let (own, dir) = (self.own_dir.clone(), dir.to_owned());
+        let (own, named, dir) = (self.own_dir.clone(), dir, dir.to_owned());
         let (new, day) = (new.clone(), DurationMs::from_secs(24 * 3600));
         let work = move || {
             if RealDisk.exists(&own)? {
@@ -233,7 +237,7 @@ impl Backups {
             }
             Ok::<_, io::Error>(())
         };
-        aside("jeton-backup", work).await?.map_err(explain)
+        self.steps.in_file(named, 0, work).await?.map_err(explain)
     }
 
     /// Restores a backup like an operator would, and removes the result.
@@ -252,14 +256,15 @@ impl Backups {
             Place::Folder(folder) => folder.join(name),
             Place::Bucket(bucket) => {
                 let file = own_dir.join(name);
-                let (bytes, pieces) = bucket.get(name).await.map_err(explain)?;
+                let (bytes, pieces) = self.steps.in_bucket(0, bucket.get(name)).await?;
                 check_room(&RealDisk, &own_dir, TRIAL_ROOM * bytes).map_err(explain)?;
                 let saved = file.clone();
-                aside("jeton-backup", move || save(pieces, &saved)).await?.map_err(explain)?;
+                let saving = async { aside(steps::THREADS, move || save(pieces, &saved)).await? };
+                self.steps.in_bucket(bytes, saving).await?;
                 file
             }
         };
-        let passphrase = self.passphrase()?;
+        let passphrase = self.passphrase().await?;
         let plan = Restore {
             data_dir: own_dir.join("trial"),
             peer_addr: "localhost:7402".to_owned(),
@@ -268,41 +273,30 @@ impl Backups {
             proofs_live: PROOFS_LIVE,
             encryption_keys: self.keys.clone(),
         };
+        let (named, measured) = (file.clone(), file.clone());
+        let measure = move || RealDisk.open_to_read(&measured).and_then(|file| file.len());
+        let bytes = self.steps.in_file(&named, 0, measure).await?.map_err(explain)?;
         let restore = move || {
             background::let_others_first();
-            let bytes =
-                RealDisk.open_to_read(&file).and_then(|file| file.len()).map_err(explain)?;
             check_room(&RealDisk, &own_dir, TRIAL_ROOM * bytes).map_err(explain)?;
             let open = |it: Option<&Passphrase>| offline::restore(&file, it, &plan);
             passphrase.open(&plan.encryption_keys, open).map_err(explain)
         };
-        let restored = aside("jeton-trial", restore).await??;
+        let restored = self.steps.in_file(&named, TRIAL_ROOM * bytes, restore).await??;
         info!(name, rows = restored.backup.survey.rows, "restored a backup as a trial");
         Ok(())
     }
 
-    fn passphrase(&self) -> Result<TypedPassphrase, Why> {
+    async fn passphrase(&self) -> Result<TypedPassphrase, Why> {
         if self.passphrase_file.as_os_str().is_empty() {
             return Ok(TypedPassphrase::default());
         }
         let named = |why: Why| format!("{}: {why}", self.passphrase_file.display());
-        let bytes = text::bytes_of(&self.passphrase_file).map_err(explain).map_err(named)?;
+        let file = self.passphrase_file.clone();
+        let read = self.steps.in_file(&self.passphrase_file, 0, move || text::bytes_of(&file));
+        let bytes = read.await?.map_err(explain).map_err(named)?;
         TypedPassphrase::parse(&bytes).map_err(named)
     }
-}
-
-/// Does what may take long on a thread of its own.
-async fn aside<T: Send + 'static>(
-    name: &str,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Why> {
-    let (sender, receiver) = oneshot::channel();
-    let started = background::start(name, move || {
-        // The caller may be gone, at shutdown.
-        let _ = sender.send(work());
-    });
-    started.map_err(explain)?;
-    receiver.await.map_err(|_| "its thread ended early".to_owned())
 }
 
 /// The name of a backup's file until it is complete.

@@ -17,6 +17,7 @@ use futures::StreamExt as _;
 use hyper::client::conn::http1;
 use jeton_core::issuer::Hidden;
 use jeton_tls::{ClientTls, Dial, Files, Oldest};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::codegen::Service as _;
 
@@ -180,9 +181,16 @@ pub(crate) async fn send(
     let mut dial = if is_https { dial.clone() } else { Dial::plain() };
     let stream = dial.call(uri).await?;
     let (mut sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
-    // The task ends when the response is dropped.
-    tokio::spawn(connection);
-    Ok(sender.send_request(request).await.map_err(io::Error::other)?.map(Body::new))
+    // The connection is closed when this future or the response is dropped. By itself it would
+    // keep writing to a server that reads nothing.
+    let mut task = JoinSet::new();
+    task.spawn(connection);
+    let response = sender.send_request(request).await.map_err(io::Error::other)?;
+    Ok(response.map(|body| {
+        Body::from_stream(Body::new(body).into_data_stream().inspect(move |_| {
+            let _kept = &task;
+        }))
+    }))
 }
 
 /// The beginning of an error response, as text on one line.
@@ -199,7 +207,41 @@ pub(crate) async fn why(response: Response<Body>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_receiver_that_never_finishes_its_answer_is_given_up_and_disconnected() {
+        let refusal = "HTTP/1.1 500 No\r\nContent-Length: 999999\r\n\r\n";
+        let (endless, late) = (format!("{refusal}{}", "x".repeat(9_000)), "within 10 s");
+        let answers =
+            [("", late), ("HTTP/1.1 200 OK\r\nA", late), (refusal, late), (&endless, "500")];
+        for (begin, outcome) in answers {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}/", listener.local_addr().unwrap());
+            let call = tokio::spawn(async move {
+                let calling = Calling::new(&["127.0.0.1:*".to_owned()], Path::new(""));
+                let message = Message { kind: "text/plain", body: "a".into(), authorization: None };
+                let answer = calling.post(&url, &message).await;
+                answer.map_or_else(|why| why, |answer| answer.status.to_string())
+            });
+            let (mut receiver, _) = listener.accept().await.unwrap();
+            receiver.read_u8().await.unwrap();
+            receiver.write_all(begin.as_bytes()).await.unwrap();
+            if outcome == late {
+                tokio::time::pause();
+                tokio::time::advance(ANSWERED_WITHIN).await;
+                tokio::time::resume();
+            }
+            let said = call.await.unwrap();
+            assert!(said.contains(outcome), "{said}");
+            let mut rest = Vec::new();
+            let closed = timeout(Duration::from_secs(30), receiver.read_to_end(&mut rest)).await;
+            assert!(closed.is_ok(), "the connection is closed");
+        }
+    }
 
     #[test]
     fn only_hosts_are_called_that_are_allowed() {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jeton_core::causes;
+use jeton_tls::waiting::aside;
 use jeton_tls::{Callers, Certificate, Files, Mode, Port};
 use tracing::{error, info};
 
@@ -17,14 +18,17 @@ use crate::start_error::StartError;
 /// How often the files are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 
-/// Calls `look` regularly, as long as `read` is in use elsewhere.
+/// Calls `look` regularly, as long as `read` is in use elsewhere. It runs on another thread,
+/// since a file may hang, and the next call waits for it.
 pub(crate) fn follow<T: ?Sized + Send + Sync + 'static>(read: &Arc<T>, look: fn(Arc<T>)) {
     let read = Arc::downgrade(read);
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let Some(read) = read.upgrade() else { return };
-            look(read);
+            if let Err(error) = aside("rereading", move || look(read)).await {
+                error!(%error, "files could not be reread: the old certificates and keys stay");
+            }
         }
     });
 }

@@ -266,7 +266,8 @@ settings! {
     state_memory_bytes: u64 = 0;
 
     /// Maximum number of client connections. Further ones wait, except for probes, metrics and
-    /// operators. Default 4096, at least 1.
+    /// operators. Connections whose callers have not identified themselves give way to others.
+    /// Default 4096, at least 1.
     connections_max: usize = 4_096;
 
     /// Limits for the calls of an identity or a tenant to this node: { identity = "web",

@@ -1,34 +1,27 @@
 //! Limits how many connections clients may use at once.
 //!
-//! Every connection is accepted. Up to `connections_max` are within the limit, and may call
-//! everything. On the others, only the requests of operators, orchestrators and load balancers are
-//! answered. Otherwise a node full of healthy, idle clients would look unreachable, and be
-//! restarted. Any other call on them waits until another connection closes. It is refused if none
-//! closes in time.
+//! Every connection is accepted, and is on [`Probation`] at first. When its caller identifies
+//! itself, it takes one of `connections_max` places, and keeps it until it closes. Strangers take
+//! no place: they use the room that is left, and are closed when a caller or a newer connection
+//! needs it. Without access control, any complete request identifies its caller.
 //!
-//! Only the newest connections beyond the limit are kept: when one more arrives, the oldest is
-//! closed. So waiting callers can't keep out health checks. The number of open connections is
-//! limited even if many arrive quickly, since the process may open only a limited number of files.
+//! While all places are taken, only the requests of operators, orchestrators and load balancers are
+//! answered on other connections. Otherwise a node full of healthy, idle clients would look
+//! unreachable, and be restarted. Any other call waits until a place is free. It is refused if none
+//! is free in time.
 
-use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use jeton_tls::Shown;
+use jeton_tls::{OpenConnections, Probation, Shown};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
 use tonic::codegen::http::Extensions;
 
 use crate::budget::{Account, Holding};
 use crate::unread::Unread;
-
-/// Connections that are kept beyond the limit.
-const EXCESS_MAX: usize = 64;
-/// Connections that may be closing, besides those. Beyond them, a new one is accepted only when one
-/// has closed.
-const CLOSING_MAX: usize = 64;
 
 /// Paths that are answered on any connection: probes, metrics, and the status and repair of the
 /// cluster.
@@ -45,15 +38,24 @@ const ALWAYS_ANSWERED: [&str; 6] = [
 pub(crate) struct ConnectionLimit {
     connections_max: usize,
     free: Arc<Semaphore>,
-    /// A permit for each socket that may be open, including those that are being closed.
-    sockets: Arc<Semaphore>,
-    /// Connections beyond the limit, the oldest first.
-    excess: Mutex<VecDeque<Weak<Admission>>>,
+    /// All connections, with or without a place.
+    pub(crate) open: Arc<OpenConnections>,
     /// The limit for unread answers on all connections together, in bytes.
     unread_bytes_max: usize,
     /// What all callers use together.
     pub(crate) node: Arc<Account>,
-    accepted: AtomicU64,
+}
+
+/// The sizes of a [`ConnectionLimit`].
+pub(crate) struct ConnectionSizes {
+    pub(crate) connections_max: usize,
+    /// Connections that are kept beyond them. As many again may be closing; beyond those, a new one
+    /// is accepted only when one has closed.
+    pub(crate) excess_max: usize,
+    /// The limit for requests on all connections on probation together, in bytes.
+    pub(crate) unidentified_bytes_max: usize,
+    /// The limit for unread answers on all connections together, in bytes.
+    pub(crate) unread_bytes_max: usize,
 }
 
 /// Where a connection comes from, and its caller's certificate.
@@ -70,9 +72,12 @@ pub(crate) struct Line {
     pub(crate) address: Arc<str>,
     /// Its users among the identities whose connections are limited.
     pub(crate) users: Users,
+    /// `None` for the node's own calls.
+    place: Option<Arc<Place>>,
 }
 
 impl Line {
+    /// A connection whose other end is `from`.
     pub(crate) fn new(shown: Arc<Shown>, from: Option<SocketAddr>) -> Self {
         let is_near = from.is_some_and(|from| from.ip().to_canonical().is_loopback());
         Self { shown, is_near, ..Self::default() }.coming_from(from)
@@ -88,6 +93,21 @@ impl Line {
             is_proxys: self.is_proxys,
             address: address.unwrap_or_default().into(),
             users: Arc::clone(&self.users),
+            place: self.place.clone(),
+        }
+    }
+
+    /// The same connection for one request of a caller that a proxy has named. Many callers share
+    /// the proxy's connections, so each counts as using one only during its call.
+    pub(crate) fn forwarded_for(&self, caller: IpAddr) -> Self {
+        Self { users: Users::default(), ..self.coming_from(Some((caller, 0).into())) }
+    }
+
+    /// Notes that the caller has identified itself: its connection takes a place, if one is free.
+    pub(crate) fn identify(&self) {
+        if let Some(place) = self.place.as_ref().filter(|place| !place.probation.has_passed()) {
+            place.is_wanted.store(true, Ordering::Relaxed);
+            place.take(Arc::clone(&place.free).try_acquire_owned().ok());
         }
     }
 
@@ -110,39 +130,50 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 
 /// The state of one connection towards the limit. Its requests carry this with them.
 pub(crate) struct Admission {
-    free: Arc<Semaphore>,
-    permit: Mutex<Option<OwnedSemaphorePermit>>,
-    /// Whether there is a permit; readable without the lock.
-    within_limit: AtomicBool,
-    evicted: watch::Sender<bool>,
+    place: Arc<Place>,
     /// Its unread answers.
     pub(crate) unread: Arc<Unread>,
     pub(crate) line: Arc<Line>,
 }
 
+/// A connection's claim to one of the places.
+struct Place {
+    connections_max: usize,
+    free: Arc<Semaphore>,
+    probation: Arc<Probation>,
+    /// Its caller has identified itself.
+    is_wanted: AtomicBool,
+    permit: Mutex<Option<OwnedSemaphorePermit>>,
+}
+
+impl Place {
+    /// Keeps a permit, unless the connection has one or is closed.
+    fn take(&self, permit: Option<OwnedSemaphorePermit>) {
+        let mut own = self.permit.lock();
+        if permit.is_some() && !self.probation.has_passed() {
+            self.probation.pass(self.connections_max);
+            *own = permit.filter(|_| self.probation.has_passed());
+        }
+    }
+}
+
 impl ConnectionLimit {
-    /// Limits the number of connections, and the bytes of unread answers on all of them.
-    pub(crate) fn new(connections_max: usize, unread_bytes_max: usize) -> Self {
+    pub(crate) fn new(sizes: &ConnectionSizes) -> Self {
+        let ConnectionSizes { connections_max, excess_max, unread_bytes_max, .. } = *sizes;
+        let room = connections_max + excess_max;
+        let open = OpenConnections::new(room, excess_max, sizes.unidentified_bytes_max);
         let free = Arc::new(Semaphore::new(connections_max));
-        let sockets = Arc::new(Semaphore::new(connections_max + EXCESS_MAX + CLOSING_MAX));
-        let (excess, node, accepted) = (Mutex::default(), Arc::default(), AtomicU64::new(0));
-        Self { connections_max, free, sockets, excess, unread_bytes_max, node, accepted }
+        Self { connections_max, free, open, unread_bytes_max, node: Arc::default() }
     }
 
     /// Number of connections that were ever accepted.
     pub(crate) fn accepted(&self) -> u64 {
-        self.accepted.load(Ordering::Relaxed)
-    }
-
-    /// Waits until one more socket may be open. It counts until the permit is dropped.
-    pub(crate) async fn socket(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.sockets).acquire_owned().await.ok()
+        self.open.accepted()
     }
 
     /// How many connections are beyond the limit.
     pub(crate) fn excess(&self) -> usize {
-        let excess = self.excess.lock();
-        excess.iter().filter(|connection| is_waiting(connection)).count()
+        self.open.open().saturating_sub(self.connections_max)
     }
 
     /// The limit, if more connections than that are open.
@@ -150,29 +181,20 @@ impl ConnectionLimit {
         (self.excess() > 0).then_some(self.connections_max)
     }
 
-    /// Counts one more connection.
-    pub(crate) fn admit(&self, line: Line) -> Arc<Admission> {
-        self.accepted.fetch_add(1, Ordering::Relaxed);
-        let permit = Arc::clone(&self.free).try_acquire_owned().ok();
-        let admission = Arc::new(Admission {
+    /// The state of a new connection.
+    pub(crate) fn admit(&self, line: Line, probation: Arc<Probation>) -> Arc<Admission> {
+        let place = Arc::new(Place {
+            connections_max: self.connections_max,
             free: Arc::clone(&self.free),
-            within_limit: AtomicBool::new(permit.is_some()),
-            permit: Mutex::new(permit),
-            evicted: watch::Sender::new(false),
-            unread: Unread::new(Account::of_caller(&self.node), self.unread_bytes_max),
-            line: Arc::new(line),
+            probation,
+            is_wanted: AtomicBool::new(false),
+            permit: Mutex::default(),
         });
-        if !admission.is_within_limit() {
-            let mut excess = self.excess.lock();
-            excess.retain(is_waiting);
-            excess.push_back(Arc::downgrade(&admission));
-            if excess.len() > EXCESS_MAX
-                && let Some(oldest) = excess.pop_front().and_then(|oldest| oldest.upgrade())
-            {
-                oldest.evicted.send_replace(true);
-            }
-        }
-        admission
+        Arc::new(Admission {
+            line: Arc::new(Line { place: Some(Arc::clone(&place)), ..line }),
+            unread: Unread::new(Account::of_caller(&self.node), self.unread_bytes_max),
+            place,
+        })
     }
 }
 
@@ -182,14 +204,18 @@ pub(crate) fn unread(request: &Extensions) -> Arc<Unread> {
     admission.map_or_else(Unread::unbounded, |admission| Arc::clone(&admission.unread))
 }
 
-/// Whether a connection is still open, and beyond the limit.
-fn is_waiting(connection: &Weak<Admission>) -> bool {
-    connection.upgrade().is_some_and(|connection| !connection.is_within_limit())
-}
-
 impl Admission {
+    pub(crate) fn probation(&self) -> &Arc<Probation> {
+        &self.place.probation
+    }
+
+    /// Whether this connection has a place, or would get one if its caller identified itself now.
     pub(crate) fn is_within_limit(&self) -> bool {
-        self.within_limit.load(Ordering::Acquire)
+        if self.place.is_wanted.load(Ordering::Relaxed) {
+            self.line.identify();
+            return self.probation().has_passed();
+        }
+        self.place.free.available_permits() > 0
     }
 
     /// Whether a request for this path is answered now.
@@ -197,32 +223,39 @@ impl Admission {
         self.is_within_limit() || ALWAYS_ANSWERED.iter().any(|begin| path.starts_with(begin))
     }
 
-    /// Waits until this connection is within the limit. Returns `false` if no other one closed in
-    /// time, or if this one is closed for newer ones.
+    /// Waits until a place is free, and takes it if the caller has identified itself. Returns
+    /// `false` if no other connection closed in time.
     pub(crate) async fn wait(&self, until: Instant) -> bool {
-        let permit = tokio::select! {
-            biased;
-            permit = Arc::clone(&self.free).acquire_owned() => permit.ok(),
-            () = self.evicted() => return false,
-            () = sleep_until(until) => return false,
-        };
+        let permit = timeout_at(until, Arc::clone(&self.place.free).acquire_owned()).await;
+        let permit = permit.ok().and_then(Result::ok);
+        if !self.place.is_wanted.load(Ordering::Relaxed) {
+            return permit.is_some();
+        }
         // Another request of this connection may have waited, too: one permit is enough.
-        let mut own = self.permit.lock();
-        *own = own.take().or(permit);
-        self.within_limit.store(own.is_some(), Ordering::Release);
-        own.is_some()
+        self.place.take(permit);
+        self.probation().has_passed()
     }
 
-    /// Returns when this connection must close for newer ones.
-    pub(crate) async fn evicted(&self) {
-        // The sender exists as long as `self`.
-        let _ = self.evicted.subscribe().wait_for(|evicted| *evicted).await;
-    }
-
-    /// Frees the permits of a closed connection, even if something still refers to it.
+    /// Frees the permits of a closed connection, even if something still refers to it. Its
+    /// probation must have been released, or a late request could take a place again.
     pub(crate) fn release(&self) {
-        self.permit.lock().take();
+        self.place.permit.lock().take();
         self.line.users.lock().clear();
+    }
+}
+
+#[cfg(test)]
+impl ConnectionLimit {
+    /// A limit with this many places.
+    pub(crate) fn of(connections_max: usize) -> Self {
+        let (unidentified_bytes_max, unread_bytes_max) = (usize::MAX, usize::MAX);
+        let excess_max = 64;
+        Self::new(&ConnectionSizes {
+            connections_max,
+            excess_max,
+            unidentified_bytes_max,
+            unread_bytes_max,
+        })
     }
 }
 
@@ -234,47 +267,56 @@ mod tests {
 
     use super::*;
 
+    const CALL: &str = "/v1/TokenService/Validate";
+
     fn later() -> Instant {
-        Instant::now() + Duration::from_secs(60)
+        Instant::now() + Duration::from_secs(1)
     }
 
-    #[tokio::test]
-    async fn beyond_the_limit_probes_are_answered_and_the_rest_waits_for_another_to_close() {
-        let limit = ConnectionLimit::new(1, usize::MAX);
-        let (first, second) = (limit.admit(Line::default()), limit.admit(Line::default()));
-        assert!(first.allows("/v1/TokenService/Validate"));
-        for path in ALWAYS_ANSWERED {
-            assert!(second.allows(path), "{path}");
-        }
-        assert!(!second.allows("/v1/TokenService/Validate"));
-        assert_eq!(limit.exceeded(), Some(1));
-        let mut waits = std::pin::pin!(second.wait(later()));
-        assert!(poll!(&mut waits).is_pending());
-        first.release();
-        assert!(waits.await);
-        assert!(second.allows("/v1/TokenService/Validate"));
-        assert_eq!(limit.exceeded(), None);
-        second.release();
-        assert!(limit.admit(Line::default()).is_within_limit(), "what is closed makes room");
+    fn stranger(limit: &ConnectionLimit) -> Arc<Admission> {
+        limit.admit(Line::default(), limit.open.admit(None, None))
     }
 
-    #[tokio::test]
-    async fn the_newest_is_always_kept() {
-        let limit = ConnectionLimit::new(1, usize::MAX);
-        let _within = limit.admit(Line::default());
-        let excess: Vec<_> = (0..EXCESS_MAX).map(|_| limit.admit(Line::default())).collect();
-        let mut oldest = std::pin::pin!(excess[0].wait(later()));
-        assert!(poll!(&mut oldest).is_pending());
-        let newest = limit.admit(Line::default());
-        assert!(!oldest.await, "it is closed for the newest");
-        assert!(poll!(std::pin::pin!(excess[1].evicted())).is_pending());
-        assert!(poll!(std::pin::pin!(newest.evicted())).is_pending());
+    fn caller(limit: &ConnectionLimit) -> Arc<Admission> {
+        let admission = stranger(limit);
+        admission.line.identify();
+        admission
+    }
+
+    fn close(admission: &Admission) {
+        admission.probation().release();
+        admission.release();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_longer_than_its_time() {
-        let limit = ConnectionLimit::new(1, usize::MAX);
-        let _within = limit.admit(Line::default());
-        assert!(!limit.admit(Line::default()).wait(later()).await);
+    async fn beyond_the_limit_probes_are_answered_and_the_rest_waits_for_another_to_close() {
+        let limit = ConnectionLimit::of(1);
+        let (first, second) = (caller(&limit), caller(&limit));
+        assert!(first.allows(CALL));
+        for path in ALWAYS_ANSWERED {
+            assert!(second.allows(path), "{path}");
+        }
+        assert!(!second.allows(CALL) && !stranger(&limit).allows(CALL));
+        assert_eq!(limit.exceeded(), Some(1));
+        assert!(!second.wait(later()).await, "nobody waits longer than its time");
+        let mut waits = std::pin::pin!(second.wait(later()));
+        assert!(poll!(&mut waits).is_pending());
+        close(&first);
+        assert!(waits.await);
+        assert!(second.allows(CALL));
+        close(&second);
+        assert!(caller(&limit).is_within_limit(), "what is closed makes room");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stranger_keeps_no_place_from_a_caller() {
+        let limit = ConnectionLimit::of(1);
+        let (first, gone, begun) = (stranger(&limit), stranger(&limit), Instant::now());
+        assert!(first.allows(CALL) && first.wait(later()).await);
+        close(&gone);
+        gone.line.identify();
+        assert!(caller(&limit).allows(CALL));
+        first.probation().closed().await;
+        assert!(begun.elapsed() < Duration::from_secs(1) && limit.exceeded().is_none());
     }
 }

@@ -9,32 +9,23 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, Stream, StreamExt as _};
-use jeton_tls::{Accepted, Port};
+use futures::{Stream, StreamExt as _};
+use jeton_tls::{Accepted, Port, Probation};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tracing::{debug, info, warn};
 
 use crate::budget::{Holding, Resource};
-use crate::connection_limit::{Admission, ConnectionLimit, Line};
+use crate::connection_limit::{Admission, ConnectionLimit, Line, network};
 use crate::proxies::{self, Proxies};
 use crate::unread::{LOOK_EVERY, TAKE_TIME, Taking};
 
 /// Connections that the system queues before they are accepted. Beyond them it drops a caller's
 /// first packet, which is resent after a second.
 const BACKLOG: u32 = 4_096;
-/// Connections without a first byte are closed after this time, since they only take room.
-const FIRST_BYTE_TIME: Duration = Duration::from_secs(10);
-/// Proxies' connections that may take [`FIRST_BYTE_TIME`] to send their header. Beyond them, each
-/// has only [`HURRY_TIME`]: they must not keep others out.
-const UNREAD_HEADERS_MAX: usize = 64;
-const HURRY_TIME: Duration = Duration::from_millis(200);
-/// How long a connection that is closed for newer ones may still send its pending answers.
-const CLOSE_AFTER: Duration = Duration::from_millis(50);
 /// The pause after a failed accept (mostly for lack of descriptors), so that the loop doesn't spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -73,10 +64,9 @@ pub(crate) fn accept_simulated(
     limit: Arc<ConnectionLimit>,
 ) -> impl Stream<Item = io::Result<Connection>> {
     ReceiverStream::new(connections).map(move |stream| {
-        let stream = stream?;
+        let (stream, probation) = (stream?, limit.open.admit(None, None));
         let line = Line::new(stream.shown(), None);
-        let open = (limit.node.take(Resource::Connections, 1), None);
-        Ok(Connection::new(stream, limit.admit(line), open))
+        Ok(Connection::new(stream, line, probation, &limit))
     })
 }
 
@@ -95,7 +85,7 @@ struct NewConnection {
     stream: TcpStream,
     from: SocketAddr,
     caller: Option<SocketAddr>,
-    socket: Option<OwnedSemaphorePermit>,
+    probation: Arc<Probation>,
 }
 
 type ProxyHeaders = FuturesUnordered<BoxFuture<'static, Option<NewConnection>>>;
@@ -109,9 +99,7 @@ impl ClientPort {
             };
             match new {
                 Some(new) if new.caller.is_none() && self.proxies.are(new.from.ip()) => {
-                    let busy = headers.len() >= UNREAD_HEADERS_MAX;
-                    let time = if busy { HURRY_TIME } else { FIRST_BYTE_TIME };
-                    headers.push(Box::pin(read_proxy_header(new, time)));
+                    headers.push(Box::pin(read_proxy_header(new)));
                 }
                 Some(new) => return self.connect(new),
                 None => {}
@@ -121,13 +109,17 @@ impl ClientPort {
 
     /// The next connection; `None` if it was lost.
     async fn accept(&self) -> Option<NewConnection> {
-        let socket = self.limit.socket().await;
+        let socket = self.limit.open.socket().await;
         let new = self.listener.accept().await;
         let new = new.and_then(|(stream, from)| stream.set_nodelay(true).map(|()| (stream, from)));
         match new {
-            Ok((stream, from)) => Some(NewConnection { stream, from, caller: None, socket }),
+            Ok((stream, from)) => {
+                let probation = self.limit.open.admit(Some(network(from.ip())), socket);
+                Some(NewConnection { stream, from, caller: None, probation })
+            }
             Err(error) => {
                 warn!(%error, "a connection could not be accepted");
+                self.limit.open.make_room();
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 None
             }
@@ -135,58 +127,61 @@ impl ClientPort {
     }
 
     fn connect(&self, new: NewConnection) -> Connection {
-        let NewConnection { stream, from, caller, socket } = new;
+        let NewConnection { stream, from, caller, probation } = new;
         let stream = match &self.tls {
             Some(tls) => tls.accept(stream),
             None => Accepted::plain(stream),
         };
-        let is_proxys = self.proxies.are(from.ip());
-        let mut line = Line { is_proxys, ..Line::new(stream.shown(), Some(from)) };
+        let mut line = Line::new(stream.shown(), Some(from));
+        line.is_proxys = self.proxies.are(from.ip());
         if let Some(caller) = caller.filter(|caller| *caller != from) {
+            line = line.coming_from(Some(caller));
             // The caller may report other addresses only if it is a trusted proxy, too.
-            let is_proxys = self.proxies.are(caller.ip());
-            line = Line { is_proxys, ..line.coming_from(Some(caller)) };
+            line.is_proxys = self.proxies.are(caller.ip());
+            probation.set_address(network(caller.ip()));
         }
-        let open = (self.limit.node.take(Resource::Connections, 1), socket);
-        Connection::new(stream, self.limit.admit(line), open)
+        Connection::new(stream, line, probation, &self.limit)
     }
 }
 
 /// Reads the header in which a proxy reports the origin of a connection.
-async fn read_proxy_header(new: NewConnection, time: Duration) -> Option<NewConnection> {
-    let NewConnection { mut stream, from, socket, .. } = new;
-    let header = tokio::time::timeout(time, proxies::take_header(&mut stream)).await;
+async fn read_proxy_header(mut new: NewConnection) -> Option<NewConnection> {
+    let header = tokio::select! {
+        biased;
+        header = proxies::take_header(&mut new.stream) => header,
+        () = new.probation.closed() => Err(io::ErrorKind::TimedOut.into()),
+    };
     match header {
-        Ok(Ok(caller)) => {
-            Some(NewConnection { stream, from, caller: caller.or(Some(from)), socket })
-        }
-        Ok(Err(error)) => {
-            debug!(%error, %from, "a proxy's connection was lost before it named its client");
+        Ok(caller) => Some(NewConnection { caller: caller.or(Some(new.from)), ..new }),
+        Err(error) => {
+            debug!(%error, from = %new.from, "a proxy's connection ended before its header");
+            new.probation.release();
             None
         }
-        Err(_) => None,
     }
 }
 
 /// A connection. Dropping it makes room for another.
 pub(crate) struct Connection {
     stream: Accepted,
-    /// Runs until the first byte has arrived.
-    first_byte: Option<Pin<Box<Sleep>>>,
     admission: Arc<Admission>,
-    /// Completes when the connection must close for newer ones. Only set beyond the limit.
-    evicted: Option<BoxFuture<'static, ()>>,
-    /// Then runs until the connection is closed.
-    closing: Option<Pin<Box<Sleep>>>,
+    /// Frees its place. It comes after `stream`, which ends the probation when it is dropped.
+    _place: ReleaseOnDrop,
     /// Runs until the next check whether the caller reads its answers.
     look: Option<Pin<Box<Sleep>>>,
     /// Runs while the caller accepts no byte that is written.
     blocked: Option<Pin<Box<Sleep>>>,
-    _open: Open,
+    /// Counts it as open for the metrics.
+    _open: Holding,
 }
 
-/// Counts a connection as open until this is dropped: for the metrics, and for the limit.
-type Open = (Holding, Option<OwnedSemaphorePermit>);
+struct ReleaseOnDrop(Arc<Admission>);
+
+impl Drop for ReleaseOnDrop {
+    fn drop(&mut self) {
+        self.0.release();
+    }
+}
 
 /// Whether a timer has run out. The first call starts it.
 fn is_over(timer: &mut Option<Pin<Box<Sleep>>>, time: Duration, cx: &mut Context<'_>) -> bool {
@@ -225,31 +220,22 @@ impl Connection {
         written
     }
 
-    fn new(stream: Accepted, admission: Arc<Admission>, open: Open) -> Self {
-        let excess = (!admission.is_within_limit()).then(|| Arc::clone(&admission));
-        let evicted = excess.map(|admission| async move { admission.evicted().await }.boxed());
-        let first_byte = Some(Box::pin(tokio::time::sleep(FIRST_BYTE_TIME)));
-        let (closing, look, blocked) = (None, None, None);
-        Self { stream, first_byte, admission, evicted, closing, look, blocked, _open: open }
+    fn new(
+        stream: Accepted,
+        line: Line,
+        probation: Arc<Probation>,
+        limit: &ConnectionLimit,
+    ) -> Self {
+        let stream = stream.on_probation(Arc::clone(&probation));
+        let admission = limit.admit(line, probation);
+        let (_place, _open) =
+            (ReleaseOnDrop(Arc::clone(&admission)), limit.node.take(Resource::Connections, 1));
+        Self { stream, admission, _place, look: None, blocked: None, _open }
     }
 
-    /// Whether the connection must close now for newer ones. One that never sent a byte is closed
-    /// at once, so that a caller behind thousands of them doesn't wait.
-    fn is_evicted(&mut self, cx: &mut Context<'_>) -> bool {
-        if let Some(evicted) = &mut self.evicted
-            && evicted.as_mut().poll(cx).is_ready()
-        {
-            let is_silent = self.first_byte.is_some() && !self.stream.has_begun();
-            let owed = if is_silent { Duration::ZERO } else { CLOSE_AFTER };
-            (self.evicted, self.closing) = (None, Some(Box::pin(tokio::time::sleep(owed))));
-        }
-        self.closing.as_mut().is_some_and(|closing| closing.as_mut().poll(cx).is_ready())
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.admission.release();
+    /// Waits until the handshake of TLS is over, if there is one.
+    pub(crate) async fn opened(&mut self) -> io::Result<()> {
+        self.stream.opened().await
     }
 }
 
@@ -268,22 +254,8 @@ impl AsyncRead for Connection {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if read.is_ready() {
-            self.first_byte = None;
-        }
-        // A request that was read just now is still answered.
-        if self.is_evicted(cx) {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
-        if read.is_ready() {
-            return read;
-        }
-        if self.is_ignored(cx) {
+        if read.is_pending() && self.is_ignored(cx) {
             info!("a connection was closed because the client does not read its answers");
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-        } else if let Some(time) = &mut self.first_byte
-            && time.as_mut().poll(cx).is_ready()
-        {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         read
@@ -340,49 +312,11 @@ mod tests {
         (listener, address)
     }
 
-    #[tokio::test]
-    async fn beyond_the_limit_the_oldest_connection_is_closed_for_the_newest() {
-        let (listener, address) = listening().await;
-        let limit = Arc::new(ConnectionLimit::new(1, usize::MAX));
-        let mut incoming = std::pin::pin!(accept(port(listener, Arc::clone(&limit), &[])));
-        let mut callers = Vec::new();
-        for _ in 0..2 {
-            callers.push(TcpStream::connect(address).await.expect("connected"));
-        }
-        let mut within = incoming.next().await.expect("endless").expect("accepted");
-        let mut beyond = incoming.next().await.expect("endless").expect("accepted");
-        let newer: Vec<_> = (0..200).map(|_| limit.admit(Line::default())).collect();
-        let cut = beyond.read_u8().await.expect_err("it is closed");
-        assert_eq!(cut.kind(), io::ErrorKind::ConnectionAborted);
-        assert!(futures::poll!(std::pin::pin!(within.read_u8())).is_pending());
-        drop(newer);
-        drop(within);
-        assert!(limit.admit(Line::default()).is_within_limit(), "what is closed makes room");
-    }
-
-    #[tokio::test]
-    async fn a_caller_that_sends_nothing_is_cut_off_and_one_that_does_is_not() {
-        let (listener, address) = listening().await;
-        let limit = Arc::new(ConnectionLimit::new(2, usize::MAX));
-        let mut incoming = std::pin::pin!(accept(port(listener, limit, &[])));
-        let mut talker = TcpStream::connect(address).await.expect("connected");
-        let mut talks = incoming.next().await.expect("endless").expect("accepted");
-        let _silent = TcpStream::connect(address).await.expect("connected");
-        let mut silence = incoming.next().await.expect("endless").expect("accepted");
-        talker.write_all(b"x").await.expect("sent");
-        assert_eq!(talks.read_u8().await.expect("received"), b'x');
-
-        tokio::time::pause();
-        let cut = silence.read_u8().await.expect_err("nothing comes");
-        assert_eq!(cut.kind(), io::ErrorKind::TimedOut);
-        assert!(futures::poll!(std::pin::pin!(talks.read_u8())).is_pending());
-    }
-
     /// A proxy that sends nothing delays no other connection.
     #[tokio::test]
     async fn a_proxy_says_whom_its_connection_comes_from_and_others_are_not_asked() {
         let (listener, address) = listening().await;
-        let limit = Arc::new(ConnectionLimit::new(9, usize::MAX));
+        let limit = Arc::new(ConnectionLimit::of(9));
         let mut incoming = std::pin::pin!(accept(port(listener, limit, &["127.0.0.1"])));
         let _silent = TcpStream::connect(address).await.expect("connected");
         let mut proxy = TcpStream::connect(address).await.expect("connected");

@@ -24,6 +24,12 @@ pub(crate) fn connections(wanted: usize, files: usize) -> usize {
     wanted.min(files.saturating_sub(KEPT).max(files / 4)).max(1)
 }
 
+/// How many connections are kept beyond those, for probes and for callers that have yet to identify
+/// themselves. As many again may be closing.
+pub(crate) fn excess(files: usize) -> usize {
+    (files / 16).clamp(4, 64)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -34,6 +40,9 @@ mod tests {
         assert_eq!(connections(4_096, 1_024), 640);
         assert_eq!(connections(4_096, 256), 64);
         assert_eq!(connections(100, 1_024), 100);
+        for files in [128, 256, 512, 1_024, 1 << 20] {
+            assert!(connections(4_096, files) + 2 * excess(files) <= files - files / 4, "{files}");
+        }
     }
 
     #[test]

@@ -3,8 +3,9 @@
 //!
 //! 1. **Caller**: its certificate, the key in a header ([`access`]), and its address, which a
 //!    [proxy](crate::proxies) may report.
-//! 2. **Connections**: on a connection [beyond the limit](connection_limit) only a few calls are
-//!    answered at once. The others wait until another connection closes.
+//! 2. **Connections**: a caller that identifies itself gets a [place](connection_limit) for its
+//!    connection ([`newcomer`]). If none is free, only a few calls are answered at once. The others
+//!    wait until another connection closes.
 //! 3. **Start**: a node that has not started reports its status, accepts the request to form a
 //!    cluster, and refuses everything else.
 //! 4. **Deadline**: a call whose deadline has passed is refused ([`deadline`]).
@@ -19,9 +20,10 @@
 //! Each step refuses with a [`Failure`]. [`http::refuse`] converts it into the format of the
 //! request.
 
+mod newcomer;
+
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use jeton_raft::bootstrap::Lobby;
 use jeton_wire::Failure;
@@ -30,16 +32,13 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 
 use crate::access::{self, Access, CATCH_UP, Caller};
-use crate::connection_limit::{self, Admission, Line, Users};
+use crate::connection_limit::{self, Admission, Line};
 use crate::http::{self, Port};
 use crate::proxies::Proxies;
 use crate::service::local::{Answering, LocalService};
 use crate::unread::{self, Unread};
 use crate::{deadline, failures};
 
-/// How long a call waits for another connection to close, unless its deadline comes first. So its
-/// caller learns within a second that it should use another node.
-const CONNECTION_WAIT: Duration = Duration::from_millis(400);
 /// Prefix of the health service's paths.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 /// Prefix of the paths of the service that reports the cluster's status, and forms it.
@@ -71,10 +70,15 @@ impl Gate {
         if let Some(admission) = admission {
             let caller = Caller::of(request.headers(), &self.line(&admission, request.headers()));
             request.extensions_mut().insert(Arc::new(caller));
-            if !admission.allows(request.uri().path()) {
-                return self.answer_within_limit(admission, request);
+            if !admission.probation().has_passed() {
+                return Box::pin(newcomer::answer(self.clone(), admission, request));
             }
         }
+        self.answer_within_limit(request)
+    }
+
+    /// The steps after that of the connections.
+    fn answer_within_limit(&self, request: Request<Body>) -> Answering {
         let Some(port) = self.open.get() else { return self.answer_before_start(request) };
         if http::is_grpc(&request) && deadline::is_passed(request.headers()) {
             return refuse(&request, deadline::expired());
@@ -94,23 +98,7 @@ impl Gate {
     fn line(&self, admission: &Admission, headers: &HeaderMap) -> Arc<Line> {
         let line = &admission.line;
         let caller = line.is_proxys.then(|| self.proxies.caller(headers)).flatten();
-        let Some(caller) = caller else { return Arc::clone(line) };
-        // Many callers share the proxy's connections. Each counts as using one only during its
-        // call.
-        let users = Users::default();
-        Arc::new(Line { users, ..line.coming_from(Some((caller, 0).into())) })
-    }
-
-    /// Answers a call on a connection beyond the limit, once the connection is within it.
-    fn answer_within_limit(&self, admission: Arc<Admission>, request: Request<Body>) -> Answering {
-        let gate = self.clone();
-        let until = deadline::within(request.headers(), CONNECTION_WAIT);
-        Box::pin(async move {
-            match admission.wait(until).await {
-                true => gate.answer(request).await,
-                false => refuse(&request, failures::no_connection_left()).await,
-            }
-        })
+        caller.map_or_else(|| Arc::clone(line), |caller| Arc::new(line.forwarded_for(caller)))
     }
 
     fn answer_before_start(&self, request: Request<Body>) -> Answering {

@@ -76,5 +76,6 @@ pub use config::Config;
 #[doc(hidden)]
 pub use http::fuzzing;
 pub use http::{Comments, openapi};
+pub use jeton_tls::waiting;
 pub use start_error::StartError;
 pub use token_keys::KeysError;

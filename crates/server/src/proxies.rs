@@ -21,8 +21,9 @@ use tonic::codegen::http::HeaderMap;
 const HEADER_BYTES_MAX: usize = 4_096;
 /// Longest line of version 1.
 const LINE_BYTES_MAX: usize = 107;
-/// Time until an incomplete header is checked again.
+/// Time until an incomplete header is checked again. It doubles each time, up to the maximum.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
 
 /// The trusted proxies.
 #[derive(Debug, Clone, Default)]
@@ -88,7 +89,7 @@ fn address(text: &str) -> Option<IpAddr> {
 /// Reads the header that a proxy sends at the beginning of a connection. `None`: there is none, or
 /// the proxy itself is the caller.
 pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-    let mut seen = vec![0; HEADER_BYTES_MAX];
+    let (mut seen, mut pause) = (vec![0; HEADER_BYTES_MAX], LOOK_AGAIN);
     loop {
         let len = stream.peek(&mut seen).await?;
         match read_header(&seen[..len]) {
@@ -101,7 +102,8 @@ pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<Soc
             // Wait, since the system doesn't notify when more bytes follow those that are already
             // there.
             Header::Partial if len > 0 && len < HEADER_BYTES_MAX => {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(pause).await;
+                pause = (2 * pause).min(LOOK_AGAIN_MAX);
             }
             Header::Partial => return Err(io::ErrorKind::UnexpectedEof.into()),
         }

@@ -6,6 +6,11 @@ use std::borrow::Cow;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use jeton_tls::waiting::Wait;
+
+/// The largest file that an operator writes. A device or a pipe may have no end.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
 /// Why bytes are not text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -23,8 +28,11 @@ pub enum TextError {
 
 /// Reads a file that an operator wrote.
 pub(crate) fn bytes_of(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    std::fs::OpenOptions::new().read(true).open(path)?.read_to_end(&mut bytes)?;
+    let (_wait, mut bytes) = (Wait::for_file(path), Vec::new());
+    let file = std::fs::OpenOptions::new().read(true).open(path)?;
+    if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other("it has more than 16 MiB: check that it is the right file"));
+    }
     Ok(bytes)
 }
 

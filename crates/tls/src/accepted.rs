@@ -1,5 +1,6 @@
 //! Incoming connections. The first byte shows whether a caller speaks TLS. The handshake runs as
-//! part of the first read, so a slow caller delays no other.
+//! part of the first read, so a slow caller delays no other. Its deadline is that of the
+//! connection's [`Probation`].
 //!
 //! ```text
 //!  undecided ─┬─ first byte of TLS ─▶ handshake ─▶ with TLS
@@ -17,7 +18,7 @@ use arc_swap::ArcSwap;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 use tonic::transport::server::Connected;
@@ -25,6 +26,7 @@ use tonic::transport::server::Connected;
 use crate::material::{Certificate, shown};
 use crate::network;
 use crate::port::Callers;
+use crate::probation::Probation;
 use crate::revoked::RevokedCertificates;
 
 /// First byte of a TLS handshake.
@@ -35,8 +37,6 @@ const HTTP2: &[u8] = b"PRI";
 const REDIS: &[u8] = b"*";
 /// Time limit for the answer to a caller without TLS.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
-/// Time limit for the handshake. After it, the connection is closed to free its resources.
-const OPEN_TIME: Duration = Duration::from_secs(10);
 /// Message to callers without TLS, if TLS is required.
 const TLS_ONLY: &str = "this port speaks TLS only";
 
@@ -61,8 +61,9 @@ impl Shown {
 /// An incoming connection, with or without TLS.
 pub struct Accepted {
     state: State,
-    /// Timer that limits the time until the connection is open.
-    opening: Option<Pin<Box<Sleep>>>,
+    probation: Option<Arc<Probation>>,
+    /// Runs until the probation is over, and returns whether it has failed.
+    fails: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     shown: Arc<Shown>,
     callers: Callers,
     /// The certificates that are revoked now.
@@ -94,7 +95,8 @@ impl Accepted {
     fn open(state: State) -> Self {
         Self {
             state,
-            opening: None,
+            probation: None,
+            fails: None,
             shown: Arc::default(),
             callers: Callers::Clients,
             revoked: Arc::default(),
@@ -110,7 +112,8 @@ impl Accepted {
     ) -> Self {
         Self {
             state: State::Undecided { stream, server, required },
-            opening: Some(Box::pin(sleep(OPEN_TIME))),
+            probation: None,
+            fails: None,
             shown: Arc::default(),
             callers,
             revoked,
@@ -123,23 +126,40 @@ impl Accepted {
         Arc::clone(&self.shown)
     }
 
-    /// Whether the caller has started a TLS handshake, or finished it.
+    /// Puts the connection on probation. If that fails, so do its reads and writes.
     #[must_use]
-    pub fn has_begun(&self) -> bool {
-        matches!(self.state, State::Shaking(_) | State::Tls(_))
+    pub fn on_probation(mut self, probation: Arc<Probation>) -> Self {
+        self.probation = Some(Arc::clone(&probation));
+        self.fails = Some(Box::pin(async move { probation.fails().await }));
+        self
     }
 
-    /// Detects TLS and runs the handshake, within the time limit.
-    fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let opened = self.poll_open_at_leisure(cx);
-        if opened.is_ready() {
-            self.opening = None;
-        } else if let Some(time) = &mut self.opening
-            && time.as_mut().poll(cx).is_ready()
-        {
+    /// Waits until the handshake is over, if there is one.
+    ///
+    /// # Errors
+    /// If it failed, or the connection was closed.
+    pub async fn opened(&mut self) -> io::Result<()> {
+        std::future::poll_fn(|cx| self.poll_open(cx)).await
+    }
+
+    /// Fails if the connection's probation has failed, and wakes the task when it does.
+    fn check_probation(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let Some(Poll::Ready(failed)) = self.fails.as_mut().map(|it| it.as_mut().poll(cx)) else {
+            return Ok(());
+        };
+        self.fails = None;
+        if failed {
             self.state = State::Closed;
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            let words = "its caller has not identified itself";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, words));
         }
+        Ok(())
+    }
+
+    /// Detects TLS and runs the handshake, unless the connection must close.
+    fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_probation(cx)?;
+        let opened = self.poll_handshake(cx);
         // Check this on every poll, so that callers that only receive are disconnected, too.
         if self.shown.certificate().is_some_and(|shown| self.revoked.load().has(shown)) {
             self.state = State::Closed;
@@ -149,7 +169,7 @@ impl Accepted {
         opened
     }
 
-    fn poll_open_at_leisure(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.state {
                 State::Plain(_) | State::Tls(_) | State::Simulated(_) => {
@@ -174,6 +194,10 @@ impl Accepted {
                     }
                     // Only this line sets it.
                     let _ = self.shown.0.set(shown);
+                    if let (Callers::Members, Some(probation)) = (self.callers, &self.probation) {
+                        // A node's certificate identifies it, and members have no limit.
+                        probation.release();
+                    }
                     self.state = State::Tls(Box::new(stream));
                 }
                 State::Undecided { stream, .. } => {
@@ -193,9 +217,11 @@ impl Accepted {
             Some(&HANDSHAKE) => {
                 let accept = TlsAcceptor::from(server).accept(stream);
                 self.state = State::Shaking(Box::new(accept));
+                self.probation.iter().for_each(|probation| probation.begin_tls());
             }
             Some(_) if required => {
-                tokio::spawn(refuse(stream, refusal(begin)));
+                self.fails = None;
+                tokio::spawn(refuse(stream, refusal(begin), self.probation.take()));
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "a caller without TLS"));
             }
             // A read will detect a caller that has disconnected.
@@ -206,16 +232,23 @@ impl Accepted {
 }
 
 /// Answers a caller without TLS. Then reads what it still sends, since closing a connection with
-/// unread data would discard the answer.
-async fn refuse(mut stream: TcpStream, refusal: Vec<u8>) {
+/// unread data would discard the answer. Until then the socket counts as one on probation.
+async fn refuse(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<Probation>>) {
     let answered = async {
         stream.write_all(&refusal).await?;
         stream.shutdown().await?;
         while stream.read(&mut [0; 4_096]).await? > 0 {}
         io::Result::Ok(())
     };
+    let answered = timeout(REFUSED_WITHIN, answered);
     // The caller may have disconnected.
-    let _ = timeout(REFUSED_WITHIN, answered).await;
+    let Some(probation) = probation else { return drop(answered.await) };
+    tokio::select! {
+        biased;
+        _ = answered => {}
+        () = probation.closed() => {}
+    }
+    probation.release();
 }
 
 /// Encodes [`TLS_ONLY`] for the protocol of a caller that begins like this.
@@ -240,11 +273,26 @@ fn refusal(begin: &[u8]) -> Vec<u8> {
     .into_bytes()
 }
 
-impl Connected for Accepted {
-    type ConnectInfo = Arc<Shown>;
+impl Drop for Accepted {
+    fn drop(&mut self) {
+        self.probation.iter().for_each(|probation| probation.release());
+    }
+}
 
-    fn connect_info(&self) -> Arc<Shown> {
-        self.shown()
+/// What the requests of a connection know of it.
+#[derive(Clone)]
+pub struct ConnectionInfo {
+    /// The result of its handshake.
+    pub shown: Arc<Shown>,
+    /// Its probation, if the port has any.
+    pub probation: Option<Arc<Probation>>,
+}
+
+impl Connected for Accepted {
+    type ConnectInfo = ConnectionInfo;
+
+    fn connect_info(&self) -> ConnectionInfo {
+        ConnectionInfo { shown: self.shown(), probation: self.probation.clone() }
     }
 }
 
@@ -255,12 +303,19 @@ impl AsyncRead for Accepted {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_open(cx))?;
-        match &mut self.state {
+        let before = buf.filled().len();
+        let read = match &mut self.state {
             State::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
             State::Tls(stream) => Pin::new(&mut **stream).poll_read(cx, buf),
             State::Simulated(stream) => Pin::new(stream).poll_read(cx, buf),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
+        };
+        if let (Some(_), Some(probation)) = (&self.fails, &self.probation)
+            && read.is_ready()
+        {
+            probation.receive(buf.filled().len() - before);
         }
+        read
     }
 }
 
@@ -298,6 +353,8 @@ impl AsyncWrite for Accepted {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // A server of HTTP/1 that waits for an answer only flushes.
+        self.check_probation(cx)?;
         match &mut self.state {
             State::Plain(stream) => Pin::new(stream).poll_flush(cx),
             State::Tls(stream) => Pin::new(&mut **stream).poll_flush(cx),

@@ -2,12 +2,14 @@
 //! the network is down.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+use crate::waiting::{Wait, aside};
 
 /// Time after which the next address is tried, while earlier attempts continue.
 const NEXT_AFTER: Duration = Duration::from_millis(200);
@@ -17,8 +19,27 @@ const NEXT_AFTER: Duration = Duration::from_millis(200);
 /// # Errors
 /// The system's error for the last address that failed, or an error that the host has no address.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    let found = lookup_host((host, port)).await?;
-    connect_any(by_turns(found.collect())).await
+    connect_any(by_turns(look_up(host, port).await?)).await
+}
+
+/// The addresses of a host, by the system's resolver. The caller sets the deadline. A lookup that
+/// hangs is logged, and delays neither other names nor the end of the process.
+///
+/// # Errors
+/// The system's error.
+pub async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = host.parse() {
+        return Ok(vec![SocketAddr::new(address, port)]);
+    }
+    let (what, host) = (format!("the addresses of {host}"), host.to_owned());
+    let look_up = aside(&what, {
+        let what = what.clone();
+        move || {
+            let _wait = Wait::begin(what, "check the name servers in /etc/resolv.conf");
+            Ok((host, port).to_socket_addrs()?.collect())
+        }
+    });
+    look_up.await?
 }
 
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {

@@ -25,6 +25,7 @@ use crate::names::Names;
 use crate::network::{self, Network};
 use crate::port::Port;
 use crate::revoked::RevokedCertificates;
+use crate::waiting::aside;
 
 /// Checks the certificate of a node that accepted a connection to a member.
 pub trait Answerer: Send + Sync + 'static {
@@ -163,7 +164,8 @@ impl Dial {
                 Ok(Dialed { stream, member: None })
             }
             Route::Server(tls) => {
-                let made = tls.config().map_err(io::Error::other)?;
+                let (files, own) = (tls.files.authorities.to_string_lossy(), Arc::clone(&tls));
+                let made = aside(&files, move || own.config()).await?.map_err(io::Error::other)?;
                 let name = tls.server_name.clone().unwrap_or_else(|| host.clone());
                 let client = Arc::clone(&made.client);
                 let stream =

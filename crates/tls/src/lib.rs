@@ -7,6 +7,8 @@
 //!  port.rs       the current TLS settings of a port     accepted.rs  its connections
 //!  dial.rs       outgoing connections                   verify.rs    checks without host names
 //!  revoked.rs    revoked certificates           network.rs  replaces TCP in simulations
+//!  probation.rs  connections whose callers have not identified themselves
+//!  waiting.rs    waits for name servers, files and commands that may never answer
 //! ```
 //!
 //! This crate never decides what a name may do. Private keys are never printed.
@@ -21,13 +23,16 @@ mod mode;
 mod names;
 mod network;
 mod port;
+mod probation;
 mod revoked;
 mod verify;
+pub mod waiting;
 
-pub use accepted::{Accepted, Shown};
+pub use accepted::{Accepted, ConnectionInfo, Shown};
 pub use dial::{Answerer, ClientTls, Dial, Dialed};
 pub use material::{Certificate, Files, TlsError};
 pub use mode::{Mode, Oldest};
 pub use names::Names;
 pub use network::{Network, Stream};
 pub use port::{Callers, Port};
+pub use probation::{IDENTIFY_WITHIN, OpenConnections, Probation};

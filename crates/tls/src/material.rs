@@ -149,6 +149,7 @@ pub(crate) fn shown(chain: &[CertificateDer<'_>]) -> Option<Certificate> {
 pub(crate) fn text_of(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     let unread = |source| TlsError::Read { path: path.to_owned(), source };
     let mut bytes = Zeroizing::new(Vec::new());
+    let _wait = crate::waiting::Wait::for_file(path);
     let opened = std::fs::OpenOptions::new().read(true).open(path);
     opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(unread)?;
     if let Some(rest) = bytes.strip_prefix(b"\xef\xbb\xbf") {

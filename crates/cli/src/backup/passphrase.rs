@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use jeton_server::passphrase::{FILE_BYTES_MAX, TypedPassphrase};
+use jeton_server::waiting::Wait;
 
 use super::source::STANDARD;
 use crate::exit::Usage;
@@ -25,6 +26,7 @@ impl Under {
             return Ok(TypedPassphrase::default());
         };
         let what = format!("--passphrase-file {}", path.display());
+        let _wait = Wait::for_file(path);
         let mut bytes = Vec::with_capacity(FILE_BYTES_MAX);
         let mut read =
             |from: &mut dyn std::io::Read| from.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes);

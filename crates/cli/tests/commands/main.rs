@@ -22,6 +22,7 @@ mod service_manager;
 mod sessions;
 mod signals;
 mod stopping;
+mod stuck;
 mod subjects;
 mod tokens;
 mod transactions;

@@ -38,6 +38,8 @@ pub struct Scene {
     pub forming: Option<Vec<String>>,
     /// Peer addresses that did not answer the node's probes.
     pub missing: Vec<String>,
+    /// Names in `--join` that can't be resolved, each with the reason.
+    pub unresolved: Vec<String>,
     /// A formed cluster that does not know this node, and the address at which it was found.
     pub foreign: Option<(ClusterId, String)>,
     /// The obstacle, in words for the operator.
@@ -136,7 +138,7 @@ impl Lobby {
                         "it waits to be added to a cluster".to_owned()
                     }
                     None => "it waits for a cluster: add it (jeton cluster add --voter), or \
-                             form one                              (jeton cluster init)"
+                             form one (jeton cluster init)"
                         .to_owned(),
                 };
                 let missing = (!scene.missing.is_empty())
@@ -147,7 +149,11 @@ impl Lobby {
                          --voter"
                     )
                 });
-                let all = [Some(waits), missing, foreign, scene.refusal];
+                let unresolved = (!scene.unresolved.is_empty()).then(|| {
+                    let names = scene.unresolved.join(", ");
+                    format!("it can't resolve {names}: check --join and the name servers")
+                });
+                let all = [Some(waits), unresolved, missing, foreign, scene.refusal];
                 all.into_iter().flatten().collect::<Vec<_>>().join("; ")
             }
         }

@@ -13,7 +13,7 @@ use futures::{Stream, StreamExt};
 use jeton_core::ids::{Position, UnixMs};
 use jeton_core::level::Level;
 use jeton_storage::data_dir::Incarnation;
-use jeton_tls::Shown;
+use jeton_tls::{ConnectionInfo, Shown};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
@@ -144,6 +144,7 @@ impl<H: PeerHandler> PeerServer<H> {
         let from = headers::sender(request.metadata(), cluster, node)?;
         let checked = self.shared.names.check(from, shown(request));
         checked.map_err(Status::permission_denied)?;
+        end_probation(request);
         Ok((running, from))
     }
 
@@ -159,7 +160,16 @@ impl<H: PeerHandler> PeerServer<H> {
 
 /// The result of the caller's TLS handshake, if the port may speak TLS.
 fn shown<T>(request: &Request<T>) -> Option<&Shown> {
-    request.extensions().get::<Arc<Shown>>().map(|shown| &**shown)
+    request.extensions().get::<ConnectionInfo>().map(|connection| &*connection.shown)
+}
+
+/// Keeps the connection of an accepted call open. Where peers need no certificate, any caller may
+/// act as a node, so nothing more can be asked of it.
+fn end_probation<T>(request: &Request<T>) {
+    let connection = request.extensions().get::<ConnectionInfo>();
+    if let Some(probation) = connection.and_then(|connection| connection.probation.as_ref()) {
+        probation.release();
+    }
 }
 
 fn unavailable(stopped: Stopped) -> Status {
@@ -402,8 +412,9 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
 impl<H: PeerHandler> DoorService for PeerServer<H> {
     async fn probe(
         &self,
-        _request: Request<pb::ProbeRequest>,
+        request: Request<pb::ProbeRequest>,
     ) -> Result<Response<pb::ProbeResponse>, Status> {
+        end_probation(&request);
         Ok(Response::new(visit_to_pb(&self.shared.door.visit())))
     }
 
@@ -411,7 +422,8 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
         &self,
         request: Request<pb::IntroduceRequest>,
     ) -> Result<Response<pb::IntroduceResponse>, Status> {
-        let shown = request.extensions().get::<Arc<Shown>>().cloned();
+        end_probation(&request);
+        let shown = request.extensions().get::<ConnectionInfo>().map(|it| Arc::clone(&it.shown));
         let caller = introduction_from_pb(request.into_inner().caller)?;
         let checked = self.shared.names.check(caller.identity.node, shown.as_deref());
         checked.map_err(Status::permission_denied)?;
@@ -426,6 +438,7 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
         request: Request<pb::OfferRequest>,
     ) -> Result<Response<pb::OfferResponse>, Status> {
         use pb::offer_response::Result as Case;
+        end_probation(&request);
         let offer = offer_from_pb(request.into_inner())?;
         let result = match self.shared.door.clone().offer(offer).await {
             Ok(()) => Case::Accepted(true),

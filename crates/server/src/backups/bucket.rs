@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, to_bytes};
@@ -15,7 +16,7 @@ use jeton_tls::{ClientTls, Dial, Files, Oldest};
 use rusty_s3::actions::{ListObjectsV2, S3Action};
 use rusty_s3::{Credentials, UrlStyle};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::calling;
@@ -23,17 +24,24 @@ use crate::config::Config;
 
 /// How long a request and its signature are valid, beside the time for its bytes.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
-/// Slower uploads are given up.
-const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+/// Slower transfers are given up.
+pub(super) const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// The largest object that one request can store.
 const OBJECT_BYTES_MAX: u64 = 5 << 30;
 /// The largest page of a listing.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+/// The most names in a listing.
+const NAMES_MAX: usize = 1_000_000;
 /// Pieces of a download that wait to be written.
 const PIECES_WAITING: usize = 4;
 
 /// The content of an object, in order. An error is the last item.
 type Pieces = mpsc::Receiver<io::Result<Bytes>>;
+
+/// How long a request or its answer may take with so many bytes.
+fn time_for(bytes: u64) -> Duration {
+    ANSWERED_WITHIN + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)
+}
 
 fn late() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the storage did not answer in time")
@@ -46,6 +54,8 @@ pub(super) struct Bucket {
     /// Empty, or with a slash at its end.
     folder: String,
     dial: Dial,
+    /// The length of the last upload, for a download that doesn't state its own.
+    stored_bytes: AtomicU64,
 }
 
 impl Bucket {
@@ -86,7 +96,8 @@ impl Bucket {
         let authorities = config.outgoing_tls_authorities.clone();
         let files = Files { authorities, ..Files::default() };
         let tls = ClientTls::new(files, None).oldest(Oldest::V1_2).http1();
-        Ok(Self { bucket, credentials, folder, dial: Dial::servers(Arc::new(tls)) })
+        let (dial, stored_bytes) = (Dial::servers(Arc::new(tls)), AtomicU64::new(0));
+        Ok(Self { bucket, credentials, folder, dial, stored_bytes })
     }
 
     /// The names in the folder.
@@ -108,6 +119,10 @@ impl Bucket {
             let keys = page.contents.into_iter().map(|object| object.key);
             names.extend(keys.filter_map(|key| Some(key.strip_prefix(&self.folder)?.to_owned())));
             match page.next_continuation_token {
+                Some(_) if names.len() > NAMES_MAX => {
+                    let words = "the folder has over a million objects: give backups their own";
+                    return Err(io::Error::other(words));
+                }
                 Some(token) => next = Some(token),
                 None => return Ok(names),
             }
@@ -125,7 +140,9 @@ impl Bucket {
         let body = Body::from_stream(ReceiverStream::new(pieces(file, bytes)?));
         let key = self.key(name);
         let action = self.bucket.put_object(Some(&self.credentials), &key);
-        self.send(Method::PUT, &action, body, bytes).await.map(drop)
+        self.send(Method::PUT, &action, body, bytes).await?;
+        self.stored_bytes.store(bytes, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Reads an object. Returns its length, too.
@@ -134,16 +151,27 @@ impl Bucket {
         let action = self.bucket.get_object(Some(&self.credentials), &key);
         let response = self.send(Method::GET, &action, Body::empty(), 0).await?;
         let bytes = response.headers().get(CONTENT_LENGTH).and_then(|it| it.to_str().ok());
-        let bytes = bytes.and_then(|bytes| bytes.parse().ok()).unwrap_or_default();
+        let bytes = bytes
+            .and_then(|bytes| bytes.parse().ok())
+            .unwrap_or(self.stored_bytes.load(Ordering::Relaxed));
+        let bytes = OBJECT_BYTES_MAX.min(bytes);
+        let (until, mut left) = (Instant::now() + time_for(bytes), bytes);
         let (sender, receiver) = mpsc::channel(PIECES_WAITING);
         tokio::spawn(async move {
             let mut pieces = response.into_body().into_data_stream();
             loop {
-                let piece = match timeout(ANSWERED_WITHIN, pieces.next()).await {
-                    Ok(None) => return,
-                    Ok(Some(piece)) => piece.map_err(io::Error::other),
-                    Err(_) => Err(late()),
-                };
+                let piece =
+                    match timeout_at(until.min(Instant::now() + ANSWERED_WITHIN), pieces.next())
+                        .await
+                    {
+                        Ok(None) => return,
+                        Ok(Some(Ok(piece))) if piece.len() as u64 > left => {
+                            Err(io::Error::other("the storage sends more than the backup has"))
+                        }
+                        Ok(Some(piece)) => piece.map_err(io::Error::other),
+                        Err(_) => Err(late()),
+                    };
+                left -= piece.as_ref().map_or(0, |piece| piece.len() as u64);
                 let is_last = piece.is_err();
                 if sender.send(piece).await.is_err() || is_last {
                     return;
@@ -171,7 +199,7 @@ impl Bucket {
         body: Body,
         bytes: u64,
     ) -> io::Result<Response<Body>> {
-        let time = ANSWERED_WITHIN + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let time = time_for(bytes);
         let uri: Uri = action.sign(time).as_str().parse().map_err(io::Error::other)?;
         let host = uri.authority().map(|it| it.as_str().to_owned()).unwrap_or_default();
         let path = uri.path_and_query().map_or("/", |it| it.as_str()).to_owned();
@@ -286,6 +314,42 @@ mod tests {
         assert_eq!(bucket.list().await.unwrap(), ["a", "c", "d", "e"]);
         let refused = made("other").list().await.unwrap_err().to_string();
         assert!(refused.contains("403") && refused.contains("InvalidAccessKeyId"), "{refused}");
+    }
+
+    #[tokio::test]
+    async fn a_download_that_has_no_end_or_is_dribbled_fails() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        for (header, words) in
+            [("Connection: close", "more than"), ("Content-Length: 9", "in time")]
+        {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let endpoint = format!("http://{}", listener.local_addr().unwrap());
+            let config = Config { backup_s3_endpoint: endpoint, ..Config::default() };
+            let bucket = Bucket::with("things", Credentials::new("key", "secret"), &config);
+            let bucket = bucket.ok().unwrap();
+            let storage = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.read_u8().await.unwrap();
+                let answer = format!("HTTP/1.1 200 OK\r\n{header}\r\n\r\na");
+                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream
+            };
+            let (got, mut stream) = tokio::join!(bucket.get("a"), storage);
+            let (mut pieces, mut bytes) = (got.unwrap().1, 0);
+            let error = loop {
+                match pieces.recv().await.unwrap() {
+                    Ok(piece) => bytes += piece.len(),
+                    Err(error) => break error.to_string(),
+                }
+                tokio::time::pause();
+                tokio::time::advance(ANSWERED_WITHIN * 2 / 3).await;
+                tokio::time::resume();
+                if bytes < 2 {
+                    stream.write_all(b"a").await.unwrap();
+                }
+            };
+            assert!(error.contains(words), "{error}");
+        }
     }
 
     #[test]

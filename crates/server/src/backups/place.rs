@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use jeton_storage::disk::{Disk as _, RealDisk};
 
 use super::bucket::Bucket;
-use super::{Why, aside, explain};
+use super::{Steps, Why, explain};
 use crate::config::Config;
 
 /// A folder, or a bucket of object storage.
@@ -48,26 +48,26 @@ impl Place {
     }
 
     /// The names of all files there.
-    pub(super) async fn list(&self) -> Result<Vec<String>, Why> {
+    pub(super) async fn list(&self, steps: &Steps) -> Result<Vec<String>, Why> {
         match self {
-            Self::Bucket(bucket) => bucket.list().await.map_err(explain),
+            Self::Bucket(bucket) => steps.in_bucket(0, bucket.list()).await,
             Self::Folder(folder) => {
-                let (folder, named) = (folder.clone(), folder.display());
-                let listed = aside("jeton-backup", move || match RealDisk.list(&folder) {
+                let (folder, named) = (folder.clone(), folder);
+                let listed = steps.in_file(named, 0, move || match RealDisk.list(&folder) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
                     listed => listed,
                 });
-                listed.await?.map_err(|error| format!("{named}: {error}"))
+                listed.await?.map_err(|error| format!("{}: {error}", named.display()))
             }
         }
     }
 
-    pub(super) async fn remove(&self, name: &str) -> Result<(), Why> {
+    pub(super) async fn remove(&self, steps: &Steps, name: &str) -> Result<(), Why> {
         match self {
-            Self::Bucket(bucket) => bucket.remove(name).await.map_err(explain),
+            Self::Bucket(bucket) => steps.in_bucket(0, bucket.remove(name)).await,
             Self::Folder(folder) => {
                 let file = folder.join(name);
-                aside("jeton-backup", move || RealDisk.remove(&file)).await?.map_err(explain)
+                steps.in_file(folder, 0, move || RealDisk.remove(&file)).await?.map_err(explain)
             }
         }
     }

@@ -3,11 +3,16 @@
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jeton_storage::encryption::OperatorKeys;
 use jeton_storage::sealed::Passphrase;
+use jeton_tls::waiting::{Wait, aside};
+use tokio::io::AsyncReadExt as _;
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
 use crate::text;
@@ -17,6 +22,13 @@ const OFF: &str = "off";
 /// Shorter ones could be guessed.
 const KEY_BYTES_MIN: usize = 32;
 const KEY_BYTES_MAX: usize = 1024;
+/// More than the longest key takes in any encoding.
+const PRINTED_BYTES_MAX: usize = 4 * KEY_BYTES_MAX;
+/// How long a command may take. It may ask a slow service, or a person.
+const COMMAND_TIME: Duration = Duration::from_secs(10 * 60);
+/// How long the output may stay open after the command has ended: an agent that the command has
+/// started may hold it for ever.
+const OUTPUT_TIME: Duration = Duration::from_secs(1);
 
 /// Why a key can't be used. Never contains the key.
 #[derive(Debug, thiserror::Error)]
@@ -47,30 +59,59 @@ impl<'s> Source<'s> {
         }
     }
 
-    fn read(&self) -> io::Result<Vec<u8>> {
+    /// `name` is what logs call this source.
+    async fn read(&self, name: &str) -> io::Result<Zeroizing<Vec<u8>>> {
         match self {
-            Self::File(path) => text::bytes_of(path),
+            Self::File(path) => {
+                let path = path.to_path_buf();
+                aside(name, move || text::bytes_of(&path).map(Zeroizing::new)).await?
+            }
             Self::Variable(name) => {
                 let value = std::env::var_os(name);
-                value.map(|value| value.into_encoded_bytes()).ok_or_else(|| {
+                value.map(|value| Zeroizing::new(value.into_encoded_bytes())).ok_or_else(|| {
                     io::Error::other("there is no such variable in this process's environment")
                 })
             }
             Self::Command(line) => {
-                let mut command = Command::new("sh");
-                // What it says on standard error reaches the operator.
-                let command =
-                    command.arg("-c").arg(line).stdin(Stdio::null()).stderr(Stdio::inherit());
-                let output = command.output()?;
-                match output.status.success() {
-                    true => Ok(output.stdout),
-                    false => {
-                        Err(io::Error::other(format!("the command failed: {}", output.status)))
-                    }
-                }
+                let advice = "check the key service that it asks; it is ended after 10 minutes";
+                let _wait = Wait::begin(format!("the {name} in encryption_keys"), advice);
+                timeout(COMMAND_TIME, output_of(line)).await.map_err(|_| {
+                    let words = "it printed no key within 10 minutes: check the key service that \
+                                 it asks, and start again";
+                    io::Error::new(io::ErrorKind::TimedOut, words)
+                })?
             }
         }
     }
+}
+
+/// Runs a command, and returns what it prints. Dropping the future ends the command.
+async fn output_of(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut command = Command::new("sh");
+    // What it says on standard error reaches the operator. It stays in this process's group, where
+    // it may ask for a password at the terminal.
+    command.arg("-c").arg(line).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn()?;
+    let mut output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let mut printed = Zeroizing::new(Vec::with_capacity(PRINTED_BYTES_MAX));
+    let (mut is_open, mut runs) = (true, true);
+    while is_open || runs {
+        let is_done = !runs && !printed.is_empty();
+        tokio::select! {
+            biased;
+            read = output.read_buf(&mut *printed), if is_open => is_open = read? > 0,
+            status = child.wait(), if runs => match status? {
+                status if status.success() => runs = false,
+                status => return Err(io::Error::other(format!("the command failed: {status}"))),
+            },
+            () = sleep(OUTPUT_TIME), if is_done => break,
+        }
+        if printed.len() >= PRINTED_BYTES_MAX {
+            // That is no key, whatever follows.
+            break;
+        }
+    }
+    Ok(printed)
 }
 
 /// Whether new files are encrypted with these entries.
@@ -97,7 +138,7 @@ pub(super) fn problems(entries: &[String]) -> impl Iterator<Item = String> {
 ///
 /// # Errors
 /// [`KeyError`] names the entry, and what to do.
-pub fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
+pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
     let mut keys = OperatorKeys::default();
     for (place, entry) in entries.iter().enumerate().filter(|(_, entry)| *entry != OFF) {
         // An entry that is none may be the key itself, and a command may contain a secret.
@@ -112,7 +153,7 @@ pub fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
             failed("write \"file:PATH\", \"env:NAME\" or \"command:COMMAND\"".to_owned())
         })?;
         let unread = |error: io::Error| KeyError { is_unread: true, ..failed(error.to_string()) };
-        let bytes = Zeroizing::new(source.read().map_err(unread)?);
+        let bytes = source.read(&source_name).await.map_err(unread)?;
         let key = Arc::new(key(&bytes).map_err(failed)?);
         match place {
             0 => keys.current = Some(key),
@@ -148,8 +189,8 @@ mod tests {
         entries.iter().map(|entry| (*entry).to_owned()).collect()
     }
 
-    #[test]
-    fn a_key_is_the_same_wherever_it_comes_from() {
+    #[tokio::test]
+    async fn a_key_is_the_same_wherever_it_comes_from() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("key");
         let mut options = std::fs::OpenOptions::new();
@@ -157,28 +198,50 @@ mod tests {
         io::Write::write_all(&mut written, format!("{KEY}\r\n").as_bytes()).unwrap();
         let sources = [format!("file:{}", file.display()), format!("command:printf %s {KEY}")];
         for source in sources {
-            assert!(Source::of(&source).unwrap().read().unwrap().starts_with(KEY.as_bytes()));
-            let keys = read(&[source.clone(), source]).unwrap();
+            let bytes = Source::of(&source).unwrap().read("key").await.unwrap();
+            assert!(bytes.starts_with(KEY.as_bytes()));
+            let keys = read(&[source.clone(), source]).await.unwrap();
             assert_eq!((keys.current.is_some(), keys.earlier.len()), (true, 1));
         }
-        let keys = read(&list(&["off", "env:PATH"]));
+        let keys = read(&list(&["off", "env:PATH"])).await;
         assert!(keys.is_err() || keys.unwrap().current.is_none());
     }
 
-    #[test]
-    fn a_problem_with_a_key_is_reported_without_the_key() {
+    #[tokio::test]
+    async fn a_process_that_a_command_leaves_behind_is_not_waited_for() {
+        let dir = tempfile::tempdir().unwrap();
+        // It holds the output until the directory is removed.
+        let agent = format!("while [ -d {} ]; do sleep 0.1; done &", dir.path().display());
+        for line in [format!("{agent} echo {KEY}"), format!("(sleep 0.1; echo {KEY}) & {agent}")] {
+            assert_eq!(output_of(&line).await.unwrap().trim_ascii(), KEY.as_bytes());
+        }
+        assert!(output_of(&format!("{agent} exit 3")).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_that_never_answers_is_given_up() {
+        let begun = tokio::time::Instant::now();
+        let error = read(&list(&["command:exec sleep 1000"])).await.unwrap_err();
+        assert!(error.is_unread && error.to_string().contains("within 10 minutes"), "{error}");
+        assert!(begun.elapsed() >= COMMAND_TIME);
+    }
+
+    #[tokio::test]
+    async fn a_problem_with_a_key_is_reported_without_the_key() {
         for (entry, words) in [
             ("env:NO_SUCH_VARIABLE_HERE", "no such variable"),
             ("file:/no/such/file", "No such file"),
             ("command:exit 3", "exit status: 3"),
             ("command:echo short", "has 5 characters"),
             ("command:true", "it is empty"),
+            ("command:yes", "longer than 1024 bytes"),
+            ("file:/dev/zero", "more than 16 MiB"),
         ] {
-            let error = read(&list(&[entry])).unwrap_err().to_string();
+            let error = read(&list(&[entry])).await.unwrap_err().to_string();
             assert!(error.contains(words), "{entry}: {error}");
             assert!(!error.contains("echo short"), "a command may contain a secret: {error}");
         }
-        let error = read(&list(&[KEY])).unwrap_err().to_string();
+        let error = read(&list(&[KEY])).await.unwrap_err().to_string();
         assert!(error.contains("entry 1") && !error.contains(KEY), "{error}");
         let found: Vec<String> = problems(&list(&["off", "file:/a", KEY, "off"])).collect();
         assert!(found.len() == 2 && !found.concat().contains(KEY), "{found:?}");

@@ -152,6 +152,10 @@ async fn ask(
         }
         client => client?,
     };
+    // Anyone may know the id of a public client.
+    if client.kind != oauth_client::OauthKind::Public {
+        caller.line.identify();
+    }
     // The configuration was checked, so this can't fail.
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
     let mut accepted = parts.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());

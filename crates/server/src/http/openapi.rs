@@ -4,6 +4,8 @@
 mod schema;
 mod signals;
 
+use std::sync::LazyLock;
+
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use prost_reflect::MethodDescriptor;
@@ -14,9 +16,10 @@ use self::schema::Schemas;
 use super::json::DEADLINE_MS_DEFAULT;
 use super::services;
 
-/// `GET /openapi.json`.
+/// `GET /openapi.json`. Any stranger may ask for it, so it is made only once.
 pub(super) async fn serve() -> Response {
-    ([(CONTENT_TYPE, "application/json")], document()).into_response()
+    static DOCUMENT: LazyLock<String> = LazyLock::new(document);
+    ([(CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response()
 }
 
 /// The document as text, with a line for each member.

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::{Stream, StreamExt as _};
+use jeton_core::reply::KeyError;
+use jeton_wire::resp::Request;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tonic::transport::server::Connected;
 
 use super::Door;
 use super::session::Session;
+use crate::access::Caller;
 use crate::connection_limit::Admission;
 use crate::connections::Connection;
 
@@ -48,17 +51,42 @@ pub(crate) fn divert(
 }
 
 async fn open(mut connection: Connection, door: Arc<Door>, others: mpsc::Sender<HttpConnection>) {
-    let mut closing = door.closing.clone();
+    let (mut closing, admission) = (door.closing.clone(), connection.connect_info());
+    let first = async {
+        connection.opened().await?;
+        // A certificate identifies a caller that has no request yet.
+        door.access.recognize(&Caller::with_key(b"", &admission.line));
+        connection.read_u8().await
+    };
     let first = tokio::select! {
         _ = closing.wait_for(|closing| *closing) => return,
-        first = connection.read_u8() => first,
+        first = first => first,
     };
     match first {
-        Ok(b'*') => Box::pin(Session::new(door, &connection).run(connection, closing)).await,
+        Ok(b'*') => tokio::select! {
+            biased;
+            () = Box::pin(Session::new(door, &connection).run(connection, closing)) => {}
+            // A session that waits, as after a wrong password, doesn't look at its connection.
+            () = admission.probation().closed() => {}
+        },
         // If the server has ended, the connection is closed.
         Ok(first) => drop(others.send(HttpConnection { first: Some(first), connection }).await),
         // The caller has gone, or sent nothing for too long.
         Err(_) => {}
+    }
+}
+
+impl Session {
+    /// Lets complete requests pass if the connection is within the limit, and otherwise replaces
+    /// them by an error that ends it.
+    pub(super) fn admit(&self, requests: &mut Vec<Request>, error: &mut Option<KeyError>) {
+        if !self.door.access.is_on() && !requests.is_empty() {
+            self.admission.line.identify();
+        }
+        if !self.admission.is_within_limit() {
+            requests.clear();
+            *error = Some(KeyError::new("ERR max number of clients reached: use another node"));
+        }
     }
 }
 

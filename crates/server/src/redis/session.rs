@@ -178,6 +178,7 @@ impl Session {
                     _ => return,
                 }
             }
+            self.admit(&mut taken, &mut broken);
             // Until the answers are sent, a stopping node waits for them.
             let _begun = self.door.dispatcher.get().map(|it| it.begin(taken.len()));
             let answered = self.answer(taken, &mut out).await;

@@ -90,3 +90,37 @@ async fn a_node_that_can_make_no_backup_reports_it() {
     assert!(problem.what.contains("file/backups"), "{problem:?}");
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn a_file_that_hangs_is_reported_and_holds_up_neither_the_node_nor_later_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    let (pipe, folder) = (dir.path().join("passphrase"), dir.path().join("backups"));
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let mut config = config(&dir.path().join("data"));
+    config.backup_to = folder.display().to_string();
+    config.backup_passphrase_file = pipe.clone();
+    let rig = Rig::start_with(dir, config).await;
+    // It opens when the node reads the pipe, and never writes.
+    let open = move || std::fs::OpenOptions::new().write(true).open(&pipe).map(|it| (it, pipe));
+    let (_writer, pipe) = tokio::task::spawn_blocking(open).await.unwrap().unwrap();
+    let pass = async |seconds| {
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
+        tokio::time::resume();
+    };
+    pass(30).await;
+    shown(&rig, "jeton_problems{problem=\"backup_failed\",severity=\"warning\"} 1").await;
+    std::fs::remove_file(&pipe).unwrap();
+    std::fs::write(&pipe, PASSPHRASE).unwrap();
+    // The step is given up, and the pause after a failure ends.
+    for seconds in [90, 60] {
+        pass(seconds).await;
+        assert_eq!(get(rig.addr, "/livez").await.status, 200);
+    }
+    let deadline = Instant::now() + PATIENCE;
+    while names(&folder).is_empty() {
+        assert!(Instant::now() < deadline, "the next backup begins");
+        sleep(std::time::Duration::from_millis(20)).await;
+    }
+    rig.stop().await;
+}

@@ -8,6 +8,7 @@ use jeton_wire::pb::admin_v1 as admin;
 use jeton_wire::pb::admin_v1::cluster_service_client::ClusterServiceClient;
 use jeton_wire::pb::admin_v1::tenant_service_client::TenantServiceClient;
 use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::Code;
@@ -25,10 +26,18 @@ async fn server(connections_max: usize) -> Rig {
     Rig::start_with(dir, config).await
 }
 
+/// A client that has made a request, and keeps its connection.
+async fn idle_client(rig: &Rig) -> TcpStream {
+    let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
+    stream.write_all(b"*1\r\n$4\r\nPING\r\n").await.expect("sent");
+    assert_eq!(stream.read_u8().await.expect("an answer"), b'+');
+    stream
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_full_of_clients_is_alive_and_ready_and_says_that_it_is_full() {
     let rig = server(2).await;
-    let idle = TcpStream::connect(rig.addr).await.expect("the last one that fits");
+    let idle = idle_client(&rig).await;
     // However many come beyond that, the newest are answered.
     let more = join_all((0..100).map(|_| TcpStream::connect(rig.addr))).await;
     for path in ["/livez", "/readyz"] {
@@ -58,7 +67,7 @@ async fn a_node_full_of_clients_is_alive_and_ready_and_says_that_it_is_full() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_comes_late_gets_the_place_of_one_that_leaves() {
     let rig = server(2).await;
-    let idle = TcpStream::connect(rig.addr).await.expect("the last one that fits");
+    let idle = idle_client(&rig).await;
     let addr = rig.addr;
     let waits =
         tokio::spawn(

@@ -38,6 +38,7 @@ mod rig;
 mod signals;
 mod signed;
 mod stopping;
+mod strangers;
 mod tenants;
 mod tokens;
 mod traces;

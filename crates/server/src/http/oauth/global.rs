@@ -19,6 +19,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use jeton_core::ids::TenantId;
+use jeton_core::oauth_client::OauthKind;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::rpc::client::Asks as _;
@@ -137,6 +138,9 @@ async fn identify(
         }
         client => client.map_err(failure)?,
     };
+    if client.kind != OauthKind::Public {
+        caller.line.identify();
+    }
     if client.revoke != Reach::Any {
         let words = "this client may not revoke the tokens of others: set its revoke to \"any\"";
         return Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, words).into());

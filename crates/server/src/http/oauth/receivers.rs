@@ -77,6 +77,7 @@ pub(in crate::http) async fn client(
     if !matches!(verdict, Some(v1::access::Verdict::Active(_))) {
         return Err(unknown("the access token was revoked"));
     }
+    caller.line.identify();
     let scopes = claims.text("scope").unwrap_or_default();
     let has = |wanted: &str| scopes.split(' ').any(|scope| scope == wanted);
     if !has("ssf.manage") && (manages || !has("ssf.read")) {

@@ -1,0 +1,113 @@
+//! Limits how long a backup waits for its storage. A step that takes too long is logged and
+//! reported as `backup_failed`. Later it is given up, so that the next attempt can begin.
+
+use std::io;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_raft::{Trouble, TroubleKind};
+use jeton_tls::waiting::aside;
+use tokio::time::{Instant, timeout};
+use tracing::{info, warn};
+
+use super::bucket::BYTES_PER_SECOND_MIN;
+use super::{Why, explain};
+use crate::metrics::Metrics;
+
+/// The kind of all threads of backups. Only a few of them may be stuck.
+pub(super) const THREADS: &str = "backups";
+/// How often a step that lasts is logged. A step may take as long, beside the time for its bytes.
+const LOG_EVERY: Duration = Duration::from_secs(30);
+/// A step is given up after this many times the time that it may take.
+const GIVEN_UP_AFTER: u32 = 4;
+const ADVICE: &str = "check that the storage answers and has room, and the settings that begin \
+                      with backup_: the node tries again every minute";
+
+/// Runs the steps of backups, and reports their problems.
+pub(super) struct Steps {
+    metrics: Arc<Metrics>,
+}
+
+impl Steps {
+    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
+        Self { metrics }
+    }
+
+    /// Sets the problem that `jeton cluster check` shows.
+    pub(super) fn report(&self, failed: Option<Why>) {
+        *self.metrics.backup_trouble.lock() = failed.map(|why| {
+            let what = format!("it can't make backups by itself: {why}");
+            Trouble::new(TroubleKind::BackupFailed, what, ADVICE)
+        });
+    }
+
+    /// Works with about so many bytes of a file or folder, on another thread.
+    pub(super) async fn in_file<T: Send + 'static>(
+        &self,
+        path: &Path,
+        bytes: u64,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Why> {
+        self.run(&path.to_string_lossy(), bytes, aside(THREADS, work)).await
+    }
+
+    /// Exchanges about so many bytes with the bucket.
+    pub(super) async fn in_bucket<T>(
+        &self,
+        bytes: u64,
+        step: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, Why> {
+        self.run("the bucket in backup_to", bytes, step).await
+    }
+
+    async fn run<T>(
+        &self,
+        storage: &str,
+        bytes: u64,
+        step: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, Why> {
+        let usual = LOG_EVERY + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let (begun, mut step) = (Instant::now(), pin!(step));
+        loop {
+            if let Ok(done) = timeout(LOG_EVERY, &mut step).await {
+                return done.map_err(explain);
+            }
+            let (waited, seconds) = (begun.elapsed(), begun.elapsed().as_secs());
+            if waited >= usual * GIVEN_UP_AFTER {
+                return Err(format!("{storage} did not answer within {seconds} s"));
+            } else if waited >= usual {
+                warn!(todo = ADVICE, "a backup is still waiting for {storage} after {seconds} s");
+                self.report(Some(format!("it has waited {seconds} s for {storage}")));
+            } else {
+                info!(bytes, "a backup is still working with {storage} after {seconds} s");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_that_hangs_is_reported_and_then_given_up_and_a_large_one_has_more_time() {
+        let steps = Steps::new(Arc::default());
+        let problem = || steps.metrics.backup_trouble.lock().clone().map(|trouble| trouble.what);
+        let slow = async {
+            sleep(20 * LOG_EVERY).await;
+            Ok(())
+        };
+        assert_eq!((steps.in_bucket(1 << 30, slow).await, problem()), (Ok(()), None));
+
+        let hangs = steps.in_bucket(0, std::future::pending::<io::Result<()>>());
+        let (given_up, ()) = tokio::join!(hangs, async {
+            sleep(LOG_EVERY + Duration::from_secs(1)).await;
+            assert!(problem().unwrap().ends_with("waited 30 s for the bucket in backup_to"));
+        });
+        assert_eq!(given_up.unwrap_err(), "the bucket in backup_to did not answer within 120 s");
+    }
+}

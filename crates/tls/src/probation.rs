@@ -1,0 +1,432 @@
+//! Every incoming connection is on probation until its caller has identified itself. The port's
+//! owner decides what counts as that. On probation, a connection is closed
+//!
+//! - after [`IDENTIFY_WITHIN`], whatever it sends meanwhile;
+//! - when a newer connection needs its room;
+//! - when the connections on probation take too much memory together.
+//!
+//! ```text
+//!  on probation ─┬─▶ passed ───────────────────────┬─▶ released
+//!                └─▶ asked to leave ─┬─▶ passed ───┤
+//!                                    └─▶ closed ───┘
+//! ```
+//!
+//! The oldest connection goes first, so a new caller has time to identify itself until the whole
+//! room has been replaced. This module knows no protocol: [`crate::Accepted`] fails once a
+//! connection is closed, and the port's owner says goodbye when it is asked to leave.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// How long a caller may take to identify itself. Pools connect before they have a request.
+pub const IDENTIFY_WITHIN: Duration = Duration::from_secs(45);
+/// How long its open requests may take after that.
+const LEAVE_WITHIN: Duration = Duration::from_secs(5);
+/// Bytes of each connection that don't count towards the limit for all: an ordinary request.
+const FREE_BYTES: usize = 4 * 1024;
+/// A connection that has sent something is at least this old when it is closed for a newer one.
+const REQUEST_TIME: Duration = Duration::from_millis(100);
+/// The same with TLS, which needs several round trips.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
+/// The time to read what has already arrived, or to write a goodbye.
+const MOMENT: Duration = Duration::from_millis(2);
+
+/// The open connections of a port.
+pub struct OpenConnections {
+    room: usize,
+    bytes_max: usize,
+    /// A permit for each socket that may be open, including those that are being closed.
+    sockets: Arc<Semaphore>,
+    /// Permits for [`HANDSHAKE_TIME`]. They are few, so that most sockets are closed quickly.
+    handshakes: Semaphore,
+    counts: Mutex<Counts>,
+}
+
+/// The connections that are not being closed.
+#[derive(Default)]
+struct Counts {
+    accepted: u64,
+    passed: usize,
+    /// Those on probation, the oldest first.
+    waiting: BTreeMap<u64, Waiting>,
+    /// How many of them each address has.
+    addresses: BTreeMap<Option<IpAddr>, usize>,
+    /// Their bytes beyond [`FREE_BYTES`].
+    bytes: usize,
+}
+
+struct Waiting {
+    probation: Arc<Probation>,
+    address: Option<IpAddr>,
+    bytes: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Waiting,
+    Leaving,
+    Passed,
+    Closed,
+    Released,
+}
+
+/// The probation of one connection.
+pub struct Probation {
+    port: Arc<OpenConnections>,
+    number: u64,
+    opened: Instant,
+    stage: watch::Sender<Stage>,
+    /// Whether its stage was ever [`Stage::Passed`]; readable without a lock.
+    has_passed: AtomicBool,
+    evicted: Notify,
+    /// It was evicted for its memory, and so gets no time to finish a request.
+    is_too_large: AtomicBool,
+    has_tls: AtomicBool,
+    received: AtomicUsize,
+    socket: Mutex<Option<OwnedSemaphorePermit>>,
+}
+
+impl Waiting {
+    fn counted_bytes(&self) -> usize {
+        self.bytes.saturating_sub(FREE_BYTES)
+    }
+}
+
+impl Counts {
+    fn open(&self) -> usize {
+        self.passed + self.waiting.len()
+    }
+
+    fn insert(&mut self, waiting: Waiting) {
+        *self.addresses.entry(waiting.address).or_default() += 1;
+        self.bytes += waiting.counted_bytes();
+        self.waiting.insert(waiting.probation.number, waiting);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Waiting> {
+        let waiting = self.waiting.remove(&number)?;
+        self.bytes -= waiting.counted_bytes();
+        match self.addresses.get_mut(&waiting.address) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(self.addresses.remove(&waiting.address)),
+        }
+        Some(waiting)
+    }
+
+    /// Closes the oldest connection on probation that was accepted before `number`. If one address
+    /// has most of them, it closes one of that address.
+    fn evict_before(&mut self, number: u64) {
+        let crowded = self.addresses.iter().find(|(_, count)| **count > self.waiting.len() / 2);
+        let is_due = |waiting: &Waiting| crowded.is_none_or(|(of, _)| *of == waiting.address);
+        let oldest = self.waiting.range(..number).find(|(_, waiting)| is_due(waiting));
+        if let Some(oldest) = oldest.map(|(number, _)| *number).and_then(|it| self.remove(it)) {
+            oldest.probation.evicted.notify_one();
+        }
+    }
+}
+
+impl OpenConnections {
+    /// `room` connections stay open, and `closing` more sockets while they are being closed. Those
+    /// on probation may hold `bytes_max` together.
+    #[must_use]
+    pub fn new(room: usize, closing: usize, bytes_max: usize) -> Arc<Self> {
+        let (sockets, handshakes) = (Semaphore::new(room + closing), Semaphore::new(closing / 2));
+        let counts = Mutex::default();
+        Arc::new(Self { room, bytes_max, sockets: Arc::new(sockets), handshakes, counts })
+    }
+
+    /// Waits until one more socket may be open. It counts until the permit is dropped.
+    pub async fn socket(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.sockets).acquire_owned().await.ok()
+    }
+
+    /// Number of connections that were ever accepted.
+    #[must_use]
+    pub fn accepted(&self) -> u64 {
+        self.counts.lock().accepted
+    }
+
+    /// Number of open connections, without those that are being closed for newer ones.
+    #[must_use]
+    pub fn open(&self) -> usize {
+        self.counts.lock().open()
+    }
+
+    /// Closes a connection on probation, because the process has run out of files.
+    pub fn make_room(&self) {
+        self.counts.lock().evict_before(u64::MAX);
+    }
+
+    /// Begins the probation of a new connection. It counts until [`Probation::release`].
+    #[must_use]
+    pub fn admit(
+        self: &Arc<Self>,
+        address: Option<IpAddr>,
+        socket: Option<OwnedSemaphorePermit>,
+    ) -> Arc<Probation> {
+        let mut counts = self.counts.lock();
+        counts.accepted += 1;
+        let probation = Arc::new(Probation {
+            port: Arc::clone(self),
+            number: counts.accepted,
+            opened: Instant::now(),
+            stage: watch::Sender::new(Stage::Waiting),
+            has_passed: AtomicBool::new(false),
+            evicted: Notify::new(),
+            is_too_large: AtomicBool::new(false),
+            has_tls: AtomicBool::new(false),
+            received: AtomicUsize::new(0),
+            socket: Mutex::new(socket),
+        });
+        counts.insert(Waiting { probation: Arc::clone(&probation), address, bytes: 0 });
+        if counts.open() > self.room {
+            counts.evict_before(u64::MAX);
+        }
+        drop(counts);
+        tokio::spawn(Arc::clone(&probation).supervise());
+        probation
+    }
+}
+
+impl Probation {
+    /// Whether the caller has identified itself in time.
+    #[must_use]
+    pub fn has_passed(&self) -> bool {
+        self.has_passed.load(Ordering::Acquire)
+    }
+
+    /// Ends the probation, unless the connection is closed already. If more than `open_max`
+    /// connections are open, an older one on probation gives way.
+    pub fn pass(&self, open_max: usize) {
+        let mut counts = self.port.counts.lock();
+        if self.advance(Stage::Passed) {
+            self.has_passed.store(true, Ordering::Release);
+            counts.remove(self.number);
+            counts.passed += 1;
+            if counts.open() > open_max {
+                counts.evict_before(self.number);
+            }
+        }
+    }
+
+    /// Stops counting the connection: it was dropped, or no limit applies to it any more.
+    pub fn release(&self) {
+        if *self.stage.borrow() == Stage::Released {
+            return;
+        }
+        let mut counts = self.port.counts.lock();
+        if self.stage.send_replace(Stage::Released) == Stage::Passed {
+            counts.passed -= 1;
+        }
+        counts.remove(self.number);
+        self.socket.lock().take();
+    }
+
+    /// Corrects the caller's address, which a proxy has reported.
+    pub fn set_address(&self, address: IpAddr) {
+        self.change(|waiting| waiting.address = Some(address));
+    }
+
+    /// Counts memory that the node holds for this connection.
+    pub fn hold(&self, bytes: usize) {
+        self.change(|waiting| waiting.bytes += bytes);
+    }
+
+    /// Stops counting memory that [`Probation::hold`] has counted.
+    pub fn give_back(&self, bytes: usize) {
+        self.change(|waiting| waiting.bytes = waiting.bytes.saturating_sub(bytes));
+    }
+
+    /// Bytes that the caller has sent on probation.
+    #[must_use]
+    pub fn received(&self) -> usize {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    /// How long ago the connection was accepted.
+    #[must_use]
+    pub fn age(&self) -> Duration {
+        self.opened.elapsed()
+    }
+
+    /// Returns when the connection should say goodbye to its caller, or has ended.
+    pub async fn asked_to_leave(&self) {
+        self.reach(|stage| !matches!(stage, Stage::Waiting | Stage::Passed)).await;
+    }
+
+    /// Returns when the connection must be dropped, or has ended.
+    pub async fn closed(&self) {
+        self.reach(|stage| stage >= Stage::Closed).await;
+    }
+
+    /// Returns when the probation is over: `true` if the connection must be dropped.
+    pub(crate) async fn fails(&self) -> bool {
+        self.reach(|stage| stage >= Stage::Passed).await == Stage::Closed
+    }
+
+    /// Counts bytes of the caller. Any of them may stay in memory, in an unfinished request.
+    pub(crate) fn receive(&self, bytes: usize) {
+        self.received.fetch_add(bytes, Ordering::Relaxed);
+        self.hold(bytes);
+    }
+
+    pub(crate) fn begin_tls(&self) {
+        self.has_tls.store(true, Ordering::Relaxed);
+    }
+
+    async fn reach(&self, is_reached: impl Fn(Stage) -> bool) -> Stage {
+        let mut stages = self.stage.subscribe();
+        // The sender exists as long as `self`.
+        stages.wait_for(|stage| is_reached(*stage)).await.map_or(Stage::Released, |stage| *stage)
+    }
+
+    /// Moves on to a later stage, unless the probation is over. Returns whether it did.
+    fn advance(&self, to: Stage) -> bool {
+        self.stage.send_if_modified(|stage| {
+            let advances = *stage < to.min(Stage::Passed);
+            if advances {
+                *stage = to;
+            }
+            advances
+        })
+    }
+
+    /// Changes what is counted of this connection. While all take too much memory, the oldest ones
+    /// that take any are closed.
+    fn change(&self, change: impl FnOnce(&mut Waiting)) {
+        let mut counts = self.port.counts.lock();
+        let Some(mut waiting) = counts.remove(self.number) else { return };
+        change(&mut waiting);
+        counts.insert(waiting);
+        while counts.bytes > self.port.bytes_max {
+            let oldest = counts.waiting.iter().find(|(_, waiting)| waiting.counted_bytes() > 0);
+            let oldest = oldest.map(|(number, _)| *number).and_then(|it| counts.remove(it));
+            let Some(Waiting { probation, .. }) = oldest else { return };
+            probation.is_too_large.store(true, Ordering::Relaxed);
+            probation.evicted.notify_one();
+        }
+    }
+
+    /// Closes the connection when its time is up or it is evicted, unless it passes before.
+    async fn supervise(self: Arc<Self>) {
+        let late = async {
+            sleep_until(self.opened + IDENTIFY_WITHIN).await;
+            self.advance(Stage::Leaving);
+            sleep(LEAVE_WITHIN).await;
+        };
+        let evicted = async {
+            self.evicted.notified().await;
+            sleep(MOMENT).await;
+            let has_tls = self.has_tls.load(Ordering::Relaxed);
+            // A silent one is closed at once, so that a caller behind thousands doesn't wait.
+            if has_tls || self.received() > 0 {
+                let handshake = has_tls.then(|| self.port.handshakes.try_acquire().ok()).flatten();
+                let until =
+                    self.opened + handshake.as_ref().map_or(REQUEST_TIME, |_| HANDSHAKE_TIME);
+                // It is not counted any more, so it may keep its time only while it stays small.
+                while Instant::now() < until && self.is_small() {
+                    sleep_until(until.min(Instant::now() + REQUEST_TIME)).await;
+                }
+                self.advance(Stage::Leaving);
+                sleep(MOMENT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = self.fails() => return,
+            () = late => {}
+            () = evicted => {}
+        }
+        self.advance(Stage::Closed);
+    }
+
+    fn is_small(&self) -> bool {
+        !self.is_too_large.load(Ordering::Relaxed) && self.received() <= 16 * FREE_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn from(port: &Arc<OpenConnections>, host: u8) -> Arc<Probation> {
+        port.admit(Some([10, 0, 0, host].into()), None)
+    }
+
+    /// Which of these are closed once all evictions have taken effect.
+    async fn closed(all: &[&Arc<Probation>]) -> Vec<bool> {
+        sleep(2 * HANDSHAKE_TIME).await;
+        all.iter().map(|it| *it.stage.borrow() == Stage::Closed).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_has_its_time_to_identify_itself_and_sending_does_not_prolong_it() {
+        let (port, begun) = (OpenConnections::new(9, 9, 1 << 20), Instant::now());
+        let (stranger, known) = (from(&port, 1), from(&port, 1));
+        sleep(IDENTIFY_WITHIN - MOMENT).await;
+        stranger.receive(1);
+        known.pass(9);
+        stranger.asked_to_leave().await;
+        assert_eq!(begun.elapsed(), IDENTIFY_WITHIN);
+        assert!(stranger.fails().await);
+        assert_eq!(begun.elapsed(), IDENTIFY_WITHIN + LEAVE_WITHIN);
+        stranger.pass(9);
+        assert!(!stranger.has_passed() && !known.fails().await);
+        stranger.release();
+        known.release();
+        assert_eq!(port.open(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_oldest_stranger_gives_way_and_an_address_with_most_of_them_first() {
+        let port = OpenConnections::new(4, 9, 1 << 20);
+        let known = from(&port, 1);
+        known.pass(4);
+        let [a, b, c, d] = [2, 3, 4, 5].map(|host| from(&port, host));
+        assert_eq!(closed(&[&known, &a, &b]).await, [false, true, false]);
+        d.set_address([10, 0, 0, 4].into());
+        let flood: Vec<_> = (0..100).map(|_| from(&port, 4)).collect();
+        assert_eq!(closed(&[&b, &c, &flood[97], &flood[99]]).await, [false, true, true, false]);
+        flood[99].pass(3);
+        assert_eq!(closed(&[&known, &b, &flood[98]]).await, [false, true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_evicted_caller_may_finish_its_first_request_or_its_handshake() {
+        let port = OpenConnections::new(1, 2, 1 << 20);
+        let [silent, plain, tls, more_tls, _newest] = [1; 5].map(|host| from(&port, host));
+        plain.receive(1);
+        tls.begin_tls();
+        more_tls.begin_tls();
+        sleep(REQUEST_TIME / 2).await;
+        silent.pass(9);
+        plain.pass(9);
+        assert!(!silent.has_passed() && plain.has_passed());
+        sleep(HANDSHAKE_TIME / 2).await;
+        tls.pass(9);
+        more_tls.pass(9);
+        assert!(tls.has_passed() != more_tls.has_passed(), "only one handshake gets more time");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn strangers_share_a_limit_of_memory_and_the_oldest_that_takes_any_is_closed() {
+        let port = OpenConnections::new(9, 9, 1_000);
+        let [small, known, old, new] = [1; 4].map(|host| from(&port, host));
+        small.receive(FREE_BYTES);
+        known.receive(FREE_BYTES + 1_000);
+        known.pass(9);
+        old.hold(FREE_BYTES + 1_000);
+        old.give_back(400);
+        new.receive(FREE_BYTES + 400);
+        assert_eq!(closed(&[&old]).await, [false]);
+        new.receive(1);
+        assert_eq!(closed(&[&small, &known, &old, &new]).await, [false, false, true, false]);
+    }
+}

@@ -1,0 +1,182 @@
+//! Waits for something outside the process that may never answer: a name server, a command, a file
+//! on a lost mount. A [`Wait`] that lasts is logged, and [`aside`] keeps it from blocking others.
+//!
+//! One thread logs all waits, so it works even while the waiting thread is stuck in a system call.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::{Builder, sleep};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, oneshot};
+
+/// A wait is first logged after so many seconds.
+const LOGGED_AFTER_S: u64 = 5;
+/// It is logged again after so many more.
+const LOGGED_EVERY_S: u64 = 30;
+/// Threads that may be stuck in the same kind of work. A newer attempt may succeed while an older
+/// one hangs.
+const THREADS_MAX: usize = 4;
+
+static WAITS: Mutex<Waits> = Mutex::new(Waits::new());
+static PRINT: OnceLock<fn(&str)> = OnceLock::new();
+/// Permits for the threads of each kind of work that is running.
+static THREADS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
+
+/// A wait that is logged regularly until this is dropped.
+#[must_use]
+pub struct Wait(u64);
+
+struct Waits {
+    begun: u64,
+    /// What each waits for, the advice, and its seconds so far.
+    open: BTreeMap<u64, (String, &'static str, u64)>,
+    has_thread: bool,
+}
+
+impl Wait {
+    /// Begins to wait for `what`. `advice` is what an operator can do. Neither may hold a secret.
+    pub fn begin(what: String, advice: &'static str) -> Self {
+        let mut waits = WAITS.lock();
+        if !waits.has_thread {
+            // Without a thread this wait is not logged, and the next one tries again.
+            waits.has_thread = Builder::new().name("jeton-waits".to_owned()).spawn(log).is_ok();
+        }
+        Self(waits.begin(what, advice))
+    }
+
+    /// Begins to wait for a file.
+    pub fn for_file(path: &Path) -> Self {
+        let advice = "check that its disk or mount answers; if it is a pipe, check the program at \
+                      its other end";
+        Self::begin(format!("the file {}", path.display()), advice)
+    }
+}
+
+impl Drop for Wait {
+    fn drop(&mut self) {
+        WAITS.lock().open.remove(&self.0);
+    }
+}
+
+impl Waits {
+    const fn new() -> Self {
+        Self { begun: 0, open: BTreeMap::new(), has_thread: false }
+    }
+
+    fn begin(&mut self, what: String, advice: &'static str) -> u64 {
+        self.begun += 1;
+        self.open.insert(self.begun, (what, advice, 0));
+        self.begun
+    }
+
+    /// Counts a second, and returns the lines that are due. Of equal waits, the oldest is logged.
+    fn tick(&mut self) -> Vec<String> {
+        let (mut seen, mut lines) = (BTreeSet::new(), Vec::new());
+        for (what, advice, seconds) in self.open.values_mut() {
+            *seconds += 1;
+            if seen.insert(what.clone()) && *seconds % LOGGED_EVERY_S == LOGGED_AFTER_S {
+                lines.push(format!("still waiting for {what} after {seconds} s: {advice}"));
+            }
+        }
+        lines
+    }
+}
+
+/// Passes the lines to `print` while the process has no log, as in most commands.
+pub fn print_with(print: fn(&str)) {
+    // The first one stays.
+    let _ = PRINT.set(print);
+}
+
+/// Logs the waits until none is left.
+fn log() {
+    loop {
+        sleep(Duration::from_secs(1));
+        let mut waits = WAITS.lock();
+        if waits.open.is_empty() {
+            waits.has_thread = false;
+            return;
+        }
+        let lines = waits.tick();
+        drop(waits);
+        for line in lines {
+            match PRINT.get().filter(|_| !tracing::dispatcher::has_been_set()) {
+                Some(print) => print(&line),
+                None => tracing::warn!("{line}"),
+            }
+        }
+    }
+}
+
+/// Runs work that may block for ever on a thread that neither a runtime nor the end of the process
+/// waits for. If the caller gives up, the thread stays until the work returns. So only a few
+/// threads do work of the same `kind`, and further callers wait for one of them.
+///
+/// # Errors
+/// If no thread can be started, or the work panicked.
+pub async fn aside<T: Send + 'static>(
+    kind: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let (sender, receiver) = oneshot::channel();
+    // The caller may have given up.
+    start(kind, Box::new(move || drop(sender.send(work())))).await?;
+    receiver.await.map_err(|_| io::Error::other(format!("the thread for {kind} ended early")))
+}
+
+async fn start(kind: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+    let permit = threads_of(kind).acquire_owned().await.map_err(io::Error::other)?;
+    let thread = Builder::new().name("jeton-aside".to_owned()).spawn(move || {
+        work();
+        drop(permit);
+    });
+    thread.map(drop)
+}
+
+fn threads_of(kind: &str) -> Arc<Semaphore> {
+    let mut all = THREADS.lock();
+    all.get(kind).and_then(Weak::upgrade).unwrap_or_else(|| {
+        all.retain(|_, threads| threads.strong_count() > 0);
+        let threads = Arc::new(Semaphore::new(THREADS_MAX));
+        all.insert(kind.to_owned(), Arc::downgrade(&threads));
+        threads
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[test]
+    fn a_wait_that_lasts_is_logged_again_and_again_and_equal_ones_once() {
+        let mut waits = Waits::new();
+        waits.begin("a key".to_owned(), "ask");
+        waits.begin("a key".to_owned(), "ask");
+        let lines: Vec<_> = (0..60).flat_map(|_| waits.tick()).collect();
+        let line = |seconds| format!("still waiting for a key after {seconds} s: ask");
+        assert_eq!(lines, [5, 35].map(line));
+    }
+
+    #[tokio::test]
+    async fn stuck_work_takes_few_threads_and_holds_up_no_other_kind() {
+        let mut stuck = Vec::new();
+        for _ in 0..3 * THREADS_MAX {
+            let (release, released) = mpsc::channel::<()>();
+            let given_up = timeout(Duration::ZERO, aside("stuck", move || released.recv())).await;
+            assert!(given_up.is_err());
+            stuck.push(release);
+        }
+        assert_eq!(aside("other", || 7).await.unwrap(), 7);
+        let running = stuck.iter().filter(|release| release.send(()).is_ok()).count();
+        assert_eq!(running, THREADS_MAX);
+        assert_eq!(aside("stuck", || 8).await.unwrap(), 8);
+    }
+}
