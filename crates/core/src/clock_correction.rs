@@ -96,7 +96,7 @@ impl ClockCorrection {
                 && (made.contains(target) || self.made_without_instants(target))
                 && self.instant(&mut due)
             {
-                turn.delete(entry, mark);
+                expiry::remove(turn, entry, mark)?;
                 expiry::lead(turn, target, due)?;
             }
             Ok(())
@@ -126,7 +126,7 @@ impl ClockCorrection {
     /// Whether a row without instants, but with an entry in the expiry index, was created since the
     /// jump.
     fn made_without_instants(&self, key: &[u8]) -> bool {
-        matches!(key[0], kind::RECORD_CUT | kind::REDIS_FLUSH)
+        matches!(key[0], kind::RECORD_CUT | kind::REDIS_FLUSH | kind::SUBJECT_BACKFILL)
             || keys::chain_of(key).is_some_and(|(.., at)| self.made(at))
     }
 
@@ -283,7 +283,7 @@ impl ClockCorrection {
         }
         if moved {
             let place = RecordPath { id: &id, kind: &kind, key: &name };
-            record::write(turn, place, Some((bytes, &old)), Some(&new));
+            record::write(turn, place, Some((bytes, &old)), Some(&new))?;
         }
         Ok(())
     }

@@ -7,10 +7,12 @@ use serde::Serialize;
 use crate::codec::{FORMAT, encode};
 use crate::ids::UnixMs;
 use crate::keys::{self, kind};
+use crate::subject_index::{self, NameDigest};
 use crate::tables::{RowsResult, Tables};
 use crate::turn::Turn;
 
-/// Kinds of rows that an erasure removes without removing their entry in the expiry index.
+/// Kinds of rows whose keys may name a subject. An erasure removes their entries in the expiry
+/// index only after the rows.
 pub(crate) const LED_TO: [u8; 4] =
     [kind::CUTOFF, kind::REAUTHENTICATION, kind::SESSION_INDEX, kind::FAMILY_INDEX];
 
@@ -61,10 +63,24 @@ pub(crate) fn lead<T: Tables>(
     due: UnixMs,
 ) -> RowsResult<()> {
     let entry = keys::expiry(due, target);
-    if !LED_TO.contains(&target[0]) || turn.tables.get(&entry)?.is_none() {
-        turn.put(entry, None, vec![FORMAT]);
+    if LED_TO.contains(&target[0]) {
+        if turn.tables.get(&entry)?.is_some() {
+            return Ok(());
+        }
+        subject_index::update(turn, &entry, &[], NameDigest::in_expiry(&entry).as_slice())?;
     }
+    turn.put(entry, None, vec![FORMAT]);
     Ok(())
+}
+
+/// Removes an entry that may lead to a row of any kind. `value` is its current value.
+pub(crate) fn remove<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    entry: &[u8],
+    value: &Bytes,
+) -> RowsResult<()> {
+    turn.delete(entry, value);
+    subject_index::update(turn, entry, NameDigest::in_expiry(entry).as_slice(), &[])
 }
 
 /// The result of a visit.

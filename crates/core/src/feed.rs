@@ -30,6 +30,7 @@ use crate::planted::Fault;
 use crate::reply::{EventKind, RevocationCause};
 pub use crate::revocation::Ended;
 use crate::signal::Signal;
+use crate::subject_index::{self, NameDigest};
 use crate::suspension::{self, Suspended};
 use crate::tables::{ReadTables, Tables, TablesError};
 use crate::turn::Turn;
@@ -165,6 +166,19 @@ impl Change {
         !matches!(self, Self::Signal(_) | Self::Ended(_) | Self::WasOver { .. })
     }
 
+    /// The subject that the change names.
+    pub(crate) fn subject(&self) -> Option<&SubjectId> {
+        match self {
+            Self::Cutoff { subject, .. } => subject.as_ref(),
+            Self::Signal(signal) => signal.subject.as_ref(),
+            Self::Ended(ended) => ended.subject.as_ref(),
+            Self::Reauthentication { subject }
+            | Self::Suspended { what: Suspendable::Subject(subject) }
+            | Self::Resumed { what: Suspendable::Subject(subject) } => Some(subject),
+            _ => None,
+        }
+    }
+
     /// Whether the feed contains an event.
     #[must_use]
     pub fn is_in(family: Option<FamilyId>, kind: &EventKind) -> bool {
@@ -183,6 +197,15 @@ pub(crate) struct FeedRow {
 impl FeedRow {
     pub(crate) fn ends_at(&self) -> UnixMs {
         kept_until(self.at, self.until)
+    }
+
+    /// The names under which the index by subject lists it.
+    pub(crate) fn names(&self) -> Vec<NameDigest> {
+        let subjects = self.changes.iter().filter_map(Change::subject);
+        let mut names: Vec<_> = subjects.map(NameDigest::of_subject).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
     }
 }
 
@@ -211,8 +234,9 @@ pub(crate) fn write<T: Tables>(
     until: UnixMs,
     changes: Vec<Change>,
 ) -> Result<(), TablesError> {
-    let row = FeedRow { at: turn.now, until, changes };
-    expiry::put(turn, keys::feed(id, turn.position), None, &row, row.ends_at())
+    let (key, row) = (keys::feed(id, turn.position), FeedRow { at: turn.now, until, changes });
+    subject_index::update(turn, &key, &[], &row.names())?;
+    expiry::put(turn, key, None, &row, row.ends_at())
 }
 
 /// Whether the feed still contains everything after a position that was reached at `at`.

@@ -11,6 +11,7 @@
 pub(crate) mod record;
 pub(crate) mod redis;
 pub(crate) mod revocation;
+pub(crate) mod subject;
 
 use crate::command::audit::ChainId;
 use crate::ids::{

@@ -35,5 +35,6 @@ mod text;
 
 pub(crate) use apply::{remove, run, visit};
 pub use draft::{Draft, Source};
+pub(crate) use head::KeyHead;
 pub use read::{Page, answer, find, guard, holds, page};
 pub use row::{Found, KeyEnd, KeyOwner, KeyType, KeyValue, StoredKey};

@@ -181,6 +181,13 @@ macro_rules! every_kind {
             0x56 REDIS_KEY redis_key [tenant, database, redis_name] [crate::keyspace::StoredKey]
                 clock [by redis_key] person [by is_key_of no_key] backup [kept]
                 due [by crate::keyspace::visit]
+            /// An entry of the index by subject.
+            0x57 SUBJECT_INDEX subject_index [tenant, digest name, target] [()]
+                clock [stays "moves with its target"] person [nobody] backup [kept] due [never]
+            /// How far older rows were added to the index by subject, until all of them are.
+            0x58 SUBJECT_BACKFILL subject_backfill [no_tenant] [crate::subject::backfill::Backfill]
+                clock [stays "no instant"] person [nobody] backup [kept]
+                due [in_steps crate::subject::backfill::visit]
         }
     };
 }

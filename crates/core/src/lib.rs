@@ -64,6 +64,7 @@ mod roots;
 mod session;
 pub mod signal;
 pub mod stream;
+mod subject_index;
 mod suspension;
 mod tenant;
 mod turn;

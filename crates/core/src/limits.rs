@@ -52,6 +52,9 @@ pub const ORDINARY_WORK_MAX: usize = 64 * 1024;
 pub const RING_LEN: usize = 4;
 /// Rows that one sweep entry may visit.
 pub const SWEEP_ROWS_MAX: u32 = 1_000;
+/// Bytes read and written after which a step of an erasure or export of a subject ends. Its last
+/// read may add less than as much again.
+pub const SUBJECT_STEP_BYTES: usize = 1024 * 1024;
 /// Encoded bytes of one row: enough for the largest family, with room to spare.
 pub const ROW_BYTES_MAX: usize = 512 * 1024;
 /// Encoded bytes of one log entry that a node decodes: a full batch plus one large command.

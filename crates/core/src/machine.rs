@@ -213,7 +213,7 @@ fn judge<T: Tables>(turn: &mut Turn<'_, T>, command: &Command) -> RowsResult<Rep
         Operation::SweepRevocation(command) => revocation::sweep::sweep(turn, command),
         Operation::ExpireLeases(command) => expire::expire(turn, *command),
         Operation::Withdraw(withdraw) => acquire::withdraw(turn, command, withdraw),
-        Operation::RaiseLevel(level) => level::raise(turn, *level),
+        Operation::RaiseLevel(level) => raise_level(turn, *level),
         Operation::SetClockBack(command) => clock_correction::set_clock_back(turn, *command),
         Operation::SetIdentity(command) => identity::set(turn, command),
         Operation::NameMember(command) => member_name::set(turn, command),
@@ -226,6 +226,14 @@ fn judge<T: Tables>(turn: &mut Turn<'_, T>, command: &Command) -> RowsResult<Rep
         _ => return mutate(turn, command),
     };
     turn.answer(ruled)
+}
+
+/// Puts a level in force, and begins to build the index that a new level needs.
+fn raise_level<T: Tables>(turn: &mut Turn<'_, T>, level: Level) -> Outcome {
+    let before = turn.level;
+    let done = level::raise(turn, level)?;
+    subject::backfill::begin(turn, before)?;
+    Ok(done)
 }
 
 /// Applies a mutation. It checks the request id first, then looks for a remembered reply, then

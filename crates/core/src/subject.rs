@@ -9,10 +9,18 @@
 //! until their end, marked as revoked and without the subject's name. So the answers about them,
 //! and about their access tokens, stay the same.
 //!
+//! Indexes lead to the subject's rows, so the work depends on these rows alone. Each step is one
+//! command of limited work. A crash leaves it either undone or done, and it can be repeated.
+//!
 //! The cutoff must remain for access tokens that contain only the subject. So it is kept as long as
 //! the feed contains it. Then it is removed together with a mark of its own.
 
+pub(crate) mod backfill;
 pub(crate) mod rows;
+mod sources;
+mod step;
+mod unindexed;
+mod walk;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,19 +31,23 @@ use crate::error::Outcome;
 use crate::expiry::{self, Fate};
 use crate::feed;
 use crate::ids::{Position, SubjectId, TenantId, UnixMs};
-use crate::keys::{self, SessionIndex, kind, range};
-use crate::kinds::every_kind;
+use crate::keys::{self, kind};
 use crate::level::Level;
-use crate::limits;
 use crate::reply::{Done, EventKind, Refusal};
 use crate::revocation::{self, Cutoff};
 use crate::rows::dispatch;
+use crate::subject_index;
 use crate::suspension;
 use crate::tables::{ReadTables, Tables, TablesError};
 use crate::tenant::Tenant;
 use crate::turn::Turn;
 
+use rows::names_in;
+use step::Step;
+use walk::Walk;
+
 pub use crate::command::subject::{EraseSubject, Place};
+pub use crate::subject_index::nobody;
 
 /// The mark of an erased subject: what remains of it, and until when.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,97 +59,11 @@ pub(crate) struct Erased {
     pub(crate) open: bool,
 }
 
-/// A range of rows that may be about a subject.
-type Source = (Vec<u8>, Vec<u8>);
-
-/// The kinds that may contain personal data, in the order in which they are searched. The order
-/// must never change within a level, because a [`Place`] contains the index of a source.
-const SEARCHED: &[u8] = &[
-    kind::FEED,
-    // Before sessions and families, which are needed to find out whose record it is.
-    kind::RECORD,
-    kind::FAMILY,
-    kind::SESSION,
-    kind::SESSION_INDEX,
-    kind::REVOCATION,
-    kind::PREDICATE,
-    kind::SUSPENSION,
-    kind::REAUTHENTICATION,
-    kind::FAMILY_INDEX,
-    kind::CUTOFF,
-    kind::REDIS_KEY,
-    kind::TRACKED,
-    // Only during an erasure, for entries whose rows were removed.
-    kind::EXPIRY,
-];
-
-const fn is_searched(kind: u8) -> bool {
-    let mut at = 0;
-    while at < SEARCHED.len() && SEARCHED[at] != kind {
-        at += 1;
-    }
-    at < SEARCHED.len()
-}
-
-macro_rules! finds {
-    ([nobody] $name:ident) => {
-        true
-    };
-    ($person:tt $name:ident) => {
-        is_searched(kind::$name)
-    };
-}
-
-macro_rules! finds_all {
-    ($(
-        $(#[$says:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
-            clock $clock:tt person $person:tt backup $backup:tt due $due:tt
-    )*) => {
-        $(const _: () = assert!(
-            finds!($person $name),
-            concat!("add ", stringify!($name), " to SEARCHED: erasures would skip its rows"),
-        );)*
-    };
-}
-every_kind!(finds_all);
-
-fn sources(id: &TenantId, subject: &SubjectId, erases: bool, level: Level) -> Vec<Source> {
-    let name = subject.as_str();
-    let mut all = Vec::new();
-    for searched in SEARCHED {
-        match *searched {
-            kind::SESSION_INDEX => {
-                all.push(range(keys::session_index(id, SessionIndex::OfSubject, name)));
-            }
-            kind::SUSPENSION => all.push(range(keys::suspension(id, suspension::SUBJECT, name))),
-            kind::REAUTHENTICATION => all.push(range(keys::reauthentication(id, name))),
-            kind::FAMILY_INDEX => {
-                let rosters = [keys::index::ROSTER, keys::index::ROSTER_CLIENT];
-                all.extend(rosters.map(|roster| range(keys::family_index(id, roster, &[name]))));
-            }
-            kind::CUTOFF => {
-                let masks = (0..revocation::MASKS).filter(|mask| mask & revocation::SUBJECT != 0);
-                let names = [Some(name), None, None, None];
-                all.extend(masks.map(|mask| range(keys::cutoff(id, mask, names))));
-            }
-            kind::REDIS_KEY if level < Level::OF_KEYS => {}
-            // Access tokens are kept until they expire, which is soon: the claims are needed to
-            // keep them revoked.
-            kind::TRACKED if erases => {}
-            kind::EXPIRY if erases => all.push(keys::all(kind::EXPIRY)),
-            kind::EXPIRY => {}
-            // Not for `named` kinds: all rows in their sources count as the subject's.
-            other => all.push(keys::all_of_tenant(other, id)),
-        }
-    }
-    all
-}
-
 /// A row, by its key.
 pub type Row = (Vec<u8>, Bytes);
 
-/// The size of rows in bytes at which a page or a step is full.
-const PAGE_BYTES: usize = 1 << 20;
+/// What the index entries of an erased row count in a step: they are read and removed with it.
+const ENTRIES_BYTES: usize = 8 * 1024;
 
 /// Returns the next rows about a subject, and where to continue if there are more. It visits up to
 /// `rows_max` rows, so it may return none.
@@ -151,44 +77,12 @@ pub fn page<T: ReadTables>(
     place: Option<&Place>,
     rows_max: usize,
 ) -> Result<(Vec<Row>, Option<Place>), TablesError> {
-    walk(tables, id, subject, place, (rows_max, false))
-}
-
-fn walk<T: ReadTables>(
-    tables: &T,
-    id: &TenantId,
-    subject: &SubjectId,
-    place: Option<&Place>,
-    (rows_max, erases): (usize, bool),
-) -> Result<(Vec<Row>, Option<Place>), TablesError> {
-    let Place { source: first, mut after } = place.cloned().unwrap_or_default();
-    let (mut found, mut left, mut bytes) = (Vec::new(), rows_max, 0);
-    let sources = sources(id, subject, erases, Level::in_force(tables)?);
-    for (number, (begin, to)) in (0..).zip(&sources).skip(usize::from(first)) {
-        let behind = after.take().map(|after| keys::behind(&after)).unwrap_or_default();
-        let from = behind.max(begin.clone());
-        let rows = if from < *to { tables.scan(&from, to, left)? } else { Vec::new() };
-        for (key, value) in &rows {
-            if dispatch::is_about(tables, Candidate { id, subject, key, bytes: value })? {
-                found.push((key.to_vec(), value.clone()));
-                bytes += value.len();
-            }
-            if bytes >= PAGE_BYTES {
-                return Ok((found, Some(Place { source: number, after: Some(key.to_vec()) })));
-            }
-        }
-        if rows.len() == left {
-            let after = rows.last().map(|(key, _)| key.to_vec());
-            return Ok((found, Some(Place { source: number, after })));
-        }
-        // What is erased in one source decides what is found in the next one.
-        if erases {
-            let more = usize::from(number) + 1 < sources.len();
-            return Ok((found, more.then_some(Place { source: number + 1, after: None })));
-        }
-        left -= rows.len();
+    let (step, mut walk) = (Step::new(rows_max), Walk::of_export(tables, id, subject, place)?);
+    let mut found = Vec::new();
+    while let Some(row) = walk.next(tables, &step)? {
+        found.push(row);
     }
-    Ok((found, None))
+    Ok((found, walk.into_place()))
 }
 
 /// Performs one step of an erasure.
@@ -197,7 +91,7 @@ pub(crate) fn erase<T: Tables>(turn: &mut Turn<'_, T>, command: &EraseSubject) -
         let problem = "not every member can erase subjects yet: upgrade all of them first";
         return Err(Refusal::invalid("subject", problem).into());
     }
-    let EraseSubject { tenant: id, subject, place, rows_max } = command;
+    let EraseSubject { tenant: id, subject, place, .. } = command;
     let tenant = turn.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
     let mark = keys::erased(id, subject);
     if place.is_none() {
@@ -216,16 +110,35 @@ pub(crate) fn erase<T: Tables>(turn: &mut Turn<'_, T>, command: &EraseSubject) -
         let problem = "is of another time: begin anew";
         return Err(Refusal::invalid("page_token", problem).into());
     };
-    let rows_max = (*rows_max).clamp(1, limits::SWEEP_ROWS_MAX) as usize;
-    let (found, next) = walk(turn.tables, id, subject, place.as_ref(), (rows_max, true))?;
-    let mut erased = 0;
-    for (key, bytes) in &found {
-        erased += u32::from(remove(turn, Candidate { id, subject, key, bytes }, cutoff)?);
-    }
+    let (erased, next) = if turn.level < Level::OF_BUDGETS {
+        unindexed::erase(turn, command, cutoff)?
+    } else if backfill::resume(turn, command.rows_max)? {
+        (0, Some(Place::default()))
+    } else {
+        erase_indexed(turn, command, cutoff)?
+    };
     if open && next.is_none() {
         turn.write(mark, &Erased { cutoff, until, open: false })?;
     }
     Ok(Done::SubjectErased { next, erased, until })
+}
+
+/// Erases the next rows that the indexes lead to. Returns their number, and where to continue.
+fn erase_indexed<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
+    cutoff: Position,
+) -> Result<(u32, Option<Place>), TablesError> {
+    let step = Step::new(*rows_max as usize);
+    let (mut walk, mut erased) = (Walk::of_erasure(id, subject, place.as_ref()), 0);
+    while let Some((key, bytes)) = &walk.next(turn.tables, &step)? {
+        if remove(turn, Candidate { id, subject, key, bytes }, cutoff)? {
+            // What is written in its place is not larger than the row.
+            step.count_bytes(bytes.len() + ENTRIES_BYTES);
+            erased += 1;
+        }
+    }
+    Ok((erased, walk.into_place()))
 }
 
 /// Watchers may know a suspension that is about to be removed, so this raises an event for its end.
@@ -271,28 +184,35 @@ fn remove<T: Tables>(
     match dispatch::erase(turn, row, cutoff)? {
         Remainder::Unchanged => return Ok(false),
         Remainder::AlreadyRemoved => {}
-        Remainder::Nothing => turn.delete(row.key, row.bytes),
-        Remainder::Row(left) => turn.put(row.key.to_vec(), Some(row.bytes), left),
+        Remainder::Nothing => {
+            rows::unlist(turn, row.key, row.bytes)?;
+            turn.delete(row.key, row.bytes);
+        }
+        Remainder::Row(left) => {
+            let before = names_in(turn.tables, row.key, row.bytes)?;
+            let after = names_in(turn.tables, row.key, &left)?;
+            subject_index::update(turn, row.key, &before, &after)?;
+            turn.put(row.key.to_vec(), Some(row.bytes), left);
+        }
     }
     Ok(true)
-}
-
-/// The subject of rows whose subject was erased.
-#[must_use]
-pub fn nobody() -> SubjectId {
-    SubjectId::new("(erased)").expect("a good name")
 }
 
 /// An erased subject, and the position of its erasure.
 pub type Erasure = ((TenantId, SubjectId), Position);
 
-/// Returns the erasures that the store still remembers.
+/// Returns up to `rows_max` of the erasures that the store still remembers, after `after`.
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn erased<T: ReadTables>(tables: &T) -> Result<Vec<Erasure>, TablesError> {
-    let all = keys::all(kind::ERASED);
-    let marks = read_rows::<_, Erased>(tables, all, usize::MAX, keys::erased_of)?;
+pub fn erased<T: ReadTables>(
+    tables: &T,
+    after: Option<&Erasure>,
+    rows_max: usize,
+) -> Result<Vec<Erasure>, TablesError> {
+    let (first, to) = keys::all(kind::ERASED);
+    let from = after.map_or(first, |((id, subject), _)| keys::behind(&keys::erased(id, subject)));
+    let marks = read_rows::<_, Erased>(tables, (from, to), rows_max, keys::erased_of)?;
     Ok(marks.into_iter().map(|(whose, mark)| (whose, mark.cutoff)).collect())
 }
 

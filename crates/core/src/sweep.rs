@@ -10,7 +10,7 @@
 use crate::clock::Jump;
 use crate::command::Sweep;
 use crate::error::Outcome;
-use crate::expiry::{Fate, lead};
+use crate::expiry::{self, Fate, lead};
 use crate::ids::{DurationMs, UnixMs};
 use crate::keys::{self, kind};
 use crate::limits;
@@ -57,7 +57,7 @@ pub(crate) fn sweep<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outcom
             }
             continue;
         }
-        turn.delete(entry, value);
+        expiry::remove(turn, entry, value)?;
         let Some(target) = target else { continue };
         let Some(row) = turn.tables.get(target)? else { continue };
         match dispatch::fate(turn, target, &row, rows_max - visited)? {

@@ -28,6 +28,7 @@ use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::session;
 use crate::shuffle::{ListOrder, Shuffle};
+use crate::subject_index::{self, NameDigest};
 use crate::tables::{ReadTables, Tables, TablesError};
 use crate::tenant::Tenant;
 use crate::turn::Turn;
@@ -43,6 +44,13 @@ pub struct Tracked {
     pub until: UnixMs,
     /// Whether it also depends on something that it does not name, like an exchanged token.
     pub hangs_elsewhere: bool,
+}
+
+impl Tracked {
+    /// The name under which the index by subject lists it.
+    pub(crate) fn name(&self) -> Option<NameDigest> {
+        self.claims.subject.as_ref().map(NameDigest::of_subject)
+    }
 }
 
 /// The places that were given to access tokens.
@@ -221,7 +229,9 @@ pub(crate) fn track<T: Tables>(
     places.next += 1;
     turn.put(key, old.as_ref(), encode(&places));
     let token = Tracked { claims, until, hangs_elsewhere };
-    expiry::put(turn, keys::tracked(&tenant.id, place), None, &token, until)?;
+    let key = keys::tracked(&tenant.id, place);
+    subject_index::update(turn, &key, &[], token.name().as_slice())?;
+    expiry::put(turn, key, None, &token, until)?;
     let (list, index) = places.index(place);
     let uri = Arc::from(places.uri(&tenant.id, list, &issuer.issuer.endpoints));
     Ok(Done::AccessTokenTracked(Box::new(StatusPlace { uri, index })))

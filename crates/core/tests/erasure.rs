@@ -10,15 +10,15 @@ use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::reply::*;
 use jeton_core::rows;
-use jeton_core::subject::{Place, page};
+use jeton_core::subject::{Place, erased, page};
 
 use crate::fixture::{self, State, acme, family, number};
 
-fn subject(name: &str) -> SubjectId {
+pub fn subject(name: &str) -> SubjectId {
     SubjectId::new(name).unwrap()
 }
 
-fn record(key: u64, value: &str, roots: RecordRoots) -> Operation {
+pub fn record(key: u64, value: &str, roots: RecordRoots) -> Operation {
     Operation::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("code").unwrap(),
         key: KeyDigest(number(key)),
@@ -38,7 +38,7 @@ fn record(key: u64, value: &str, roots: RecordRoots) -> Operation {
 }
 
 /// All that a person may leave: the name is in each of them.
-fn life(state: &mut State, name: &str, first: u64) {
+pub fn life(state: &mut State, name: &str, first: u64) {
     let text = |what: &str| Arc::<str>::from(format!("{what} of {name}"));
     let client = || ClientId::new("web").unwrap();
     let session = SessionId::new(&format!("sid-{first}")).unwrap();
@@ -89,7 +89,7 @@ fn life(state: &mut State, name: &str, first: u64) {
 }
 
 /// Kinds of rows in which a name stands, and how many of each.
-fn traces(state: &State, name: &str) -> BTreeMap<&'static str, usize> {
+pub fn traces(state: &State, name: &str) -> BTreeMap<&'static str, usize> {
     let mut found = BTreeMap::new();
     let named = |bytes: &[u8]| bytes.windows(name.len()).any(|part| part == name.as_bytes());
     for (key, value) in state.tables.rows() {
@@ -101,7 +101,7 @@ fn traces(state: &State, name: &str) -> BTreeMap<&'static str, usize> {
 }
 
 /// One step; where to go on.
-fn erase(state: &mut State, name: &str, place: Option<Place>, rows_max: u32) -> Option<Place> {
+pub fn erase(state: &mut State, name: &str, place: Option<Place>, rows_max: u32) -> Option<Place> {
     let step = EraseSubject { tenant: acme(), subject: subject(name), place, rows_max };
     match state.ask(Operation::EraseSubject(Box::new(step))) {
         // As it travels to the caller, and back.
@@ -113,14 +113,14 @@ fn erase(state: &mut State, name: &str, place: Option<Place>, rows_max: u32) -> 
 }
 
 /// Time passes, and then some until a jump of the clock is accepted; what is due is swept.
-fn wait(state: &mut State, seconds: u64) {
+pub fn wait(state: &mut State, seconds: u64) {
     for pause in [seconds].into_iter().chain([60; 11]) {
         state.now = state.now.plus(DurationMs::from_secs(pause));
         state.ask(Operation::Sweep(Sweep { rows_max: 1_000 })).unwrap();
     }
 }
 
-fn erase_all(state: &mut State, name: &str, rows_max: u32) {
+pub fn erase_all(state: &mut State, name: &str, rows_max: u32) {
     let mut place = erase(state, name, None, rows_max);
     while place.is_some() {
         place = erase(state, name, place, rows_max);
@@ -285,4 +285,15 @@ fn what_follows_after_an_erasure_has_begun_is_refused_if_it_is_older() {
     let place = Some(Place::default());
     let step = EraseSubject { tenant: acme(), subject: unknown, place, rows_max: 9 };
     assert!(state.ask(Operation::EraseSubject(Box::new(step))).is_err(), "it was never begun");
+}
+
+#[test]
+fn the_erasures_that_the_store_remembers_come_in_pages() {
+    let mut state = State::new();
+    state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    ["ann", "ben", "eve"].into_iter().for_each(|name| erase_all(&mut state, name, 1_000));
+    let first = erased(&state.tables, None, 2).unwrap();
+    let second = erased(&state.tables, first.last(), 2).unwrap();
+    let names: Vec<_> = first.iter().chain(&second).map(|((_, name), _)| name.as_str()).collect();
+    assert_eq!((first.len(), names), (2, vec!["ann", "ben", "eve"]));
 }

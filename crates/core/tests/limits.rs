@@ -634,6 +634,7 @@ const INSIDE: &[&str] = &[
     "KEY_ELEMENT_BYTES",
     "KEY_ANSWER_BYTES_MAX",
     "FLUSH_ROWS_MAX",
+    "SUBJECT_STEP_BYTES",
     "LOGIN_PAUSE",
 ];
 

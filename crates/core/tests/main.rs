@@ -19,6 +19,7 @@ mod roster_limits;
 mod session_pages;
 mod status_lists;
 mod story;
+mod subject_index;
 mod transactions;
 mod transcripts;
 mod world;

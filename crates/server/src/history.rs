@@ -50,6 +50,8 @@ const DIR: &str = "logins";
 const WAITING_MAX: usize = 32_768;
 /// Erasures that wait for it.
 const ERASED_MAX: usize = 1 << 20;
+/// Erasures that are read from the state at once. Applying commands waits meanwhile.
+const ERASED_PAGE: usize = 1_000;
 /// How long it waits after an erasure that failed.
 const ERASE_PAUSE: DurationMs = DurationMs::from_secs(60);
 /// Questions that wait for it.
@@ -148,10 +150,7 @@ impl History {
     /// Starts the thread. The key is on `disk`.
     pub(crate) fn start(&self, disk: Arc<dyn Disk>, node: &Node) {
         let Some((keeper, inbox)) = self.keeper.lock().take() else { return };
-        match node.view(|rows, _| subject::erased(rows)) {
-            Ok(erased) => self.shared.waiting.lock().erased.extend(erased),
-            Err(_) => self.void(),
-        }
+        self.repeat_erasures(node);
         let lacking = node.lacking_space();
         let started = background::thread("jeton-history", move || {
             background::let_others_first();
@@ -159,6 +158,18 @@ impl History {
         });
         if let Err(error) = started {
             warn!(%error, "there is no history of logins");
+        }
+    }
+
+    /// Repeats the erasures that the state remembers: a crash may have interrupted them here.
+    fn repeat_erasures(&self, node: &Node) {
+        let mut last = None;
+        loop {
+            let page = node.view(|rows, _| subject::erased(rows, last.as_ref(), ERASED_PAGE));
+            let Ok(page) = page else { return self.void() };
+            let Some(erasure) = page.last() else { return };
+            last = Some(erasure.clone());
+            self.shared.waiting.lock().erased.extend(page);
         }
     }
 

@@ -38,6 +38,7 @@ since! {
     TenantRow { older_tokens_until: OF_SIGNALS }
     Places { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
     Erased { open: OF_LASTING_REVOCATIONS }
+    Place { after_record: OF_BUDGETS }
     Stream { pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS }
     #[cfg(test)] Inner { more: OF_CREATED }
     #[cfg(test)] Outer { older: OF_GRANTS, newer: OF_CREATED, list: OF_CREATED }

@@ -9,6 +9,8 @@ use crate::ids::{SubjectId, TenantId};
 pub struct Place {
     pub(crate) source: u8,
     pub(crate) after: Option<Vec<u8>>,
+    /// The last index entry that was visited among the records of the next family or session.
+    pub(crate) after_record: Option<Vec<u8>>,
 }
 
 /// See [`crate::command::Operation::EraseSubject`].
@@ -22,4 +24,11 @@ pub struct EraseSubject {
     pub place: Option<Place>,
     /// The most rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,
+}
+
+impl Place {
+    /// The beginning of a source.
+    pub(crate) fn at(source: u8) -> Self {
+        Self { source, ..Self::default() }
+    }
 }

@@ -91,7 +91,7 @@ pub(crate) fn create<T: Tables>(
         session::bind(turn, id, name, loaded, &command.client)?;
     }
     if let Some((code, loaded)) = code {
-        consume::spend(turn, id, code, loaded, Some(command.family));
+        consume::spend(turn, id, code, loaded, Some(command.family))?;
     }
     let evicted = room.take(turn, id, command.family)?;
     if let Some(old) = &old {

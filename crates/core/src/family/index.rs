@@ -10,6 +10,7 @@ use crate::command::TenantSettings;
 use crate::ids::{FamilyId, Position, TenantId};
 use crate::keys::{self, index};
 use crate::reply::EventKind;
+use crate::subject_index::{self, NameDigest};
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::turn::Turn;
 
@@ -74,7 +75,36 @@ pub(crate) fn remove<T: Tables>(
     for index in indexes(id, row) {
         turn.remove(&keys::index_entry(index, row.created, family))?;
     }
-    Ok(())
+    subject_index::update(turn, &keys::family(id, family), name(row).as_slice(), &[])
+}
+
+/// Removes a family from its indexes while its row stays. An erasure must still find the row, so
+/// the index by subject lists it from now on.
+pub(crate) fn retire<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    id: &TenantId,
+    family: FamilyId,
+    row: &FamilyRow,
+) -> RowsResult<()> {
+    remove(turn, id, family, row)?;
+    subject_index::update(turn, &keys::family(id, family), &[], name(row).as_slice())
+}
+
+/// Returns the name under which the index by subject must list a family's row, if it was retired.
+pub(crate) fn retired_name(
+    tables: &impl ReadTables,
+    key: &[u8],
+    value: &[u8],
+) -> RowsResult<Option<NameDigest>> {
+    let Some((id, family)) = keys::family_of(key) else { return Ok(None) };
+    let row = FamilyRow::decode(value)?;
+    let index = keys::family_index(&id, index::SUBJECT, &[row.subject.as_str()]);
+    let is_retired = tables.get(&keys::index_entry(index, row.created, family))?.is_none();
+    Ok(name(&row).filter(|_| is_retired))
+}
+
+fn name(row: &FamilyRow) -> Option<NameDigest> {
+    (row.subject != subject_index::nobody()).then(|| NameDigest::of_subject(&row.subject))
 }
 
 /// Counts a new family row. Returns whether the tenant now exceeds its soft quota.

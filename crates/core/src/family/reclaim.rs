@@ -19,14 +19,14 @@ pub(crate) fn visit<T: Tables>(
 ) -> RowsResult<Fate> {
     let mut row = FamilyRow::decode(bytes)?;
     let (id, family) = keys::family_of(key).expect("only keys of families are of their kind");
-    let forgotten = turn.now >= row.forgotten_at();
-    if forgotten || row.ends_at().passed(limits::RETENTION, turn.now) {
+    if turn.now >= row.forgotten_at() {
         index::remove(turn, &id, family, &row)?;
-    }
-    if forgotten {
         denial::outlive(turn, &id, Root::Family(family), row.idle_expires_at)?;
         index::count_gone(turn, &id)?;
         return Ok(Fate::Remove);
+    }
+    if row.ends_at().passed(limits::RETENTION, turn.now) {
+        index::retire(turn, &id, family, &row)?;
     }
     let changed = tidy(&mut row, turn.now).then(|| row.encode());
     Ok(Fate::Later(next_visit(&row, turn.now), changed))

@@ -15,6 +15,7 @@ use crate::keys::{self, redis::RedisKey};
 use crate::level::Level;
 use crate::limits;
 use crate::reply::{Done, KeyError, KeysRan, Refusal};
+use crate::subject_index;
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
 use crate::turn::Turn;
@@ -95,8 +96,9 @@ fn write<T: Tables>(turn: &mut Turn<'_, T>, at: &[u8], key: Option<Key>) -> Rows
     match (key, old) {
         (Some(Key { value, end, owner }), old) => {
             let was = old.as_ref().map(|old| KeyHead::decode(turn.tables, old)).transpose()?;
-            let due =
-                schedule(turn, at, was.and_then(|was| was.due), visit_at(end, &owner, turn.now))?;
+            let (due, old_owner) = was.map(|was| (was.due, was.owner)).unwrap_or_default();
+            let due = schedule(turn, at, due, visit_at(end, &owner, turn.now))?;
+            change_owner(turn, at, old_owner.as_ref(), owner.as_ref())?;
             let row = StoredKey { value, end, changed: turn.position, owner, due };
             turn.put(at.to_vec(), old.as_ref(), encode(&row));
         }
@@ -104,6 +106,20 @@ fn write<T: Tables>(turn: &mut Turn<'_, T>, at: &[u8], key: Option<Key>) -> Rows
         (None, None) => {}
     }
     Ok(())
+}
+
+/// Updates the index by subject, which lists a key under its owner.
+fn change_owner<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    key: &[u8],
+    old: Option<&KeyOwner>,
+    new: Option<&KeyOwner>,
+) -> RowsResult<()> {
+    if old == new {
+        return Ok(());
+    }
+    let (before, after) = (old.map(KeyOwner::name), new.map(KeyOwner::name));
+    subject_index::update(turn, key, before.as_slice(), after.as_slice())
 }
 
 /// When the sweep must visit a key; `None`: never.
@@ -129,15 +145,17 @@ fn schedule<T: Tables>(
     Ok(Some(at))
 }
 
-/// Removes the row of a key, and its entry in the expiry index.
+/// Removes the row of a key, and its index entries.
 pub(crate) fn remove<T: Tables>(
     turn: &mut Turn<'_, T>,
     key: &[u8],
     bytes: &Bytes,
 ) -> RowsResult<()> {
-    if let Some(due) = KeyHead::decode(turn.tables, bytes)?.due {
+    let KeyHead { due, owner, .. } = KeyHead::decode(turn.tables, bytes)?;
+    if let Some(due) = due {
         turn.remove(&keys::expiry(due, key))?;
     }
+    change_owner(turn, key, owner.as_ref(), None)?;
     turn.delete(key, bytes);
     Ok(())
 }

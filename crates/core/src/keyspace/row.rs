@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits::KEY_ELEMENT_BYTES;
+use crate::subject_index::NameDigest;
 
 /// The fields of a hash.
 pub(super) type Hash = BTreeMap<Bytes, Bytes>;
@@ -192,6 +193,13 @@ pub struct KeyOwner {
     pub subject: SubjectId,
     /// The position since which the key belongs to it. Cutoffs are compared with it.
     pub since: Position,
+}
+
+impl KeyOwner {
+    /// The name under which the index by subject lists the key.
+    pub(crate) fn name(&self) -> NameDigest {
+        NameDigest::of_subject(&self.subject)
+    }
 }
 
 /// A key's row, and whether the key exists.

@@ -41,7 +41,7 @@ pub(crate) fn collect<T: Tables>(
         count += u32::from(loaded.there(turn.now).is_some());
         let bytes = &loaded.bytes;
         let row: RecordRow = decode_row(bytes)?;
-        super::write(turn, RecordPath { id, kind, key: &key }, Some((bytes, &row)), None);
+        super::write(turn, RecordPath { id, kind, key: &key }, Some((bytes, &row)), None)?;
     }
     Ok(Done::Collected { count, more })
 }

@@ -48,7 +48,7 @@ pub(crate) fn consume<T: Tables>(
 ) -> Outcome {
     command.check("record.preconditions")?;
     let loaded = judge(turn, tenant, command)?;
-    let consumed = spend(turn, &tenant.id, command, loaded, command.family);
+    let consumed = spend(turn, &tenant.id, command, loaded, command.family)?;
     Ok(Done::Consumed(Box::new(consumed)))
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn spend<T: Tables>(
     command: &Consume,
     loaded: Loaded,
     family: Option<FamilyId>,
-) -> ConsumedRecord {
+) -> RowsResult<ConsumedRecord> {
     let Loaded { bytes, row: old, .. } = loaded;
     assert_eq!(old.consumed_at, None, "a record is consumed once");
     let mut row = old.clone();
@@ -135,14 +135,14 @@ pub(crate) fn spend<T: Tables>(
     row.version = row.version.saturating_add(1);
     row.family = family.or(row.family);
     let place = RecordPath { id, kind: &command.kind, key: &command.key };
-    super::write(turn, place, Some((&bytes, &old)), Some(&row));
-    ConsumedRecord {
+    super::write(turn, place, Some((&bytes, &old)), Some(&row))?;
+    Ok(ConsumedRecord {
         value: old.value,
         created_at: old.created_at,
         origin: old.origin,
         authenticated_at: old.authenticated_at,
         expires_at: old.expires_at,
-    }
+    })
 }
 
 /// Converts a refusal of the code into the refusal of the new family.

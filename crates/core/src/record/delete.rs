@@ -63,13 +63,17 @@ pub(crate) fn delete<T: Tables>(
         return Err(Refusal::VersionMismatch { version: row.version }.into());
     }
     let place = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
-    remove(turn, place, loaded);
+    remove(turn, place, loaded)?;
     Ok(Done::RecordDeleted { existed: true })
 }
 
-fn remove<T: Tables>(turn: &mut Turn<'_, T>, place: RecordPath<'_>, loaded: &Loaded) {
+fn remove<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    place: RecordPath<'_>,
+    loaded: &Loaded,
+) -> RowsResult<()> {
     let left = tombstone(&loaded.row);
-    super::write(turn, place, Some((&loaded.bytes, &loaded.row)), left.as_ref());
+    super::write(turn, place, Some((&loaded.bytes, &loaded.row)), left.as_ref())
 }
 
 /// What remains of a deleted record: nothing, or the fact that it was consumed.

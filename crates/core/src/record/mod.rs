@@ -34,6 +34,7 @@ use crate::keys;
 use crate::planted::Fault;
 use crate::reply::RevokedBy;
 use crate::roots;
+use crate::subject_index;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::TenantRows;
 use crate::turn::Turn;
@@ -147,7 +148,7 @@ pub(crate) fn write<T: Tables>(
     place: RecordPath<'_>,
     old: Option<(&Bytes, &RecordRow)>,
     new: Option<&RecordRow>,
-) {
+) -> RowsResult<()> {
     let RecordPath { id, kind, key } = place;
     new.inspect(|row| row.check());
     let before = old.map_or_else(Vec::new, |(_, row)| row.entries(id, kind, key));
@@ -163,9 +164,15 @@ pub(crate) fn write<T: Tables>(
         }
     }
     let row_key = keys::record(id, kind, key);
+    if old.map(|(_, row)| &row.roots) != new.map(|row| &row.roots) {
+        let before = old.map_or_else(Vec::new, |(_, row)| row.names());
+        let after = new.map_or_else(Vec::new, RecordRow::names);
+        subject_index::update(turn, &row_key, &before, &after)?;
+    }
     match (old, new) {
         (old, Some(row)) => turn.put(row_key, old.map(|(bytes, _)| bytes), encode(row)),
         (Some((bytes, _)), None) => turn.delete(&row_key, bytes),
         (None, None) => {}
     }
+    Ok(())
 }

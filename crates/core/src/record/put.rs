@@ -44,7 +44,7 @@ pub(crate) fn put<T: Tables>(
         return Err(by.refusal().into());
     }
     let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
-    super::write(turn, RecordPath { id, kind: &command.kind, key: &command.key }, old, Some(&row));
+    super::write(turn, RecordPath { id, kind: &command.kind, key: &command.key }, old, Some(&row))?;
     Ok(Done::RecordPut { version: row.version })
 }
 

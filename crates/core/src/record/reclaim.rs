@@ -42,7 +42,7 @@ fn forget<T: Tables>(turn: &mut Turn<'_, T>, target: &[u8]) -> RowsResult<Visit>
     let row: RecordRow = decode_row(&bytes)?;
     assert!(row.forgotten_at().is_some_and(|at| turn.now >= at), "a record is visited once");
     let place = RecordPath { id: &id, kind: &kind, key: &key };
-    super::write(turn, place, Some((&bytes, &row)), None);
+    super::write(turn, place, Some((&bytes, &row)), None)?;
     Ok(Visit { looked: 0, reclaimed: 1 })
 }
 
@@ -81,7 +81,7 @@ fn sweep_cut<T: Tables>(turn: &mut Turn<'_, T>, entry: &[u8], target: &[u8]) -> 
             let place = RecordPath { id: &id, kind: &kind, key: &key };
             let left = tombstone(&row);
             visit.reclaimed += u32::from(left.is_none());
-            super::write(turn, place, Some((&bytes, &row)), left.as_ref());
+            super::write(turn, place, Some((&bytes, &row)), left.as_ref())?;
         }
     }
     if !more {

@@ -4,6 +4,7 @@
 //!   record ──► one entry for each index key
 //!          ──► one in the expiry index, for when it is no longer needed
 //!          ──► one by its expiry, if it is then kept for collection
+//!          ──► one in the index by subject for each of its subject, session and family
 //! ```
 //!
 //! The entries depend only on the row. Code that changes the row must change them in the same
@@ -17,6 +18,7 @@ use crate::ids::{DurationMs, FamilyId, KeyDigest, Position, RecordKind, TenantId
 use crate::keys;
 use crate::limits;
 use crate::roots::{Itself, Roots};
+use crate::subject_index::NameDigest;
 
 /// The stored data of a record.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -130,7 +132,18 @@ impl RecordRow {
         self.expires_at.is_some_and(|at| now >= at)
     }
 
-    /// Returns the keys of all its index entries.
+    /// The names under which the index by subject lists it.
+    pub(crate) fn names(&self) -> Vec<NameDigest> {
+        let RecordRoots { subject, session, family, .. } = &self.roots;
+        let names = [
+            subject.as_ref().map(NameDigest::of_subject),
+            session.as_ref().map(NameDigest::of_session),
+            family.map(NameDigest::of_family),
+        ];
+        names.into_iter().flatten().collect()
+    }
+
+    /// Returns the keys of its entries in all other indexes.
     pub(crate) fn entries(
         &self,
         id: &TenantId,

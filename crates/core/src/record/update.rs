@@ -64,6 +64,6 @@ pub(crate) fn update<T: Tables>(
     }
     row.renew(turn.now);
     let place = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
-    super::write(turn, place, Some((&loaded.bytes, old)), Some(&row));
+    super::write(turn, place, Some((&loaded.bytes, old)), Some(&row))?;
     Ok(Done::RecordPut { version: row.version })
 }

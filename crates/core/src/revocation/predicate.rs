@@ -27,6 +27,7 @@ use crate::keys::{self, kind};
 use crate::limits;
 use crate::reply::{EventKind, RevocationCause, RevocationView, RevokedBy, SweepProgress};
 use crate::roots::Roots;
+use crate::subject_index::NameDigest;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::{self, Tenant, TenantRow};
 use crate::turn::Turn;
@@ -114,6 +115,11 @@ impl Predicate {
     /// When the predicate is removed. Only valid once its sweep has finished.
     pub(crate) fn forgotten_at(&self) -> UnixMs {
         self.progress.done_at.unwrap_or(self.at).plus(limits::RETENTION)
+    }
+
+    /// The name under which the index by subject lists it, once its sweep has finished.
+    pub(crate) fn name(&self) -> Option<NameDigest> {
+        self.matching.subject.as_ref().map(NameDigest::of_subject)
     }
 
     pub(super) fn view(self) -> RevocationView {

@@ -22,6 +22,7 @@ use crate::limits;
 use crate::reply::{Done, EventKind};
 use crate::revocation;
 use crate::session::{self, SessionRow};
+use crate::subject_index;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 use crate::turn::Turn;
@@ -212,6 +213,7 @@ fn end<T: Tables>(turn: &mut Turn<'_, T>, tenant: &Tenant, walk: Walk) -> RowsRe
         predicate.stage = Stage::Done;
         predicate.progress.done_at = Some(turn.now);
         let kept = keys::revocation(&tenant.id, predicate.position);
+        subject_index::update(turn, &kept, &[], predicate.name().as_slice())?;
         expiry::write(turn, kept, &predicate, predicate.forgotten_at())?;
         let (revocation, progress) = (predicate.position, predicate.progress);
         turn.event(&tenant.id, None, EventKind::PredicateSwept { revocation, progress });

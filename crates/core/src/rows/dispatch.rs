@@ -204,17 +204,22 @@ macro_rules! dispatch {
             }
         }
 
-        /// Decides what the sweep does with a row that is due.
+        /// Decides what the sweep does with a row that is due. If the row must be removed, this
+        /// removes its entries in the index by subject.
         pub(crate) fn fate<T: Tables>(
             turn: &mut Turn<'_, T>,
             key: &[u8],
             bytes: &Bytes,
             rows_max: u32,
         ) -> RowsResult<Fate> {
-            match key[0] {
+            let fate = match key[0] {
                 $(kind::$name => fate!($due $value (turn key bytes rows_max)),)*
                 other => unreachable!("no row of kind {other} is ever scheduled"),
+            }?;
+            if let Fate::Remove = fate {
+                personal::unlist(turn, key, bytes)?;
             }
+            Ok(fate)
         }
     };
 }

@@ -5,17 +5,19 @@
 use bytes::Bytes;
 
 use crate::codec::{decode_row, encode, read_row};
-use crate::command::{Binding, Suspendable};
+use crate::command::Binding;
 use crate::expiry::LED_TO;
 use crate::family::{FamilyRow, index};
-use crate::feed::{Change, FeedRow};
+use crate::feed::FeedRow;
 use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId};
-use crate::keys;
-use crate::keyspace::{self, StoredKey};
+use crate::keys::{self, kind};
+use crate::keyspace::{self, KeyHead, KeyOwner};
+use crate::level::Level;
 use crate::record::{self, RecordPath, RecordRow};
 use crate::reply::{RevocationCause, RevokedBy};
 use crate::revocation::predicate::Predicate;
 use crate::session::SessionRow;
+use crate::subject_index::{self, NameDigest};
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tracked::Tracked;
 use crate::turn::Turn;
@@ -24,6 +26,38 @@ use super::{Candidate, Remainder, cutoff_of, nobody};
 
 type Found = RowsResult<bool>;
 type Leaves = RowsResult<Remainder>;
+
+/// The names under which the index by subject lists a row. Families are listed by
+/// [`index::retire`] instead, because their rows don't say whether they are.
+pub(super) fn names_in(
+    tables: &impl ReadTables,
+    key: &[u8],
+    value: &[u8],
+) -> RowsResult<Vec<NameDigest>> {
+    let name = match key[0] {
+        kind::RECORD => return Ok(decode_row::<RecordRow>(value)?.names()),
+        kind::FEED => return Ok(decode_row::<FeedRow>(value)?.names()),
+        kind::EXPIRY => NameDigest::in_expiry(key),
+        kind::REVOCATION => decode_row::<Predicate>(value)?.name(),
+        kind::TRACKED if keys::tracked_index(key).is_some() => decode_row::<Tracked>(value)?.name(),
+        kind::REDIS_KEY => KeyHead::decode(tables, value)?.owner.as_ref().map(KeyOwner::name),
+        _ => None,
+    };
+    Ok(name.into_iter().collect())
+}
+
+/// Removes a row from the index by subject. The caller must remove the row itself.
+pub(crate) fn unlist<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    key: &[u8],
+    value: &[u8],
+) -> RowsResult<()> {
+    if turn.level < Level::OF_BUDGETS {
+        return Ok(());
+    }
+    let names = names_in(turn.tables, key, value)?;
+    subject_index::update(turn, key, &names, &[])
+}
 
 /// For rows that are found by the subject's name.
 pub(crate) fn is_named(_: &impl ReadTables, _: Candidate<'_>) -> Found {
@@ -88,10 +122,24 @@ pub(crate) fn session_without_name<T: Tables>(
 
 /// Whether a record belongs to the subject, or to one of its sessions or families.
 pub(crate) fn is_record_of(tables: &impl ReadTables, row: Candidate<'_>) -> Found {
+    Ok(first_root(tables, row)?.is_some())
+}
+
+/// Returns the first root by which a record belongs to the subject.
+pub(super) fn first_root(
+    tables: &impl ReadTables,
+    row: Candidate<'_>,
+) -> RowsResult<Option<NameDigest>> {
     let (roots, Candidate { id, subject, .. }) = (decode_row::<RecordRow>(row.bytes)?.roots, row);
-    Ok(roots.subject.as_ref() == Some(subject)
-        || has_session(tables, id, subject, roots.session.as_ref())?
-        || has_family(tables, id, subject, roots.family)?)
+    Ok(if roots.subject.as_ref() == Some(subject) {
+        Some(NameDigest::of_subject(subject))
+    } else if has_session(tables, id, subject, roots.session.as_ref())? {
+        roots.session.as_ref().map(NameDigest::of_session)
+    } else if has_family(tables, id, subject, roots.family)? {
+        roots.family.map(NameDigest::of_family)
+    } else {
+        None
+    })
 }
 
 fn has_session(
@@ -129,12 +177,12 @@ pub(crate) fn no_record<T: Tables>(
         return Ok(Remainder::Unchanged);
     }
     let place = RecordPath { id: of.id, kind: &kind, key: &name };
-    record::write(turn, place, Some((of.bytes, &row)), None);
+    record::write(turn, place, Some((of.bytes, &row)), None)?;
     Ok(Remainder::AlreadyRemoved)
 }
 
-pub(crate) fn is_key_of(_: &impl ReadTables, row: Candidate<'_>) -> Found {
-    let owner = decode_row::<StoredKey>(row.bytes)?.owner;
+pub(crate) fn is_key_of(tables: &impl ReadTables, row: Candidate<'_>) -> Found {
+    let owner = KeyHead::decode(tables, row.bytes)?.owner;
     Ok(owner.is_some_and(|owner| owner.subject == *row.subject))
 }
 
@@ -143,7 +191,7 @@ pub(crate) fn no_key<T: Tables>(
     of: Candidate<'_>,
     cutoff: Position,
 ) -> Leaves {
-    let owner = decode_row::<StoredKey>(of.bytes)?.owner;
+    let owner = KeyHead::decode(turn.tables, of.bytes)?.owner;
     if owner.is_none_or(|owner| owner.since >= cutoff) {
         return Ok(Remainder::Unchanged);
     }
@@ -153,7 +201,7 @@ pub(crate) fn no_key<T: Tables>(
 
 pub(crate) fn is_change_of(_: &impl ReadTables, row: Candidate<'_>) -> Found {
     let changes = decode_row::<FeedRow>(row.bytes)?.changes;
-    Ok(changes.iter().any(|change| names(row.subject, change)))
+    Ok(changes.iter().any(|change| change.subject() == Some(row.subject)))
 }
 
 pub(crate) fn without_changes<T: Tables>(
@@ -165,22 +213,8 @@ pub(crate) fn without_changes<T: Tables>(
     if keys::feed_position(of.key).is_none_or(|position| position >= cutoff) {
         return Ok(Remainder::Unchanged);
     }
-    row.changes.retain(|change| !names(of.subject, change));
+    row.changes.retain(|change| change.subject() != Some(of.subject));
     Ok(if row.changes.is_empty() { Remainder::Nothing } else { Remainder::Row(encode(&row)) })
-}
-
-/// Whether a change in the feed names a subject.
-fn names(subject: &SubjectId, change: &Change) -> bool {
-    match change {
-        Change::Cutoff { subject: named, .. } => named.as_ref() == Some(subject),
-        Change::Reauthentication { subject: named } => named == subject,
-        Change::Signal(signal) => signal.subject.as_ref() == Some(subject),
-        Change::Ended(ended) => ended.subject.as_ref() == Some(subject),
-        Change::Suspended { what } | Change::Resumed { what } => {
-            *what == Suspendable::Subject(subject.clone())
-        }
-        _ => false,
-    }
 }
 
 /// Finds expiry index entries that lead to removed rows, or to the cutoff that is removed with its

@@ -231,6 +231,7 @@ impl<S: Store> Story<S> {
             0x06 => "jumps",
             0x11 => "flushes",
             0x56 => "redis keys",
+            0x57 => "by subject",
             _ => "others",
         };
         let counts = counts.iter().map(|(byte, count)| format!("{}={count}", kind(byte)));
