@@ -11,20 +11,18 @@
 //! No HTTP request begins with `*`, so no web page can send commands here. What keys are, and what
 //! commands do, is defined in `jeton_core::keyspace`. This module never changes a key itself.
 
-mod cjson;
 mod connecting;
 mod divert;
-mod globals;
 mod lua;
 mod members;
-mod patterns;
+mod pinned;
 mod refused;
 mod scan;
 mod scripts;
 mod session;
-mod shebang;
 mod steps;
 mod subjects;
+mod time;
 mod transaction;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,6 +40,7 @@ use crate::dispatcher::Dispatcher;
 use crate::metrics::REQUEST_SIZE;
 
 pub(crate) use divert::{HttpConnection, divert};
+use pinned::Pinned;
 use scripts::Scripts;
 use subjects::Subjects;
 
@@ -54,7 +53,8 @@ pub(crate) struct Door {
     /// Turns true when connections must end.
     closing: watch::Receiver<bool>,
     subjects: Subjects,
-    scripts: Arc<Scripts>,
+    scripts: Scripts,
+    pinned: Arc<Pinned>,
     connections: AtomicU64,
 }
 
@@ -72,7 +72,8 @@ impl Door {
             dispatcher: OnceLock::new(),
             closing,
             subjects: Subjects::new(subjects),
-            scripts: Arc::default(),
+            scripts: Scripts::default(),
+            pinned: Arc::default(),
             connections: AtomicU64::new(0),
         })
     }

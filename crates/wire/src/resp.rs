@@ -139,6 +139,16 @@ impl Requests {
         }
     }
 
+    /// About as many bytes as the words of an incomplete request keep in memory.
+    #[must_use]
+    pub fn kept_bytes(&self) -> usize {
+        if self.words.is_empty() {
+            return 0;
+        }
+        let arrived = self.bytes - self.word.map_or(0, |missing| missing - 2);
+        arrived + self.words.len() * (LINE_BYTES_MAX + size_of::<Bytes>())
+    }
+
     fn is_too_large(&self) -> bool {
         self.bytes > REQUEST_BYTES_MAX || self.count > REQUEST_WORDS_MAX
     }

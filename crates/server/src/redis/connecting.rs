@@ -9,13 +9,16 @@ use jeton_core::reply::{KeyAnswer, KeyError};
 use jeton_wire::resp::Version;
 use tokio::time::Instant;
 
-use super::lua::{time_answer, unique_micros};
 use super::refused::OWN;
 use super::session::{PATIENCE, Session};
+use super::time::{time_answer, unique_micros};
 use super::transaction::{Queue, Watched};
 
 /// The release of Redis whose commands these are. Clients decide by it what they use.
 const REDIS: &str = "7.2.0";
+
+/// Bytes of what a client calls itself.
+const CLIENT_NAME_BYTES_MAX: usize = 1_024;
 
 /// Settings that clients ask for.
 const SETTINGS: [(&str, &str); 6] = [
@@ -49,7 +52,7 @@ impl Session {
                 // Its keys are compared before anything is run.
                 ("unwatch", _) => return Some(Ok(queue.answer(KeyAnswer::Ok))),
                 ("ping" | "echo", [it]) => {
-                    return Some(Ok(queue.answer(KeyAnswer::Text(it.clone()))));
+                    return Some(Ok(queue.answer(KeyAnswer::Text(Bytes::copy_from_slice(it)))));
                 }
                 _ => {
                     let error = self.refuse_in_transaction(name, args);
@@ -78,8 +81,8 @@ impl Session {
             }
             // Only for clients that have logged in: what they queue takes memory.
             ("multi", _) => match self.space().await {
-                Ok(_) => {
-                    self.queue = Some(Queue::default());
+                Ok(tenant) => {
+                    self.queue = Some(Queue::new(self.door.pinned.claim(Some(&tenant))));
                     Ok(KeyAnswer::Ok)
                 }
                 Err(error) => {
@@ -134,7 +137,7 @@ impl Session {
                     };
                     self.log_in(user, password).await?;
                 }
-                "setname" => self.name = rest.next().cloned().ok_or(KeyError::Syntax)?,
+                "setname" => self.set_name(rest.next().ok_or(KeyError::Syntax)?)?,
                 _ => return Err(KeyError::Syntax),
             }
         }
@@ -222,10 +225,23 @@ impl Session {
         }
     }
 
+    fn set_name(&mut self, name: &[u8]) -> Result<(), KeyError> {
+        if name.len() > CLIENT_NAME_BYTES_MAX {
+            let words = format!(
+                "ERR a client's name has at most {CLIENT_NAME_BYTES_MAX} bytes, this one {}: \
+                 choose a shorter one",
+                name.len()
+            );
+            return Err(KeyError::over_limit("CLIENT_NAME_BYTES_MAX", &words));
+        }
+        self.name = Bytes::copy_from_slice(name);
+        Ok(())
+    }
+
     fn client(&mut self, what: &str, args: &[Bytes]) -> Answered {
         Ok(match (what, args) {
             ("setname", [name]) => {
-                self.name = Bytes::copy_from_slice(name);
+                self.set_name(name)?;
                 KeyAnswer::Ok
             }
             ("getname", []) if self.name.is_empty() => KeyAnswer::Nil,

@@ -10,43 +10,52 @@
 //! wrote becomes the steps of a `RunKeys`. Those that wait for the same key run one after another
 //! over one draft. So a counter that many callers raise by a script costs one entry for them all.
 
-use std::collections::{BTreeMap, HashMap};
+mod batch;
+mod cache;
+mod shebang;
+mod threads;
+
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use jeton_core::command::{KeyCommand, KeyGuard, RunKeys};
 use jeton_core::hex;
-use jeton_core::ids::{TenantId, UnixMs};
-use jeton_core::keyspace::{self, Found, Source};
+use jeton_core::ids::{DurationMs, Position, TenantId, UnixMs};
+use jeton_core::keyspace::{self, Draft, Found, Source};
 use jeton_core::reply::{KeyAnswer, KeyError};
 use jeton_core::tables::TablesError;
 use jeton_raft::{Consistency, Node};
 use jeton_storage::background;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
-use tokio::time::Instant;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::lua::{Done, run_all};
+use super::lua::Departure;
+use super::pinned::{bytes_of, copies};
 use super::session::{PATIENCE, Session};
 use super::steps::propose;
-use super::{Door, error_of, refused, shebang};
+use super::{Door, error_of, refused};
 use crate::failures::unreadable;
 use crate::state::reach;
+use batch::Batch;
+use cache::ScriptCache;
+use threads::{ScriptThreads, ThreadPermit};
 
-/// Texts that are kept, so that clients can name them by their digest.
-const TEXTS_MAX: usize = 1_000;
-/// Bytes of these texts.
-const TEXT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Threads that run scripts.
-const THREADS: usize = 2;
+/// How long a script waits for its first key and for a thread.
+const SCRIPT_WAIT_MAX: Duration = PATIENCE;
+/// How long clients wait for a thread that runs. It may get little of a busy processor.
+const THREAD_TIME_MAX: Duration = Duration::from_secs(10);
 /// Room for functions that call each other through Lua's C code, up to Lua's own limit of 200.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
-/// Scripts that share an entry.
+/// Jobs that share an entry.
 const TOGETHER_MAX: usize = 256;
 
 /// One script with its arguments.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Script {
+    pub(super) digest: Arc<str>,
     pub(super) text: Bytes,
     pub(super) keys: Vec<Bytes>,
     pub(super) args: Vec<Bytes>,
@@ -54,9 +63,11 @@ pub(super) struct Script {
 }
 
 /// A command of a transaction.
-#[derive(Clone)]
 pub(super) enum Item {
-    Step(KeyCommand),
+    Step {
+        command: KeyCommand,
+        writes: bool,
+    },
     Script(Script),
     /// Its answer was known at once.
     Answer(KeyAnswer),
@@ -64,74 +75,37 @@ pub(super) enum Item {
 
 impl Item {
     pub(super) fn step(&self) -> Option<&KeyCommand> {
-        if let Self::Step(step) = self { Some(step) } else { None }
+        if let Self::Step { command, .. } = self { Some(command) } else { None }
     }
 }
 
-/// What one client wants to be run at once.
-#[derive(Clone)]
-pub(super) struct Work {
-    pub(super) items: Vec<Item>,
-    pub(super) guards: Vec<KeyGuard>,
+/// What one client wants to be run at once, within one budget.
+struct Job {
+    items: Vec<Item>,
+    guards: Vec<KeyGuard>,
+    departure: Departure,
+    /// The number by which callers take turns at the log.
+    caller: u64,
+    /// It is refused if it has not begun by then.
+    until: Instant,
 }
 
-/// The answers to one [`Work`]; `None`: a guard failed.
-pub(super) type Answers = Result<Option<Vec<KeyAnswer>>, KeyError>;
+/// The answers to one [`Job`]; `None`: a guard failed.
+type Answers = Result<Option<Vec<KeyAnswer>>, KeyError>;
 
-/// Work that waits for its turn, and where its answers go.
-struct Waiting {
-    work: Work,
-    answers: oneshot::Sender<Answers>,
-}
+/// A job that waits for its turn, and where its answers go. A connection has at most one.
+type Waiting = (Arc<Job>, oneshot::Sender<Answers>);
 
 /// Tenant, database, and first key.
 type Turn = (TenantId, u8, Bytes);
 
 /// See the module.
-pub(super) struct Scripts {
-    texts: Mutex<Texts>,
-    /// What waits for a key. There is an entry as long as a task works it off.
-    waiting: Mutex<HashMap<Turn, Vec<Waiting>>>,
-    threads: Semaphore,
-}
-
 #[derive(Default)]
-struct Texts {
-    /// By their digests, with the time of the last use.
-    by_digest: BTreeMap<String, (u64, Bytes)>,
-    uses: u64,
-    bytes: usize,
-}
-
-impl Default for Scripts {
-    fn default() -> Self {
-        let (texts, waiting) = (Mutex::default(), Mutex::default());
-        Self { texts, waiting, threads: Semaphore::new(THREADS) }
-    }
-}
-
-impl Texts {
-    fn put(&mut self, text: &Bytes) -> String {
-        let digest = sha1(text);
-        self.uses += 1;
-        let copy = Bytes::copy_from_slice(text);
-        if self.by_digest.insert(digest.clone(), (self.uses, copy)).is_none() {
-            self.bytes += text.len();
-        }
-        while self.by_digest.len() > TEXTS_MAX || self.bytes > TEXT_BYTES_MAX {
-            let oldest = self.by_digest.iter().min_by_key(|(_, (used, _))| *used);
-            let Some(oldest) = oldest.map(|(digest, _)| digest.clone()) else { break };
-            self.bytes -= self.by_digest.remove(&oldest).map_or(0, |(_, text)| text.len());
-        }
-        digest
-    }
-
-    fn get(&mut self, digest: &str) -> Option<Bytes> {
-        self.uses += 1;
-        let (used, text) = self.by_digest.get_mut(digest)?;
-        *used = self.uses;
-        Some(text.clone())
-    }
+pub(super) struct Scripts {
+    cache: Mutex<ScriptCache>,
+    /// What waits for a key. There is an entry as long as a task works it off.
+    waiting: Mutex<HashMap<Turn, VecDeque<Waiting>>>,
+    threads: ScriptThreads,
 }
 
 /// The digest by which clients of Redis name scripts.
@@ -141,18 +115,11 @@ pub(super) fn sha1(text: &[u8]) -> String {
 }
 
 /// This node's rows, for a draft.
-#[derive(Clone)]
-pub(super) struct NodeKeys {
+struct NodeKeys {
     node: Node,
     tenant: TenantId,
     db: u8,
     now: UnixMs,
-}
-
-impl NodeKeys {
-    pub(super) fn now(&self) -> UnixMs {
-        self.now
-    }
 }
 
 impl Source for NodeKeys {
@@ -172,7 +139,7 @@ impl Session {
         name: &str,
         args: &[Bytes],
     ) -> Result<KeyAnswer, KeyError> {
-        let script = self.parse_script(name, args);
+        let script = self.parse_script(tenant, name, args);
         if let Some(queue) = &mut self.queue {
             return match script {
                 Ok(script) => Ok(queue.script(script, args)),
@@ -180,12 +147,12 @@ impl Session {
             };
         }
         let script = script?;
+        let mut memory = self.door.pinned.claim(Some(tenant));
+        memory.add(script.text.len() + bytes_of(&script.keys) + bytes_of(&script.args))?;
         let counted = self.enter_alone().await?;
         let answers = loop {
-            let (items, guards) =
-                (vec![Item::Script(script.clone())], self.watched.absent(self.db));
-            let scripts = Arc::clone(&self.door.scripts);
-            match scripts.run(self, tenant, Work { items, guards }).await? {
+            let items = vec![Item::Script(script.clone())];
+            match self.run_scripts(tenant, items, self.watched.absent(self.db)).await? {
                 Some(answers) => break answers,
                 None => self.watched.is_changed = true,
             }
@@ -194,7 +161,12 @@ impl Session {
         Ok(answers.into_iter().next().unwrap_or(KeyAnswer::Nil))
     }
 
-    fn parse_script(&self, name: &str, args: &[Bytes]) -> Result<Script, KeyError> {
+    fn parse_script(
+        &self,
+        tenant: &TenantId,
+        name: &str,
+        args: &[Bytes],
+    ) -> Result<Script, KeyError> {
         let [text, count, rest @ ..] = args else {
             return Err(KeyError::new(&format!(
                 "ERR wrong number of arguments for '{name}' command"
@@ -207,36 +179,39 @@ impl Session {
         let (keys, args) = rest.split_at_checked(count).ok_or_else(|| {
             KeyError::new("ERR Number of keys can't be greater than number of args")
         })?;
-        let mut texts = self.door.scripts.texts.lock();
-        let text = match name.starts_with("evalsha") {
-            true => {
-                let digest = String::from_utf8_lossy(text).to_ascii_lowercase();
-                let found = texts.get(&digest);
-                found
-                    .ok_or_else(|| KeyError::new("NOSCRIPT No matching script. Please use EVAL."))?
-            }
-            false => {
-                texts.put(text);
-                text.clone()
-            }
+        let cache = &self.door.scripts.cache;
+        let (digest, text) = if name.starts_with("evalsha") {
+            let digest = digest_in(text);
+            let found = cache.lock().get(tenant, &digest);
+            let unknown = || KeyError::new("NOSCRIPT No matching script. Please use EVAL.");
+            (digest, found.ok_or_else(unknown)?)
+        } else {
+            let digest = sha1(text).into();
+            let text = cache.lock().put(tenant, &digest, text);
+            (digest, text)
         };
         let (text, only_reads) = shebang::parse(&text)?;
         let only_reads = only_reads || name.ends_with("_ro");
-        Ok(Script { text, keys: keys.to_vec(), args: args.to_vec(), only_reads })
+        Ok(Script { digest, text, keys: copies(keys), args: copies(args), only_reads })
     }
 
+    /// `SCRIPT`.
     pub(super) fn script_texts(&self, what: &str, args: &[Bytes]) -> Result<KeyAnswer, KeyError> {
-        let mut texts = self.door.scripts.texts.lock();
+        let tenant =
+            self.tenant().ok_or_else(|| KeyError::new("NOAUTH Authentication required."))?;
+        let cache = &self.door.scripts.cache;
         Ok(match (what, args) {
-            ("load", [text]) => KeyAnswer::Text(texts.put(text).into()),
+            ("load", [text]) => {
+                let digest = sha1(text);
+                cache.lock().put(tenant, &digest.as_str().into(), text);
+                KeyAnswer::Text(digest.into())
+            }
             ("exists", digests) => {
-                let mut is_known = |digest: &Bytes| {
-                    texts.get(&String::from_utf8_lossy(digest).to_ascii_lowercase()).is_some()
-                };
-                KeyAnswer::List(digests.iter().map(|digest| is_known(digest).into()).collect())
+                let is_known = |digest: Arc<str>| cache.lock().get(tenant, &digest).is_some();
+                KeyAnswer::List(digests.iter().map(|it| is_known(digest_in(it)).into()).collect())
             }
             ("flush", _) => {
-                *texts = Texts::default();
+                cache.lock().flush(tenant);
                 KeyAnswer::Ok
             }
             ("kill", _) => {
@@ -245,122 +220,176 @@ impl Session {
             _ => return Err(KeyError::new("ERR unknown subcommand of SCRIPT")),
         })
     }
-}
 
-impl Scripts {
-    /// Runs some work when its first key is free.
-    pub(super) async fn run(
-        self: Arc<Self>,
-        session: &Session,
+    /// Runs a script or a transaction when its first key is free. `None`: a guard failed.
+    pub(super) async fn run_scripts(
+        &self,
         tenant: &TenantId,
-        work: Work,
-    ) -> Answers {
-        let node = session.door.dispatcher()?.node.clone();
-        let key = work.items.iter().find_map(|item| match item {
+        items: Vec<Item>,
+        guards: Vec<KeyGuard>,
+    ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+        let dispatcher = self.door.dispatcher()?;
+        let key = items.iter().find_map(|item| match item {
             Item::Script(script) => script.keys.first().cloned(),
             _ => None,
         });
-        let turn = (tenant.clone(), session.db, key.unwrap_or_default());
+        let turn = (tenant.clone(), self.db, key.unwrap_or_default());
+        let (departure, caller) = (self.departure.clone(), dispatcher.asker(&self.caller).number);
+        let job = Job { items, guards, departure, caller, until: Instant::now() + SCRIPT_WAIT_MAX };
         let (answers, answered) = oneshot::channel();
         let is_first = {
-            let mut waiting = self.waiting.lock();
+            let mut waiting = self.door.scripts.waiting.lock();
             let is_first = !waiting.contains_key(&turn);
-            waiting.entry(turn.clone()).or_default().push(Waiting { work, answers });
+            waiting.entry(turn.clone()).or_default().push_back((Arc::new(job), answers));
             is_first
         };
         if is_first {
             // A task of its own: it also runs the scripts of others, whatever becomes of this one.
-            tokio::spawn(self.work_off(Arc::clone(&session.door), node, turn));
+            let (door, node) = (Arc::clone(&self.door), dispatcher.node.clone());
+            tokio::spawn(KeyWorker { door, node, turn }.work_off());
         }
         answered
             .await
             .unwrap_or_else(|_| Err(KeyError::new("ERR the script ended without an answer")))
     }
+}
 
-    /// Runs everything that waits for a key, until nothing does.
-    async fn work_off(self: Arc<Self>, door: Arc<Door>, node: Node, turn: Turn) {
-        loop {
-            let batch = {
-                let mut waiting = self.waiting.lock();
-                let all = waiting.get_mut(&turn).map(|all| {
-                    let count = all.len().min(TOGETHER_MAX);
-                    all.drain(..count).collect::<Vec<_>>()
-                });
-                match all {
-                    Some(batch) if !batch.is_empty() => batch,
-                    _ => {
-                        waiting.remove(&turn);
-                        return;
-                    }
-                }
-            };
-            let (work, answers): (Vec<_>, Vec<_>) =
-                batch.into_iter().map(|waiting| (waiting.work, waiting.answers)).unzip();
-            let work = Arc::new(work);
-            let done = self.run_batch(&door, &node, &turn, Arc::clone(&work)).await;
-            let done = done.unwrap_or_else(|error| vec![Err(error); answers.len()]);
-            let (count, mut answers) = (done.len(), answers.into_iter());
-            for (done, answers) in done.into_iter().zip(answers.by_ref()) {
+fn digest_in(word: &[u8]) -> Arc<str> {
+    String::from_utf8_lossy(word).to_ascii_lowercase().into()
+}
+
+/// Runs the jobs that wait for one key.
+struct KeyWorker {
+    door: Arc<Door>,
+    node: Node,
+    turn: Turn,
+}
+
+impl KeyWorker {
+    async fn work_off(self) {
+        while let Some(jobs) = self.next_jobs() {
+            let ran = self.run_batch(&jobs).await;
+            let ran = ran.unwrap_or_else(|error| vec![Err(error); jobs.len()]);
+            let mut waiting = self.door.scripts.waiting.lock();
+            let Some(waiting) = waiting.get_mut(&self.turn) else { return };
+            for ((_, client), answers) in waiting.drain(..ran.len()).zip(ran) {
                 // The client may have gone.
-                let _ = answers.send(done);
-            }
-            // Those for which there was no time or room are the first of the next batch.
-            let left = work[count..].iter().cloned().zip(answers);
-            let left = left.map(|(work, answers)| Waiting { work, answers });
-            if let Some(waiting) = self.waiting.lock().get_mut(&turn) {
-                drop(waiting.splice(..0, left));
+                let _ = client.send(answers);
             }
         }
     }
 
-    /// Runs work over one draft, and writes its changes as one entry. If a key changes meanwhile,
-    /// runs it again. The last ones may be left for the next batch.
-    async fn run_batch(
-        &self,
-        door: &Door,
-        node: &Node,
-        (tenant, db, _): &Turn,
-        work: Arc<Vec<Work>>,
-    ) -> Result<Vec<Answers>, KeyError> {
-        let until = Instant::now() + PATIENCE;
-        while Instant::now() < until {
-            let point = reach(node, Consistency::Linearizable, until).await;
-            let now = point.map_err(|failure| error_of(&failure))?.now;
-            let keys = NodeKeys { node: node.clone(), tenant: tenant.clone(), db: *db, now };
-            let Done { answers, guards, steps } = self.on_thread(keys, Arc::clone(&work)).await?;
-            let held = if steps.is_empty() {
-                let held = node.ask(|rows, meta| {
-                    keyspace::holds(rows, now.max(meta.clock), (tenant, *db), &guards)
-                });
-                let held = held.map_err(|error| error_of(&unreadable(&error)))?;
-                held.map_err(|refusal| refused::by_state(tenant, &refusal))?
-            } else {
-                let owners = door.subjects.of(&steps);
-                let count = steps.len();
-                let run = RunKeys { db: *db, guards, steps, whole: true, owners };
-                match propose(node, tenant, run, 0).await? {
-                    Some(ran) if ran.len() < count => return Err(KeyError::TooMuch),
-                    ran => ran.is_some(),
-                }
+    /// The first jobs that wait. They stay in their queue until they are answered.
+    fn next_jobs(&self) -> Option<Arc<[Arc<Job>]>> {
+        let mut all = self.door.scripts.waiting.lock();
+        let (waiting, now) = (all.get_mut(&self.turn)?, Instant::now());
+        while waiting.front().is_some_and(|(job, _)| job.until <= now)
+            && let Some((_, client)) = waiting.pop_front()
+        {
+            let _ = client.send(Err(waited_too_long()));
+        }
+        if waiting.is_empty() {
+            all.remove(&self.turn);
+            return None;
+        }
+        Some(waiting.iter().take(TOGETHER_MAX).map(|(job, _)| Arc::clone(job)).collect())
+    }
+
+    /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
+    /// runs them again. Returns the answers of the first jobs: the others wait for the next batch.
+    async fn run_batch(&self, jobs: &Arc<[Arc<Job>]>) -> Result<Vec<Answers>, KeyError> {
+        let (tenant, first) = (&self.turn.0, &jobs[0]);
+        loop {
+            let point = reach(&self.node, Consistency::Linearizable, Instant::now() + PATIENCE);
+            let now = point.await.map_err(|failure| error_of(&failure))?.now;
+            let (asked, permit) = (Instant::now(), self.door.scripts.threads.acquire(tenant));
+            let Ok(permit) = timeout_at(first.until, permit).await else {
+                return Ok(vec![Err(waited_too_long())]);
             };
-            if held {
-                return Ok(answers);
-            }
+            let now = now.plus(DurationMs(asked.elapsed().as_millis() as u64));
+            let Batch { answers, answer_bytes, guards, steps, .. } =
+                self.on_thread(permit, now, Arc::clone(jobs)).await?;
+            let mut memory = self.door.pinned.claim(Some(tenant));
+            let written = match memory.add(answer_bytes) {
+                Ok(()) => self.write(now, guards, steps, first.caller).await,
+                Err(error) => Err(error),
+            };
+            let error = match written {
+                Ok(true) => return Ok(answers),
+                Ok(false) if Instant::now() < first.until => continue,
+                Ok(false) => {
+                    let words = "TRYAGAIN other clients keep changing the keys of this script";
+                    return Ok(vec![Err(KeyError::new(words))]);
+                }
+                Err(error) => error,
+            };
+            return Ok(answers.into_iter().map(|it| it.and(Err(error.clone()))).collect());
         }
-        Err(KeyError::new("TRYAGAIN other clients keep changing the keys of this script"))
     }
 
-    async fn on_thread(&self, keys: NodeKeys, work: Arc<Vec<Work>>) -> Result<Done, KeyError> {
-        let lost = || KeyError::new("ERR the script could not be run");
-        let _thread = self.threads.acquire().await.map_err(|_| lost())?;
+    async fn on_thread(
+        &self,
+        permit: ThreadPermit,
+        now: UnixMs,
+        jobs: Arc<[Arc<Job>]>,
+    ) -> Result<Batch, KeyError> {
+        let (tenant, db, _) = self.turn.clone();
+        let keys = NodeKeys { node: self.node.clone(), tenant, db, now };
         let (sender, done) = oneshot::channel();
         let run = move || {
-            // The task waits for this.
-            let _ = sender.send(run_all(keys, &work));
+            let batch = Batch::run(Draft::new(keys, now, Position::default()), &jobs);
+            permit.release(batch.time);
+            // The task may have stopped waiting.
+            let _ = sender.send(batch);
         };
         background::start_deep("jeton-script", STACK_BYTES, run).map_err(|error| {
             KeyError::new(&format!("ERR the node can't start a thread for the script: {error}"))
         })?;
-        done.await.map_err(|_| lost())?.map_err(|error| error_of(&unreadable(&error)))
+        let done = timeout(THREAD_TIME_MAX, done).await.map_err(|_| {
+            let words = format!(
+                "ERR this script, or another one on its first key, has not ended after {} s \
+                 (SCRIPT_TIME_MAX). Nothing was changed: divide the work among several calls",
+                THREAD_TIME_MAX.as_secs()
+            );
+            KeyError::over_limit("SCRIPT_TIME_MAX", &words)
+        })?;
+        done.map_err(|_| not_run())
     }
+
+    /// Writes the steps of a batch, if it has any. Returns whether its guards have held.
+    async fn write(
+        &self,
+        now: UnixMs,
+        guards: Vec<KeyGuard>,
+        steps: Vec<KeyCommand>,
+        caller: u64,
+    ) -> Result<bool, KeyError> {
+        let (tenant, db, _) = &self.turn;
+        if steps.is_empty() {
+            let held = self.node.ask(|rows, meta| {
+                keyspace::holds(rows, now.max(meta.clock), (tenant, *db), &guards)
+            });
+            let held = held.map_err(|error| error_of(&unreadable(&error)))?;
+            return held.map_err(|refusal| refused::by_state(tenant, &refusal));
+        }
+        let (count, owners) = (steps.len(), self.door.subjects.of(&steps));
+        let run = RunKeys { db: *db, guards, steps, whole: true, owners };
+        match propose(&self.node, tenant, run, caller).await? {
+            Some(ran) if ran.len() < count => Err(KeyError::TooMuch),
+            ran => Ok(ran.is_some()),
+        }
+    }
+}
+
+fn waited_too_long() -> KeyError {
+    let words = format!(
+        "TRYAGAIN the script has waited {} s for other scripts, and was not run (SCRIPT_WAIT_MAX): \
+         send this tenant's slow scripts less often, or use another node",
+        SCRIPT_WAIT_MAX.as_secs()
+    );
+    KeyError::over_limit("SCRIPT_WAIT_MAX", &words)
+}
+
+fn not_run() -> KeyError {
+    KeyError::new("ERR the script could not be run")
 }

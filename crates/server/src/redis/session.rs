@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use jeton_core::command::Spoken;
 use jeton_core::ids::TenantId;
 use jeton_core::reply::{KeyAnswer, KeyError};
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tonic::transport::server::Connected as _;
 use tracing::info;
 
+use super::lua::Departure;
 use super::steps::Group;
 use super::transaction::{Queue, Watched};
 use super::{Door, error_of, refused};
@@ -38,6 +39,8 @@ const CONNECTION_WAIT: Duration = Duration::from_millis(400);
 const REQUESTS_MAX: usize = 1_000;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 16 * 1024;
+/// Bytes of later requests that are read while a script waits or runs.
+const READ_AHEAD_BYTES: usize = 2 * READ_BYTES;
 /// Bytes of answers that are sent at once.
 const SEND_BYTES: usize = 64 * 1024;
 
@@ -59,6 +62,7 @@ pub(super) struct Session {
     pub(super) watched: Watched,
     /// Whether the connection is closed after the current answer.
     pub(super) ends: bool,
+    pub(super) departure: Departure,
 }
 
 /// Answers on their way to the client.
@@ -126,6 +130,7 @@ impl Session {
             queue: None,
             watched: Watched::default(),
             ends: false,
+            departure: Departure::default(),
         }
     }
 
@@ -151,6 +156,8 @@ impl Session {
             return;
         }
         let (mut requests, mut arrived) = (Requests::default(), BytesMut::from(&b"*"[..]));
+        // The most that an incomplete request has taken of the current buffer.
+        let mut input = self.door.pinned.claim(None);
         loop {
             let (mut taken, mut broken) = (Vec::new(), None);
             while taken.len() < REQUESTS_MAX {
@@ -162,6 +169,10 @@ impl Session {
                         break;
                     }
                 }
+            }
+            let incomplete = arrived.len() + requests.kept_bytes();
+            if taken.is_empty() && incomplete > input.bytes() {
+                broken = broken.or(input.set_for(self.tenant.as_ref(), incomplete).err());
             }
             if taken.is_empty() && broken.is_none() {
                 // Room that is left is used first: a word that is kept keeps all of it.
@@ -181,9 +192,9 @@ impl Session {
             self.admit(&mut taken, &mut broken);
             // Until the answers are sent, a stopping node waits for them.
             let _begun = self.door.dispatcher.get().map(|it| it.begin(taken.len()));
-            let answered = self.answer(taken, &mut out).await;
+            let mut answered = self.answer(taken, &mut arrived, &mut out).await;
             if let Some(error) = broken {
-                self.version.write(&error.into(), &mut out.bytes);
+                answered = answered.and(self.reply(&mut out, error.into()).await);
                 self.ends = true;
             }
             if answered.is_err() || out.send().await.is_err() || self.ends {
@@ -191,20 +202,26 @@ impl Session {
                 let _ = out.connection.shutdown().await;
                 return;
             }
+            if input.bytes() > READ_BYTES && requests.kept_bytes() == 0 {
+                // The buffer would stay as large as the largest request.
+                arrived = BytesMut::from(&arrived[..]);
+                input = self.door.pinned.claim(None);
+            }
         }
     }
 
-    async fn answer(&mut self, requests: Vec<Request>, out: &mut Output) -> io::Result<()> {
+    async fn answer(
+        &mut self,
+        requests: Vec<Request>,
+        arrived: &mut BytesMut,
+        out: &mut Output,
+    ) -> io::Result<()> {
         let (mut group, mut is_known) = (Group::default(), self.tenant.is_some());
         for request in requests {
             let words = match request {
                 Request::Words(words) => words,
                 Request::TooLarge { words, bytes } => {
-                    let error = KeyError::new(&format!(
-                        "ERR a command has at most {REQUEST_WORDS_MAX} words and \
-                         {REQUEST_BYTES_MAX} bytes, this one {words} and {bytes}: name fewer keys \
-                         at once, and keep pages and files elsewhere"
-                    ));
+                    let error = too_large(words, bytes);
                     group.answer(match &mut self.queue {
                         Some(queue) => queue.refuse(error),
                         None => error.into(),
@@ -214,14 +231,14 @@ impl Session {
             };
             let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();
             if let Some(spoken) = Spoken::find(&name) {
-                let parsed = spoken.parse(&words[1..], random());
                 match &mut self.queue {
-                    Some(queue) => group.answer(queue.push(spoken, &words, parsed)),
+                    Some(queue) => group.answer(queue.push(spoken, &words)),
                     None => {
                         if !std::mem::replace(&mut is_known, true) {
                             // Limits count by tenant. If it is refused, so is the group.
                             let _ = self.space().await;
                         }
+                        let parsed = spoken.parse(&words[1..], random());
                         self.add(&mut group, spoken, parsed, &words);
                         if group.is_full() {
                             self.run_group(&mut group, out).await?;
@@ -231,8 +248,9 @@ impl Session {
                 continue;
             }
             self.run_group(&mut group, out).await?;
-            let answer = self.one(&name, &words[1..], &mut out.bytes).await;
-            if let Some(answer) = answer {
+            if name == "exec" || name.starts_with("eval") {
+                self.one_watching(&name, &words[1..], arrived, out).await?;
+            } else if let Some(answer) = self.one(&name, &words[1..], &mut out.bytes).await {
                 self.reply(out, answer).await?;
             }
             if self.ends {
@@ -242,6 +260,39 @@ impl Session {
             is_known = self.tenant.is_some();
         }
         self.run_group(&mut group, out).await
+    }
+
+    /// Answers a command that may run scripts, and reads on meanwhile: only the end of its requests
+    /// shows that the client has left.
+    async fn one_watching(
+        &mut self,
+        name: &str,
+        args: &[Bytes],
+        arrived: &mut BytesMut,
+        out: &mut Output,
+    ) -> io::Result<()> {
+        let departure = self.departure.clone();
+        let read_ahead = async {
+            while arrived.len() < READ_AHEAD_BYTES {
+                let mut room = (&mut *arrived).limit(READ_BYTES);
+                if !matches!(out.connection.read_buf(&mut room).await, Ok(1..)) {
+                    departure.note();
+                    break;
+                }
+            }
+            std::future::pending().await
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = self.one(name, args, &mut out.bytes) => answer,
+            never = read_ahead => never,
+        };
+        if let Some(answer) = answer {
+            self.reply(out, answer).await?;
+        }
+        self.ends |= departure.has_stopped_script();
+        // Behind so many requests, only a write that fails shows it.
+        if arrived.len() < READ_AHEAD_BYTES { Ok(()) } else { out.send().await }
     }
 
     /// Answers a command that isn't one on single keys. `None`: the answer was already written.
@@ -353,6 +404,16 @@ impl Session {
         (self.caller, self.tenant) = (caller, Some(tenant.clone()));
         Ok(tenant)
     }
+}
+
+/// The error for a request that was skipped.
+fn too_large(words: usize, bytes: usize) -> KeyError {
+    let limit = if words > REQUEST_WORDS_MAX { "REQUEST_WORDS_MAX" } else { "REQUEST_BYTES_MAX" };
+    let words = format!(
+        "ERR a command has at most {REQUEST_WORDS_MAX} words and {REQUEST_BYTES_MAX} bytes, this \
+         one {words} and {bytes}: name fewer keys at once, and keep pages and files elsewhere"
+    );
+    KeyError::over_limit(limit, &words)
 }
 
 /// The tenant of an identity whose client names none.

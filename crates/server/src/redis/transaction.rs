@@ -1,79 +1,87 @@
 //! `MULTI`, `EXEC`, `WATCH`: all commands of a transaction are one entry, or one read.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_core::command::{KeyCommand, KeyGuard, RunKeys, Spoken};
 use jeton_core::ids::TenantId;
-use jeton_core::keyspace::{self, Found};
+use jeton_core::keyspace;
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
 use jeton_core::reply::{KeyAnswer, KeyError};
-use jeton_raft::Consistency;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
-use tokio::time::Instant;
 
-use super::scripts::{Item, Script, Work};
-use super::session::{PATIENCE, Session};
-use super::{error_of, refused};
-use crate::failures::unreadable;
-use crate::state::reach;
+use super::pinned::{Claim, bytes_of, copies};
+use super::scripts::{Item, Script};
+use super::session::{Session, random};
 
 /// Commands of a transaction.
-const ITEMS_MAX: usize = 10_000;
+const MULTI_COMMANDS_MAX: usize = 10_000;
 /// Bytes of their words. They must fit into an entry.
-const BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
+const MULTI_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
 /// Keys that a connection watches.
-const WATCHED_MAX: usize = 1_000;
+const WATCHED_KEYS_MAX: usize = 1_000;
 
-/// A transaction that has begun.
-#[derive(Default)]
+/// A transaction that has begun. It keeps copies of words: a word as it has arrived would keep its
+/// whole buffer in memory.
 pub(super) struct Queue {
     items: Vec<Item>,
     bytes: usize,
-    writes: bool,
+    /// The scripts that it calls. Their texts stay in memory even if the cache drops them.
+    digests: HashSet<Arc<str>>,
+    memory: Claim,
     /// Whether a request was refused: then nothing is run.
     is_spoiled: bool,
 }
 
 impl Queue {
+    pub(super) fn new(memory: Claim) -> Self {
+        Self { items: Vec::new(), bytes: 0, digests: HashSet::new(), memory, is_spoiled: false }
+    }
+
     /// Adds a command on keys. Errors in its arguments become its answer, as in Redis.
-    pub(super) fn push(
-        &mut self,
-        spoken: &Spoken,
-        words: &[Bytes],
-        parsed: Result<KeyCommand, KeyError>,
-    ) -> KeyAnswer {
+    pub(super) fn push(&mut self, spoken: &'static Spoken, words: &[Bytes]) -> KeyAnswer {
         if !spoken.takes(words.len()) {
             return self.refuse(KeyError::arity(spoken.name));
         }
-        self.writes |= spoken.writes;
-        let item = match parsed {
-            Ok(step) => Item::Step(step),
+        let item = match spoken.parse(&copies(&words[1..]), random()) {
+            Ok(command) => Item::Step { command, writes: spoken.writes },
             Err(error) => Item::Answer(error.into()),
         };
-        self.add(item, words)
+        self.add(item, words, 0)
     }
 
     /// Adds a command whose answer is known already.
     pub(super) fn answer(&mut self, answer: KeyAnswer) -> KeyAnswer {
-        self.bytes += answer.bytes();
-        self.add(Item::Answer(answer), &[])
+        let bytes = answer.bytes();
+        self.bytes += bytes;
+        self.add(Item::Answer(answer), &[], bytes)
     }
 
     pub(super) fn script(&mut self, script: Script, args: &[Bytes]) -> KeyAnswer {
-        self.add(Item::Script(script), args)
+        let is_new = !self.is_spoiled && self.digests.insert(Arc::clone(&script.digest));
+        let text_bytes = if is_new { script.text.len() } else { 0 };
+        self.add(Item::Script(script), args, text_bytes)
     }
 
-    fn add(&mut self, item: Item, words: &[Bytes]) -> KeyAnswer {
+    /// `more_bytes`: what the item keeps in memory besides its words.
+    fn add(&mut self, item: Item, words: &[Bytes], more_bytes: usize) -> KeyAnswer {
         self.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
-        if self.items.len() >= ITEMS_MAX || self.bytes > BYTES_MAX {
+        let is_full = self.items.len() >= MULTI_COMMANDS_MAX;
+        if is_full || self.bytes > MULTI_BYTES_MAX {
             let words = format!(
-                "ERR a transaction has at most {ITEMS_MAX} commands and {BYTES_MAX} bytes: use a \
-                 pipeline without MULTI, in redis-py pipeline(transaction=False)"
+                "ERR a transaction has at most {MULTI_COMMANDS_MAX} commands and {MULTI_BYTES_MAX} \
+                 bytes: use a pipeline without MULTI, in redis-py pipeline(transaction=False)"
             );
-            return self.refuse(KeyError::new(&words));
+            let limit = if is_full { "MULTI_COMMANDS_MAX" } else { "MULTI_BYTES_MAX" };
+            return self.refuse(KeyError::over_limit(limit, &words));
         }
-        self.items.push(item);
+        if !self.is_spoiled {
+            if let Err(error) = self.memory.add(size_of::<Item>() + bytes_of(words) + more_bytes) {
+                return self.refuse(error);
+            }
+            self.items.push(item);
+        }
         KeyAnswer::Word("QUEUED".into())
     }
 
@@ -88,6 +96,7 @@ impl Queue {
 pub(super) struct Watched {
     /// With their databases.
     keys: Vec<(u8, KeyGuard)>,
+    memory: Option<Claim>,
     /// Whether a command has found one changed, or a `WATCH` has failed, so that `EXEC` fails.
     pub(super) is_changed: bool,
 }
@@ -113,25 +122,19 @@ impl Session {
         if let Some(long) = names.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
             return Err(KeyError::NameTooLong { bytes: long.len() as u64 });
         }
-        if self.watched.keys.len() + names.len() > WATCHED_MAX {
-            let words = format!("ERR a connection can watch {WATCHED_MAX} keys: use UNWATCH");
-            return Err(KeyError::new(&words));
+        if self.watched.keys.len() + names.len() > WATCHED_KEYS_MAX {
+            let words = format!("ERR a connection can watch {WATCHED_KEYS_MAX} keys: use UNWATCH");
+            return Err(KeyError::over_limit("WATCHED_KEYS_MAX", &words));
         }
-        let node = &self.door.dispatcher()?.node;
-        let until = Instant::now() + PATIENCE;
-        let point = reach(node, Consistency::Linearizable, until).await;
-        let point = point.map_err(|failure| error_of(&failure))?;
-        for name in names {
-            let found = node.ask(|rows, meta| {
-                let now = point.now.max(meta.clock);
-                keyspace::find(rows, now, (tenant, self.db), name)
-            });
-            let found = found.map_err(|error| error_of(&unreadable(&error)))?;
-            let found = found.map_err(|refusal| refused::by_state(tenant, &refusal))?;
-            let changed = found.as_ref().and_then(Found::key).map(|key| key.changed);
-            let guard = KeyGuard { name: Bytes::copy_from_slice(name), changed };
-            self.watched.keys.push((self.db, guard));
-        }
+        let memory = self.watched.memory.get_or_insert_with(|| self.door.pinned.claim(None));
+        memory.set_for(Some(tenant), memory.bytes() + bytes_of(names))?;
+        let (keys, db) = (self.key_reader(tenant, "redis watch").await?, self.db);
+        let guards = keys.look(|rows, now| {
+            let guard = |name: &Bytes| keyspace::guard(rows, now, (tenant, db), name);
+            names.iter().map(guard).collect::<Result<Vec<_>, _>>()
+        });
+        let guards = guards.await?;
+        self.watched.keys.extend(guards.into_iter().map(|guard| (db, guard)));
         Ok(KeyAnswer::Ok)
     }
 
@@ -159,10 +162,8 @@ impl Session {
         let counted = self.enter_alone().await?;
         let answers = match queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
             true => {
-                let scripts = Arc::clone(&self.door.scripts);
                 let flushes = queue.items.iter().filter_map(Item::step).any(KeyCommand::flushes);
-                let work = Work { items: queue.items, guards };
-                let ran = scripts.run(self, tenant, work).await;
+                let ran = self.run_scripts(tenant, queue.items, guards).await;
                 if flushes {
                     self.note_flush(tenant, matches!(ran, Ok(Some(_))));
                 }
@@ -183,13 +184,15 @@ impl Session {
         let steps: Vec<_> = queue.items.iter().filter_map(Item::step).cloned().collect();
         let (count, owners) = (steps.len(), self.door.subjects.of(&steps));
         let run = RunKeys { db: self.db, guards, steps, whole: true, owners };
-        let ran = match queue.writes {
+        let writes = queue.items.iter().any(|it| matches!(it, Item::Step { writes: true, .. }));
+        let ran = match writes {
             true => self.write(tenant, run).await?,
             false => self.read(tenant, run).await?,
         };
         let Some(ran) = ran else { return Ok(None) };
         if ran.len() < count {
-            return Err(KeyError::new(
+            return Err(KeyError::over_limit(
+                if writes { "KEY_ANSWER_BYTES_MAX" } else { "PAGE_BYTES_MAX" },
                 "EXECABORT the answers of this transaction are too large together. Nothing was \
                  changed: read large values outside of it",
             ));
@@ -197,7 +200,7 @@ impl Session {
         let mut ran = ran.into_iter();
         let answers = queue.items.into_iter().map(|item| match item {
             Item::Answer(answer) => answer,
-            Item::Step(_) | Item::Script(_) => ran.next().unwrap_or(KeyAnswer::Nil),
+            Item::Step { .. } | Item::Script(_) => ran.next().unwrap_or(KeyAnswer::Nil),
         });
         Ok(Some(answers.collect()))
     }

@@ -1,6 +1,7 @@
 //! The Redis protocol on the client port, byte by byte as libraries speak it.
 
 mod costs;
+mod scripts;
 
 use std::time::Duration;
 

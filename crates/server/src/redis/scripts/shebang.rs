@@ -5,12 +5,14 @@ use jeton_core::reply::KeyError;
 
 /// Flags that change nothing here: they are about memory, replicas and slots.
 const FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+/// Bytes of the line. It is read at each call of the script.
+const LINE_BYTES_MAX: usize = 1_024;
 
 /// Returns the script without this line, and whether that says that it only reads.
 pub(super) fn parse(script: &Bytes) -> Result<(Bytes, bool), KeyError> {
     let Some(line) = script.strip_prefix(b"#!") else { return Ok((script.clone(), false)) };
     let refuse = |words: &str, what: &str| KeyError::new(&format!("ERR {words}: {what}"));
-    let end = line.iter().position(|byte| *byte == b'\n');
+    let end = line.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n');
     let end = end.ok_or_else(|| KeyError::new("ERR Invalid script shebang"))?;
     let head = String::from_utf8_lossy(&line[..end]);
     let mut parts = head.split_whitespace();

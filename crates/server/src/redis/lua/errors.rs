@@ -1,0 +1,110 @@
+//! Errors between the node's functions and scripts.
+//!
+//! Every error that Lua catches passes [`readable`], so no script gets past a spent budget or a
+//! lack of memory, and none keeps an error of the node with its traceback.
+
+use jeton_core::reply::KeyError;
+use mlua::{Function, IntoLuaMulti, Lua, LuaString, Table, Value};
+
+use super::budget::ScriptBudget;
+
+/// What `globals.lua` is called in errors.
+pub(super) const LIBRARY: &str = "library";
+/// What Lua raises when it gets no more memory.
+const NO_MEMORY: &str = "not enough memory";
+/// Steps that it takes to raise and catch an error.
+const ERROR_STEPS: usize = 200;
+/// Where the value of a [`Rethrown`] lies in Lua's registry.
+const RETHROWN: &str = "rethrown";
+
+/// An error of a script on its way through a function of the node. It may be any value of Lua.
+#[derive(Debug, thiserror::Error)]
+#[error("an error of the script")]
+struct Rethrown;
+
+/// What a script gets of an error that it catches. Those of the node's functions are no values of
+/// Lua by themselves.
+pub(super) fn readable(lua: &Lua, budget: &ScriptBudget, raised: Value) -> mlua::Result<Value> {
+    budget.spend(ERROR_STEPS)?;
+    let error = match &raised {
+        Value::Error(error) => error,
+        Value::String(text) if *text == NO_MEMORY => return Err(budget.exceed_memory()),
+        _ => return Ok(raised),
+    };
+    if is_lack_of_memory(error) {
+        return Err(budget.exceed_memory());
+    }
+    // It lies outside of Lua's memory until it is collected, and contains names from the script.
+    let text = error.to_string();
+    budget.copy(text.len())?;
+    if error.downcast_ref::<Rethrown>().is_some() {
+        return lua.named_registry_value(RETHROWN);
+    }
+    if let Some(error) = error.downcast_ref::<KeyError>() {
+        return Ok(Value::Table(error_table(lua, &error.to_string())?));
+    }
+    let text = text.trim_start_matches("runtime error: ").lines().next().unwrap_or_default();
+    Ok(Value::String(lua.create_string(text)?))
+}
+
+pub(super) fn is_lack_of_memory(error: &mlua::Error) -> bool {
+    match error {
+        mlua::Error::MemoryError(_) => true,
+        mlua::Error::CallbackError { cause, .. } | mlua::Error::BadArgument { cause, .. } => {
+            is_lack_of_memory(cause)
+        }
+        _ => false,
+    }
+}
+
+/// Calls a function of a script through Lua's own `pcall`. The inner error is what it raised.
+pub(super) fn catch(
+    lua: &Lua,
+    budget: &ScriptBudget,
+    pcall: &Function,
+    call: impl IntoLuaMulti,
+) -> mlua::Result<Result<Value, Value>> {
+    let (is_done, value): (bool, Value) = pcall.call(call)?;
+    Ok(if is_done { Ok(value) } else { Err(readable(lua, budget, value)?) })
+}
+
+/// Raises again what [`catch`] has caught.
+pub(super) fn rethrow(lua: &Lua, raised: Value) -> mlua::Error {
+    let kept = lua.set_named_registry_value(RETHROWN, raised);
+    kept.err().unwrap_or_else(|| mlua::Error::external(Rethrown))
+}
+
+/// An error that names the line of the script which called the running function, as Lua's do.
+pub(super) fn at_caller(lua: &Lua, words: &str) -> mlua::Error {
+    let place_of = |caller: &mlua::debug::Debug<'_>| {
+        let source = caller.source().short_src.filter(|source| source != LIBRARY)?;
+        Some(caller.current_line().map(|line| format!("{source}:{line}: ")).unwrap_or_default())
+    };
+    let place = (1..=2).find_map(|level| lua.inspect_stack(level, place_of)?);
+    mlua::Error::runtime(place.unwrap_or_default() + words)
+}
+
+/// Lua's error for the argument with this number of the running function.
+pub(super) fn bad_argument(lua: &Lua, number: usize, why: &str) -> mlua::Error {
+    let called = lua.inspect_stack(0, |function| {
+        let names = function.names();
+        (names.name.map(String::from), names.name_what == Some("method"))
+    });
+    let (name, is_method) = called.unwrap_or_default();
+    let name = name.as_deref().unwrap_or("?");
+    let words = match number - usize::from(is_method) {
+        0 => format!("calling '{name}' on bad self ({why})"),
+        number => format!("bad argument #{number} to '{name}' ({why})"),
+    };
+    at_caller(lua, &words)
+}
+
+/// An error of Redis, as scripts see it.
+pub(super) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Table> {
+    let (table, rules) = (lua.create_table()?, lua.create_table()?);
+    table.set("err", text)?;
+    let show = |_: &Lua, table: Table| table.raw_get::<LuaString>("err");
+    rules.set("__tostring", lua.create_function(show)?)?;
+    table.set_metatable(Some(rules))?;
+    Ok(table)
+}

@@ -1,0 +1,115 @@
+//! The globals of a script. As in Redis, scripts can't create or replace any, and a name that
+//! doesn't exist is an error: mostly a `local` was forgotten.
+//!
+//! The budget is checked before each call of a function, also of one that C code calls, and after a
+//! few instructions. So what matters is how much one call or instruction can do:
+//!
+//! | work | is bounded by |
+//! |---|---|
+//! | `..`, `<`, texts as numbers, `...`, `#`, a step of the collector | one pass over the memory |
+//! | `upper`, `lower`, `reverse`, `sub`, `byte`, `dump`, `tonumber`, `error` | the same |
+//! | `next`, `select`, `concat`, `maxn`, a lookup among colliding keys or texts | the same |
+//! | `foreach`, `foreachi`, `sort`, metamethods | a call for each element |
+//! | `insert`, `remove`, `format`, `char`, `max`, `min` | steps that are charged first |
+//! | `rep`, `unpack`, `pcall`, `xpcall` | their wrappers in `globals.lua` |
+//! | `find`, `match`, `gmatch`, `gsub`, `cjson`, `redis` | our own code, which counts |
+//!
+//! Nothing interrupts Lua while it compiles, or enlarges a table. With keys that were chosen to
+//! collide, both take quadratic time. That costs one of the tenant's own threads, and the client
+//! gets its error in time (`redis/scripts/threads.rs`).
+
+use std::rc::Rc;
+use std::sync::OnceLock;
+
+use mlua::chunk::ChunkMode;
+use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
+
+use super::budget::ScriptBudget;
+use super::errors::{LIBRARY, readable};
+use super::patterns::Patterns;
+
+/// Functions that reach beyond the script.
+const REMOVED: [&str; 10] = [
+    "dofile",
+    "loadfile",
+    "loadstring",
+    "load",
+    "print",
+    "collectgarbage",
+    // They would change what the others rely on.
+    "getfenv",
+    "setfenv",
+    // No hook reaches other threads of Lua, and what runs when a value is freed.
+    "coroutine",
+    "newproxy",
+];
+/// Bytes of a text that are read as a number in one step.
+const DIGITS_PER_STEP: usize = 4;
+
+/// Prepares Lua's globals for scripts, and returns their view of them. What is added to `globals`
+/// later appears in it.
+pub(super) fn of_scripts(
+    lua: &Lua,
+    globals: &Table,
+    budget: &Rc<ScriptBudget>,
+) -> mlua::Result<Table> {
+    for name in REMOVED {
+        globals.set(name, Value::Nil)?;
+    }
+    let pcall = globals.get("pcall")?;
+    let (index, bind) = wrap(lua, budget)?;
+    let patterns = Patterns { budget: Rc::clone(budget), pcall, index, bind };
+    patterns.install(lua, &globals.get("string")?)?;
+    let unknown = |_: &Lua, (_, name): (Value, LuaString)| -> mlua::Result<Value> {
+        let name = name.to_string_lossy();
+        let words = format!("Script attempted to access nonexistent global variable '{name}'");
+        Err(mlua::Error::runtime(words))
+    };
+    let rules = lua.create_table()?;
+    rules.set("__index", lua.create_function(unknown)?)?;
+    globals.set_metatable(Some(rules))?;
+    let shown = read_only(lua, globals)?;
+    globals.set("_G", &shown)?;
+    // Each traceback searches the tables in Lua's own globals, and scripts can fill `string`.
+    lua.set_globals(lua.create_table()?)?;
+    Ok(shown)
+}
+
+/// A view of a table that scripts can't change.
+pub(super) fn read_only(lua: &Lua, table: &Table) -> mlua::Result<Table> {
+    let refuse = |_: &Lua, (): ()| -> mlua::Result<()> {
+        Err(mlua::Error::runtime("Attempt to modify a readonly table"))
+    };
+    let (shown, rules) = (lua.create_table()?, lua.create_table()?);
+    rules.set("__index", table)?;
+    rules.set("__newindex", lua.create_function(refuse)?)?;
+    rules.set("__metatable", false)?;
+    shown.set_metatable(Some(rules))?;
+    Ok(shown)
+}
+
+/// Runs `globals.lua`, which is compiled once for the process.
+fn wrap(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Function, Function)> {
+    static COMPILED: OnceLock<Vec<u8>> = OnceLock::new();
+    let compiled = match COMPILED.get() {
+        Some(compiled) => compiled,
+        None => {
+            // Lua's parser uses its name, but does not keep it from being freed.
+            let name = lua.create_string(format!("@{LIBRARY}"))?;
+            let text = lua.load(include_str!("globals.lua")).set_name(name.to_string_lossy());
+            let compiled = text.into_function()?.dump(false);
+            COMPILED.get_or_init(|| compiled)
+        }
+    };
+    let [spending, weighing, reading] = [(); 3].map(|()| Rc::clone(budget));
+    let spend = move |_: &Lua, steps: f64| spending.spend(steps as usize);
+    let weigh = move |_: &Lua, values: MultiValue| {
+        let texts = values.iter().filter_map(Value::as_string);
+        let bytes: usize = texts.map(|text| text.as_bytes().len()).sum();
+        weighing.spend(values.len() + bytes / DIGITS_PER_STEP)
+    };
+    let readable = move |lua: &Lua, raised| readable(lua, &reading, raised);
+    let (spend, weigh) = (lua.create_function(spend)?, lua.create_function(weigh)?);
+    let arguments = (spend, weigh, lua.create_function(readable)?);
+    lua.load(&compiled[..]).set_mode(ChunkMode::Binary).call(arguments)
+}

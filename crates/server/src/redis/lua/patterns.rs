@@ -1,0 +1,258 @@
+//! `string.find`, `match`, `gmatch` and `gsub` of Lua 5.1, over a [`Matcher`]. Lua's own ones can't
+//! be stopped, and a long pattern would overflow their stack.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::rc::Rc;
+
+use mlua::{Function, IntoLuaMulti as _, Lua, LuaString, MultiValue, Table, Value};
+
+use super::budget::ScriptBudget;
+use super::errors::{at_caller, bad_argument, catch, rethrow};
+use super::matcher::{BYTES_PER_STEP, Capture, MatchError, Matcher};
+
+/// Without any of these, `find` looks for the pattern itself.
+const SPECIALS: &[u8] = b"^$*+?.([%-";
+
+/// What the functions need.
+pub(super) struct Patterns {
+    pub(super) budget: Rc<ScriptBudget>,
+    /// Lua's own `pcall`.
+    pub(super) pcall: Function,
+    /// `function(table, key) return table[key] end`.
+    pub(super) index: Function,
+    /// Makes a function that calls a function with two values.
+    pub(super) bind: Function,
+}
+
+impl Patterns {
+    /// Replaces Lua's functions in its table `string`.
+    pub(super) fn install(self, lua: &Lua, strings: &Table) -> mlua::Result<()> {
+        type Search = fn(&Patterns, &Lua, &Arguments<'_>) -> mlua::Result<MultiValue>;
+        let all: [(&str, Search); 4] = [
+            ("find", |it, lua, arguments| it.search(lua, arguments, true)),
+            ("match", |it, lua, arguments| it.search(lua, arguments, false)),
+            ("gmatch", Self::gmatch),
+            ("gsub", Self::gsub),
+        ];
+        let patterns = Rc::new(self);
+        for (name, search) in all {
+            let patterns = Rc::clone(&patterns);
+            let call = move |lua: &Lua, values| search(&patterns, lua, &Arguments { lua, values });
+            strings.set(name, lua.create_function(call)?)?;
+        }
+        // An old name of `gmatch`.
+        strings.set("gfind", Value::Nil)
+    }
+
+    fn search(&self, lua: &Lua, args: &Arguments<'_>, is_find: bool) -> mlua::Result<MultiValue> {
+        let (text, pattern) = (args.text(1)?, args.text(2)?);
+        let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
+        let (first, len) = (args.integer(3)?.unwrap_or(1), text.len() as i64);
+        let from = if first < 0 { first + len } else { first - 1 }.clamp(0, len) as usize;
+        let is_plain = || {
+            args.values.get(3).is_some_and(is_true)
+                || !pattern.iter().take_while(|it| **it != 0).any(|it| SPECIALS.contains(it))
+        };
+        if is_find && is_plain() {
+            let found = memchr::memmem::find(&text[from..], pattern);
+            let searched = found.unwrap_or(text.len() - from);
+            self.budget.spend(pattern.len() + searched / BYTES_PER_STEP)?;
+            return match found {
+                Some(at) => (from + at + 1, from + at + pattern.len()).into_lua_multi(lua),
+                None => Value::Nil.into_lua_multi(lua),
+            };
+        }
+        let (pattern, is_anchored) = without_anchor(pattern);
+        let mut matcher = Matcher::new(text, pattern, &self.budget);
+        let Some(found) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
+            return Value::Nil.into_lua_multi(lua);
+        };
+        if !is_find {
+            return found.values(&self.budget, found.captures.len().max(1));
+        }
+        let captures = found.values(&self.budget, found.captures.len())?;
+        (found.whole.start + 1, found.whole.end, captures).into_lua_multi(lua)
+    }
+
+    fn gmatch(&self, lua: &Lua, args: &Arguments<'_>) -> mlua::Result<MultiValue> {
+        // Rust can refer to only a few thousand values of Lua, and closures are freed late. So
+        // Lua keeps the text and the pattern.
+        let (text, pattern) = (args.text(1)?, args.text(2)?);
+        let (budget, from) = (Rc::clone(&self.budget), Cell::new(0));
+        let next = move |lua: &Lua, (text, pattern): (LuaString, LuaString)| {
+            let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
+            let mut matcher = Matcher::new(text, pattern, &budget);
+            let Some(found) = Match::next(lua, &mut matcher, text, from.get(), false)? else {
+                return Ok(MultiValue::new());
+            };
+            from.set(found.whole.end + usize::from(found.whole.is_empty()));
+            found.values(&budget, found.captures.len().max(1))
+        };
+        self.bind.call((lua.create_function(next)?, text, pattern))
+    }
+
+    fn gsub(&self, lua: &Lua, args: &Arguments<'_>) -> mlua::Result<MultiValue> {
+        let (text, pattern) = (args.text(1)?, args.text(2)?);
+        let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
+        // Lua cuts the number to 32 bits.
+        let count_max = args.integer(4)?.map_or(i32::MAX, |max| max as i32);
+        let with = match args.values.get(2) {
+            Some(with @ (Value::Function(_) | Value::Table(_))) => with.clone(),
+            Some(Value::String(_) | Value::Integer(_) | Value::Number(_)) => {
+                Value::String(args.text(3)?)
+            }
+            _ => return Err(bad_argument(lua, 3, "string/function/table expected")),
+        };
+        let (pattern, is_anchored) = without_anchor(pattern);
+        let mut matcher = Matcher::new(text, pattern, &self.budget);
+        let (mut result, mut count, mut copied, mut from) = (Vec::new(), 0, 0, 0);
+        while count < count_max && (count == 0 || !is_anchored) {
+            let Some(found) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
+                break;
+            };
+            self.budget.append(&mut result, &text[copied..found.whole.start])?;
+            self.replace(&found, &with, &mut result)?;
+            (count, copied) = (count + 1, found.whole.end);
+            from = copied + usize::from(found.whole.is_empty());
+        }
+        self.budget.append(&mut result, &text[copied..])?;
+        (lua.create_string(result)?, count).into_lua_multi(lua)
+    }
+
+    /// Appends what replaces a match.
+    fn replace(&self, found: &Match<'_>, with: &Value, result: &mut Vec<u8>) -> mlua::Result<()> {
+        let (lua, budget) = (found.lua, &*self.budget);
+        let call = match with {
+            Value::String(template) => return self.fill(found, &template.as_bytes(), result),
+            Value::Table(_) => (&self.index, with, found.values(budget, 1)?).into_lua_multi(lua),
+            _ => (with, found.values(budget, found.captures.len().max(1))?).into_lua_multi(lua),
+        };
+        let value = catch(lua, budget, &self.pcall, call?)?.map_err(|it| rethrow(lua, it))?;
+        if !is_true(&value) {
+            return budget.append(result, &found.text[found.whole.clone()]);
+        }
+        let kind = type_name(Some(&value));
+        match lua.coerce_string(value)? {
+            Some(text) => budget.append(result, &text.as_bytes()),
+            None => Err(at_caller(lua, &format!("invalid replacement value (a {kind})"))),
+        }
+    }
+
+    /// Appends a template in which `%0` to `%9` name captures.
+    fn fill(&self, found: &Match<'_>, mut rest: &[u8], result: &mut Vec<u8>) -> mlua::Result<()> {
+        let budget = &*self.budget;
+        while let Some(at) = memchr::memchr(b'%', rest) {
+            budget.spend(1)?;
+            budget.append(result, &rest[..at])?;
+            // After a last `%`, Lua reads the zero that ends its string.
+            match rest.get(at + 1).copied().unwrap_or(0) {
+                b'0' => budget.append(result, &found.text[found.whole.clone()]),
+                digit @ b'1'..=b'9' => match found.capture(usize::from(digit - b'1'))? {
+                    Captured::Text(text) => budget.append(result, text),
+                    Captured::Position(at) => budget.append(result, at.to_string().as_bytes()),
+                },
+                other => budget.append(result, &[other]),
+            }?;
+            rest = rest.get(at + 2..).unwrap_or_default();
+        }
+        budget.append(result, rest)
+    }
+}
+
+/// One match in a text.
+struct Match<'a> {
+    lua: &'a Lua,
+    text: &'a [u8],
+    whole: Range<usize>,
+    captures: &'a [Capture],
+}
+
+/// A capture as a script gets it.
+enum Captured<'a> {
+    Text(&'a [u8]),
+    Position(usize),
+}
+
+impl<'a> Match<'a> {
+    fn next(
+        lua: &'a Lua,
+        matcher: &'a mut Matcher<'_>,
+        text: &'a [u8],
+        from: usize,
+        is_anchored: bool,
+    ) -> mlua::Result<Option<Self>> {
+        let whole = matcher.find(from, is_anchored).map_err(|error| match error {
+            MatchError::Pattern(words) => at_caller(lua, words),
+            MatchError::Budget(error) => *error,
+        })?;
+        let captures = matcher.captures();
+        Ok(whole.map(|whole| Self { lua, text, whole, captures }))
+    }
+
+    /// Without captures, the whole match counts as the first.
+    fn capture(&self, index: usize) -> mlua::Result<Captured<'a>> {
+        match self.captures.get(index) {
+            Some(Capture::Text(start, end)) => Ok(Captured::Text(&self.text[*start..*end])),
+            Some(Capture::Position(at)) => Ok(Captured::Position(at + 1)),
+            Some(Capture::Open(_)) => Err(at_caller(self.lua, "unfinished capture")),
+            None if index == 0 => Ok(Captured::Text(&self.text[self.whole.clone()])),
+            None => Err(at_caller(self.lua, "invalid capture index")),
+        }
+    }
+
+    /// The first `count` captures.
+    fn values(&self, budget: &ScriptBudget, count: usize) -> mlua::Result<MultiValue> {
+        let value = |index| match self.capture(index)? {
+            Captured::Text(text) => {
+                budget.spend(1 + text.len() / BYTES_PER_STEP)?;
+                self.lua.create_string(text).map(Value::String)
+            }
+            Captured::Position(at) => Ok(Value::Number(at as f64)),
+        };
+        (0..count).map(value).collect()
+    }
+}
+
+/// The arguments of a call, counted from 1 and converted as Lua does it.
+struct Arguments<'a> {
+    lua: &'a Lua,
+    values: MultiValue,
+}
+
+impl Arguments<'_> {
+    fn text(&self, number: usize) -> mlua::Result<LuaString> {
+        let value = self.values.get(number - 1).cloned().unwrap_or(Value::Nil);
+        self.lua.coerce_string(value)?.ok_or_else(|| self.expected(number, "string"))
+    }
+
+    fn integer(&self, number: usize) -> mlua::Result<Option<i64>> {
+        let Some(value) = self.values.get(number - 1).filter(|value| !value.is_nil()) else {
+            return Ok(None);
+        };
+        let found = self.lua.coerce_number(value.clone())?;
+        Ok(Some(found.ok_or_else(|| self.expected(number, "number"))? as i64))
+    }
+
+    fn expected(&self, number: usize, kind: &str) -> mlua::Error {
+        let got = type_name(self.values.get(number - 1));
+        bad_argument(self.lua, number, &format!("{kind} expected, got {got}"))
+    }
+}
+
+fn without_anchor(pattern: &[u8]) -> (&[u8], bool) {
+    pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
+}
+
+fn is_true(value: &Value) -> bool {
+    !matches!(value, Value::Nil | Value::Boolean(false))
+}
+
+fn type_name(value: Option<&Value>) -> &'static str {
+    match value {
+        None => "no value",
+        Some(Value::Integer(_)) => "number",
+        Some(Value::LightUserData(_)) => "userdata",
+        Some(other) => other.type_name(),
+    }
+}

@@ -1,0 +1,264 @@
+//! Scripts in an interpreter whose only command returns its last word.
+
+use std::time::Duration;
+
+use super::*;
+
+/// So long that only what is counted ends a script, however slow the machine is.
+const NO_HURRY: Duration = Duration::from_secs(600);
+
+fn interpreter(budget: &Rc<ScriptBudget>) -> Interpreter {
+    let last: Commands = Rc::new(|words| Ok(KeyAnswer::text(words.last())));
+    Interpreter::new(budget, &last).unwrap()
+}
+
+fn script(text: &str) -> Script {
+    let digest = sha1(text.as_bytes()).into();
+    Script { digest, text: text.to_owned().into(), ..Script::default() }
+}
+
+fn shown(answer: KeyAnswer) -> String {
+    match answer {
+        KeyAnswer::Text(text) => String::from_utf8_lossy(&text).into_owned(),
+        KeyAnswer::Int(number) => number.to_string(),
+        KeyAnswer::Error(error) => error.to_string(),
+        other => format!("{other:?}"),
+    }
+}
+
+/// The answer of a script, or the name of the limit that it has reached.
+fn run_within(steps: usize, time: Duration, text: &str) -> String {
+    let budget = Rc::new(ScriptBudget::of(steps, time));
+    let answer = interpreter(&budget).run(&script(text));
+    budget.refusal().map_or_else(|| shown(answer), |it| it.limit().unwrap().to_owned())
+}
+
+fn run(text: &str) -> String {
+    run_within(budget::SCRIPT_STEPS_MAX, NO_HURRY, text)
+}
+
+#[test]
+fn scripts_change_no_global_and_the_wrapped_functions_work_as_in_lua() {
+    for (text, is) in [
+        ("local t = {} for i = 1, 3 do table.insert(t, 1, i) end return table.concat(t)", "321"),
+        ("local t = {1, 2, 3} return table.remove(t, 1) .. table.remove(t) .. #t", "131"),
+        ("return select('#', table.remove({}))", "0"),
+        ("local t = {'b', 'c', 'a'} table.sort(t) return table.concat(t)", "abc"),
+        ("return select('#', unpack({1, 2, 3}, -1, 5))", "7"),
+        ("local t = {} for i = 1, 7999 do t[i] = i end return select('#', unpack(t))", "7999"),
+        ("local t = {} for i = 1, 7990 do t[i] = i end return math.max(unpack(t))", "7990"),
+        (
+            "local t = {} for i = 1, 7900 do t[i] = 'k' .. i end return redis.call(unpack(t))",
+            "k7900",
+        ),
+        ("return select('#', pcall(string.byte, ('a'):rep(99), 1, 99))", "100"),
+        ("return ('a'):rep(99):byte(1, 99)", "97"),
+        ("return ('ab'):rep(2) .. (''):rep(2147483647)", "abab"),
+        ("return ('%s %d'):format('a', math.min(3, '2')) .. string.char(33)", "a 2!"),
+        ("\nlocal most = math.max(1, nil)", "user_script:2: bad argument #2 to 'max' (number"),
+        ("local _, error = pcall(function() return nothing end) return error .. '!'", "'nothing'!"),
+        ("return select(2, xpcall(function() return nothing end, tostring))", "'nothing'"),
+        ("return select(2, pcall(string.gsub, 'a', 'a', function() error({7}) end))[1]", "7"),
+        ("error({err = 'LIMITED slow down'})", "LIMITED slow down"),
+        ("error()", "ERR the script raised an error that is no text"),
+        ("return (", "unexpected symbol"),
+        ("return _G.tostring(_G.other == nil)", "Script attempted to access"),
+        ("return loadstring('return 1')", "nonexistent global variable 'loadstring'"),
+        ("count = 1", "readonly table"),
+        ("redis.call = 1", "readonly table"),
+        ("return unpack({}, 0/0, 2147483647)", "too many results"),
+        ("return unpack({1, 2, 3}, -2, 2147483647)", "too many results"),
+        ("return unpack({1, 2, 3}, -2147483648, -2)", "too many results"),
+        ("return unpack({1, 2, 3}, 2147483648, 2147483647)", "too many results"),
+        (
+            "table.insert({}, -2147483648, 1)",
+            "user_script:1: bad argument #2 to 'insert' (position",
+        ),
+        ("table.insert({}, '2147483648', 1)", "out of bounds"),
+        ("return ('a'):rep(2000):find(('a?'):rep(2000))", "pattern too complex"),
+    ] {
+        let found = run(text);
+        assert!(found.contains(is), "{text}: {found}");
+    }
+}
+
+#[test]
+fn json_is_read_and_written_as_scripts_expect() {
+    for (text, json) in [
+        ("return cjson.encode({1, 2.5, 'a/\"b\\0'})", r#"[1,2.5,"a\/\"b\u0000"]"#),
+        ("return cjson.encode({})", "{}"),
+        ("return cjson.encode({user = 'alice'})", r#"{"user":"alice"}"#),
+        ("return cjson.encode(0.1 + 0.2)", "0.3"),
+        ("return cjson.encode({1, cjson.null, 3})", "[1,null,3]"),
+        (
+            r#"return cjson.encode(cjson.decode('{"a": [-1, 2.5, true]}'))"#,
+            r#"{"a":[-1,2.5,true]}"#,
+        ),
+        ("return tostring(cjson.decode('[null]')[1] == cjson.null)", "true"),
+        ("local t = {} for i = 1, 9000 do t[i] = 'a' end return #cjson.encode(t)", "36001"),
+    ] {
+        assert_eq!(run(text), json, "{text}");
+    }
+    for (text, is) in [
+        ("return cjson.decode('{')", "invalid JSON"),
+        ("return cjson.decode('1 2')", "invalid JSON"),
+        ("return cjson.decode(('['):rep(100000))", "invalid JSON"),
+        ("local t = {} t[1000] = 1 return cjson.encode(t)", "sparse"),
+        ("local t = {} t.t = t return cjson.encode(t)", "too many levels"),
+    ] {
+        assert!(run(text).contains(is), "{text}");
+    }
+}
+
+/// A text of 4 MiB, and a table that contains it a hundred times.
+const LARGE: &str = "local s, t = ('0'):rep(1024):rep(4096), {} for i = 1, 100 do t[i] = s end ";
+
+/// A table of 30 elements whose size is half a billion.
+fn sparse() -> String {
+    let places: Vec<_> = (0..30).map(|power| format!("[{}] = 1", 1_u32 << power)).collect();
+    format!("local t = {{{}}} ", places.join(", "))
+}
+
+#[test]
+fn counted_work_ends_a_script_whatever_it_catches() {
+    for text in [
+        "while true do end".to_owned(),
+        "while true do pcall(function() while true do end end) end".to_owned(),
+        "local function f() while true do end end xpcall(f, f) return 1".to_owned(),
+        "local function f() while true do pcall(f) end end f()".to_owned(),
+        "return setmetatable({}, {__concat = function() while true do end end}) .. ''".to_owned(),
+        "pcall(string.find, ('a'):rep(20000), '(.-)%1b') return 1".to_owned(),
+        "return ('a'):rep(40):match(('a?'):rep(40) .. ('a'):rep(40) .. 'b')".to_owned(),
+        "return ('('):rep(20000):find('%b()')".to_owned(),
+        "return ('a'):rep(20000):find('[' .. ('b'):rep(20000) .. ']')".to_owned(),
+        "return ('a'):rep(20000):gsub('', ('%0'):rep(20000))".to_owned(),
+        "local t = {} for _ = 1, 40 do t = {t, t} end return cjson.encode(t)".to_owned(),
+        "local t = {} for _ = 1, 15 do t = {t, t, t, t} end return t".to_owned(),
+        "while true do redis.pcall('ping') end".to_owned(),
+        format!("local a return a{}", " or a".repeat(20_000)),
+        format!("{LARGE} return math.max(unpack(t))"),
+        format!("{LARGE} return math.min(unpack(t))"),
+        format!("{LARGE} return string.char(unpack(t))"),
+        format!("{LARGE} return ('%d'):rep(100):format(unpack(t))"),
+        sparse() + "table.insert(t, 1, 1)",
+        sparse() + "table.remove(t, 1)",
+        sparse() + "table.remove(t, 2 ^ 32 + 1)",
+        sparse() + "table.sort(t, rawequal)",
+        sparse() + "table.foreachi(t, redis.log)",
+    ] {
+        let start = &text[text.len().saturating_sub(100)..];
+        assert_eq!(run_within(200_000, NO_HURRY, &text), "SCRIPT_STEPS_MAX", "{start}");
+    }
+}
+
+#[test]
+fn work_that_is_not_counted_ends_at_the_clock_within_a_few_instructions() {
+    for (byte, work) in [
+        (0, "if s < s then end"),
+        (b'0', "n = s + 1"),
+        (b'0', "tonumber(s)"),
+        (b'a', "s:upper()"),
+        (b'a', "s:reverse()"),
+    ] {
+        // Each takes milliseconds, and all together are fewer than a thousand instructions.
+        let all = format!("{work}; ").repeat(150);
+        let text = format!("local s, list, n = ARGV[1], table {all} list.is_done = true");
+        let budget = Rc::new(ScriptBudget::of(usize::MAX, Duration::from_millis(10)));
+        let interpreter = interpreter(&budget);
+        interpreter.run(&Script { args: vec![vec![byte; 3 << 20].into()], ..script(&text) });
+        assert_eq!(budget.refusal().and_then(KeyError::limit), Some("SCRIPT_TIME_MAX"), "{work}");
+        interpreter.lua.remove_hook();
+        let list: Table = interpreter.globals.raw_get("table").unwrap();
+        assert!(!list.raw_get::<bool>("is_done").unwrap(), "{work}");
+    }
+}
+
+#[test]
+fn memory_and_what_leaves_lua_are_limited_whatever_a_script_catches() {
+    let name = "n".repeat(400_000);
+    let tracebacks = format!(
+        "local t = {{}} function t.{name}() redis.call() end \
+         for _ = 1, 200 do pcall(function() t.{name}() end) end"
+    );
+    for (text, limit) in [
+        ("pcall(string.rep, s, 9)", "SCRIPT_MEMORY_BYTES_MAX"),
+        ("pcall(function() return s .. s .. s .. s end)", "SCRIPT_MEMORY_BYTES_MAX"),
+        ("xpcall(function() return table.concat(t) end, type)", "SCRIPT_MEMORY_BYTES_MAX"),
+        ("pcall(string.gsub, ('a'):rep(99), 'a', s)", "SCRIPT_MEMORY_BYTES_MAX"),
+        ("pcall(redis.pcall, 'exists', unpack(t))", "SCRIPT_COMMAND_BYTES_MAX"),
+        ("s = s:sub(1, 2 ^ 20) for _ = 1, 99 do redis.pcall(s) end", "SCRIPT_COPIED_BYTES_MAX"),
+        ("for _ = 1, 99 do pcall(redis.sha1hex, s) end", "SCRIPT_COPIED_BYTES_MAX"),
+        (&tracebacks, "SCRIPT_COPIED_BYTES_MAX"),
+        ("return t", "SCRIPT_ANSWER_BYTES_MAX"),
+        ("return {{err = s}, {ok = s}}", "SCRIPT_ANSWER_BYTES_MAX"),
+    ] {
+        let prefix = if text.len() < 100 { LARGE } else { "" };
+        assert_eq!(run(&format!("{prefix} {text}")), limit, "{text:.100}");
+    }
+}
+
+#[test]
+fn scripts_of_one_interpreter_share_its_budget_and_a_text_is_compiled_once() {
+    let budget = Rc::new(ScriptBudget::of(200_000, NO_HURRY));
+    let interpreter = interpreter(&budget);
+    let long = script(&format!("return 1 --{}", "-".repeat(100_000)));
+    for _ in 0..100 {
+        assert_eq!(interpreter.run(&long), KeyAnswer::Int(1));
+    }
+    let half = script("for _ = 1, 60000 do end");
+    assert_eq!(interpreter.run(&half), KeyAnswer::Nil);
+    interpreter.run(&half);
+    assert_eq!(budget.refusal().and_then(KeyError::limit), Some("SCRIPT_STEPS_MAX"));
+}
+
+#[test]
+fn a_budget_may_end_at_any_point() {
+    let text = "local t = cjson.decode('{\"a\": [1, \"b\"]}') \
+                for word in ('a b'):gmatch('%a') do table.insert(t.a, 1, word) end \
+                xpcall(redis.call, tostring) pcall(string.find, 'a', '[') \
+                pcall(string.gsub, 'a', '.', error) redis.error_reply(redis.sha1hex('a')) \
+                return {(cjson.encode(t):gsub('%d', {})), redis.call('echo', 'a')}";
+    let (whole, mut steps) = (run(text), 0);
+    while run_within(steps, NO_HURRY, text) == "SCRIPT_STEPS_MAX" {
+        steps += CHECK_EVERY as usize;
+    }
+    assert!(whole.starts_with("List") && steps > 1_000, "{whole} after {steps}");
+    assert_eq!(run_within(steps, NO_HURRY, text), whole);
+}
+
+#[test]
+fn everyday_patterns_work_on_the_largest_values() {
+    for (text, is) in [
+        ("#(' ' .. x .. ' '):match('^%s*(.-)%s*$')", "262000"),
+        ("#('a' .. blanks .. 'b'):match('^%s*(.-)%s*$')", "262002"),
+        ("#(blanks .. 'a'):gsub('%s+$', '')", "262001"),
+        ("#select(3, ('a.' .. x .. '.c'):match('^([^.]+)%.([^.]+)%.([^.]+)$'))", "1"),
+        (r#"('{"a":"' .. x .. '","user" : "alice"}'):match('"user"%s*:%s*"([^"]+)"')"#, "alice"),
+        ("#select(4, ('a|b|c|' .. x):match('^([^|]*)|([^|]*)|([^|]*)|([^|]*)$'))", "262000"),
+        ("tostring(x:match('([^,]*),'))", "nil"),
+        ("tostring((x:gmatch('(.-),')()))", "nil"),
+        ("tostring(x:match('^(.*)x*y'))", "nil"),
+        ("tostring(x:find(x:sub(131000) .. 'y', 1, true))", "nil"),
+    ] {
+        let text = format!("local x, blanks = ('x'):rep(262000), (' '):rep(262000) return {text}");
+        assert_eq!(run_within(budget::SCRIPT_STEPS_MAX / 4, NO_HURRY, &text), is, "{text}");
+    }
+}
+
+#[test]
+fn patterns_behave_as_those_of_lua() {
+    let seeds = std::env::var("JETON_PATTERN_SEEDS").map_or(3, |it| it.parse().unwrap());
+    for seed in 1..=seeds {
+        let text = include_str!("random_patterns.lua").replace("SEED", &(seed * 7_919).to_string());
+        let lua = Lua::new();
+        let expected: Vec<LuaString> = lua.load(&text).set_name(NAME).call(()).unwrap();
+        let budget = Rc::new(ScriptBudget::of(usize::MAX, NO_HURRY));
+        let answer = interpreter(&budget).run(&script(&text));
+        let KeyAnswer::List(found) = answer else { panic!("seed {seed}: {answer:?}") };
+        assert_eq!(found.len(), expected.len());
+        for (found, expected) in found.iter().zip(expected) {
+            let expected = KeyAnswer::Text(expected.as_bytes().to_vec().into());
+            assert_eq!(*found, expected, "seed {seed}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Converts between values of Lua, and the words and answers of commands. Everything is charged
+//! before it is copied: a table or a call can contain the same text many times.
+
+use bytes::Bytes;
+use jeton_core::reply::{KeyAnswer, KeyError, float_text};
+use mlua::{Lua, LuaString, MultiValue, Table, Value};
+
+use super::budget::ScriptBudget;
+use super::errors::error_table;
+
+/// Steps for one value that enters or leaves Lua.
+pub(super) const VALUE_STEPS: usize = 16;
+/// Bytes of the words of one command that a script calls.
+const SCRIPT_COMMAND_BYTES_MAX: usize = 2 << 20;
+/// Nested tables in an answer.
+const DEPTH_MAX: usize = 16;
+
+/// The words of a command that a script calls.
+pub(super) fn words_of(budget: &ScriptBudget, values: &MultiValue) -> mlua::Result<Vec<Bytes>> {
+    let texts = values.iter().filter_map(Value::as_string);
+    let bytes = texts.map(|text| text.as_bytes().len()).sum();
+    if bytes > SCRIPT_COMMAND_BYTES_MAX {
+        let what = format!("calls a command with more than {SCRIPT_COMMAND_BYTES_MAX} bytes");
+        return Err(budget.exceed("SCRIPT_COMMAND_BYTES_MAX", &what));
+    }
+    budget.copy(bytes)?;
+    budget.spend(values.len() * VALUE_STEPS)?;
+    let word = |value: &Value| match value {
+        Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
+        Value::Integer(number) => Ok(number.to_string().into()),
+        Value::Number(number) => Ok(float_text(*number).into()),
+        _ => {
+            let words = "Lua redis lib command arguments must be strings or integers";
+            Err(mlua::Error::runtime(words))
+        }
+    };
+    values.iter().map(word).collect()
+}
+
+/// `KEYS` or `ARGV`.
+pub(super) fn table_of(lua: &Lua, budget: &ScriptBudget, texts: &[Bytes]) -> mlua::Result<Table> {
+    let table = lua.create_table_with_capacity(texts.len(), 0)?;
+    for text in texts {
+        budget.spend(VALUE_STEPS)?;
+        budget.copy(text.len())?;
+        table.raw_push(lua.create_string(text)?)?;
+    }
+    Ok(table)
+}
+
+/// An answer as a script sees it.
+pub(super) fn value_of(
+    lua: &Lua,
+    budget: &ScriptBudget,
+    answer: &KeyAnswer,
+) -> mlua::Result<Value> {
+    budget.spend(VALUE_STEPS)?;
+    let text = |text: &[u8]| {
+        budget.copy(text.len())?;
+        lua.create_string(text).map(Value::String)
+    };
+    let status = |word: &str| lua.create_table_from([("ok", word)]).map(Value::Table);
+    let list = |answers: &mut dyn Iterator<Item = &KeyAnswer>| {
+        let table = lua.create_table()?;
+        for answer in answers {
+            table.raw_push(value_of(lua, budget, answer)?)?;
+        }
+        Ok(Value::Table(table))
+    };
+    match answer {
+        KeyAnswer::Ok => status("OK"),
+        KeyAnswer::Word(word) => status(word),
+        KeyAnswer::Error(error) => error_table(lua, &error.to_string()).map(Value::Table),
+        KeyAnswer::Nil | KeyAnswer::NilList => Ok(Value::Boolean(false)),
+        KeyAnswer::Int(number) => Ok(Value::Number(*number as f64)),
+        KeyAnswer::Text(bytes) => text(bytes),
+        KeyAnswer::Float(number) => text(float_text(*number).as_bytes()),
+        KeyAnswer::List(answers) | KeyAnswer::Set(answers) => list(&mut answers.iter()),
+        KeyAnswer::Map(pairs) | KeyAnswer::Pairs(pairs) => {
+            list(&mut pairs.iter().flat_map(|(one, other)| [one, other]))
+        }
+    }
+}
+
+/// A status or an error of a script, as a part of its answer.
+pub(super) fn line_of(budget: &ScriptBudget, text: &LuaString) -> mlua::Result<String> {
+    // A byte that is no UTF-8 becomes three.
+    budget.answer(3 * text.as_bytes().len())?;
+    Ok(text.to_string_lossy())
+}
+
+/// What a script returns, as an answer.
+pub(super) fn answer_of(
+    budget: &ScriptBudget,
+    value: &Value,
+    depth: usize,
+) -> mlua::Result<KeyAnswer> {
+    budget.spend(VALUE_STEPS)?;
+    budget.answer(size_of::<KeyAnswer>())?;
+    Ok(match value {
+        Value::Integer(number) => KeyAnswer::Int(*number),
+        // Fractions are cut off, as in Redis.
+        Value::Number(number) => KeyAnswer::Int(*number as i64),
+        Value::String(text) => {
+            budget.answer(text.as_bytes().len())?;
+            KeyAnswer::Text(Bytes::copy_from_slice(&text.as_bytes()))
+        }
+        Value::Boolean(true) => KeyAnswer::Int(1),
+        Value::Table(table) if depth < DEPTH_MAX => {
+            if let Some(text) = table.raw_get::<Option<LuaString>>("err")? {
+                return Ok(KeyError::new(&line_of(budget, &text)?).into());
+            }
+            if let Some(text) = table.raw_get::<Option<LuaString>>("ok")? {
+                return Ok(KeyAnswer::Word(line_of(budget, &text)?.into()));
+            }
+            let mut answers = Vec::new();
+            // Up to the first hole.
+            for at in 1.. {
+                match table.raw_get::<Value>(at)? {
+                    Value::Nil => break,
+                    value => answers.push(answer_of(budget, &value, depth + 1)?),
+                }
+            }
+            KeyAnswer::List(answers)
+        }
+        Value::Table(_) => KeyError::new("ERR reached lua stack limit").into(),
+        _ => KeyAnswer::Nil,
+    })
+}
