@@ -29,6 +29,7 @@ mod revocation;
 mod secrets;
 mod sessions;
 mod signals;
+mod skipping;
 mod stampede;
 mod tls;
 mod transactions;

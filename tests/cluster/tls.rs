@@ -33,7 +33,7 @@ fn blocks() -> Result<Vec<String>> {
 }
 
 /// Runs lines of the page in a directory; what they print.
-async fn shell(dir: &Path, lines: &str) -> Result<String> {
+pub async fn shell(dir: &Path, lines: &str) -> Result<String> {
     let binary = binary()?;
     let script = format!("set -euo pipefail\njeton() {{ {} \"$@\"; }}\n{lines}", binary.display());
     let mut bash = Command::new("bash");

@@ -40,7 +40,8 @@ fn released() -> Option<PathBuf> {
     named("JETON_RELEASED")
 }
 
-fn named(variable: &str) -> Option<PathBuf> {
+/// The binary that a variable names, if it is set.
+pub fn named(variable: &str) -> Option<PathBuf> {
     let named = std::env::var_os(variable).map(PathBuf::from);
     if named.is_none() {
         println!("NOT RUN: set {variable} to the path of a released binary, unpacked");

@@ -9,9 +9,9 @@ use jeton_core::ids::TenantId;
 use jeton_core::rows;
 use jeton_harness::scratch::Scratch;
 use jeton_server::offline::inspect::{
-    EntryContent, EntrySeen, Inspection, LogSeen, RowsSeen, StateSeen,
+    CommandSeen, CommandSummary, EntryContent, EntrySeen, Inspection, LogSeen, RowsSeen, StateSeen,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::disk_keys::DiskKeys;
 use crate::exit::{Exit, Usage};
@@ -24,6 +24,7 @@ Examples:
   jeton inspect /var/lib/jeton --replay             with what was committed after the checkpoint
   jeton inspect /var/lib/jeton --rows family --tenant acme --limit 10
   jeton inspect /var/lib/jeton --log --from 1000
+  jeton inspect /var/lib/jeton --log --commands --from 4711 --to 4711
   jeton inspect /var/lib/jeton --encryption-keys file:/etc/jeton/disk.key
 
 The command opens copies of log and state, which need as much room again (see --scratch). It prints
@@ -58,6 +59,9 @@ pub struct InspectArgs {
     /// Print the entries of the log instead.
     #[arg(long)]
     pub log: bool,
+    /// Print each command of the entries, with the id that `skip_commands` needs.
+    #[arg(long, requires = "log")]
+    pub commands: bool,
     /// Print only entries from this index on.
     #[arg(long, value_name = "INDEX", requires = "log", default_value_t = 0)]
     pub from: u64,
@@ -144,6 +148,15 @@ fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow
 fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> anyhow::Result<()> {
     let behind = args.to.map_or(u64::MAX, |to| to.saturating_add(1));
     let mut lines = Lines::new(args.limit);
+    if args.commands {
+        inspection.commands(args.from, behind, |command| {
+            lines.print(&match format {
+                Format::Table => command_in_words(&command),
+                Format::Json => command_in_json(&command),
+            })
+        })?;
+        return lines.finish();
+    }
     inspection.entries(args.from, behind, |entry| {
         lines.print(&match format {
             Format::Table => entry_in_words(&entry),
@@ -151,6 +164,31 @@ fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> any
         })
     })?;
     lines.finish()
+}
+
+fn command_in_words(command: &CommandSeen) -> String {
+    let CommandSummary { id, operation, tenant, bytes, .. } = &command.summary;
+    let tenant = tenant.as_ref().map_or("-", TenantId::as_str);
+    let skipped = if command.is_skipped { "  skipped" } else { "" };
+    let revoked = command.revoked.as_ref().map(|json| format!("  {json}")).unwrap_or_default();
+    format!("{id}  {bytes:>8} bytes  tenant {tenant}  {operation}{skipped}{revoked}")
+}
+
+fn command_in_json(command: &CommandSeen) -> String {
+    let CommandSummary { id, operation, tenant, bytes, may_revoke } = &command.summary;
+    let revoked = command.revoked.as_deref().and_then(|json| json.parse::<Value>().ok());
+    let line = json!({
+        "command": id.to_string(),
+        "index": id.index,
+        "place": id.place,
+        "operation": operation,
+        "tenant": tenant.as_ref().map(TenantId::as_str),
+        "bytes": bytes,
+        "may_revoke": may_revoke,
+        "skipped": command.is_skipped,
+        "revoked": revoked,
+    });
+    line.to_string()
 }
 
 /// Formats an entry on one line: there are too many for a table with aligned columns.

@@ -37,6 +37,7 @@ mod name;
 pub(crate) mod oauth_client;
 mod record;
 mod revocation;
+mod revoking;
 mod session;
 pub(crate) mod signal;
 pub(crate) mod stream;

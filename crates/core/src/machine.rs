@@ -145,6 +145,7 @@ impl Machine {
             let budget = Budget::new(max);
             let reply = if place < limits::BATCH_COMMANDS_MAX {
                 self.meta.position = Position::new(self.meta.base, index, place);
+                replies.begin_command(place);
                 self.command(&mut Metered::new(&mut *tables, &budget), command, replies)?
             } else {
                 // A longer entry can't be proposed or decoded. Its later commands would have no

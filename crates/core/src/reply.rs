@@ -478,6 +478,12 @@ pub trait Replies {
     /// Whether replies are needed at all.
     fn wanted(&self) -> bool;
 
+    /// Command number `place` of the entry is applied next. Called on every node, which can so name
+    /// a command that never returns.
+    fn begin_command(&mut self, place: usize) {
+        let _ = place;
+    }
+
     /// Receives the reply to command number `place` of the entry. Called once for each command that
     /// is applied, in order, if [`Replies::wanted`].
     fn reply(&mut self, place: usize, reply: Reply);

@@ -2,11 +2,13 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use jeton_core::budget::Work;
+use jeton_core::causes::in_words;
 use jeton_core::codec;
 use jeton_core::command::{Command, Entry as CoreEntry};
 use jeton_core::ids::{DurationMs, LeaseMs, LogIndex, Position, SubjectId, TenantId};
@@ -21,6 +23,7 @@ use tokio::time::Instant;
 use crate::progress::Progress;
 use crate::snapshot::SnapshotFile;
 use crate::state_machine::{EventSink, MarkerForm, parts};
+use crate::suspects::ApplyWatch;
 use crate::types::{
     Applied, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig, encode_membership,
 };
@@ -59,6 +62,8 @@ pub(crate) struct Applier {
     is_ahead: bool,
     /// Entries that are not tried as short ones.
     long: u32,
+    /// `None` in offline tools and simulations.
+    watch: Option<Arc<ApplyWatch>>,
 }
 
 /// Applies entries outside of consensus, as a node would, but reports no events.
@@ -90,9 +95,19 @@ impl Applier {
             reported,
             is_ahead: false,
             long: 0,
+            watch: None,
         };
         applier.restore()?;
         Ok(applier)
+    }
+
+    /// The same, with a watch over its commands. No entry of the replay counts as short, since only
+    /// the applying thread is watched.
+    pub(crate) fn watched_by(self, watch: Option<Arc<ApplyWatch>>) -> Self {
+        let index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
+        let replayed = index(self.reported).saturating_sub(index(self.applied));
+        let long = watch.as_ref().map_or(0, |_| u32::try_from(replayed).unwrap_or(u32::MAX));
+        Self { long, watch, ..self }
     }
 
     pub(crate) fn work(&mut self, job: Job) {
@@ -159,7 +174,14 @@ impl Applier {
     fn apply(&mut self, mut entry: Entry, wanted: bool) -> io::Result<Applied> {
         let mut changes = self.state.begin().map_err(io::Error::other)?;
         let mut out = EntryOutput::new(self.events.clone(), wanted, false);
+        if let (Some(watch), Payload::Normal(proposal)) = (&self.watch, &mut entry.payload) {
+            watch.begin_entry(entry.log_id, decoded(proposal)?);
+            out.watch = Some(Arc::clone(watch));
+        }
         let marker = self.evaluate(&mut changes, &mut entry, &mut out)?;
+        if let Some(watch) = &self.watch {
+            watch.end_entry(entry.log_id.index());
+        }
         changes.commit(marker);
         Ok(self.publish_entry(entry.log_id, out))
     }
@@ -220,16 +242,37 @@ impl Applier {
                 if Fault::DivergentReplica.is_planted() && out.wanted {
                     Arc::make_mut(&mut core).stamp.0 += 1;
                 }
-                let applied = self.machine.apply(changes, LogIndex(id.index()), &core, out);
-                if let Err(ApplyError::Beyond(beyond)) = &applied {
-                    self.progress.levels.stop(*beyond);
+                let apply = || self.machine.apply(changes, LogIndex(id.index()), &core, out);
+                match catch_unwind(AssertUnwindSafe(apply)) {
+                    Ok(Ok(())) => {}
+                    // The entry is given up as a short one, which is no failure.
+                    Ok(Err(error)) if changes.takes_long() => return Err(io::Error::other(error)),
+                    Ok(Err(ApplyError::Beyond(beyond))) => {
+                        self.progress.levels.stop(beyond);
+                        return Err(io::Error::other(beyond));
+                    }
+                    Ok(Err(error)) => return Err(self.failure(id, &core, &in_words(&error))),
+                    Err(_) => return Err(self.failure(id, &core, "a rule panicked")),
                 }
-                applied.map_err(io::Error::other)?;
                 out.commands = core.commands.len();
             }
         }
         self.applied = Some(id);
         Ok(self.marker(&id))
+    }
+
+    /// Names the command at which the machine has failed.
+    #[cold]
+    fn failure(&self, id: LogId, core: &CoreEntry, why: &str) -> io::Error {
+        let meta = self.machine.meta();
+        let first = Position::new(meta.base, LogIndex(id.index()), 0);
+        let place = meta.position.0.checked_sub(first.0).map(|place| place as usize);
+        let named = self.watch.as_ref().zip(place);
+        let named = named.and_then(|(watch, at)| watch.name(id, core, at, format_args!("{why}")));
+        io::Error::other(match named {
+            Some(command) => format!("command {command} can't be applied: {why}"),
+            None => format!("entry {} can't be applied: {why}", id.index()),
+        })
     }
 
     /// Publishes what came of an entry whose rows are visible now. Returns the replies.
@@ -345,6 +388,7 @@ struct EntryOutput {
     /// The entry may be given up, so events are not forwarded.
     short: bool,
     events: Option<Arc<dyn EventSink>>,
+    watch: Option<Arc<ApplyWatch>>,
 }
 
 impl EntryOutput {
@@ -356,6 +400,12 @@ impl EntryOutput {
 impl Replies for EntryOutput {
     fn wanted(&self) -> bool {
         self.wanted
+    }
+
+    fn begin_command(&mut self, place: usize) {
+        if let Some(watch) = &self.watch {
+            watch.begin_command(place);
+        }
     }
 
     fn reply(&mut self, place: usize, reply: Reply) {

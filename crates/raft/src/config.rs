@@ -14,6 +14,7 @@ use jeton_tls::{Accepted, Port};
 use tokio::sync::mpsc;
 
 use crate::clock::{Clock, SystemClock};
+use crate::command_id::CommandId;
 use crate::peer::{Connector, TcpConnector};
 use crate::resolver::{Resolver, SystemResolver};
 use crate::state_machine::EventSink;
@@ -40,6 +41,8 @@ pub struct NodeConfig {
     pub join: Vec<String>,
     /// Clusters that may exist at the addresses in `join`: this cluster accepts logins beside them.
     pub other_clusters: Vec<ClusterId>,
+    /// Commands that this node must never apply, in addition to those of its earlier starts.
+    pub skip_commands: Vec<CommandId>,
     /// The timers between the nodes. Default [`Timers::LOCAL`].
     pub timers: Timers,
     /// Largest allowed difference between this node's clock and the median. Default 2 s.
@@ -137,6 +140,7 @@ impl NodeConfig {
             bootstrap_expect: 1,
             join: Vec::new(),
             other_clusters: Vec::new(),
+            skip_commands: Vec::new(),
             timers: Timers::LOCAL,
             clock_skew_max: Duration::from_secs(2),
             state_memory_bytes: 1 << 30,

@@ -27,6 +27,8 @@ use jeton_storage::ownership::{OwnershipError, Parts};
 use jeton_storage::state::{BaseReader, Checkpointer, Finding, State, StateError, StateOptions};
 
 use crate::applier;
+pub use crate::command_id::{CommandId, CommandSummary};
+use crate::skipped::{SkippedCommands, is_placeholder};
 use crate::start;
 use crate::state_machine::MarkerForm;
 use crate::stores;
@@ -152,6 +154,17 @@ pub enum EntryContent {
     Damaged(String),
 }
 
+/// One command of a log.
+#[derive(Debug)]
+pub struct CommandSeen {
+    /// Its id, operation, tenant and size.
+    pub summary: CommandSummary,
+    /// Whether the node skips it.
+    pub is_skipped: bool,
+    /// What a revocation names, as JSON.
+    pub revoked: Option<String>,
+}
+
 /// The position of a state, and what it contains beside its rows.
 #[derive(Debug)]
 pub struct StateSeen {
@@ -206,6 +219,7 @@ pub struct Inspection {
     log: Option<RaftLog>,
     segments: usize,
     state: Option<State>,
+    skipped: SkippedCommands,
     problems: Vec<String>,
     /// How many of the problems the next start repairs, as these copies were.
     repaired: usize,
@@ -234,6 +248,7 @@ impl Inspection {
             log: None,
             segments: 0,
             state: None,
+            skipped: SkippedCommands::default(),
             problems: Vec::new(),
             repaired: 0,
             notes: Vec::new(),
@@ -246,6 +261,10 @@ impl Inspection {
         }
         inspection.open_state(&disk, &scratch.join("state"))?;
         inspection.compare(&parts)?;
+        match SkippedCommands::read(&held) {
+            Ok(skipped) => inspection.skipped = skipped,
+            Err(error) => inspection.problems.push(error.to_string()),
+        }
         for text in inspection.problems.iter_mut().chain(&mut inspection.notes) {
             *text = text.replace(&*scratch.to_string_lossy(), &dir.to_string_lossy());
         }
@@ -402,9 +421,44 @@ impl Inspection {
     /// [`InspectError::Log`] if they can't be read.
     pub fn entries(
         &self,
-        mut from: u64,
+        from: u64,
         to: u64,
         mut each: impl FnMut(EntrySeen) -> bool,
+    ) -> Result<(), InspectError> {
+        self.records(from, to, &mut |index, record| each(entry_seen(index, record)))
+    }
+
+    /// As [`Self::entries`], for each command of those entries that can be read.
+    ///
+    /// # Errors
+    /// [`InspectError::Log`] if the log can't be read.
+    pub fn commands(
+        &self,
+        from: u64,
+        to: u64,
+        mut each: impl FnMut(CommandSeen) -> bool,
+    ) -> Result<(), InspectError> {
+        let Some(stamp) = self.stamp else { return Ok(()) };
+        self.records(from, to, &mut |index, record| {
+            let Ok(entry) = decode_record(index, record) else { return true };
+            let Payload::Normal(proposal) = &entry.payload else { return true };
+            let Ok(core) = codec::decode_entry(&proposal.bytes) else { return true };
+            core.commands.iter().enumerate().all(|(place, command)| {
+                let id = CommandId::new(stamp.cluster, entry.log_id, place);
+                each(CommandSeen {
+                    summary: CommandSummary::of(id, command),
+                    is_skipped: self.skipped.contains(&id) || is_placeholder(command),
+                    revoked: command.operation.revoked_in_json(),
+                })
+            })
+        })
+    }
+
+    fn records(
+        &self,
+        mut from: u64,
+        to: u64,
+        each: &mut dyn FnMut(u64, Bytes) -> bool,
     ) -> Result<(), InspectError> {
         let Some(log) = &self.log else { return Ok(()) };
         from = from.max(log.state().first.unwrap_or(0));
@@ -413,7 +467,7 @@ impl Inspection {
             let Some((last, _)) = page.last() else { break };
             from = last + 1;
             for (index, record) in page {
-                if !each(entry_seen(index, record)) {
+                if !each(index, record) {
                     return Ok(());
                 }
             }
@@ -459,7 +513,10 @@ impl Inspection {
             let page = log.read(next, upto + 1, READ_BYTES).map_err(InspectError::Log)?;
             let Some((last, _)) = page.last() else { break };
             next = last + 1;
-            let entry = |(index, record)| decode_record(index, record).map_err(io::Error::other);
+            let entry = |(index, record)| {
+                let mut entry = decode_record(index, record).map_err(io::Error::other)?;
+                self.skipped.remove_from(&mut entry).map(|()| entry)
+            };
             let entries = page.into_iter().map(entry);
             applier::replay(state, entries).map_err(InspectError::Replay)?;
         }

@@ -13,6 +13,7 @@
 //!  leases: ends of leases · levels: what all members can read and apply
 //!  liveness: reachable members · problem: decides what is wrong, for all interfaces
 //!  clock, cluster_clock: the stamps of entries · clock_jumps: how a wrong jump is reverted
+//!  suspects: names a command that stops the node · skipped: commands that an operator gave up
 //! ```
 //!
 //! This crate must never judge a command itself: only `jeton_core` knows what commands mean.
@@ -27,6 +28,7 @@ pub mod bootstrap;
 mod clock;
 mod clock_jumps;
 mod cluster_clock;
+mod command_id;
 mod command_queue;
 mod config;
 mod confirming;
@@ -58,6 +60,7 @@ mod reads;
 mod relayed;
 pub mod resolver;
 mod revocations;
+mod skipped;
 mod snapshot;
 mod space;
 mod stalls;
@@ -69,6 +72,7 @@ mod storage_suite;
 mod stores;
 mod strangers;
 mod succession;
+mod suspects;
 mod timeline;
 mod troubles;
 mod types;
@@ -79,6 +83,7 @@ mod worker;
 
 pub use backup::{Backup, pieces};
 pub use clock::{Clock, SystemClock};
+pub use command_id::{CommandId, CommandSummary, NoCommandId};
 pub use command_queue::ReplySink;
 pub use config::{Incoming, NodeConfig, Seams, Timers};
 pub use durations::Durations;

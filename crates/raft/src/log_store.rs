@@ -9,6 +9,8 @@
 //!
 //! Beside the log, this store keeps the *decoded* core entries that this node proposed, until they
 //! are applied. So the leader never decodes what it encoded.
+//!
+//! Entries leave this store without their [skipped](crate::skipped) commands.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -27,6 +29,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::durations::Durations;
+use crate::skipped::SkippedCommands;
 use crate::timeline::Timeline;
 use crate::types::{
     Entry, LogId, Payload, TypeConfig, Vote, decode_log_id, decode_record, decode_record_header,
@@ -48,6 +51,8 @@ pub struct LogStore {
     pub(crate) durations: Arc<Durations>,
     /// When entries were written, if the node keeps that.
     pub(crate) timeline: Option<Arc<Timeline>>,
+    /// The commands that this node skips, if there are any.
+    pub(crate) skipped: Option<Arc<SkippedCommands>>,
 }
 
 #[derive(Default)]
@@ -74,12 +79,17 @@ impl LogStore {
             decoded: VecDeque::new(),
         };
         let (shared, durations) = (Arc::new(Mutex::new(shared)), Arc::default());
-        Ok(Self { log, shared, durations, timeline: None })
+        Ok(Self { log, shared, durations, timeline: None, skipped: None })
     }
 
     fn entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let records = self.log.read(from, to, READ_BYTES_MAX).map_err(io::Error::other)?;
-        records.into_iter().map(|(index, record)| self.entry(index, record)).collect()
+        let entries = records.into_iter().map(|(index, record)| self.entry(index, record));
+        let mut entries = entries.collect::<io::Result<Vec<Entry>>>()?;
+        if let Some(skipped) = &self.skipped {
+            entries.iter_mut().try_for_each(|entry| skipped.remove_from(entry))?;
+        }
+        Ok(entries)
     }
 
     fn entry(&self, index: u64, record: Bytes) -> io::Result<Entry> {

@@ -6,7 +6,8 @@
 //! 2. Form or join a cluster, and stamp the directory with it: a stamped, empty directory, with
 //!    which the same node begins again.
 //! 3. Open log and state: they complete or undo their own steps.
-//! 4. Mark log, state and stamp as having taken part (see [`jeton_storage::ownership`]).
+//! 4. Mark log, state and stamp as having taken part (see [`jeton_storage::ownership`]). Save
+//!    the commands to skip (see [`crate::skipped`]).
 //! 5. Apply the committed entries: the next start applies them again.
 //! 6. Initialise the membership, only on one node of a new cluster: repeatable.
 //!

@@ -25,6 +25,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::answering::Questions;
+use crate::applier::Applier;
 use crate::batcher::OpenBatches;
 use crate::bootstrap::{self, Doorkeeper, Flags, Formed, Lobby, Phase};
 use crate::clock::Stamps;
@@ -48,7 +49,7 @@ use crate::relayed::RelayState;
 use crate::space::Space;
 use crate::stalls::Stalls;
 use crate::state_machine::StateMachine;
-use crate::stores::{self, Stores};
+use crate::stores::{self, ClaimedStores, Stores};
 use crate::strangers::Strangers;
 use crate::types::{Member, NodeId, Raft};
 use crate::unfinished::Unfinished;
@@ -148,7 +149,7 @@ impl Begun {
             None => stores::open(&config, &seams, &dir).await?,
         };
         // From here on the node may vote.
-        stores.claim(&config, &dir).await?;
+        let stores = stores.claim(&config, &dir, identity.cluster).await?;
         let lives = begin_life(&dir, door.boot_id()).await?;
         let whereabouts = Whereabouts::new(door.own().clone(), lives, &dir);
         let unfinished = Unfinished::new(door.wants_vote());
@@ -289,32 +290,32 @@ async fn assemble(
     config: NodeConfig,
     seams: Seams,
     identity: Identity,
-    stores: Stores,
+    stores: ClaimedStores,
     whereabouts: Whereabouts,
     unfinished: Unfinished,
     names: Arc<MemberNames>,
 ) -> Result<(Arc<Engine>, Checkpointer), StartError> {
-    let Stores { log, state } = stores;
+    let ClaimedStores { stores: Stores { log, state }, skipped, watch } = stores;
     let sync_log = {
         let log = log.clone();
         Arc::new(move |index| log.wait_synced(index).map_err(Boxed::from))
     };
     // Needed for the replay, which may fill the overlay.
-    let checkpointer = Checkpointer::start(&state, sync_log).map_err(StartError::Thread)?;
+    let checkpointer = Checkpointer::start(&state, sync_log.clone()).map_err(StartError::Thread)?;
     let levels = Levels::new(seams.level);
     let timeline = config.keeps_times.then(Arc::default);
     let mut log_store = LogStore::new(log.clone()).map_err(boxed(StartError::Log))?;
     log_store.timeline.clone_from(&timeline);
+    log_store.skipped = (!skipped.is_empty()).then(|| Arc::new(skipped));
     let progress = Arc::new(Progress { levels, timeline, ..Progress::default() });
     let stages = Stages { log: Arc::clone(&log_store.durations), ..Stages::default() };
-    let machine = StateMachine::start(
-        state.clone(),
-        log.clone(),
-        Arc::clone(&progress),
-        seams.events.clone(),
-        log_store.last_log_id().map_err(boxed(StartError::Log))?,
-    )
-    .map_err(boxed(StartError::State))?;
+    let reported = log_store.last_log_id().map_err(boxed(StartError::Log))?;
+    let machine =
+        Applier::over(state.clone(), Arc::clone(&progress), seams.events.clone(), reported)
+            .and_then(|applier| {
+                StateMachine::start(state.clone(), sync_log, applier.watched_by(watch))
+            })
+            .map_err(boxed(StartError::State))?;
     let space = Space::default();
     // The free space has not been measured yet.
     space.free.store(u64::MAX, Ordering::Relaxed);

@@ -21,7 +21,6 @@ use jeton_core::level::Level;
 use jeton_core::machine::Meta;
 use jeton_core::reply::{Event, LeaseNotice, LoginEvent};
 use jeton_storage::background::{self, let_others_first};
-use jeton_storage::log::RaftLog;
 use jeton_storage::state::{Marker, State, StateError};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
@@ -29,7 +28,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::applier::{Applier, Chunk, Job};
-use crate::progress::Progress;
 use crate::snapshot::{self, SnapshotBuilder, SnapshotFile};
 use crate::types::{
     FormError, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
@@ -246,32 +244,12 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Starts the applying thread over an open state. Events up to `reported` were sent before the
-    /// last restart.
+    /// Starts the applying thread over an open state. `synced` waits for the log: rows must never
+    /// be ahead of it.
     ///
     /// # Errors
-    /// If the state's marker was written by another program version, or no thread can be started.
-    pub(crate) fn start(
-        state: State,
-        log: RaftLog,
-        progress: Arc<Progress>,
-        events: Option<Arc<dyn EventSink>>,
-        reported: Option<LogId>,
-    ) -> io::Result<Self> {
-        let synced = Arc::new(move |index| log.wait_synced(index).map_err(Into::into));
-        Self::start_synced(state, synced, progress, events, reported)
-    }
-
-    /// As [`Self::start`], with any function that waits for the log: rows must never be ahead of
-    /// it.
-    pub(crate) fn start_synced(
-        state: State,
-        synced: SyncLog,
-        progress: Arc<Progress>,
-        events: Option<Arc<dyn EventSink>>,
-        reported: Option<LogId>,
-    ) -> io::Result<Self> {
-        let applier = Applier::over(state.clone(), progress, events, reported)?;
+    /// If no thread can be started.
+    pub(crate) fn start(state: State, synced: SyncLog, applier: Applier) -> io::Result<Self> {
         Ok(Self { jobs: Jobs::start(applier)?, state, synced })
     }
 

@@ -17,8 +17,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
+use crate::applier::Applier;
 use crate::log_store::LogStore;
-use crate::progress::Progress;
 use crate::state_machine::{MarkerForm, StateMachine};
 use crate::types::{Entry, Payload, Proposal, TypeConfig, log_id};
 
@@ -45,14 +45,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder {
         let (state, _) = State::open(disk, &state_dir, options).unwrap();
         // The suite applies entries that it never appends, so the state machine can't wait for the
         // log.
-        let machine = StateMachine::start_synced(
-            state.clone(),
-            Arc::new(|_| Ok(())),
-            Arc::new(Progress::default()),
-            None,
-            None,
-        )
-        .unwrap();
+        let applier = Applier::over(state.clone(), Arc::default(), None, None).unwrap();
+        let machine = StateMachine::start(state.clone(), Arc::new(|_| Ok(())), applier).unwrap();
         let checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
         Ok(((checkpointer, dir), LogStore::new(log).unwrap(), machine))
     }

@@ -6,6 +6,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use jeton_core::ids::ClusterId;
+use jeton_storage::background;
 use jeton_storage::data_dir::{DataDir, Incarnation};
 use jeton_storage::log::{LogOptions, LogState, RaftLog};
 use jeton_storage::ownership::Parts;
@@ -13,13 +15,23 @@ use jeton_storage::state::{State, StateOptions};
 
 use crate::config::{NodeConfig, Seams};
 use crate::errors::StartError;
+use crate::skipped::SkippedCommands;
 use crate::start::boxed;
+use crate::suspects::ApplyWatch;
 use crate::worker;
 
 /// An open log and an open state.
 pub(crate) struct Stores {
     pub(crate) log: RaftLog,
     pub(crate) state: State,
+}
+
+/// Stores that belong to this node, with the commands that it skips and the watch over the others.
+pub(crate) struct ClaimedStores {
+    pub(crate) stores: Stores,
+    pub(crate) skipped: SkippedCommands,
+    /// `None` in a simulation, which has no threads.
+    pub(crate) watch: Option<Arc<ApplyWatch>>,
 }
 
 /// Opens both, and refuses them if they don't belong to this node.
@@ -70,18 +82,26 @@ pub(crate) async fn open(
 impl Stores {
     /// Durably marks log and state as this node's. Only from then on may the node vote.
     pub(crate) async fn claim(
-        &self,
+        self,
         config: &NodeConfig,
         dir: &Arc<DataDir>,
-    ) -> Result<(), StartError> {
+        cluster: ClusterId,
+    ) -> Result<ClaimedStores, StartError> {
         let mut fresh = [0; 16];
         getrandom::fill(&mut fresh)
             .map_err(|error| StartError::Thread(std::io::Error::other(error)))?;
-        let (log, dir) = (self.log.clone(), Arc::clone(dir));
+        let (dir, wanted) = (Arc::clone(dir), config.skip_commands.clone());
+        let is_watched = !background::is_simulated();
         let (log_dir, state_dir) = (log_dir(config), state_dir(config));
         let claim = move || {
             let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
-            parts.claim(&log, Incarnation(fresh)).map_err(boxed(StartError::Ownership))
+            parts.claim(&self.log, Incarnation(fresh)).map_err(boxed(StartError::Ownership))?;
+            let applied = self.state.marker().map(|marker| marker.index);
+            let skipped = SkippedCommands::open(&dir, cluster, &wanted, &self.log, applied)?;
+            let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied);
+            let watch = is_watched.then(|| ApplyWatch::start(&dir, cluster, replay_upto));
+            let watch = watch.transpose().map_err(StartError::Thread)?;
+            Ok(ClaimedStores { stores: self, skipped, watch })
         };
         worker::run("jeton-claim", claim).await.map_err(StartError::Thread)?
     }

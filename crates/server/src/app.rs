@@ -641,6 +641,7 @@ fn node_config(config: &Config, client_addr: SocketAddr, peer_addr: SocketAddr) 
     node.join = config.join.clone();
     let others = config.other_clusters.iter();
     node.other_clusters = others.filter_map(|id| config::cluster_id(id)).collect();
+    node.skip_commands = config.skip_commands.iter().filter_map(|id| id.parse().ok()).collect();
     node.timers = config.timers();
     node.clock_skew_max = Duration::from_millis(config.clock_skew_max_ms);
     node.state_memory_bytes = match config.state_memory_bytes {

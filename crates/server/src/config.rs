@@ -395,6 +395,11 @@ settings! {
     /// sent answers. Default 8192, 1 to 1000000.
     pipeline_outstanding_max: usize = 8_192;
 
+    /// Commands that this node never applies, because they stop every node: their ids, as the log
+    /// prints them. Set the same on all nodes. Default []. A node remembers them for good, and
+    /// their changes are lost. See "A command stops every node" in docs/operations.md.
+    skip_commands: Vec<String> = Vec::new();
+
     /// For chaos tests only, never in production: a file with the error of this node's wall clock,
     /// as a whole number of milliseconds. Positive: it is ahead; negative: behind. The file is read
     /// each time the clock is read. If it is missing or contains anything else, the error is 0.

@@ -138,6 +138,15 @@ impl Cluster {
         at: usize,
         adjust: impl Fn(&mut Seams),
     ) -> Result<(), StartError> {
+        self.try_restart_adjusted(at, |_, seams| adjust(seams)).await
+    }
+
+    /// The same with other settings, too.
+    pub async fn try_restart_adjusted(
+        &mut self,
+        at: usize,
+        adjust: impl Fn(&mut NodeConfig, &mut Seams),
+    ) -> Result<(), StartError> {
         self.nodes[at].shutdown().await;
         let mut config = self.places[at].config();
         config.bootstrap_expect = self.places.len();
@@ -145,7 +154,7 @@ impl Cluster {
         let until = deadline();
         self.nodes[at] = loop {
             let mut seams = self.places[at].seams(None);
-            adjust(&mut seams);
+            adjust(&mut config, &mut seams);
             match Node::start(config.clone(), seams).await {
                 Ok(node) => break node,
                 // The old one's last task may hold the directory for a moment longer.

@@ -21,5 +21,6 @@ mod recover;
 mod regions;
 mod rotation;
 mod single;
+mod skipping;
 mod time;
 mod tls;

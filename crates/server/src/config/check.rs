@@ -6,8 +6,8 @@ use std::fmt;
 use jeton_core::hex;
 use jeton_core::ids::ClusterId;
 use jeton_core::ip::{IpRange, with_brackets};
-use jeton_raft::has_place;
 use jeton_raft::resolver::{SERVICE, stand_for_all};
+use jeton_raft::{CommandId, has_place};
 use jeton_tls::Mode;
 
 use super::{Config, ConfigError, MIB};
@@ -70,6 +70,11 @@ impl Config {
         for range in &self.trusted_proxies {
             if let Err(problem) = range.trim().parse::<IpRange>() {
                 faults.add("trusted_proxies", format!("names \"{range}\", which is {problem}"));
+            }
+        }
+        for id in &self.skip_commands {
+            if let Err(problem) = id.parse::<CommandId>() {
+                faults.add("skip_commands", format!("names \"{id}\", which {problem}"));
             }
         }
         let hosts = self.receiver_hosts.iter().filter_map(|host| calling::problem(host));

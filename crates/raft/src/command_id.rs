@@ -1,0 +1,151 @@
+//! How a node's log and an operator name one command of the Raft log.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jeton_core::codec::Needs;
+use jeton_core::command::{Command, Operation};
+use jeton_core::digest::row_digest;
+use jeton_core::ids::{ClusterId, TenantId};
+
+use crate::types::{LogId, NodeId, log_id};
+
+/// Names one command of one cluster, as `INDEX-PLACE-TERM-LEADER-CHECK`.
+///
+/// Index, term and leader identify an entry for ever. The check digits cover these numbers, the
+/// place and the cluster's id. So a mistyped id names no other command, and none of the future.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CommandId {
+    /// The index of its entry.
+    pub index: u64,
+    /// Its place in the entry, from 0.
+    pub place: usize,
+    /// The term of its entry.
+    pub term: u64,
+    leader: NodeId,
+    check: u32,
+}
+
+/// A text that doesn't have the form of a [`CommandId`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "is not the id of a command: copy the value of `command` from a node's log, such as \
+     \"4711-3-2-1-9f2c41d0\""
+)]
+pub struct NoCommandId;
+
+impl CommandId {
+    pub(crate) fn new(cluster: ClusterId, entry: LogId, place: usize) -> Self {
+        let (index, leader) = (entry.index(), entry.committed_leader_id());
+        let (term, leader) = (leader.term, leader.node_id);
+        let numbers = [index, place as u64, term, leader].map(u64::to_be_bytes).concat();
+        Self { index, place, term, leader, check: row_digest(&cluster.0, &numbers) as u32 }
+    }
+
+    pub(crate) fn entry(&self) -> LogId {
+        log_id(self.term, self.leader, self.index)
+    }
+
+    /// Whether a node of this cluster has printed exactly this id.
+    pub(crate) fn belongs_to(&self, cluster: ClusterId) -> bool {
+        *self == Self::new(cluster, self.entry(), self.place)
+    }
+}
+
+impl fmt::Display for CommandId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { index, place, term, leader, check } = self;
+        write!(f, "{index}-{place}-{term}-{leader}-{check:08x}")
+    }
+}
+
+impl FromStr for CommandId {
+    type Err = NoCommandId;
+
+    fn from_str(text: &str) -> Result<Self, NoCommandId> {
+        let parts: Vec<&str> = text.trim().split('-').collect();
+        let [index, place, term, leader, check] = parts[..] else { return Err(NoCommandId) };
+        let parsed = || {
+            Some(Self {
+                index: index.parse().ok()?,
+                place: place.parse().ok()?,
+                term: term.parse().ok()?,
+                leader: leader.parse().ok()?,
+                check: u32::from_str_radix(check, 16).ok()?,
+            })
+        };
+        parsed().ok_or(NoCommandId)
+    }
+}
+
+/// What may be logged about a command: no secrets, no names of keys, no personal data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommandSummary {
+    /// The command's id.
+    pub id: CommandId,
+    /// The name of its operation.
+    pub operation: &'static str,
+    /// Its tenant; `None` for maintenance and administration.
+    pub tenant: Option<TenantId>,
+    /// Its size in the entry.
+    pub bytes: usize,
+    /// See [`Operation::may_revoke`].
+    pub may_revoke: bool,
+}
+
+impl CommandSummary {
+    pub(crate) fn of(id: CommandId, command: &Command) -> Self {
+        let tenant = match &command.operation {
+            Operation::EraseSubject(erasure) => Some(erasure.tenant.clone()),
+            _ => command.tenant.clone(),
+        };
+        let (operation, may_revoke) = (command.operation.name(), command.operation.may_revoke());
+        Self { id, operation, tenant, bytes: Needs::of(command).bytes, may_revoke }
+    }
+
+    /// Logs a message about the command.
+    pub(crate) fn log(&self, message: fmt::Arguments<'_>) {
+        let Self { id, operation, tenant, bytes, may_revoke } = self;
+        let CommandId { index, term, place, .. } = id;
+        let tenant = tenant.as_ref().map(TenantId::as_str);
+        tracing::error!(
+            command = %id, index, term, place, operation, tenant, bytes, may_revoke, "{message}"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: ClusterId = ClusterId([7; 16]);
+
+    /// Ids are kept in data directories and in settings.
+    #[test]
+    fn an_id_keeps_its_text() {
+        let id = CommandId::new(CLUSTER, log_id(2, 1, 4711), 3);
+        assert_eq!(id.to_string(), "4711-3-2-1-7128bb47");
+        assert_eq!(id.to_string().parse(), Ok(id));
+        assert!(id.belongs_to(CLUSTER));
+        assert!(!id.belongs_to(ClusterId([8; 16])));
+    }
+
+    #[test]
+    fn no_wrong_missing_or_added_character_gives_another_command() {
+        let id = CommandId::new(CLUSTER, log_id(12, 3, 4711), 30);
+        let text = id.to_string();
+        for at in 0..text.len() {
+            let (before, from, after) = (&text[..at], &text[at..], &text[at + 1..]);
+            let typed = "0123456789abcdef-"
+                .chars()
+                .flat_map(|c| [format!("{before}{c}{after}"), format!("{before}{c}{from}")]);
+            for typo in typed.chain([format!("{before}{after}")]) {
+                let other = typo.parse::<CommandId>().ok().filter(|other| *other != id);
+                assert!(other.is_none_or(|other| !other.belongs_to(CLUSTER)), "{typo}");
+            }
+        }
+        for text in ["", "4711", "4711-3", "1-2-3-4-5-6", "1-2-3-4-xyz"] {
+            assert_eq!(text.parse::<CommandId>(), Err(NoCommandId), "{text}");
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! A command stops the nodes that apply it, and an operator skips it.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use jeton_core::command::{Command, EraseSubject, Operation, RevokeFamily};
+use jeton_core::ids::{Position, SubjectId};
+use jeton_core::reply::{Event, Refusal};
+use jeton_raft::inspect::{CommandSeen, Inspection};
+use jeton_raft::offline::OperatorKeys;
+use jeton_raft::{CommandId, Consistency, EventSink, Health, Node, StartError};
+use parking_lot::RwLock;
+
+use crate::harness::{
+    Cluster, Family, command, deadline, family, insist, new_family, pause, read, tenant,
+};
+
+/// Panics in the middle of each erasure, as a faulty rule would, once the lock is free. Unlike a
+/// planted fault it belongs to single nodes, so others can survive.
+#[derive(Default)]
+struct FatalErasures(RwLock<()>);
+
+impl EventSink for FatalErasures {
+    fn event(&self, event: Event) {
+        if event.erases {
+            drop(self.0.read());
+            panic!("this test makes erasures panic");
+        }
+    }
+}
+
+/// Would revoke all families of these tests.
+fn erasure() -> Command {
+    let subject = SubjectId::new("alice").unwrap();
+    let erase = EraseSubject { tenant: tenant(), subject, place: None, rows_max: 100 };
+    Command { tenant: None, request: None, operation: Operation::EraseSubject(Box::new(erase)) }
+}
+
+fn revocation(family: &Family) -> Command {
+    command(Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None }))
+}
+
+/// Submits commands at one moment, and waits until their entry is committed.
+async fn commit(node: &Node, commands: Vec<Command>) {
+    let (before, until) = (node.status().last_log, deadline());
+    let proposer = node.clone();
+    tokio::spawn(async move {
+        join_all(commands.into_iter().map(|command| proposer.propose(command, until))).await
+    });
+    while node.status().committed <= before {
+        pause(until).await;
+    }
+}
+
+fn named_in(words: &str) -> CommandId {
+    let id = words.split_whitespace().find_map(|word| word.parse().ok());
+    id.unwrap_or_else(|| panic!("no command is named: {words}"))
+}
+
+/// The command that a node names when it stops.
+async fn stopped_at(node: &Node) -> CommandId {
+    let until = deadline();
+    loop {
+        if let Health::Failed(why) = node.status().health {
+            return named_in(&why);
+        }
+        pause(until).await;
+    }
+}
+
+async fn restart(
+    cluster: &mut Cluster,
+    at: usize,
+    events: Option<Arc<dyn EventSink>>,
+    skip: &[CommandId],
+) -> Result<(), StartError> {
+    let adjust = |config: &mut jeton_raft::NodeConfig, seams: &mut jeton_raft::Seams| {
+        (config.skip_commands, seams.events) = (skip.to_vec(), events.clone());
+    };
+    cluster.try_restart_adjusted(at, adjust).await
+}
+
+async fn is_revoked(node: &Node, family: &Family) -> bool {
+    node.wait_ready(deadline()).await.unwrap();
+    match insist(node, family.rotate().0).await.outcome {
+        Err(Refusal::Revoked(_)) => true,
+        outcome => outcome.map(|_| false).unwrap(),
+    }
+}
+
+/// Waits until all nodes have a digest at one position after `after`, and compares them.
+async fn assert_equal_digests(nodes: &[Node], after: Position) {
+    let until = deadline();
+    loop {
+        let newest = nodes.iter().map(|node| node.status().digests.last().copied());
+        let newest: Vec<_> = newest.flatten().filter(|(at, _)| *at > after).collect();
+        if newest.len() == nodes.len() && newest.iter().all(|(at, _)| *at == newest[0].0) {
+            return assert!(newest.iter().all(|digest| *digest == newest[0]), "{newest:?}");
+        }
+        pause(until).await;
+    }
+}
+
+/// On one thread, so that commands that are submitted together share an entry.
+#[tokio::test]
+#[allow(clippy::await_holding_lock, reason = "only the applying threads wait for it")]
+async fn only_the_skipped_commands_are_lost_on_every_member_and_in_offline_tools() {
+    let fault = Arc::new(FatalErasures::default());
+    let fatal = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
+    let mut cluster = Cluster::start_adjusted(3, |_, config, seams| {
+        (config.runtime_threads, seams.events) = (0, fatal());
+        config.digest_every = std::time::Duration::ZERO;
+        config.sweep_every = std::time::Duration::ZERO;
+    })
+    .await;
+    let leader = cluster.leader().await;
+    let (follower, down) = ((leader + 1) % 3, (leader + 2) % 3);
+    let node = cluster.nodes[leader].clone();
+    let until = deadline();
+    while node.status().level < jeton_core::level::Level::KNOWN {
+        pause(until).await;
+    }
+    let (kept, beside, later) =
+        (family(&node).await, new_family(&node).await, new_family(&node).await);
+    let (before, after) = (Family::new(), Family::new());
+    cluster.nodes[down].shutdown().await;
+
+    let held = fault.0.write();
+    let entry = vec![before.create(), erasure(), after.create(), erasure(), revocation(&beside)];
+    commit(&node, entry).await;
+    commit(&node, vec![revocation(&later)]).await;
+    drop(held);
+    let first = stopped_at(&node).await;
+    assert_eq!(stopped_at(&cluster.nodes[follower]).await, first);
+
+    // A start names the command again, and refuses an id that names its neighbour.
+    let stopped = restart(&mut cluster, leader, fatal(), &[]).await.unwrap_err();
+    assert_eq!(named_in(&stopped.to_string()), first);
+    let mut typo = first;
+    typo.place += 1;
+    let refused = restart(&mut cluster, leader, fatal(), &[first, typo]).await.unwrap_err();
+    assert!(refused.to_string().contains("mistyped"), "{refused}");
+    let stopped = restart(&mut cluster, leader, fatal(), &[]).await.unwrap_err();
+    assert_eq!(named_in(&stopped.to_string()), first, "a refused setting skips nothing");
+
+    let stopped = restart(&mut cluster, leader, fatal(), &[first]).await.unwrap_err();
+    let second = named_in(&stopped.to_string());
+    assert!(second.index == first.index && second.place > first.place, "{first}, {second}");
+
+    // Offline tools skip what the directory skips: they apply only the second erasure.
+    let (dir, scratch) = (cluster.places[leader].config().data_dir, tempfile::tempdir().unwrap());
+    let mut inspection = loop {
+        match Inspection::open(&dir, scratch.path(), &OperatorKeys::default()) {
+            Ok(inspection) => break inspection,
+            Err(_) => pause(until).await,
+        }
+    };
+    let mut listed = Vec::new();
+    let list = |CommandSeen { summary, is_skipped, revoked }| {
+        listed.push((summary, is_skipped, revoked));
+        true
+    };
+    inspection.commands(first.index, first.index + 1, list).unwrap();
+    assert_eq!(listed.len(), 5, "one entry has all commands");
+    let (summary, is_skipped, revoked) = &listed[first.place];
+    assert_eq!((summary.id, summary.operation, is_skipped), (first, "erase_subject", &true));
+    assert_eq!((&summary.tenant, summary.may_revoke), (&Some(tenant()), true));
+    assert_eq!(revoked.as_deref(), Some(r#"{"subject":"alice"}"#));
+    assert_eq!(listed.iter().filter(|(_, is_skipped, _)| *is_skipped).count(), 1);
+    inspection.replay().unwrap();
+    let in_feed = inspection.count().unwrap().kinds["feed"].rows;
+    assert_eq!(in_feed, 2, "a revocation and one erasure, which leaves nothing to revoke");
+
+    // The first id is remembered. The member that was down needs no setting.
+    restart(&mut cluster, leader, fatal(), &[second]).await.unwrap();
+    restart(&mut cluster, follower, fatal(), &[first, second]).await.unwrap();
+    restart(&mut cluster, down, fatal(), &[]).await.unwrap();
+    let node = &cluster.nodes[down];
+    for family in [&beside, &later] {
+        assert!(is_revoked(node, family).await);
+    }
+    assert!(!is_revoked(node, &kept).await);
+    let created = async |family| read(node, family, Consistency::Linearizable).await.unwrap();
+    let places = listed.iter().filter(|(summary, ..)| summary.operation == "create_family");
+    let positions = places.map(|(summary, ..)| {
+        Position::new(0, jeton_core::ids::LogIndex(first.index), summary.id.place)
+    });
+    let found = [created(&before).await.created, created(&after).await.created];
+    assert_eq!(positions.collect::<Vec<_>>(), found);
+    assert_equal_digests(&cluster.nodes, found[1]).await;
+
+    // It has applied the entry without the commands, so it accepts the setting later.
+    restart(&mut cluster, down, fatal(), &[first, second]).await.unwrap();
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[allow(clippy::await_holding_lock, reason = "only the applying threads wait for it")]
+async fn a_member_that_has_applied_the_command_refuses_the_setting_and_is_fenced_without_it() {
+    const SURVIVOR: usize = 2;
+    let fault = Arc::new(FatalErasures::default());
+    let fatal = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
+    let mut cluster =
+        Cluster::start_seamed(3, |at, seams| seams.events = fatal().filter(|_| at != SURVIVOR))
+            .await;
+    let (survivor, until) = (cluster.nodes[SURVIVOR].clone(), deadline());
+    while survivor.status().level < jeton_core::level::Level::KNOWN {
+        pause(until).await;
+    }
+    let alices = family(&survivor).await;
+    let held = fault.0.write();
+    commit(&survivor, vec![erasure()]).await;
+    let erased = |view: &jeton_storage::state::View<'_>, meta: &jeton_core::machine::Meta| {
+        jeton_core::read::family(view, meta.clock, &tenant(), alices.id)
+    };
+    while survivor.ask(erased).unwrap().is_ok_and(|family| family.dead.is_none()) {
+        pause(until).await;
+    }
+    let erased_by = survivor.status().position.0 >> Position::PLACE_BITS;
+    while cluster.nodes.iter().any(|node| node.status().committed < erased_by) {
+        pause(until).await;
+    }
+    drop(held);
+    let id = stopped_at(&cluster.nodes[0]).await;
+
+    let refused = restart(&mut cluster, SURVIVOR, None, &[id]).await.unwrap_err().to_string();
+    assert!(refused.contains("already applied") && refused.contains("replace"), "{refused}");
+    for at in 0..SURVIVOR {
+        restart(&mut cluster, at, fatal(), &[id]).await.unwrap();
+    }
+    restart(&mut cluster, SURVIVOR, None, &[]).await.unwrap();
+    let until = deadline();
+    while !matches!(cluster.nodes[SURVIVOR].status().health, Health::Fenced(_)) {
+        pause(until).await;
+    }
+    assert!(!is_revoked(&cluster.nodes[0], &alices).await);
+    cluster.stop().await;
+}

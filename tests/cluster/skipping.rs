@@ -1,0 +1,169 @@
+//! The latest release commits a Redis transaction for which no node has the memory. This build
+//! names it, and the commands of the manual bring the cluster back.
+//!
+//! Only release 0.2.0 accepts such a transaction. Without `JETON_RELEASED_LATEST`, or without
+//! `prlimit`, the test prints that it is skipped.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use jeton_client::{Check, Cut, RedisConnection, Validation};
+use jeton_core::ids::TenantId;
+use jeton_core::reply::KeyAnswer;
+use jeton_harness::cluster::{Cluster, ClusterSpec};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::tls::shell;
+use crate::upgrades::named;
+use crate::world::{COME_UP, PATIENCE, TENANT, World, binary, risen};
+
+const MEMORY_BYTES: u64 = 500_000_000;
+const POLL: Duration = Duration::from_millis(25);
+/// The id in the manual's examples.
+const EXAMPLE: &str = "4711-3-2-1-9f2c41d0";
+
+/// The block of the manual's section that begins with these words.
+fn block(begins: &str) -> Result<String> {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
+    let page = std::fs::read_to_string(page)?;
+    let section = page.split("\n## ").find(|it| it.starts_with("A command stops every node"));
+    let mut blocks = section.context("the page has no such section")?.split("\n\n    ").skip(1);
+    let block = blocks.find(|block| block.starts_with(begins)).context("no such block")?;
+    Ok(block.split("\n\n").next().unwrap_or_default().to_owned())
+}
+
+/// A program that runs `binary` with little memory.
+fn capped(binary: &Path, script: PathBuf) -> Result<PathBuf> {
+    let run = format!("exec prlimit --data={MEMORY_BYTES} --core=0 {}", binary.display());
+    std::fs::write(&script, format!("#!/bin/sh\n{run} \"$@\"\n"))?;
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
+    Ok(script)
+}
+
+/// Waits until most nodes have ended by themselves, and kills the other one. It may never learn
+/// that the entry is committed.
+async fn majority_ends(cluster: &mut Cluster) -> Result<()> {
+    let deadline = Instant::now() + COME_UP;
+    while (0..3).filter(|node| cluster.process(*node).is_running()).count() > 1 {
+        ensure!(Instant::now() < deadline, "nodes still run: {}", cluster.process(0).log_tail(9));
+        sleep(POLL).await;
+    }
+    let left: Vec<usize> = (0..3).filter(|node| cluster.process(*node).is_running()).collect();
+    cluster.kill_together(&left).await.map(drop)
+}
+
+async fn redis(cluster: &Cluster, node: usize) -> Result<RedisConnection> {
+    let config = cluster.config(vec![cluster.endpoints()[node].clone()]);
+    Ok(RedisConnection::log_in(&config, &TenantId::new(TENANT)?).await?)
+}
+
+#[tokio::test]
+async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> Result<()> {
+    let Some(latest) = named("JETON_RELEASED_LATEST") else { return Ok(()) };
+    let home = tempfile::tempdir()?;
+    let dir = home.path();
+    if shell(dir, "command -v prlimit").await.is_err() {
+        println!("NOT RUN: there is no prlimit");
+        return Ok(());
+    }
+    let (old, new) = (capped(&latest, dir.join("old"))?, capped(&binary()?, dir.join("new"))?);
+    let (settings, key) = (dir.join("jeton.toml"), dir.join("disk.key"));
+    std::fs::write(&key, "aTLbQm0R1rV9wq3cJ8yXe5uKfNhZs7Pd2GvB4oWiE6M=")?;
+    let keys = format!("file:{}", key.display());
+    let text = format!("state_memory_bytes = 50000000\nencryption_keys = [\"{keys}\"]\n");
+    std::fs::write(&settings, text)?;
+    let flags = vec!["--config".into(), settings.clone().into()];
+    let mut world = World::start(ClusterSpec { flags, ..ClusterSpec::small(old, 3) }).await?;
+
+    let kept = world.families("alice", 1).await?.remove(0);
+    let revoked = world.families("mallory", 1).await?.remove(0);
+    world.tenant()?.revoke_where(Cut::of_subject("mallory"), PATIENCE).await?;
+    let mut app = redis(&world.cluster, world.cluster.leader(PATIENCE).await?).await?;
+    let words = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
+    // The level with keys may not be in force yet.
+    let set = [words(&["SET", "template", &"x".repeat(250_000)])];
+    let stored = async {
+        while matches!(app.ask(&set).await?[..], [KeyAnswer::Error(_)]) {
+            sleep(POLL).await;
+        }
+        anyhow::Ok(())
+    };
+    timeout(PATIENCE, stored).await??;
+    let mut transaction = vec![words(&["MULTI"])];
+    transaction.extend((0..9_000).map(|n| words(&["COPY", "template", &n.to_string()])));
+    transaction.push(words(&["EXEC"]));
+    // The node ends before it answers, or reports that the outcome is unknown.
+    let answer = app.ask(&transaction).await.map(|mut answers| answers.pop());
+    ensure!(matches!(answer, Err(_) | Ok(Some(KeyAnswer::Error(_)))), "the nodes had the memory");
+    let cluster = &mut world.cluster;
+    majority_ends(cluster).await?;
+
+    (0..3).try_for_each(|node| cluster.upgrade(node, &new))?;
+    majority_ends(cluster).await?;
+    // If the watching thread was too late, the next start names the command.
+    (0..3).try_for_each(|node| cluster.restart(node))?;
+    majority_ends(cluster).await?;
+    let logs = format!("journalctl() {{ cat {}/node-*/log; }}\n", cluster.dir().display());
+    let lines = shell(dir, &format!("{logs}{}", block("journalctl")?)).await?;
+    println!("{lines}");
+    let line = lines.lines().last().unwrap_or_default();
+    let id = line.split_whitespace().find_map(|word| word.strip_prefix("command="));
+    let id = id.with_context(|| format!("no id in {line}"))?;
+    let fields = ["index=", "term=", "place=", "operation=\"run_keys\"", "tenant=\"acme\""];
+    ensure!(fields.iter().all(|field| line.contains(field)), "{line}");
+    ensure!(!lines.contains("template"), "the name of a key: {lines}");
+
+    // The nodes share their settings, and the test stops and starts them itself.
+    let skip = block("sed")?.replace(EXAMPLE, id);
+    let skip = skip.replace("/etc/jeton.toml", &settings.display().to_string());
+    shell(dir, &format!("systemctl() {{ :; }}\n{skip}")).await?;
+    (0..3).try_for_each(|node| cluster.restart(node))?;
+    cluster.wait_ready(COME_UP).await?;
+    risen(cluster).await?;
+    let endpoints = format!("export JETON_ENDPOINTS={}\n", cluster.endpoints().join(","));
+    let (check, deadline) = (endpoints + &block("jeton cluster check")?, Instant::now() + PATIENCE);
+    while let Err(error) = shell(dir, &check).await {
+        ensure!(Instant::now() < deadline, "{error:#}");
+        sleep(POLL).await;
+    }
+    let lines = shell(dir, &format!("{logs}journalctl | grep 'skips a command'")).await?;
+    ensure!(lines.contains(id) && lines.contains("repeat that"), "{lines}");
+
+    // A kill makes the next start apply the entry again, and the setting is gone by then.
+    cluster.kill_together(&[0, 1, 2]).await?;
+    shell(dir, "sed -i '/^skip_commands/d' jeton.toml").await?;
+    let index = id.split('-').next().unwrap_or_default();
+    let inspect = block("jeton inspect")?.replace("4711", index);
+    let inspect = inspect.replace("/var/lib/jeton", &cluster.data_dir(0).display().to_string());
+    let listed = shell(dir, &format!("{inspect} --encryption-keys {keys}")).await?;
+    ensure!(listed.lines().any(|it| it.starts_with(id) && it.ends_with("skipped")), "{listed}");
+    (0..3).try_for_each(|node| cluster.restart(node))?;
+    cluster.wait_ready(COME_UP).await?;
+
+    for node in 0..3 {
+        let tenant = world.tenant_on(node)?;
+        for (family, is_active) in [(&kept, true), (&revoked, false)] {
+            let read = tenant.validate(&family.token, Check::new(), PATIENCE).await?;
+            ensure!(matches!(read, Validation::Active(_)) == is_active, "node {node}: {read:?}");
+        }
+        let exists = [words(&["EXISTS", "template"]), words(&["EXISTS", "0", "8999"])];
+        let found = redis(&world.cluster, node).await?.ask(&exists).await?;
+        ensure!(found == [KeyAnswer::Int(1), KeyAnswer::Int(0)], "{found:?}");
+    }
+    let after = world.families("bob", 1).await?[0].position;
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let mut newest = Vec::new();
+        for node in 0..3 {
+            let status = world.cluster.status(node).await.ok();
+            newest.extend(status.and_then(|status| status.digests.into_iter().max()));
+        }
+        if newest.len() == 3 && newest.iter().all(|it| it.0 > after && *it == newest[0]) {
+            return world.cluster.stop_all(PATIENCE).await;
+        }
+        ensure!(Instant::now() < deadline, "the digests differ: {newest:?}");
+        sleep(POLL).await;
+    }
+}
