@@ -9,6 +9,7 @@ mod alone;
 mod backups;
 mod chaos;
 mod contended;
+mod costly;
 mod counts;
 mod crashes;
 mod curl;

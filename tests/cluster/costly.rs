@@ -1,0 +1,118 @@
+//! No caller can stop the cluster, or starve another.
+//!
+//! ```text
+//!  seed ─▶ kinds ─▶ requests ─▶ 32 connections ─▶ three nodes ◀─ bystander: revocations, a lock
+//!                                     └──────────────▶ report ◀───────┘
+//! ```
+//!
+//! One tenant sends the most expensive legal requests, one kind or a mix in each phase, to nodes
+//! under a memory cap. Another tenant, the bystander, logs users out meanwhile.
+//! `scripts/soak-costly` runs this for 20 minutes, and a slice of it is a test.
+
+mod api;
+mod bystander;
+mod connection;
+mod dice;
+mod kinds;
+mod nodes;
+mod phase;
+mod report;
+mod request;
+mod run;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+
+use self::kinds::Kind;
+use crate::world::binary;
+
+/// The tenant that sends expensive requests.
+const COSTLY: &str = "costly";
+/// The tenant that must not notice.
+const BYSTANDER: &str = "bystander";
+
+/// What a run does.
+struct Options {
+    seed: u64,
+    binary: PathBuf,
+    /// More flags for the nodes.
+    flags: Vec<String>,
+    /// The memory cap of each node.
+    memory_bytes: u64,
+    kinds: Vec<Kind>,
+    /// No phase begins after this time. Zero: each kind has one phase.
+    duration: Duration,
+    /// How long a phase repeats its requests. Zero: a slice, which stores little, and sends the
+    /// largest and the smallest requests once.
+    phase: Duration,
+    connections: usize,
+    revocations_per_s: u32,
+    /// How long a caller waits for a node that is silent.
+    patience: Duration,
+}
+
+impl Options {
+    fn is_slice(&self) -> bool {
+        self.phase.is_zero()
+    }
+}
+
+fn text(name: &str) -> String {
+    std::env::var(format!("JETON_COSTLY_{name}")).unwrap_or_default()
+}
+
+fn number(name: &str, default: u64) -> Result<u64> {
+    match &*text(name) {
+        "" => Ok(default),
+        given => given.parse().with_context(|| format!("{name} is {given}: give a whole number")),
+    }
+}
+
+fn options() -> Result<Options> {
+    Ok(Options {
+        seed: number("SEED", 1)?,
+        binary: match &*text("BINARY") {
+            "" => binary()?,
+            path => path.into(),
+        },
+        flags: text("FLAGS").split_whitespace().map(Into::into).collect(),
+        memory_bytes: number("MEGABYTES", 1_000)? * 1_000_000,
+        kinds: kinds::named(&text("KINDS"))?,
+        duration: Duration::from_secs(number("SECONDS", 20 * 60)?),
+        phase: Duration::from_secs(number("PHASE_SECONDS", 4)?.max(1)),
+        connections: number("CONNECTIONS", 32)?.max(1) as usize,
+        revocations_per_s: 50,
+        patience: Duration::from_secs(20),
+    })
+}
+
+#[tokio::test]
+async fn each_kind_of_costly_request_is_answered_or_refused_and_ends_no_node() -> Result<()> {
+    let report = run::run(&Options {
+        duration: Duration::ZERO,
+        phase: Duration::ZERO,
+        connections: 3,
+        revocations_per_s: 5,
+        patience: Duration::from_secs(60),
+        ..options()?
+    })
+    .await?;
+    println!("{report}");
+    let faults = [report.faults(), report.ineffective_kinds()].concat();
+    ensure!(faults.is_empty(), "{}", faults.join("\n"));
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "takes 20 minutes and an optimized binary: run scripts/soak-costly"]
+async fn soak() -> Result<()> {
+    let options = options()?;
+    let report = run::run(&options).await?;
+    println!("{report}");
+    let faults = [report.faults(), report.slow_revocations().into_iter().collect()].concat();
+    ensure!(faults.is_empty(), "seed {}:\n{}", options.seed, faults.join("\n"));
+    println!("No node ended, and the other tenant's revocations were fast enough.");
+    Ok(())
+}

@@ -1,0 +1,183 @@
+//! Calls of the API, written once in JSON, and encoded for each of its doors.
+
+use std::sync::LazyLock;
+
+use anyhow::{Context as _, Result};
+use jeton_wire::pb::v1;
+use prost::Message as _;
+use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
+use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor};
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
+use serde_json::{Value, json};
+
+use super::COSTLY;
+use super::connection::Outcome;
+use super::dice::Dice;
+use super::request::{FRESH_ID, Protocol, Request, Template};
+
+/// The default of `message_bytes_max`.
+pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// Operations in one message of a pipeline.
+pub const PIPELINE_OPERATIONS_MAX: usize = 1_024;
+/// Operations in one call of JSON.
+const BATCH_OPERATIONS_MAX: usize = 32;
+/// The deadline of each call. Nodes must answer by then, if only to say that it has passed.
+pub const DEADLINE_MS: u64 = 10_000;
+
+static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(jeton_wire::DESCRIPTORS).expect("the build has made the descriptors")
+});
+
+/// The method with this name, in any service.
+pub fn method(name: &str) -> Result<MethodDescriptor> {
+    let found = API.services().find_map(|it| it.methods().find(|method| method.name() == name));
+    found.with_context(|| format!("the API has no method {name}"))
+}
+
+/// A call of JSON with any body.
+pub fn json_request(method: &MethodDescriptor, body: &Template) -> Request {
+    let path = method.full_name().trim_start_matches("jeton.").replace('.', "/");
+    let headers = format!("Content-Type: application/json\r\nJeton-Deadline-Ms: {DEADLINE_MS}\r\n");
+    let request = Request::http(&format!("POST /{path}"), &headers, body);
+    Request { protocol: Protocol::Http(Some(method.clone())), ..request }
+}
+
+/// A method with its request.
+pub struct Call {
+    method: MethodDescriptor,
+    json: Template,
+    protobuf: Template,
+}
+
+impl Call {
+    /// Adds the tenant and a request id to `fields`, if the method has them.
+    pub fn new(name: &str, mut fields: Value) -> Result<Self> {
+        let method = method(name)?;
+        let id = json!(FRESH_ID);
+        let common = [("tenant", json!(COSTLY)), ("request", json!({"id": id})), ("requestId", id)];
+        for (name, value) in common {
+            if method.input().get_field_by_json_name(name).is_some() {
+                fields[name] = value;
+            }
+        }
+        let message = DynamicMessage::deserialize(method.input(), &fields);
+        let message = message.with_context(|| format!("no request of {name}"))?;
+        let protobuf = Template::new(message.encode_to_vec());
+        Ok(Self { method, json: Template::new(fields.to_string()), protobuf })
+    }
+
+    pub fn grpc(&self) -> Request {
+        let protocol = Protocol::Grpc(self.method.clone());
+        Request { protocol, template: self.protobuf.clone(), operations: 1 }
+    }
+
+    pub fn json(&self) -> Request {
+        json_request(&self.method, &self.json)
+    }
+
+    /// Its field in an operation of a pipeline, if it has one.
+    fn operation(&self) -> Option<FieldDescriptor> {
+        let (input, operation) =
+            (self.method.input(), API.get_message_by_name("jeton.v1.Operation")?);
+        operation.fields().find(|field| field.kind().as_message() == Some(&input))
+    }
+
+    /// One message of a pipeline that has this call `count` times, or as often as it fits.
+    pub fn pipeline(&self, count: usize) -> Result<Request> {
+        let field = self.operation().context("this method can't be in a pipeline")?;
+        let length = self.protobuf.bytes.len();
+        let count = count.min(MESSAGE_BYTES_MAX / (length + 20));
+        let heads = (0..count as u64).map(|tag| {
+            let operation = v1::Operation { tag, deadline_ms: DEADLINE_MS, ..Default::default() };
+            let head = [operation.encode_to_vec(), field_head(field.number(), length)].concat();
+            Template::fixed([field_head(1, head.len() + length), head].concat())
+        });
+        let heads: Vec<_> = heads.collect();
+        let template = Template::join(heads.iter().flat_map(|head| [head, &self.protobuf]));
+        Ok(Request { protocol: Protocol::Grpc(method("Pipeline")?), template, operations: count })
+    }
+
+    /// The same in one call of JSON.
+    fn batch(&self, field: &FieldDescriptor, count: usize) -> Result<Request> {
+        let count = count.min(MESSAGE_BYTES_MAX / (self.json.bytes.len() + 64));
+        let name = field.json_name();
+        let first = Template::fixed(format!(r#"{{"operations":[{{"{name}":"#));
+        let (next, end) = (Template::fixed(format!(r#"}},{{"{name}":"#)), Template::fixed("}]}"));
+        let others = (1..count).flat_map(|_| [&next, &self.json]);
+        let body = Template::join([&first, &self.json].into_iter().chain(others).chain([&end]));
+        Ok(Request { operations: count, ..json_request(&method("Pipeline")?, &body) })
+    }
+
+    /// The call at each door that has it, at most `together` times in one request. A slice takes
+    /// one of the doors.
+    pub fn at_all_doors(&self, dice: &Dice, together: usize) -> Result<Vec<Request>> {
+        let mut requests = vec![self.grpc(), self.json()];
+        if let Some(field) = self.operation() {
+            let together = dice.stock(together);
+            requests.push(self.pipeline(dice.near(together.min(PIPELINE_OPERATIONS_MAX)))?);
+            if !["List", "Find"].iter().any(|listing| self.method.name().starts_with(listing)) {
+                requests.push(self.batch(&field, together.min(BATCH_OPERATIONS_MAX))?);
+            }
+        }
+        if dice.is_slice {
+            requests = vec![requests.swap_remove(dice.below(requests.len()))];
+        }
+        Ok(requests)
+    }
+}
+
+/// What stands before a field of this many bytes.
+pub fn field_head(number: u32, length: usize) -> Vec<u8> {
+    let mut head = Vec::new();
+    encode_key(number, WireType::LengthDelimited, &mut head);
+    encode_varint(length as u64, &mut head);
+    head
+}
+
+/// The fields of an encoded message that are messages or texts, with their numbers.
+pub fn fields(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        loop {
+            // The API has no numbers of a fixed width.
+            let ((number, kind), value) = (decode_key(&mut bytes).ok()?, decode_varint(&mut bytes));
+            if kind == WireType::LengthDelimited {
+                return Some((number, bytes.split_off(..value.ok()? as usize)?));
+            }
+        }
+    })
+}
+
+/// The worst refusal or failure in a response. It decodes nothing else, because answers are large.
+pub fn outcome_of(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
+    let outcomes = fields(bytes).filter_map(|(number, bytes)| {
+        let field = message.get_field(number)?;
+        let kind = field.kind();
+        let inner = kind.as_message()?;
+        match (field.name(), inner.name()) {
+            ("failure", _) => Some(Outcome::of_failure(&v1::Failure::decode(bytes).ok()?.into())),
+            ("refusal", _) => {
+                let refusal = v1::Refusal::decode(bytes).ok()?;
+                Some(Outcome::of_refusal(refusal.code().as_str_name(), &refusal.limit))
+            }
+            ("results" | "stopped" | "answer", _) => Some(outcome_of(inner, bytes)),
+            (_, name) if name.ends_with("Response") => Some(outcome_of(inner, bytes)),
+            _ => None,
+        }
+    });
+    outcomes.max().unwrap_or(Outcome::Answered)
+}
+
+/// The same for a response in JSON.
+pub fn outcome_of_json(response: &Value) -> Outcome {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let outcomes = response.as_object().into_iter().flatten().map(|(name, value)| match &**name {
+        "failure" => Outcome::of_reason(&text(&value["reason"]), &text(&value["message"])),
+        "refusal" => Outcome::of_refusal(&text(&value["code"]), &text(&value["limit"])),
+        "results" => {
+            let results = value.as_array().into_iter().flatten();
+            results.map(outcome_of_json).max().unwrap_or(Outcome::Answered)
+        }
+        _ => outcome_of_json(value),
+    });
+    outcomes.max().unwrap_or(Outcome::Answered)
+}

@@ -1,0 +1,193 @@
+//! The other tenant. It logs users out at a steady rate, and takes a lock by Redis scripts.
+//!
+//! It has a thread of its own, so that building requests doesn't delay it. Each call is timed from
+//! when it was due, so a stall counts for every call that it held up.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use futures::future::{join_all, try_join_all};
+use jeton_client::{Check, Client, Config, Cut, Issued, NewFamily, Reach, RedisConnection};
+use jeton_client::{Refusal, Tenant, Validation};
+use jeton_core::reply::KeyAnswer;
+use parking_lot::Mutex;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, interval, timeout};
+
+use super::{BYSTANDER, Options};
+use crate::world::CLIENT;
+
+/// The lock is taken once for this many revocations.
+const REVOCATIONS_PER_LOCK: u32 = 5;
+const TAKE: &str = "return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', 600000) and 1 or 0";
+const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
+                       then return redis.call('DEL', KEYS[1]) end return 0";
+
+/// One call of the bystander.
+pub struct Sample {
+    pub due: Instant,
+    pub took: Duration,
+    pub error: Option<String>,
+}
+
+impl Sample {
+    fn new(due: Instant, took: Duration, result: Result<()>) -> Self {
+        Self { due, took, error: result.err().map(|error| format!("{error:#}")) }
+    }
+}
+
+pub struct Samples {
+    pub revocations: Vec<Sample>,
+    pub locks: Vec<Sample>,
+}
+
+pub struct Bystander {
+    stop: watch::Sender<bool>,
+    thread: JoinHandle<Result<Samples>>,
+}
+
+impl Bystander {
+    /// Returns when it has begun to revoke.
+    pub async fn start(addresses: Vec<String>, options: &Options) -> Result<Self> {
+        let ((stop, stopped), (begin, begun)) = (watch::channel(false), oneshot::channel());
+        let (per_s, patience) = (options.revocations_per_s, options.patience);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let thread = std::thread::spawn(move || {
+            runtime.block_on(async {
+                let every = Duration::from_secs(1) / per_s;
+                let users = Arc::new(Users::new(&addresses, per_s as usize * 5, patience).await?);
+                let _ = begin.send(());
+                let locks = locks(&addresses, every * REVOCATIONS_PER_LOCK, patience, &stopped);
+                let (revocations, locks) = tokio::join!(users.log_out(every, &stopped), locks);
+                Ok(Samples { revocations, locks })
+            })
+        });
+        let bystander = Self { stop, thread };
+        match begun.await {
+            Ok(()) => Ok(bystander),
+            Err(closed) => Err(bystander.stop().err().unwrap_or_else(|| closed.into())),
+        }
+    }
+
+    /// Waits for the calls that have begun.
+    pub fn stop(self) -> Result<Samples> {
+        self.stop.send_replace(true);
+        self.thread.join().map_err(|_| anyhow!("the bystander panicked"))?
+    }
+}
+
+/// Users who are logged in.
+struct Users {
+    /// The tenant by way of each node, so that a slow follower is noticed, too.
+    nodes: Vec<Tenant>,
+    logins: Mutex<Vec<(String, Issued)>>,
+    patience: Duration,
+}
+
+impl Users {
+    async fn new(addresses: &[String], count: usize, patience: Duration) -> Result<Self> {
+        let mut nodes = Vec::new();
+        for address in addresses {
+            let config = Config::new([address.clone()]).reach(Reach::Configured);
+            nodes.push(Client::connect(config).await?.tenant(BYSTANDER)?);
+        }
+        let users = Self { nodes, logins: Mutex::default(), patience };
+        try_join_all((0..count).map(|number| users.log_in(format!("first-{number}")))).await?;
+        Ok(users)
+    }
+
+    async fn log_in(&self, subject: String) -> Result<()> {
+        let family = NewFamily::new(&*subject, CLIENT);
+        let issued = self.nodes[0].create_family(family, self.patience).await?;
+        self.logins.lock().push((subject, issued));
+        Ok(())
+    }
+
+    async fn log_out(
+        self: Arc<Self>,
+        every: Duration,
+        stop: &watch::Receiver<bool>,
+    ) -> Vec<Sample> {
+        let (mut ticks, mut calls) = (interval(every), JoinSet::new());
+        while !*stop.borrow() && stop.has_changed().is_ok() {
+            let (due, users, number) = (ticks.tick().await, Arc::clone(&self), calls.len());
+            calls.spawn(async move {
+                let login = users.logins.lock().pop();
+                let revoked = users.revoke(number, login.as_ref()).await;
+                let took = due.elapsed();
+                let result = match (revoked, login) {
+                    (Ok(()), Some((_, issued))) => users.check(number, &issued).await,
+                    (revoked, _) => revoked,
+                };
+                Sample::new(due, took, result)
+            });
+        }
+        calls.join_all().await
+    }
+
+    /// Each node gets each way to revoke in turn.
+    async fn revoke(&self, number: usize, login: Option<&(String, Issued)>) -> Result<()> {
+        let (node, patience) = (&self.nodes[number % self.nodes.len()], self.patience);
+        match (login, number / self.nodes.len() % 3) {
+            (Some((_, it)), 0) => drop(node.revoke_token(&it.token, CLIENT, patience).await?),
+            (Some((_, it)), 1) => drop(node.revoke_family(it.family, None, patience).await?),
+            // After a long stall all users are logged out, and the rate must not drop.
+            _ => {
+                let subject = login.map_or("nobody", |(subject, _)| subject);
+                node.revoke_where(Cut::of_subject(subject), patience).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks another node for the revoked token, and logs the next user in.
+    async fn check(&self, number: usize, revoked: &Issued) -> Result<()> {
+        let node = &self.nodes[(number + 1) % self.nodes.len()];
+        let answer = node.validate(&revoked.token, Check::new(), self.patience).await;
+        let answer = answer.context("the check afterwards")?;
+        let is_revoked = matches!(answer, Validation::Refused(Refusal::Revoked(_)));
+        ensure!(is_revoked, "it took no effect: {answer:?}");
+        self.log_in(format!("user-{number}")).await.context("the next login")
+    }
+}
+
+/// An app at each node takes and releases a lock.
+async fn locks(
+    addresses: &[String],
+    every: Duration,
+    patience: Duration,
+    stop: &watch::Receiver<bool>,
+) -> Vec<Sample> {
+    let apps = addresses.iter().map(|address| async move {
+        let mut ticks = interval(every * addresses.len() as u32);
+        let (mut samples, mut connection) = (Vec::new(), None);
+        while !*stop.borrow() && stop.has_changed().is_ok() {
+            let due = ticks.tick().await;
+            let name = format!("lock-{address}-{}", samples.len());
+            let result = timeout(patience, lock(address, &mut connection, &name)).await;
+            samples.push(Sample::new(due, due.elapsed(), result.context("no answer").flatten()));
+        }
+        samples
+    });
+    join_all(apps).await.into_iter().flatten().collect()
+}
+
+async fn lock(address: &str, kept: &mut Option<RedisConnection>, name: &str) -> Result<()> {
+    let mut connection = match kept.take() {
+        Some(connection) => connection,
+        None => {
+            let mut connection = RedisConnection::connect(address, None).await?;
+            connection.ask(&[vec!["AUTH", BYSTANDER, "any"]]).await?;
+            connection
+        }
+    };
+    for script in [TAKE, RELEASE] {
+        let answers = connection.ask(&[vec!["EVAL", script, "1", name, "holder"]]).await?;
+        ensure!(answers == [KeyAnswer::Int(1)], "the script answered {answers:?}");
+    }
+    *kept = Some(connection);
+    Ok(())
+}

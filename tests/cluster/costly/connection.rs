@@ -1,0 +1,364 @@
+//! Sends requests to one node in any protocol. Of each answer, it keeps only the outcome.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bytes::{Buf as _, BufMut as _, Bytes};
+use futures::{StreamExt as _, stream};
+use jeton_wire::Failure;
+use memchr::memmem::find;
+use prost_reflect::MethodDescriptor;
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::transport::{Channel, Endpoint};
+
+use super::COSTLY;
+use super::api::{self, DEADLINE_MS};
+use super::request::{Commands, Protocol, Request};
+
+/// Larger answers in JSON are pages or values, which aren't searched for refusals.
+const PARSED_BYTES_MAX: usize = 32 * 1024;
+
+/// What became of a request, from the best to the worst. A request of several commands has the
+/// outcome of the worst one.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outcome {
+    Answered,
+    /// The node named a limit, or another reason.
+    Refused(String),
+    /// The node answered that the deadline had passed, or that it had no leader.
+    Late,
+    /// The node closed the connection, stayed silent, or reported a fault of its own.
+    Lost(String),
+}
+
+impl Outcome {
+    pub fn of_refusal(code: &str, limit: &str) -> Self {
+        Self::Refused(format!("{} {limit}", code.trim_start_matches("CODE_")))
+    }
+
+    pub fn of_failure(failure: &Failure) -> Self {
+        Self::of_reason(&failure.reason, &failure.message)
+    }
+
+    pub fn of_reason(reason: &str, message: &str) -> Self {
+        match reason {
+            "DEADLINE_EXCEEDED"
+            | "NOT_FRESH_ENOUGH"
+            | "OUTCOME_UNKNOWN"
+            | "NOT_PROPOSED"
+            | "temporarily_unavailable" => Self::Late,
+            "" | "TRANSPORT" | "INTERNAL" | "STORAGE_FAILED" | "server_error" => {
+                Self::Lost(format!("{reason} {message}"))
+            }
+            _ => Self::Refused(format!("{reason} {message}")),
+        }
+    }
+
+    fn of_redis_error(error: &[u8]) -> Self {
+        let error = String::from_utf8_lossy(error);
+        match error.starts_with("CLUSTERDOWN") || error.starts_with("ERR outcome unknown") {
+            true => Self::Late,
+            false => Self::Refused(error.into_owned()),
+        }
+    }
+}
+
+/// A caller of one node. It opens a socket for a protocol when it first needs one.
+pub struct Connection {
+    address: String,
+    database: usize,
+    patience: Duration,
+    redis: Option<TcpStream>,
+    http: Option<TcpStream>,
+    grpc: Option<Channel>,
+    /// What was read of an answer.
+    buffer: Vec<u8>,
+}
+
+impl Connection {
+    pub fn new(address: &str, database: usize, patience: Duration) -> Self {
+        let (address, buffer) = (address.to_owned(), Vec::new());
+        Self { address, database, patience, redis: None, http: None, grpc: None, buffer }
+    }
+
+    pub async fn send(&mut self, request: &Request) -> Outcome {
+        let (bytes, count) = (request.template.fill(), request.operations);
+        let outcome = match &request.protocol {
+            Protocol::Redis => self.redis(&bytes, count).await,
+            Protocol::RedisUnread(after) => self.leave(&bytes, *after).await,
+            Protocol::Grpc(method) => self.grpc(method, bytes, count).await,
+            Protocol::Http(method) => self.http(&bytes, method.is_some()).await,
+        };
+        outcome.unwrap_or_else(|error| Outcome::Lost(format!("{error:#}")))
+    }
+
+    /// The body of the last answer of HTTP.
+    pub fn body(&self) -> &[u8] {
+        &self.buffer
+    }
+
+    async fn open(&self) -> Result<TcpStream> {
+        let socket = timeout(self.patience, TcpStream::connect(&self.address)).await??;
+        socket.set_nodelay(true)?;
+        Ok(socket)
+    }
+
+    async fn logged_in(&mut self) -> Result<TcpStream> {
+        if let Some(socket) = self.redis.take() {
+            return Ok(socket);
+        }
+        let mut socket = self.open().await?;
+        let select = Commands::line(format!("SELECT {}", self.database));
+        let login = Commands::of(["AUTH", COSTLY, "any"]).then(&select).request();
+        socket.write_all(&login.template.bytes).await?;
+        let outcome = Reader::new(&mut socket, &mut self.buffer, self.patience).redis(2).await?;
+        ensure!(outcome == Outcome::Answered, "the login failed: {outcome:?}");
+        Ok(socket)
+    }
+
+    async fn redis(&mut self, bytes: &[u8], answers: usize) -> Result<Outcome> {
+        let mut socket = self.logged_in().await?;
+        let (reader, writer) = socket.split();
+        let reader = Reader::new(reader, &mut self.buffer, self.patience);
+        let outcome = exchange(writer, bytes, reader.redis(answers)).await?;
+        self.redis = Some(socket);
+        Ok(outcome)
+    }
+
+    async fn leave(&mut self, bytes: &[u8], after: Duration) -> Result<Outcome> {
+        let mut socket = self.logged_in().await?;
+        let leaving = async {
+            sleep(after).await;
+            Ok(Outcome::Answered)
+        };
+        exchange(socket.split().1, bytes, leaving).await
+    }
+
+    async fn http(&mut self, bytes: &[u8], is_api: bool) -> Result<Outcome> {
+        let mut socket = match self.http.take() {
+            Some(socket) => socket,
+            None => self.open().await?,
+        };
+        let (reader, writer) = socket.split();
+        let reader = Reader::new(reader, &mut self.buffer, self.patience);
+        let (status, is_reusable) = exchange(writer, bytes, reader.http()).await?;
+        self.http = is_reusable.then_some(socket);
+        if status < 400 && !(is_api && self.buffer.len() <= PARSED_BYTES_MAX) {
+            return Ok(Outcome::Answered);
+        }
+        let body: Value = serde_json::from_slice(&self.buffer)
+            .with_context(|| format!("status {status} came without JSON"))?;
+        let text = |names: [&str; 2]| names.iter().find_map(|name| body[name].as_str());
+        let reason = text(["reason", "error"]).unwrap_or_default();
+        let message = text(["detail", "error_description"]).unwrap_or_default();
+        Ok(match status {
+            ..400 => api::outcome_of_json(&body),
+            429 => Outcome::Refused(format!("{reason} {message}")),
+            _ => Outcome::of_reason(reason, message),
+        })
+    }
+
+    async fn grpc(
+        &mut self,
+        method: &MethodDescriptor,
+        message: Bytes,
+        operations: usize,
+    ) -> Result<Outcome> {
+        let channel = match self.grpc.take() {
+            Some(channel) => channel,
+            None => {
+                let endpoint = Endpoint::from_shared(format!("http://{}", self.address))?;
+                timeout(self.patience, endpoint.connect()).await??
+            }
+        };
+        let mut grpc = tonic::client::Grpc::new(self.grpc.insert(channel).clone())
+            .max_decoding_message_size(usize::MAX);
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name()).parse()?;
+        // A stream stays open until all of its operations are answered.
+        let is_open = method.is_client_streaming();
+        let rest = stream::pending().take(usize::from(is_open));
+        let mut request = tonic::Request::new(stream::iter([message]).chain(rest));
+        if !is_open {
+            request.set_timeout(Duration::from_millis(DEADLINE_MS));
+        }
+        let call = async {
+            grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
+            let mut responses = grpc.streaming(request, path, Encoded).await?.into_inner();
+            let (mut outcome, mut left) = (Outcome::Answered, operations);
+            while let Some(response) = responses.message().await? {
+                outcome = outcome.max(api::outcome_of(&method.output(), &response));
+                left = left.saturating_sub(api::fields(&response).count());
+                if is_open && left == 0 {
+                    return Ok(outcome);
+                }
+            }
+            Ok(if is_open { Outcome::Lost("the stream ended early".into()) } else { outcome })
+        };
+        let outcome = timeout(self.patience, call).await.context("the node stayed silent")?;
+        Ok(outcome.unwrap_or_else(|status: Status| match status.code() {
+            // The channel gives up at the deadline, too.
+            tonic::Code::Cancelled if status.message() == "Timeout expired" => Outcome::Late,
+            _ => Outcome::of_failure(&status.into()),
+        }))
+    }
+}
+
+/// Writes a request while its answer is read. A node may answer before it has read everything, so
+/// only the answer counts.
+async fn exchange<T>(
+    mut writer: tokio::net::tcp::WriteHalf<'_>,
+    request: &[u8],
+    answer: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let mut answer = std::pin::pin!(answer);
+    tokio::select! {
+        answer = &mut answer => answer,
+        _ = writer.write_all(request) => answer.await,
+    }
+}
+
+/// Reads one answer.
+struct Reader<'a, S> {
+    socket: S,
+    buffer: &'a mut Vec<u8>,
+    patience: Duration,
+}
+
+impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
+    fn new(socket: S, buffer: &'a mut Vec<u8>, patience: Duration) -> Self {
+        buffer.clear();
+        Self { socket, buffer, patience }
+    }
+
+    async fn more(&mut self) -> Result<()> {
+        self.buffer.reserve(256 * 1024);
+        match timeout(self.patience, self.socket.read_buf(self.buffer)).await {
+            Err(_) => bail!("the node stayed silent"),
+            Ok(Ok(0) | Err(_)) => bail!("the node closed the connection"),
+            Ok(Ok(_)) => Ok(()),
+        }
+    }
+
+    /// Skips this many answers of the Redis protocol. Returns the first error among them.
+    async fn redis(mut self, mut left: usize) -> Result<Outcome> {
+        // `at` is beyond the buffer while a long text is skipped.
+        let (mut outcome, mut at) = (Outcome::Answered, 0);
+        while left > 0 || at > self.buffer.len() {
+            let bytes = self.buffer.as_slice();
+            let mut end = at;
+            while end < bytes.len() && bytes[end] != b'\n' {
+                end += 1;
+            }
+            if end >= bytes.len() {
+                let done = at.min(bytes.len());
+                self.buffer.drain(..done);
+                at -= done;
+                self.more().await?;
+                continue;
+            }
+            let (first, start) = (bytes[at], at + 1);
+            (left, at) = (left - 1, end + 1);
+            let length = || str::from_utf8(&bytes[start..end - 1]).ok()?.parse::<usize>().ok();
+            match first {
+                b'*' => left += length().unwrap_or(0),
+                b'$' => at += length().map_or(0, |length| length + 2),
+                b'-' if outcome == Outcome::Answered => {
+                    outcome = Outcome::of_redis_error(&bytes[start..end - 1]);
+                }
+                _ => {}
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Removes all before `mark` from the buffer, and the mark. Returns the former in lower case.
+    async fn until(&mut self, mark: &[u8]) -> Result<String> {
+        loop {
+            if let Some(end) = find(self.buffer, mark) {
+                let text = String::from_utf8_lossy(&self.buffer[..end]).to_ascii_lowercase();
+                self.buffer.drain(..end + mark.len());
+                return Ok(text);
+            }
+            self.more().await?;
+        }
+    }
+
+    async fn at_least(&mut self, bytes: usize) -> Result<()> {
+        while self.buffer.len() < bytes {
+            self.more().await?;
+        }
+        Ok(())
+    }
+
+    /// Leaves the body in the buffer. Returns the status, and whether the socket can be used again.
+    /// Of a stream of events, it reads the snapshot.
+    async fn http(mut self) -> Result<(u16, bool)> {
+        let head = self.until(b"\r\n\r\n").await?;
+        let status = head.get(9..12).context("this is not HTTP")?.parse()?;
+        if !head.contains("transfer-encoding: chunked") {
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+            self.at_least(length.unwrap_or("0").parse()?).await?;
+            return Ok((status, status < 400 && !head.contains("connection: close")));
+        }
+        let (mut body, is_events) = (Vec::new(), head.contains("text/event-stream"));
+        loop {
+            let length = usize::from_str_radix(&self.until(b"\r\n").await?, 16)?;
+            self.at_least(length + 2).await?;
+            let chunk = &self.buffer[..length];
+            // The event that ends a snapshot is short, and nothing but short events follows it.
+            let tail = &chunk[length.saturating_sub(512)..];
+            let ends = ["event: complete", "event: fresh", "event: end"];
+            if length == 0 || is_events && ends.iter().any(|it| find(tail, it.as_bytes()).is_some())
+            {
+                *self.buffer = body;
+                return Ok((status, status < 400 && !is_events));
+            }
+            if !is_events {
+                body.extend_from_slice(chunk);
+            }
+            self.buffer.drain(..length + 2);
+        }
+    }
+}
+
+/// The codec for messages of gRPC that stay encoded.
+struct Encoded;
+
+impl Codec for Encoded {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put(message);
+        Ok(())
+    }
+}
+
+impl Decoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}

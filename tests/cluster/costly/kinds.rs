@@ -1,0 +1,55 @@
+//! The kinds of expensive requests. Each is a function that stores what it needs, and returns the
+//! requests to repeat. Its comment says where the cost lies.
+
+mod keys;
+mod operations;
+mod scripts;
+pub mod web;
+
+use anyhow::{Result, ensure};
+use futures::future::LocalBoxFuture;
+
+use super::phase::{Flood, Setup};
+
+#[derive(Clone, Copy)]
+pub struct Kind {
+    /// Its file and its function: `keys/copy`.
+    pub name: &'static str,
+    pub build: for<'a> fn(&'a Setup<'a>) -> LocalBoxFuture<'a, Result<Flood>>,
+}
+
+impl Kind {
+    pub fn has_keys(self) -> bool {
+        self.name.starts_with("keys/") || self.name.starts_with("scripts/")
+    }
+}
+
+macro_rules! kinds {
+    ($($file:ident: $($function:ident)*;)*) => {
+        &[$($(Kind {
+            name: concat!(stringify!($file), "/", stringify!($function)),
+            build: |setup| Box::pin($file::$function(setup)),
+        },)*)*]
+    };
+}
+
+const ALL: &[Kind] = kinds! {
+    keys: copy rename append setrange combine match_members match_names walk ranks edits repeats
+        delete watch getset expiry flush long unread;
+    scripts: loops memory patterns arguments calls json results compile abandoned;
+    operations: create touch records replies transactions caps evictions listings counts find
+        collect predicates revocations sessions access waiters flights watches export erase
+        messages;
+    web: bodies forms tokens logout signals status_lists;
+};
+
+/// The kinds whose names begin with one of these, which are separated by commas.
+pub fn named(beginnings: &str) -> Result<Vec<Kind>> {
+    for beginning in beginnings.split(',') {
+        let names: Vec<_> = ALL.iter().map(|kind| kind.name).collect();
+        let is_known = names.iter().any(|name| name.starts_with(beginning));
+        ensure!(is_known, "no kind begins with {beginning}: choose among {}", names.join(", "));
+    }
+    let is_named = |kind: &&Kind| beginnings.split(',').any(|it| kind.name.starts_with(it));
+    Ok(ALL.iter().filter(is_named).copied().collect())
+}

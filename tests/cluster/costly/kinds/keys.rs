@@ -1,0 +1,303 @@
+//! Commands of the Redis protocol. A few bytes of a command can name a whole value, so most kinds
+//! repeat a short command on large keys.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use jeton_core::limits::{KEY_CHOICES_MAX, KEY_NAME_BYTES_MAX, KEY_VALUE_BYTES_MAX};
+use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX};
+
+use crate::costly::phase::{Flood, Setup};
+use crate::costly::request::{Commands, Request};
+
+/// Commands in a transaction.
+pub const TRANSACTION_MAX: usize = 10_000;
+/// Keys that a connection may watch.
+const WATCHED_MAX: usize = 1_000;
+/// Commands in a pipeline, and large keys in a database. Nothing limits either, but each command
+/// of a pipeline is executed, and these keys take 128 MB.
+const MANY: usize = 500;
+
+fn line(line: impl AsRef<str>) -> Commands {
+    Commands::line(line)
+}
+
+/// Stores the key `text`, which has almost the largest value.
+pub async fn store_text(setup: &Setup<'_>) -> Result<()> {
+    let value = setup.dice.text(setup.dice.near(KEY_VALUE_BYTES_MAX - TRANSACTION_MAX));
+    setup.run(Commands::of(["SET", "text", value])).await
+}
+
+/// Stores large keys with the names `k00000`, `k00001` and so on.
+async fn store_many(setup: &Setup<'_>) -> Result<()> {
+    store_text(setup).await?;
+    setup.run(line("COPY text k#####").numbered(setup.dice.stock(MANY))).await
+}
+
+/// Stores the keys `set`, `sorted`, `hash` and `list`, almost full of the smallest elements.
+pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
+    let kinds = [
+        ("SADD set", "@", 21_000),
+        ("ZADD sorted", "@ @", 13_000),
+        ("HSET hash", "@ v", 12_400),
+        ("RPUSH list", "e", 29_000),
+    ];
+    for (command, element, count) in kinds {
+        // Numbers in base 16 are shorter, but scores need base 10.
+        let element = |at: usize| match element {
+            "@ @" => format!("{} {at:04x}", at * 7_919 % 13_001),
+            _ => element.replace('@', &format!("{at:04x}")),
+        };
+        let elements: Vec<_> = (0..setup.dice.near(count)).map(element).collect();
+        let commands = elements.chunks(4_900).map(|it| line(format!("{command} {}", it.join(" "))));
+        setup.store(commands.map(Commands::request)).await?;
+    }
+    Ok(())
+}
+
+/// Transactions of each length and one pipeline, for each of these commands. A slice takes one of
+/// the commands.
+pub fn repeated(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
+    let mut requests = Vec::new();
+    for command in some(setup, commands) {
+        // With a write, the transaction is an entry of the log, which every node applies.
+        let transactions = setup.dice.ladder(TRANSACTION_MAX - 1).into_iter();
+        let transactions = transactions.map(|it| line("INCR n").then(&command.numbered(it)));
+        requests.extend(transactions.map(|commands| commands.transaction().request()));
+        requests.push(command.numbered(setup.dice.stock(setup.dice.near(MANY / 4))).request());
+    }
+    requests
+}
+
+/// All of these, or one of them in a slice.
+pub fn some<'a, T>(setup: &Setup<'_>, all: &'a [T]) -> &'a [T] {
+    if setup.dice.is_slice { &all[setup.dice.below(all.len())..][..1] } else { all }
+}
+
+/// Commands that end with a word repeated up to `most` times. `#####` in it is a number.
+fn wide(setup: &Setup<'_>, commands: &[(&str, &str)], most: usize) -> Vec<Request> {
+    let mut requests = Vec::new();
+    for (command, word) in some(setup, commands) {
+        let words = (0..=most).map(|at| word.replace("#####", &format!("{:05}", at % MANY)));
+        let words: Vec<_> = words.collect();
+        for count in setup.dice.ladder(most) {
+            let words = words[..count].iter().map(String::as_str);
+            requests.push(Commands::of(command.split(' ').chain(words)).request());
+        }
+    }
+    requests
+}
+
+/// Each `COPY` writes a whole value.
+pub async fn copy(setup: &Setup<'_>) -> Result<Flood> {
+    store_text(setup).await?;
+    Ok(repeated(setup, &[line("COPY text k##### REPLACE")]).into())
+}
+
+/// Each `RENAME` and each new expiry writes a whole value again.
+pub async fn rename(setup: &Setup<'_>) -> Result<Flood> {
+    store_many(setup).await?;
+    let there_and_back = line("RENAME text other").then(&line("RENAME other text"));
+    let counts = setup.dice.ladder(TRANSACTION_MAX / 2).into_iter();
+    let renames = counts.map(|count| there_and_back.times(count).transaction().request());
+    let expiries = [line("EXPIRE k##### 1#####"), line("GETEX k##### EX 1#####")];
+    Ok(renames.chain(repeated(setup, &expiries)).collect::<Vec<_>>().into())
+}
+
+/// One more byte copies a whole value.
+pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
+    store_many(setup).await?;
+    let shorten = line("COPY k00000 text REPLACE").request();
+    let commands =
+        [line("APPEND text x"), line("SETRANGE text ##### x"), line("SETRANGE k##### 1 x")];
+    Ok([repeated(setup, &commands), vec![shorten]].concat().into())
+}
+
+/// `SETRANGE` makes the largest value out of nothing.
+pub async fn setrange(setup: &Setup<'_>) -> Result<Flood> {
+    let last = setup.dice.near(KEY_VALUE_BYTES_MAX - 1);
+    Ok(repeated(setup, &[line(format!("SETRANGE k##### {last} x"))]).into())
+}
+
+/// Full sets are combined, with themselves and into new keys.
+pub async fn combine(setup: &Setup<'_>) -> Result<Flood> {
+    store_collections(setup).await?;
+    let stores =
+        ["SUNIONSTORE k##### set", "SINTERSTORE k##### set set", "SDIFFSTORE k##### set no"];
+    let commands = ["SUNIONSTORE to", "SINTERSTORE to", "SDIFFSTORE to set", "SUNION", "SINTER"];
+    let wide = wide(setup, &commands.map(|command| (command, "set")), REQUEST_WORDS_MAX - 3);
+    Ok([repeated(setup, &stores.map(line)), wide].concat().into())
+}
+
+/// Patterns of up to this length that fail as late as possible at each place of a text of `a`.
+fn patterns(setup: &Setup<'_>, bytes: usize) -> Vec<String> {
+    let shapes = [("*", "a", "b"), ("*", "?", "b"), ("*[", "b", "]"), ("", "*a", "b")];
+    let mut patterns = Vec::new();
+    for (first, middle, last) in some(setup, &shapes) {
+        let pattern = |count| [first, &*middle.repeat(count), last].concat();
+        patterns.extend(setup.dice.ladder(bytes / middle.len()).into_iter().map(pattern));
+    }
+    patterns
+}
+
+/// Matching takes the length of the pattern times that of the member.
+pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
+    let member = "a".repeat(setup.dice.near(KEY_VALUE_BYTES_MAX - 32));
+    let commands = ["SADD set @", "HSET hash @ v", "ZADD sorted 1 @"];
+    setup.store(commands.map(|command| line(command.replace('@', &member)).request())).await?;
+    let scans = ["SSCAN set", "HSCAN hash", "ZSCAN sorted"].iter().cycle();
+    let requests =
+        patterns(setup, member.len() / 2).into_iter().zip(scans).map(|(pattern, scan)| {
+            let scan = line(format!("{scan} 0 MATCH {pattern}"));
+            let times = (REQUEST_BYTES_MAX / (pattern.len() + 64)).min(setup.dice.stock(MANY));
+            [
+                scan.clone().request(),
+                line("INCR n").then(&scan.times(times)).transaction().request(),
+            ]
+        });
+    Ok(requests.flatten().collect::<Vec<_>>().into())
+}
+
+/// `KEYS` and `SCAN` match a pattern against thousands of the longest names.
+pub async fn match_names(setup: &Setup<'_>) -> Result<Flood> {
+    let name = "a".repeat(KEY_NAME_BYTES_MAX - 5);
+    setup.run(line(format!("SET {name}##### v")).numbered(setup.dice.stock(10_000))).await?;
+    let patterns = [patterns(setup, KEY_NAME_BYTES_MAX / 2), patterns(setup, 400_000)].concat();
+    let commands = patterns
+        .iter()
+        .chain([&"*".to_owned()])
+        .flat_map(|pattern| {
+            [format!("KEYS {pattern}"), format!("SCAN 0 COUNT 1000 MATCH {pattern}")]
+        })
+        .map(|command| line(command).request())
+        .collect::<Vec<_>>();
+    Ok(commands.into())
+}
+
+/// Commands that visit all keys: many small ones, large ones, and ones that have just expired.
+pub async fn walk(setup: &Setup<'_>) -> Result<Flood> {
+    store_collections(setup).await?;
+    let dice = &setup.dice;
+    setup.run(line("COPY list k#####").numbered(dice.stock(MANY / 2))).await?;
+    setup.run(line("SET small##### v").numbered(dice.stock(30_000))).await?;
+    setup.run(line("SET brief##### v PX 1000").numbered(dice.stock(30_000))).await?;
+    let commands = ["DBSIZE", "RANDOMKEY", "KEYS none", "SCAN 0 COUNT 1000 TYPE hash", "INFO"];
+    Ok(Vec::from(commands.map(|command| line(command).request())).into())
+}
+
+/// Reads that sort or search a full collection.
+pub async fn ranks(setup: &Setup<'_>) -> Result<Flood> {
+    store_collections(setup).await?;
+    let commands = [
+        "ZRANK sorted 0001",
+        "ZRANGE sorted 5000 5000",
+        "ZCOUNT sorted -inf +inf",
+        "ZRANGEBYSCORE sorted 9000 +inf LIMIT 0 1",
+        "LPOS list none",
+        "SRANDMEMBER set",
+    ];
+    Ok(repeated(setup, &commands.map(line)).into())
+}
+
+/// Each small change copies a full collection.
+pub async fn edits(setup: &Setup<'_>) -> Result<Flood> {
+    store_collections(setup).await?;
+    let commands = [
+        "ZINCRBY sorted 1 0001",
+        "ZREMRANGEBYSCORE sorted -2 -1",
+        "HSET hash 0001 #####",
+        "SMOVE set set 0001",
+        "SREM set none",
+        "RPOPLPUSH list list",
+        "LREM list 0 none",
+    ];
+    Ok(repeated(setup, &commands.map(line)).into())
+}
+
+/// One command names a large value many times.
+pub async fn repeats(setup: &Setup<'_>) -> Result<Flood> {
+    store_text(setup).await?;
+    let value = setup.dice.text(KEY_VALUE_BYTES_MAX - 32);
+    setup.run(Commands::of(["HSET", "hash", "f", value])).await?;
+    setup.run(Commands::of(["SADD", "set", value])).await?;
+    let commands = [("MGET", "text"), ("HMGET hash", "f"), ("EXISTS", "text")];
+    let mut requests = wide(setup, &commands, REQUEST_WORDS_MAX - 2);
+    for count in setup.dice.ladder(KEY_CHOICES_MAX) {
+        requests.push(line(format!("SRANDMEMBER set -{count}")).request());
+        requests.push(line(format!("HRANDFIELD hash -{count} WITHVALUES")).request());
+    }
+    Ok([requests, repeated(setup, &[line("GET text")])].concat().into())
+}
+
+/// `DEL` reads each value that it deletes.
+pub async fn delete(setup: &Setup<'_>) -> Result<Flood> {
+    store_many(setup).await?;
+    let commands = [("DEL", "k#####"), ("UNLINK", "k#####"), ("TOUCH", "k#####")];
+    let again = line("COPY text k#####").numbered(setup.dice.stock(MANY)).request();
+    Ok([wide(setup, &commands, MANY), vec![again]].concat().into())
+}
+
+/// Each watched key is read at `WATCH`, and again by every node at `EXEC`.
+pub async fn watch(setup: &Setup<'_>) -> Result<Flood> {
+    store_many(setup).await?;
+    let requests = setup.dice.ladder(WATCHED_MAX).into_iter().map(|count| {
+        let names = (0..count).map(|at| format!("k{at:05}"));
+        let watch = Commands::of(["WATCH".to_owned()].into_iter().chain(names));
+        watch.then(&line("INCR n").transaction()).request()
+    });
+    Ok(requests.collect::<Vec<_>>().into())
+}
+
+/// Replies of writes are remembered for retries, with the values in them.
+pub async fn getset(setup: &Setup<'_>) -> Result<Flood> {
+    store_text(setup).await?;
+    let value = setup.dice.text(setup.dice.near(KEY_VALUE_BYTES_MAX));
+    let commands = [
+        Commands::of(["GETSET", "text", value]),
+        line("INCR n").then(&line("GET text")).transaction(),
+        line("COPY text other").then(&line("GETDEL other")).times(setup.dice.stock(50)),
+    ];
+    Ok(Flood { requests: commands.map(Commands::request).into(), operations_max: 4_000 })
+}
+
+/// The sweep finds many keys that have expired at once, small and large ones.
+pub async fn expiry(setup: &Setup<'_>) -> Result<Flood> {
+    store_text(setup).await?;
+    let large = line("COPY text k##### REPLACE").then(&line("PEXPIRE k##### 500"));
+    let small = line("SET small##### v PX 500").numbered(setup.dice.stock(20_000));
+    Ok(vec![large.numbered(setup.dice.stock(MANY)).request(), small.request()].into())
+}
+
+/// The sweep removes flushed keys, while new ones are written and flushed.
+pub async fn flush(setup: &Setup<'_>) -> Result<Flood> {
+    store_many(setup).await?;
+    let large = line(format!("SETRANGE k##### {} x", KEY_VALUE_BYTES_MAX - 1));
+    let fill = large.numbered(setup.dice.stock(50)).then(&line("FLUSHDB")).request();
+    let commands = [line("FLUSHDB"), line("SET k##### v").then(&line("FLUSHDB"))];
+    Ok(Flood {
+        requests: [repeated(setup, &commands), vec![fill]].concat(),
+        operations_max: 200_000,
+    })
+}
+
+/// The most commands and the most words, each on a key of its own.
+pub async fn long(setup: &Setup<'_>) -> Result<Flood> {
+    let set = line("SET k##### v EX 600");
+    let mut requests = repeated(setup, std::slice::from_ref(&set));
+    requests.push(set.numbered(setup.dice.stock(20_000)).request());
+    for count in setup.dice.ladder((REQUEST_WORDS_MAX - 1) / 2) {
+        let pairs = (0..count).map(|at| format!(" {at:080} v"));
+        requests.push(line(format!("MSET{}", pairs.collect::<String>())).request());
+    }
+    let values = [KEY_VALUE_BYTES_MAX, KEY_VALUE_BYTES_MAX + 1, REQUEST_BYTES_MAX + 1];
+    requests.extend(values.map(|it| Commands::of(["SET", "text", setup.dice.text(it)]).request()));
+    Ok(requests.into())
+}
+
+/// Clients ask for large answers, and read none.
+pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
+    store_text(setup).await?;
+    let after = Duration::from_millis(setup.dice.stock(2_000) as u64);
+    let commands = [line("GET text"), line(format!("MGET{}", " text".repeat(60)))];
+    Ok(Vec::from(commands.map(|command| command.times(1_000).unread(after))).into())
+}

@@ -1,0 +1,384 @@
+//! Operations of the API. Each is sent by gRPC and by JSON, alone and many at once.
+//!
+//! A row is read and written whole, so most kinds name many large rows in a short request.
+
+use anyhow::Result;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jeton_core::limits::*;
+use serde_json::{Map, Value, json};
+
+use crate::costly::COSTLY;
+use crate::costly::api::{self, Call, MESSAGE_BYTES_MAX, PIPELINE_OPERATIONS_MAX as FULL};
+use crate::costly::phase::{Flood, Setup};
+use crate::costly::request::{FRESH, FRESH_ID, Protocol, Request, Template};
+
+/// A subject with two clients, each with as many of the largest families as a roster can hold.
+const CROWD: &str = "crowd";
+/// Lifetime of records, in milliseconds.
+const HOUR: u64 = 3_600_000;
+
+/// The id of 16 bytes with this number.
+fn id(number: usize) -> String {
+    STANDARD.encode((number as u128 + 1).to_be_bytes())
+}
+
+/// The members of both objects.
+fn with(mut fields: Value, more: Value) -> Value {
+    for (name, value) in more.as_object().into_iter().flatten() {
+        fields[name] = value.clone();
+    }
+    fields
+}
+
+fn attributes(setup: &Setup<'_>) -> Map<String, Value> {
+    let text = |bytes| setup.dice.text(bytes).to_owned();
+    let attribute = |_| (text(ATTRIBUTE_NAME_BYTES_MAX), text(ATTRIBUTE_VALUE_BYTES_MAX).into());
+    (0..ATTRIBUTES_MAX).map(attribute).collect()
+}
+
+/// What families and sessions have in common.
+fn login(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
+    let (device, payload) = (setup.dice.text(ID_BYTES_MAX), setup.dice.base64(payload_bytes));
+    json!({"subject": subject, "device": device, "attributes": attributes(setup), "payload": payload})
+}
+
+pub fn family(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
+    let more = json!({"client": "web", "mint": true, "ip": "192.0.2.1"});
+    with(login(setup, subject, payload_bytes), more)
+}
+
+fn session(setup: &Setup<'_>, name: &str, payload_bytes: usize) -> Value {
+    with(login(setup, setup.subject(), payload_bytes), json!({"session": name}))
+}
+
+/// A record of the phase's subject, with all index keys. Its kind has the name of the subject.
+fn record(setup: &Setup<'_>, key: &str, bytes: usize) -> Value {
+    let index: Vec<_> = (0..INDEX_KEYS_MAX).map(id).collect();
+    json!({"kind": setup.subject(), "key": key, "value": setup.dice.base64(bytes),
+        "lifetimeMs": HOUR, "indexKeys": index, "roots": {"subject": setup.subject()}})
+}
+
+/// Stores the largest records, whose keys are the ids from 0 on.
+async fn store_records(setup: &Setup<'_>, count: usize) -> Result<()> {
+    let large = record(setup, "", setup.dice.near(RECORD_VALUE_BYTES_MAX));
+    let calls =
+        (0..count).map(|at| Call::new("PutRecord", with(large.clone(), json!({"key": id(at)}))));
+    setup.store(calls.map(|call| Ok(call?.grpc())).collect::<Result<Vec<_>>>()?).await.map(drop)
+}
+
+/// Stores [`CROWD`], once for all phases.
+async fn store_crowd(setup: &Setup<'_>) -> Result<()> {
+    if setup.lacks(CROWD) {
+        for client in ["web", "app"] {
+            let large = with(family(setup, CROWD, PAYLOAD_BYTES_MAX), json!({"client": client}));
+            setup.repeat(setup.dice.stock(ROSTER_MEMBERS_MAX - 24), "CreateFamily", large).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Stores the largest families and sessions for the phase's subject.
+pub async fn store_logins(setup: &Setup<'_>, count: usize) -> Result<()> {
+    let count = setup.dice.stock(count);
+    setup.repeat(count, "CreateFamily", family(setup, setup.subject(), PAYLOAD_BYTES_MAX)).await?;
+    setup.repeat(count, "CreateSession", session(setup, FRESH, PAYLOAD_BYTES_MAX)).await
+}
+
+/// The largest families and sessions, and ones that are a byte too large.
+pub async fn create(setup: &Setup<'_>) -> Result<Flood> {
+    let sizes = [setup.dice.near(PAYLOAD_BYTES_MAX), PAYLOAD_BYTES_MAX + 1];
+    let calls = sizes.into_iter().flat_map(|bytes| {
+        let family = family(setup, setup.subject(), bytes);
+        [("CreateFamily", family), ("CreateSession", session(setup, FRESH, bytes))]
+    });
+    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 4_000 })
+}
+
+/// Short requests that read the largest family or session, or write it again.
+pub async fn touch(setup: &Setup<'_>) -> Result<Flood> {
+    let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
+    let token = json!({"text": setup.ask("CreateFamily", large).await?["token"]});
+    let name = setup.subject();
+    setup.ask("CreateSession", session(setup, name, PAYLOAD_BYTES_MAX)).await?;
+    let calls = [
+        ("Validate", json!({"token": token})),
+        ("GetFamily", json!({"token": token})),
+        ("Touch", json!({"token": token})),
+        ("Rotate", json!({"token": token, "client": "web"})),
+        ("GetSession", json!({"session": name})),
+        ("TouchSession", json!({"session": name, "proof": {"methods": [FRESH]}})),
+    ];
+    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
+}
+
+/// The largest records are put and read, and a new lifetime writes them again.
+pub async fn records(setup: &Setup<'_>) -> Result<Flood> {
+    store_records(setup, 1).await?;
+    let named = json!({"kind": setup.subject(), "key": id(0)});
+    let calls = [
+        ("PutRecord", record(setup, &id(1), RECORD_VALUE_BYTES_MAX)),
+        ("PutRecord", record(setup, &id(1), RECORD_VALUE_BYTES_MAX + 1)),
+        ("UpdateRecord", with(named.clone(), json!({"lifetimeMs": HOUR}))),
+        ("GetRecord", named),
+    ];
+    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
+}
+
+/// Writes that return the largest record. Their replies are remembered for 20 minutes.
+pub async fn replies(setup: &Setup<'_>) -> Result<Flood> {
+    store_records(setup, 1).await?;
+    let named = json!({"kind": setup.subject(), "key": id(0)});
+    let put = record(setup, &id(1), RECORD_VALUE_BYTES_MAX);
+    let consume = json!({"record": {"kind": setup.subject(), "key": id(1)}});
+    let both = json!({"then": [{"putRecord": put}, {"consume": consume}]});
+    let requests = setup.calls(128, [("LookUpRecord", named), ("Transact", both)])?;
+    Ok(Flood { requests, operations_max: 500 })
+}
+
+/// Transactions whose comparisons and operations each name one of the largest records.
+pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
+    let kind = setup.subject();
+    store_records(setup, TRANSACTION_OPERATIONS_MAX).await?;
+    let mut calls = Vec::new();
+    for count in setup.dice.ladder(TRANSACTION_OPERATIONS_MAX) {
+        let all = |one: &dyn Fn(Value) -> Value| -> Vec<Value> {
+            (0..count).map(|at| one(json!({"kind": kind, "key": id(at)}))).collect()
+        };
+        let compare = all(&|named| json!({"recordExists": named}));
+        let updates = all(&|it| json!({"updateRecord": with(it, json!({"lifetimeMs": HOUR}))}));
+        calls.push(("Transact", json!({"compare": compare, "then": updates})));
+    }
+    let bytes = ROW_BYTES_MAX / TRANSACTION_OPERATIONS_MAX - 2_000;
+    let puts = (0..TRANSACTION_OPERATIONS_MAX).map(|at| record(setup, &id(100 + at), bytes));
+    let puts: Vec<_> = puts.map(|put| json!({"putRecord": put})).collect();
+    calls.push(("Transact", json!({"then": puts})));
+    Ok(Flood { requests: setup.calls(128, calls)?, operations_max: 50_000 })
+}
+
+/// The first cap of a subject reads all of its families. If the creation is refused, or its
+/// transaction stops after the eviction, the next one has to do all of that again.
+pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
+    store_crowd(setup).await?;
+    let capped = |scope: &str, policy: &str| {
+        let cap = json!({"max": 1, "scope": scope, "policy": policy});
+        let fields = json!({"familyId": FRESH_ID, "secretDigest": FRESH_ID, "cap": cap});
+        with(fields, json!({"subject": CROWD, "client": "web"}))
+    };
+    let evict = json!({"createFamily": capped("SCOPE_SUBJECT_CLIENT", "POLICY_EVICT_OLDEST")});
+    let missing = json!({"consume": {"record": {"kind": "none", "key": id(0)}}});
+    let few = json!({"subject": setup.subject()});
+    let calls = [
+        ("CreateFamily", capped("SCOPE_SUBJECT", "POLICY_DENY")),
+        ("CreateFamily", capped("SCOPE_SUBJECT_CLIENT", "POLICY_DENY")),
+        ("Transact", json!({"then": [evict, missing]})),
+        ("CreateFamily", with(capped("SCOPE_SUBJECT", "POLICY_EVICT_OLDEST"), few)),
+    ];
+    Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
+}
+
+/// One creation evicts a thousand of the largest families, and later ones check a full roster.
+pub async fn evictions(setup: &Setup<'_>) -> Result<Flood> {
+    let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
+    setup.repeat(setup.dice.stock(ROSTER_MEMBERS_MAX), "CreateFamily", large.clone()).await?;
+    let max = setup.dice.near(CAP_FAMILIES_MAX as usize);
+    let cap =
+        json!({"cap": {"max": max, "scope": "SCOPE_SUBJECT", "policy": "POLICY_EVICT_OLDEST"}});
+    let requests = setup.calls(FULL, [("CreateFamily", with(large, cap))])?;
+    Ok(Flood { requests, operations_max: 1_500 })
+}
+
+/// The fullest pages, and filters that reject every large row that they read.
+pub async fn listings(setup: &Setup<'_>) -> Result<Flood> {
+    store_crowd(setup).await?;
+    store_logins(setup, 200).await?;
+    let list = |filter| ("ListFamilies", json!({"filter": filter, "pageSize": PAGE_ROWS_MAX}));
+    let calls = [
+        list(json!({"subject": CROWD, "includeDead": true})),
+        list(json!({"subject": CROWD, "attributes": {"no": "such"}})),
+        list(json!({"client": "web", "device": "none"})),
+        ("ListSessions", json!({"subject": setup.subject(), "pageSize": PAGE_ROWS_MAX})),
+        ("GetLoginHistory", json!({"subject": CROWD})),
+    ];
+    Ok(setup.calls(64, calls)?.into())
+}
+
+/// Counts and dry runs read thousands of the largest families.
+pub async fn counts(setup: &Setup<'_>) -> Result<Flood> {
+    store_crowd(setup).await?;
+    let calls = [
+        ("CountFamilies", json!({"filter": {"subject": CROWD}})),
+        ("CountFamilies", json!({"filter": {"client": "web", "attributes": {"no": "such"}}})),
+        ("RevokeWhere", json!({"subject": CROWD, "dryRun": true})),
+        ("RevokeWhere", json!({"ip": "192.0.2.0/24", "dryRun": true})),
+    ];
+    Ok(setup.calls(64, calls)?.into())
+}
+
+/// Many of the largest records have the same index key.
+pub async fn find(setup: &Setup<'_>) -> Result<Flood> {
+    let large = record(setup, FRESH_ID, setup.dice.near(RECORD_VALUE_BYTES_MAX));
+    setup.repeat(setup.dice.stock(NEWEST_RECORDS_MAX / 2), "PutRecord", large).await?;
+    let indexed = json!({"kind": setup.subject(), "indexKey": id(0)});
+    let page = with(indexed.clone(), json!({"pageSize": PAGE_ROWS_MAX}));
+    let mut requests = setup.calls(32, [("FindRecords", page), ("GetRecord", indexed.clone())])?;
+    // Its replies are remembered, so only single calls are sent.
+    requests.push(Call::new("LookUpRecord", indexed)?.grpc());
+    Ok(Flood { requests, operations_max: 4_000 })
+}
+
+/// One request deletes many of the largest records: those that expired, or those of an index key.
+pub async fn collect(setup: &Setup<'_>) -> Result<Flood> {
+    let kind = setup.subject();
+    setup.ask("SetRecordKind", json!({"kind": {"kind": kind, "keepExpired": true}})).await?;
+    let lasting = record(setup, FRESH_ID, RECORD_VALUE_BYTES_MAX);
+    let expired = with(lasting.clone(), json!({"lifetimeMs": 1, "indexKeys": []}));
+    setup.repeat(setup.dice.stock(400), "PutRecord", expired).await?;
+    setup.repeat(setup.dice.stock(CUT_ROWS_MAX as usize), "PutRecord", lasting).await?;
+    let cuts = (0..TRANSACTION_OPERATIONS_MAX).map(|at| json!({"kind": kind, "indexKey": id(at)}));
+    let cuts: Vec<_> = cuts.map(|cut| json!({"deleteRecords": cut})).collect();
+    let calls = [
+        ("CollectExpired", json!({"kind": kind, "beforeUnixMs": 1_u64 << 42})),
+        ("DeleteRecords", json!({"kind": kind, "indexKey": id(0)})),
+        ("FindRecords", json!({"kind": kind, "indexKey": id(1)})),
+        ("Transact", json!({"then": cuts})),
+    ];
+    Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
+}
+
+/// Each predicate makes the sweep read all families of the tenant, and each read check it.
+pub async fn predicates(setup: &Setup<'_>) -> Result<Flood> {
+    store_crowd(setup).await?;
+    let spared: Vec<_> = (0..EXCEPTIONS_MAX).map(id).collect();
+    let calls = [
+        ("RevokeWhere", json!({"attributes": attributes(setup), "exceptFamilyIds": spared})),
+        ("RevokeWhere", json!({"ip": "198.51.100.0/24"})),
+        ("RevokeWhere", json!({"subject": CROWD, "region": FRESH})),
+        ("CountFamilies", json!({"filter": {"subject": CROWD}})),
+    ];
+    Ok(Flood { requests: setup.calls(PREDICATES_MAX, calls)?, operations_max: 20_000 })
+}
+
+/// The longest text that differs in each request.
+fn fresh_name(setup: &Setup<'_>) -> String {
+    [FRESH, setup.dice.text(ID_BYTES_MAX - FRESH.len())].concat()
+}
+
+/// Revocations go first, so those of one tenant compete with those of the other.
+pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
+    let (name, reason) = (fresh_name(setup), setup.dice.text(REASON_BYTES_MAX));
+    let calls = [
+        ("RevokeWhere", json!({"subject": name, "client": name, "reason": reason})),
+        ("RevokeFamily", json!({"familyId": FRESH_ID, "reason": reason})),
+        ("RevokeAccessToken", json!({"jti": name, "client": name})),
+        ("RequireReauthentication", json!({"subject": name, "reason": reason})),
+    ];
+    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 30_000 })
+}
+
+/// Sessions with the most clients end, and so do all large logins of a subject but one.
+pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
+    store_logins(setup, 2 * ENDED_MAX).await?;
+    let mut calls = Vec::new();
+    for _ in 0..setup.dice.stock(4) {
+        let name = setup.dice.text(ID_BYTES_MAX);
+        setup.ask("CreateSession", session(setup, name, 0)).await?;
+        let touch = json!({"session": name, "client": fresh_name(setup)});
+        setup.repeat(setup.dice.stock(SESSION_CLIENTS_MAX), "TouchSession", touch).await?;
+        calls.push(("EndSession", json!({"session": name})));
+        calls.push(("ListSessionClients", json!({"session": name, "pageSize": PAGE_ROWS_MAX})));
+    }
+    calls.push(("RevokeWhere", json!({"subject": setup.subject(), "exceptSessions": ["one"]})));
+    calls.push(("RequireReauthentication", json!({"subject": setup.subject()})));
+    Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 5_000 })
+}
+
+/// Each token of a check names the last of the longest chain of the largest families.
+pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
+    let (large, mut last) = (family(setup, setup.subject(), PAYLOAD_BYTES_MAX), json!(""));
+    for _ in 0..setup.dice.stock(PARENTS_MAX) {
+        let child = with(large.clone(), json!({"parentFamilyId": last}));
+        last = setup.ask("CreateFamily", child).await?["created"]["familyId"].take();
+    }
+    let claims = json!({"jti": "j", "client": "web", "subject": "s", "familyId": last});
+    let counts = setup.dice.ladder(ACCESS_CHECKS_MAX).into_iter();
+    let calls = counts.map(|count| ("CheckAccess", json!({"tokens": vec![&claims; count]})));
+    Ok(setup.calls(256, calls)?.into())
+}
+
+/// Thousands of callers wait for one lock, and give up. Many other leases expire at once.
+pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
+    let (lock, name) = (setup.dice.text(ID_BYTES_MAX), fresh_name(setup));
+    let (ttl, wait) = (LEASE_TTL_MIN.0, setup.dice.stock(2_000));
+    let leases = vec![json!({"lock": lock, "holder": lock, "fence": 1}); RENEW_LEASES_MAX];
+    let calls = [
+        ("Acquire", json!({"lock": lock, "holder": name, "ttlMs": ttl, "waitMs": wait})),
+        ("Acquire", json!({"lock": name, "holder": name, "ttlMs": ttl})),
+        ("GetLock", json!({"lock": lock})),
+        ("Renew", json!({"leases": leases})),
+    ];
+    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 40_000 })
+}
+
+/// The largest result of a single flight is published, and returned to many callers.
+pub async fn flights(setup: &Setup<'_>) -> Result<Flood> {
+    let lock = setup.dice.text(ID_BYTES_MAX);
+    let held = json!({"lock": lock, "holder": "first"});
+    let granted = setup.ask("Acquire", with(held.clone(), json!({"ttlMs": HOUR}))).await?;
+    let lease = with(held, json!({"fence": granted["granted"]["fence"]}));
+    let result = setup.dice.base64(setup.dice.near(RESULT_BYTES_MAX));
+    let publish = json!({"lease": lease, "sealedResult": result, "ttlMs": 60_000});
+    setup.ask("Publish", publish.clone()).await?;
+    let calls = [("Publish", publish), ("Await", json!({"lock": lock, "waitMs": 100}))];
+    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
+}
+
+/// Watchers ask for all of the tenant's revocations, again and again.
+pub async fn watches(setup: &Setup<'_>) -> Result<Flood> {
+    if setup.lacks("revocations") {
+        let denial = json!({"jti": fresh_name(setup), "client": fresh_name(setup)});
+        setup.repeat(setup.dice.stock(20_000), "RevokeAccessToken", denial).await?;
+    }
+    let events = format!("GET /v1/WatchService/Watch?tenant={COSTLY}&snapshot=true");
+    let requests = vec![
+        Call::new("SnapshotRevocations", json!({}))?.grpc(),
+        Call::new("Watch", json!({"start": {"tenant": COSTLY}}))?.grpc(),
+        Request::http(&events, "", &Template::default()),
+    ];
+    Ok(requests.into())
+}
+
+/// An export reads and prints the largest rows.
+pub async fn export(setup: &Setup<'_>) -> Result<Flood> {
+    store_crowd(setup).await?;
+    let calls = [CROWD, FRESH].map(|subject| ("ExportSubject", json!({"subject": subject})));
+    Ok(setup.calls(1, calls)?.into())
+}
+
+/// Erasures of a subject with many large rows, and of subjects that have none.
+pub async fn erase(setup: &Setup<'_>) -> Result<Flood> {
+    store_logins(setup, 500).await?;
+    let calls = [setup.subject(), FRESH].map(|it| ("EraseSubject", json!({"subject": it})));
+    Ok(Flood { requests: setup.calls(1, calls)?, operations_max: 5_000 })
+}
+
+/// The largest messages of gRPC, which take much more memory once they are decoded.
+pub async fn messages(setup: &Setup<'_>) -> Result<Flood> {
+    let check =
+        Call::new("CheckAccess", json!({"tokens": [{"subject": "s", "client": "c"}]}))?.grpc();
+    let with = |more: Vec<u8>| {
+        let template = Template::join([&check.template, &Template::fixed(more)]);
+        Request { template, ..check.clone() }
+    };
+    let mut requests = vec![check.clone()];
+    for count in setup.dice.ladder(MESSAGE_BYTES_MAX / 2 - 100) {
+        // Empty tokens, empty operations, and a field that nodes don't know.
+        requests.push(with(api::field_head(2, 0).repeat(count)));
+        requests.push(with([api::field_head(99, 2 * count), vec![0; 2 * count]].concat()));
+        let template = Template::fixed(api::field_head(4, 0).repeat(count));
+        let protocol = Protocol::Grpc(api::method("Transact")?);
+        requests.push(Request { protocol, template, operations: 1 });
+    }
+    requests.push(with(vec![0; MESSAGE_BYTES_MAX]));
+    Ok(requests.into())
+}

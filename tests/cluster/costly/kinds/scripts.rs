@@ -1,0 +1,157 @@
+//! Lua scripts. Each gets a number `n` that says how much work it does.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use jeton_wire::resp::REQUEST_BYTES_MAX;
+
+use super::keys::{TRANSACTION_MAX, some, store_collections, store_text};
+use crate::costly::phase::{Flood, Setup};
+use crate::costly::request::Commands;
+
+fn eval(script: &str, key: &str, n: usize) -> Commands {
+    let script = format!("local n = tonumber(ARGV[1]) {script}");
+    Commands::of(["EVAL", &script, "1", key, &n.to_string()])
+}
+
+/// Each script with each `n` up to its highest: alone, and one of them in long transactions.
+fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
+    let (dice, mut requests) = (&setup.dice, Vec::new());
+    for (script, most) in some(setup, scripts) {
+        let ladder = dice.ladder(*most);
+        // Scripts on one key wait for each other, so each request has a key of its own.
+        requests.extend(ladder.iter().map(|n| eval(script, dice.text(8), *n).request()));
+        let script = eval(script, dice.text(8), ladder[dice.below(ladder.len())]);
+        let fits = REQUEST_BYTES_MAX / script.clone().request().template.bytes.len();
+        for count in [fits.min(TRANSACTION_MAX), 2 + dice.below(50)] {
+            requests.push(script.times(count).transaction().request());
+        }
+    }
+    requests.into()
+}
+
+/// Instructions, also where the script catches the error that should end it.
+pub async fn loops(setup: &Setup<'_>) -> Result<Flood> {
+    let scripts = [
+        ("for i = 1, n do end", 2_000_000_000),
+        ("for i = 1, n do pcall(function() for j = 1, n do end end) end", 1_000_000),
+        ("local function f(d) if d > 0 then f(d - 1) f(d - 1) end end f(n)", 150),
+        ("local t = {} for i = 1, n do table.insert(t, 1, i) end", 1_000_000),
+        ("local t = {} for i = 1, n do t[i] = -i end for i = 1, n do table.sort(t) end", 400_000),
+    ];
+    Ok(flood(setup, &scripts))
+}
+
+/// Memory, and single instructions that copy or compare megabytes.
+pub async fn memory(setup: &Setup<'_>) -> Result<Flood> {
+    let scripts = [
+        ("return #('x'):rep(n)", 2_000_000_000),
+        ("local t = {} for i = 1, n do t[i] = {} end", 10_000_000),
+        ("local s = ('x'):rep(4e6) for i = 1, n do local t = s .. i end", 100_000),
+        ("local s = ('x'):rep(4e6) for i = 1, n do s:upper() end", 100_000),
+        (
+            "local s = ('x'):rep(3e6) local t = s .. 'y' for i = 1, n do local b = s < t end",
+            100_000,
+        ),
+        ("local s = ('x'):rep(4e6) for i = 1, n do redis.sha1hex(s) end", 100_000),
+        ("return (''):rep(n)", 2_000_000_000),
+    ];
+    Ok(flood(setup, &scripts))
+}
+
+/// Patterns that backtrack.
+pub async fn patterns(setup: &Setup<'_>) -> Result<Flood> {
+    let scripts = [
+        ("return ('a'):rep(n):find('.-b')", 250_000),
+        ("local s = ('a'):rep(n) for i = 1, n do s:match('.*.*.*b') end", 10_000),
+        ("return ('a'):rep(n):find(('a?'):rep(n) .. ('a'):rep(n) .. 'b')", 300),
+        ("return #('('):rep(n):gsub('%b()', '')", 1_000_000),
+        ("local s = ('a'):rep(n) return #s:gsub('.', s)", 100_000),
+        ("return ('a'):rep(2 * n):find(('a'):rep(n) .. 'b', 1, true)", 2_000_000),
+    ];
+    Ok(flood(setup, &scripts))
+}
+
+/// One text in Lua is passed to the node many times.
+pub async fn arguments(setup: &Setup<'_>) -> Result<Flood> {
+    let table =
+        |bytes| format!("local s, t = ('x'):rep({bytes}), {{}} for i = 1, n do t[i] = s end");
+    let (large, name) = (table(4_000_000), table(1_000));
+    let scripts = [
+        (&*format!("{large} redis.pcall('exists', unpack(t))"), 7_990),
+        (&*format!("{large} redis.log(redis.LOG_DEBUG, unpack(t))"), 7_990),
+        (&*format!("{name} for i = 1, n do redis.pcall('exists', unpack(t)) end"), 7_990),
+    ];
+    Ok(flood(setup, &scripts))
+}
+
+/// Expensive commands in a loop.
+pub async fn calls(setup: &Setup<'_>) -> Result<Flood> {
+    store_text(setup).await?;
+    store_collections(setup).await?;
+    let commands = [
+        "'copy', 'text', 'k' .. i, 'replace'",
+        "'setrange', 'k' .. i, 262143, 'x'",
+        "'get', 'text'",
+        "'smembers', 'set'",
+        "'zrank', 'sorted', '0001'",
+        "'zincrby', 'sorted', 1, '0001'",
+        "'incr', KEYS[1] .. i",
+    ];
+    let scripts = commands.map(|command| format!("for i = 1, n do redis.call({command}) end"));
+    Ok(flood(setup, &scripts.each_ref().map(|script| (script.as_str(), 20_000))))
+}
+
+/// JSON that is much larger than the table that it is made of, and the reverse.
+pub async fn json(setup: &Setup<'_>) -> Result<Flood> {
+    let scripts = [
+        ("local t = {1} for i = 1, n do t = {t, t} end return #cjson.encode(t)", 60),
+        ("local s = '[' .. ('{},'):rep(1e5) .. '1]' for i = 1, n do cjson.decode(s) end", 10_000),
+        ("local s = ('\\1'):rep(1e5) for i = 1, n do cjson.encode(s) end", 100_000),
+        ("return #cjson.encode({[n] = 1})", 2_000_000_000),
+    ];
+    Ok(flood(setup, &scripts))
+}
+
+/// Results that are much larger than they are in Lua.
+pub async fn results(setup: &Setup<'_>) -> Result<Flood> {
+    let scripts = [
+        ("local s, t = ('x'):rep(4e6), {} for i = 1, n do t[i] = s end return t", 100_000),
+        ("local t = {} for i = 1, n do t[i] = t end return n > 1 and t or 1", 100_000),
+        (
+            "local t = {} for d = 1, 8 do local u = {} for i = 1, n do u[i] = t end t = u end \
+          return t",
+            100,
+        ),
+        ("if n > 1 then error(('x'):rep(n)) end", 8_000_000),
+    ];
+    Ok(flood(setup, &scripts))
+}
+
+/// The longest scripts, which fill the cache and take long to compile.
+pub async fn compile(setup: &Setup<'_>) -> Result<Flood> {
+    let mut requests = Vec::new();
+    // Lua walks the whole list of pending jumps for each `or` and each `elseif`.
+    let shapes = [("local a ", "a=1 ", ""), ("local a return a ", "or a ", "")];
+    let more = [("local a if a then ", "elseif a then ", "end")];
+    for (first, middle, last) in some(setup, &[&shapes[..], &more].concat()) {
+        for count in setup.dice.ladder((REQUEST_BYTES_MAX - 100) / middle.len()) {
+            let script = [first, &*middle.repeat(count), last, " --#####"].concat();
+            requests.push(Commands::of(["EVAL", &script, "0"]).request());
+            let load = Commands::of(["SCRIPT", "LOAD", &script]);
+            requests.push(load.numbered(setup.dice.stock(8)).request());
+        }
+    }
+    requests.push(Commands::line("SCRIPT FLUSH").request());
+    Ok(requests.into())
+}
+
+/// Clients send scripts that never end, and leave.
+pub async fn abandoned(setup: &Setup<'_>) -> Result<Flood> {
+    let after = Duration::from_millis(setup.dice.stock(500) as u64);
+    let requests = setup.dice.ladder(5_000).into_iter().flat_map(|count| {
+        let scripts = eval("while true do end", setup.dice.text(8), 0).times(count);
+        [scripts.transaction().unread(after), scripts.unread(after)]
+    });
+    Ok(requests.collect::<Vec<_>>().into())
+}

@@ -1,0 +1,220 @@
+//! What only HTTP has: bodies of JSON, OAuth's endpoints, Shared Signals and status lists.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, anyhow};
+use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use jeton_core::limits::*;
+use rustix::time::{ClockId, clock_gettime};
+use serde_json::{Value, json};
+
+use super::operations::{family, store_logins};
+use crate::costly::COSTLY;
+use crate::costly::api::{self, Call, DEADLINE_MS, MESSAGE_BYTES_MAX, PIPELINE_OPERATIONS_MAX};
+use crate::costly::phase::{Flood, Setup};
+use crate::costly::request::{FRESH, Request, Template};
+
+/// Of the OAuth client `web`, on nodes that exist only during the run.
+const SECRET: &str = "5b1f0c9a7e3d4826b0c1d2e3f4a5968778695a4b3c2d1e0f";
+const ISSUER: &str = "https://id.example";
+/// Bytes of a form.
+const FORM_BYTES_MAX: usize = 16 * 1024;
+/// Bytes of the longest RSA modulus that nodes accept.
+const RSA_BYTES: usize = 1_024;
+const JSON: &str = "Content-Type: application/json\r\n";
+/// Asks for a signed answer of an introspection.
+const SIGNED: &str = "Accept: application/token-introspection+jwt\r\n";
+
+/// The key that signs access tokens and client assertions.
+fn signing_key() -> Result<Ed25519KeyPair> {
+    Ed25519KeyPair::from_seed_unchecked(&[7; 32]).map_err(|error| anyhow!("no key: {error}"))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The flags that give nodes the costly tenant's OAuth clients. Writes their keys to `dir`.
+pub fn flags(dir: &Path) -> Result<Vec<String>> {
+    let x = URL_SAFE_NO_PAD.encode(signing_key()?.public_key());
+    // A wrong signature costs as much to check as a right one, so this needs no private key.
+    let n = URL_SAFE_NO_PAD.encode([0xd7; RSA_BYTES]);
+    let keys = json!({"keys": [
+        {"kid": "EdDSA", "kty": "OKP", "crv": "Ed25519", "x": x},
+        {"kid": "RS256", "kty": "RSA", "n": n, "e": "AQAB"},
+    ]});
+    let file = dir.join("keys.json");
+    std::fs::write(&file, keys.to_string())?;
+    let hash = hex(digest(&SHA256, SECRET.as_bytes()).as_ref());
+    let may = format!(r#"tenant = "{COSTLY}", revoke = "any", introspect = "any""#);
+    let web = format!(r#"id = "web", secret_sha256 = "{hash}", access_token_kind = "access""#);
+    Ok(vec![
+        "--gateway-clients".into(),
+        format!(r#"[{{ {web}, {may} }}, {{ id = "signer", keys = {file:?}, {may} }}]"#),
+        "--access-token-keys".into(),
+        format!(r#"[{{ tenant = "{COSTLY}", file = {file:?}, issuer = "{ISSUER}" }}]"#),
+    ])
+}
+
+async fn store_issuer(setup: &Setup<'_>) -> Result<()> {
+    // Kinds of a mix are prepared at once, so each makes sure that the issuer exists.
+    let issuers = setup.ask("ListIssuers", json!({})).await?;
+    if issuers["issuers"].as_array().is_none_or(Vec::is_empty) {
+        setup.ask("SetIssuer", json!({"url": ISSUER})).await?;
+    }
+    Ok(())
+}
+
+fn post(path: &str, headers: &str, body: impl Into<String>) -> Request {
+    let headers = format!("{headers}Jeton-Deadline-Ms: {DEADLINE_MS}\r\n");
+    Request::http(&format!("POST /t/{COSTLY}/{path}"), &headers, &Template::new(body.into()))
+}
+
+fn get(path: &str, headers: &str) -> Request {
+    Request::http(&format!("GET /t/{COSTLY}/{path}"), headers, &Template::default())
+}
+
+fn basic() -> String {
+    format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("web:{SECRET}")))
+}
+
+fn form(endpoint: &str, headers: &str, form: String) -> Request {
+    let headers = format!("{headers}Content-Type: application/x-www-form-urlencoded\r\n");
+    post(&format!("oauth2/{endpoint}"), &headers, form)
+}
+
+/// The largest bodies of JSON: blanks, escapes, lists, maps and nesting.
+pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
+    let token = r#""tokens":[{"subject":"s","client":"c"}"#;
+    let shapes = [
+        ("CheckAccess", token, " ", "]"),
+        ("CheckAccess", token, ",{}", "]"),
+        ("CheckAccess", r#""tokens":[{"subject":""#, r"\u0061", r#""}]"#),
+        ("CheckAccess", r#""tokens":"#, "[", ""),
+        ("CountFamilies", r#""filter":{"attributes":{"#, r#""a":"b","#, r#""b":"c"}}"#),
+        ("Transact", r#""then":["#, r#"{"putRecord":{}},"#, "{}]"),
+    ];
+    let mut requests = Vec::new();
+    for (method, first, middle, last) in shapes {
+        for count in setup.dice.ladder((MESSAGE_BYTES_MAX - 100) / middle.len()) {
+            let body = format!(r#"{{"tenant":"{COSTLY}",{first}{}{last}}}"#, middle.repeat(count));
+            requests.push(api::json_request(&api::method(method)?, &Template::fixed(body)));
+        }
+    }
+    let beyond = Template::fixed(" ".repeat(MESSAGE_BYTES_MAX + 1));
+    requests.push(api::json_request(&api::method("CheckAccess")?, &beyond));
+    Ok(requests.into())
+}
+
+/// The largest forms, for tokens of the largest family and record. Some answers are signed.
+pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
+    store_issuer(setup).await?;
+    let subject = setup.subject();
+    let created = setup.ask("CreateFamily", family(setup, subject, PAYLOAD_BYTES_MAX)).await?;
+    let refresh = created["token"].as_str().context("no family was created")?;
+    let reference = setup.dice.text(4_096);
+    let numbers = "0,".repeat(setup.dice.near(RECORD_VALUE_BYTES_MAX / 2 - 32));
+    let value = STANDARD.encode(format!(r#"{{"client_id":"web","numbers":[{numbers}0]}}"#));
+    let key = STANDARD.encode(&digest(&SHA256, reference.as_bytes()).as_ref()[..16]);
+    let record = json!({"kind": "access", "key": key, "value": value, "lifetimeMs": 600_000,
+        "roots": {"subject": subject}});
+    setup.ask("PutRecord", record).await?;
+    let mut requests = Vec::new();
+    for token in [refresh, reference] {
+        let room = (FORM_BYTES_MAX - token.len() - 6) / 31 - 5;
+        let others: String =
+            (1..32).map(|at| format!("&p{at}={}", "%61".repeat(room / 3))).collect();
+        for headers in [basic(), basic() + SIGNED] {
+            requests.push(form("introspect", &headers, format!("token={token}{others}")));
+        }
+    }
+    for bytes in [4_000, FORM_BYTES_MAX] {
+        requests.push(form("revoke", &basic(), format!("token={FRESH}{}", setup.dice.text(bytes))));
+    }
+    Ok(requests.into())
+}
+
+/// A JWT with many claims. Its signature is right if the algorithm is `EdDSA`.
+fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Result<String> {
+    let now = clock_gettime(ClockId::Realtime).tv_sec;
+    let claims = json!({"iss": ISSUER, "aud": ISSUER, "sub": subject, "client_id": "web",
+        "jti": setup.dice.text(ID_BYTES_MAX), "iat": now, "exp": now + 600,
+        "numbers": vec![0; bytes * 3 / 8]});
+    let header = json!({"alg": algorithm, "kid": algorithm, "typ": "at+jwt"});
+    let signed = [header, claims].map(|it: Value| URL_SAFE_NO_PAD.encode(it.to_string())).join(".");
+    let signature = match algorithm {
+        "EdDSA" => signing_key()?.sign(signed.as_bytes()).as_ref().to_vec(),
+        _ => vec![0x55; RSA_BYTES],
+    };
+    Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
+}
+
+/// The largest signed access tokens and client assertions.
+pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
+    store_issuer(setup).await?;
+    let (bytes, mut requests) = (setup.dice.near(FORM_BYTES_MAX - 2_400), Vec::new());
+    for algorithm in ["EdDSA", "RS256"] {
+        let token = format!("token={}", jwt(setup, algorithm, "alice", bytes)?);
+        requests.push(form("introspect", &(basic() + SIGNED), token.clone()));
+        requests.push(form("revoke", &basic(), token));
+    }
+    let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+    let assertion = jwt(setup, "EdDSA", "signer", bytes)?;
+    let fields = format!("token=none&client_assertion_type={kind}&client_assertion={assertion}");
+    requests.push(form("introspect", "", fields));
+    Ok(requests.into())
+}
+
+/// Global Token Revocation first searches the user's logins, which are large and have ended.
+pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
+    store_logins(setup, 500).await?;
+    let body = json!({"sub_id": {"format": "opaque", "id": setup.subject()}}).to_string();
+    let request = post("oauth2/global-token-revocation", &(basic() + JSON), body);
+    Ok(Flood { requests: vec![request], operations_max: 5_000 })
+}
+
+/// The most streams, whose receivers poll for the largest events and acknowledge none. A node signs
+/// each event of each answer.
+pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
+    store_issuer(setup).await?;
+    let (dice, streams) = (&setup.dice, setup.dice.stock(STREAMS_MAX));
+    if setup.lacks("streams") {
+        let calls = (0..streams).map(|at| {
+            let stream = json!({"tenant": COSTLY, "id": format!("s{at}"), "poll": true,
+                "description": dice.text(STREAM_BYTES_MAX - 1_024)});
+            Ok(Call::new("SetStream", json!({"stream": stream}))?.grpc())
+        });
+        setup.store(calls.collect::<Result<Vec<_>>>()?).await?;
+    }
+    let details = json!({"credential_type": "password", "change_type": "update",
+        "reason_admin": {"en": dice.text(dice.near(SIGNAL_BYTES_MAX - 128))}});
+    let signal =
+        json!({"subject": "alice", "event": "credential-change", "details": details.to_string()});
+    setup.repeat(dice.stock(100), "SendSignal", signal.clone()).await?;
+    let mut requests = setup.calls(8, [("SendSignal", signal)])?;
+    requests.push(get("ssf/stream", ""));
+    for count in dice.ladder(ACKNOWLEDGED_AHEAD_MAX) {
+        let unknown: Vec<_> = (0..count).map(|_| dice.text(48)).collect();
+        let poll = json!({"maxEvents": 100, "returnImmediately": true, "ack": unknown});
+        let stream = format!("s{}", dice.below(streams));
+        requests.push(post(&format!("ssf/poll/{stream}"), JSON, poll.to_string()));
+        requests.push(post("ssf/verify", JSON, json!({"stream_id": stream}).to_string()));
+    }
+    Ok(Flood { requests, operations_max: 2_000 })
+}
+
+/// Nodes rebuild, compress and sign a status list whose tokens keep changing.
+pub async fn status_lists(setup: &Setup<'_>) -> Result<Flood> {
+    store_issuer(setup).await?;
+    let track = json!({"claims": {"jti": FRESH, "client": "web", "subject": FRESH}});
+    setup.repeat(setup.dice.stock(20_000), "TrackAccessToken", track.clone()).await?;
+    let calls = [("TrackAccessToken", track), ("RevokeWhere", json!({"subject": FRESH}))];
+    let mut requests = setup.calls(PIPELINE_OPERATIONS_MAX / 16, calls)?;
+    for headers in ["", "Accept-Encoding: gzip\r\n"] {
+        requests.extend(vec![get("status-lists/0", headers); setup.dice.stock(8)]);
+    }
+    Ok(Flood { requests, operations_max: 20_000 })
+}

@@ -1,0 +1,157 @@
+//! Three nodes under a memory cap, and what can be seen of them from outside.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use jeton_client::Cut;
+use jeton_client::admin::{ClusterStatus, SettingsChange};
+use jeton_core::ids::Position;
+use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_harness::scratch::Scratch;
+use tokio::time::{Instant, sleep};
+
+use super::kinds::web;
+use super::{BYSTANDER, COSTLY, Options};
+use crate::world::COME_UP;
+
+const NODES: usize = 3;
+const POLL: Duration = Duration::from_millis(20);
+
+pub struct Nodes {
+    pub cluster: Cluster,
+    /// Has the script that starts a node, and the keys of its OAuth clients.
+    _files: Scratch,
+}
+
+impl Nodes {
+    /// Returns when the nodes have both tenants, and the newest rules of their release in force.
+    pub async fn start(options: &Options) -> Result<Self> {
+        let (files, cap) = (Scratch::new()?, options.memory_bytes);
+        let binary = options.binary.canonicalize();
+        let binary = binary.with_context(|| format!("can't find {}", options.binary.display()))?;
+        std::os::unix::fs::symlink(binary, files.path().join("jeton"))?;
+        // RLIMIT_DATA needs no privileges. It must be set before the allocator reserves memory.
+        let capped = files.path().join("jeton-capped");
+        let limits = format!("ulimit -c 0 && ulimit -d {}", cap / 1_024);
+        std::fs::write(&capped, format!("#!/bin/sh\n{limits} && exec \"${{0%-*}}\" \"$@\"\n"))?;
+        std::fs::set_permissions(&capped, std::fs::Permissions::from_mode(0o755))?;
+
+        let mut flags = [web::flags(files.path())?, options.flags.clone()].concat();
+        // A node in a container of this size chooses the same by itself.
+        const STATE: &str = "--state-memory-bytes";
+        if !flags.iter().any(|flag| flag.starts_with(STATE)) {
+            flags.extend([STATE.to_owned(), (cap / 2).to_string()]);
+        }
+        let spec = if options.is_slice() { ClusterSpec::small } else { ClusterSpec::new };
+        let flags = flags.into_iter().map(Into::into).collect();
+        let mut cluster = Cluster::start(ClusterSpec { flags, ..spec(capped, NODES) })?;
+        cluster.wait_ready(COME_UP).await?;
+        for tenant in [COSTLY, BYSTANDER] {
+            cluster
+                .client(0)?
+                .admin()
+                .create_tenant(tenant, SettingsChange::new(), COME_UP)
+                .await?;
+        }
+        let nodes = Self { cluster, _files: files };
+        let has_risen = |all: &[ClusterStatus]| {
+            let members = all.iter().flat_map(|status| &status.members);
+            let known = members.filter_map(|member| member.level).max();
+            all.iter().all(|status| Some(status.level) == known)
+        };
+        nodes.wait(COME_UP, has_risen).await.context("the level doesn't rise")?;
+        Ok(nodes)
+    }
+
+    /// Waits until the statuses of all nodes fulfil a condition.
+    async fn wait(
+        &self,
+        within: Duration,
+        holds: impl Fn(&[ClusterStatus]) -> bool,
+    ) -> Result<Vec<ClusterStatus>> {
+        let deadline = Instant::now() + within;
+        loop {
+            let statuses = (0..NODES).map(|node| self.cluster.status(node));
+            match futures::future::try_join_all(statuses).await {
+                Ok(statuses) if holds(&statuses) => return Ok(statuses),
+                Ok(_) if Instant::now() > deadline => bail!("not within {within:?}"),
+                Err(error) if Instant::now() > deadline => return Err(error),
+                _ => sleep(POLL).await,
+            }
+        }
+    }
+
+    /// Waits until all nodes have applied everything that was committed. Returns its position, and
+    /// the term.
+    pub async fn settle(&self, within: Duration) -> Result<(Position, u64)> {
+        let tenant = self.cluster.client(0)?.tenant(BYSTANDER)?;
+        let position = tenant.revoke_where(Cut::of_subject("nobody"), within).await?;
+        let statuses = self.wait(within, |all| all.iter().all(|it| it.position >= position)).await;
+        Ok((position, statuses.context("a node doesn't catch up")?[0].term))
+    }
+
+    /// Checks that all nodes have the same state after everything that was committed.
+    pub async fn compare_digests(&self) -> Result<()> {
+        let (after, _) = self.settle(COME_UP).await?;
+        let common = |all: &[ClusterStatus]| {
+            let mut digests: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for (position, digest) in all.iter().flat_map(|status| &status.digests) {
+                digests.entry(*position).or_default().push(digest.clone());
+            }
+            digests.into_iter().find(|(position, all)| *position >= after && all.len() == NODES)
+        };
+        let statuses = self.wait(COME_UP, |all| common(all).is_some()).await;
+        let (position, digests) = common(&statuses.context("no common digest")?).context("none")?;
+        ensure!(digests.iter().all(|it| *it == digests[0]), "digests differ at {position:?}");
+        Ok(())
+    }
+
+    /// Kills all nodes, and starts them again under the same cap.
+    pub async fn restart(&mut self) -> Result<()> {
+        for node in 0..NODES {
+            if self.cluster.process(node).is_running() {
+                self.cluster.kill(node).await?;
+            }
+        }
+        (0..NODES).try_for_each(|node| self.cluster.restart(node))?;
+        self.cluster.wait_ready(COME_UP).await
+    }
+
+    /// The nodes that have ended, each with the line of its log that says why.
+    pub fn ended(&mut self) -> Vec<String> {
+        let mut ended = Vec::new();
+        for node in 0..NODES {
+            let process = self.cluster.process(node);
+            if !process.is_running() {
+                let log = process.log_tail(20);
+                let is_cause = |line: &&str| ["alloc", "panic"].iter().any(|it| line.contains(it));
+                let cause = log.lines().find(is_cause).or(log.lines().last()).unwrap_or_default();
+                ended.push(format!("{} ended: {cause}", self.cluster.name(node)));
+            }
+        }
+        ended
+    }
+
+    /// The most memory that each node has used since the last call, in bytes.
+    pub fn take_peaks(&mut self) -> Vec<u64> {
+        let memory = self.cluster.memory().into_iter();
+        let peaks = memory.map(|memory| memory.map_or(0, |it| it.peak_bytes)).collect();
+        for pid in (0..NODES).filter_map(|node| self.cluster.process(node).pid()) {
+            // See proc_pid_clear_refs(5). If this fails, later phases report the earlier peak.
+            let _ = std::fs::write(format!("/proc/{pid}/clear_refs"), "5");
+        }
+        peaks
+    }
+
+    /// Ends the nodes, and keeps their logs. Their data is too large to keep.
+    pub fn keep_logs(mut self) -> Result<String> {
+        self.cluster.keep()?;
+        let dir = self.cluster.dir().display().to_string();
+        let data: Vec<_> = (0..NODES).map(|node| self.cluster.data_dir(node)).collect();
+        drop(self);
+        data.iter().try_for_each(std::fs::remove_dir_all)?;
+        Ok(dir)
+    }
+}

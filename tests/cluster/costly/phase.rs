@@ -1,0 +1,181 @@
+//! One phase: its kinds store what they need, then all connections repeat their requests.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use futures::future::{join_all, try_join_all};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::Options;
+use super::api::{Call, PIPELINE_OPERATIONS_MAX};
+use super::connection::{Connection, Outcome};
+use super::dice::Dice;
+use super::kinds::Kind;
+use super::report::Report;
+use super::request::{Commands, Request};
+
+/// The pause of a connection after a refusal. Without it, the generator would take the processors
+/// from the nodes whenever they refuse faster than it can send.
+const AFTER_REFUSAL: Duration = Duration::from_millis(5);
+
+/// What the connections of a kind repeat.
+pub struct Flood {
+    pub requests: Vec<Request>,
+    /// The phase ends after this many operations. This bounds the disk space of kinds whose
+    /// operations leave something behind.
+    pub operations_max: usize,
+}
+
+impl From<Vec<Request>> for Flood {
+    fn from(requests: Vec<Request>) -> Self {
+        Self { requests, operations_max: usize::MAX }
+    }
+}
+
+/// What all phases on the same nodes share.
+pub struct Target<'a> {
+    pub options: &'a Options,
+    pub addresses: Vec<String>,
+    pub report: &'a RefCell<Report>,
+    /// The names of what was stored for all later phases.
+    pub stocks: RefCell<BTreeSet<&'static str>>,
+}
+
+/// One kind in one phase. Its keys and all that belongs to its subject are deleted afterwards.
+pub struct Setup<'a> {
+    target: &'a Target<'a>,
+    kind: Kind,
+    database: usize,
+    subject: String,
+    uses_subject: Cell<bool>,
+    pub dice: Dice,
+}
+
+impl<'a> Setup<'a> {
+    /// `place` is the kind's place in a mix.
+    pub fn new(target: &'a Target<'a>, kind: Kind, place: usize, dice: Dice) -> Self {
+        let subject = dice.text(jeton_core::limits::ID_BYTES_MAX).to_owned();
+        Self { target, kind, database: place, subject, uses_subject: Cell::new(false), dice }
+    }
+
+    pub fn subject(&self) -> &str {
+        self.uses_subject.set(true);
+        &self.subject
+    }
+
+    /// Whether these nodes don't have a stock yet. The caller then stores it.
+    pub fn lacks(&self, stock: &'static str) -> bool {
+        self.target.stocks.borrow_mut().insert(stock)
+    }
+
+    fn connection(&self, number: usize) -> Connection {
+        let Target { addresses, options, .. } = self.target;
+        Connection::new(&addresses[number % addresses.len()], self.database, options.patience)
+    }
+
+    /// Sends requests one after the other. Returns the connection with the last answer.
+    pub async fn store(&self, requests: impl IntoIterator<Item = Request>) -> Result<Connection> {
+        let mut connection = self.connection(self.database);
+        for request in requests {
+            match connection.send(&request).await {
+                Outcome::Answered => {}
+                Outcome::Lost(why) => bail!("{why}"),
+                other => self.target.report.borrow_mut().note_unstored(self.kind.name, other),
+            }
+        }
+        Ok(connection)
+    }
+
+    /// Runs commands of the Redis protocol.
+    pub async fn run(&self, commands: Commands) -> Result<()> {
+        self.store([commands.request()]).await.map(drop)
+    }
+
+    /// Calls a method `count` times.
+    pub async fn repeat(&self, count: usize, method: &str, fields: Value) -> Result<()> {
+        let call = Call::new(method, fields)?;
+        let full = call.pipeline(count.min(PIPELINE_OPERATIONS_MAX))?;
+        let (times, rest) = (count / full.operations, count % full.operations);
+        let rest = (rest > 0).then(|| call.pipeline(rest)).transpose()?;
+        self.store(std::iter::repeat_n(full, times).chain(rest)).await.map(drop)
+    }
+
+    /// Calls a method once, and returns its response.
+    pub async fn ask(&self, method: &str, fields: Value) -> Result<Value> {
+        let connection = self.store([Call::new(method, fields)?.json()]).await?;
+        Ok(serde_json::from_slice(connection.body())?)
+    }
+
+    /// Each of these calls at each door, at most `together` times in one request.
+    pub fn calls<'m>(
+        &self,
+        together: usize,
+        calls: impl IntoIterator<Item = (&'m str, Value)>,
+    ) -> Result<Vec<Request>> {
+        let mut requests = Vec::new();
+        for (method, fields) in calls {
+            requests.extend(Call::new(method, fields)?.at_all_doors(&self.dice, together)?);
+        }
+        Ok(requests)
+    }
+
+    /// Sends the requests on this many connections, in an order that the seed chooses.
+    async fn flood(&self, mut flood: Flood, connections: usize) {
+        self.dice.shuffle(&mut flood.requests);
+        let (options, first) = (self.target.options, self.dice.below(self.target.addresses.len()));
+        let (end, requests) = (Instant::now() + options.phase, &flood.requests);
+        let (sent, operations) = (&Cell::new(0), &Cell::new(0));
+        let goes_on = move || match options.is_slice() {
+            true => sent.get() < requests.len(),
+            false => Instant::now() < end && operations.get() < flood.operations_max,
+        };
+        let callers = (first..first + connections).map(|number| async move {
+            let mut connection = self.connection(number);
+            while goes_on() {
+                let request = &requests[sent.replace(sent.get() + 1) % requests.len()];
+                operations.set(operations.get() + request.operations);
+                let begun = Instant::now();
+                let outcome = connection.send(request).await;
+                self.target.report.borrow_mut().note(self.kind.name, &outcome, begun.elapsed());
+                match outcome {
+                    Outcome::Answered => {}
+                    Outcome::Refused(_) | Outcome::Late => sleep(AFTER_REFUSAL).await,
+                    Outcome::Lost(_) => break,
+                }
+            }
+        });
+        join_all(callers).await;
+    }
+
+    /// Deletes what the kind has stored, except for stocks.
+    pub async fn clean(&self) -> Result<()> {
+        if self.kind.has_keys() {
+            self.run(Commands::line("FLUSHDB")).await?;
+        }
+        let deadline = Instant::now() + self.target.options.patience * 3;
+        let mut page = json!("");
+        while self.uses_subject.get() {
+            ensure!(Instant::now() < deadline, "the erasure of a subject doesn't end");
+            let fields = json!({"subject": self.subject, "pageToken": page});
+            match self.ask("EraseSubject", fields).await?["nextPageToken"].take() {
+                Value::Null => sleep(AFTER_REFUSAL * 20).await,
+                next if next == "" => break,
+                next => page = next,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Runs the kinds of a phase at once. They share the connections.
+pub async fn run(setups: &[Setup<'_>]) -> Result<()> {
+    let floods = try_join_all(setups.iter().map(|setup| (setup.kind.build)(setup))).await?;
+    let floods = setups.iter().zip(floods).map(|(setup, flood)| {
+        setup.flood(flood, setup.target.options.connections.div_ceil(setups.len()))
+    });
+    join_all(floods).await;
+    Ok(())
+}

@@ -1,0 +1,152 @@
+//! Requests that are encoded once and sent many times, so that the nodes get the processors.
+
+use std::io::Write as _;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost_reflect::MethodDescriptor;
+
+/// Stands for another text each time that a request is sent, as ids must.
+pub const FRESH: &str = "FRESHFRESHFRESHA";
+/// The same for a field of 16 bytes, in base64.
+pub const FRESH_ID: &str = "FRESHFRESHFRESHAAAAAAA==";
+/// What base64 decodes [`FRESH`] to.
+const FRESH_DECODED: &[u8; 12] = b"\x15\x11\x12\x1c\x54\x44\x48\x71\x51\x11\x21\xc0";
+
+/// An encoded request, with the places of [`FRESH`] in it.
+#[derive(Clone, Default)]
+pub struct Template {
+    pub bytes: Bytes,
+    holes: Vec<usize>,
+}
+
+impl Template {
+    /// Bytes that are sent as they are.
+    pub fn fixed(bytes: impl Into<Bytes>) -> Self {
+        Self { bytes: bytes.into(), holes: Vec::new() }
+    }
+
+    pub fn new(bytes: impl Into<Bytes>) -> Self {
+        let bytes = bytes.into();
+        let places = |mark| memchr::memmem::find_iter(&bytes, mark);
+        let holes = places(FRESH.as_bytes()).chain(places(FRESH_DECODED)).collect();
+        Self { bytes, holes }
+    }
+
+    pub fn join<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
+        let (mut bytes, mut holes) = (Vec::new(), Vec::new());
+        for part in parts {
+            holes.extend(part.holes.iter().map(|hole| bytes.len() + hole));
+            bytes.extend_from_slice(&part.bytes);
+        }
+        Self { bytes: bytes.into(), holes }
+    }
+
+    /// The bytes to send, with a new value in each hole.
+    pub fn fill(&self) -> Bytes {
+        static FILLED: AtomicU64 = AtomicU64::new(0);
+        if self.holes.is_empty() {
+            return self.bytes.clone();
+        }
+        let mut bytes = self.bytes.to_vec();
+        for hole in &self.holes {
+            // An odd factor scatters the values over the nodes' indexes, and repeats none.
+            let value = FILLED.fetch_add(1, Relaxed).wrapping_mul(0x9e37_79b9_7f4b) % (1 << 48);
+            write!(&mut bytes[*hole..], "{value:012x}").expect("a hole has 12 bytes");
+        }
+        bytes.into()
+    }
+}
+
+/// How a request is sent, and when its answer is complete.
+#[derive(Clone)]
+pub enum Protocol {
+    /// Commands, each of which has an answer.
+    Redis,
+    /// Commands whose client reads no answer, and leaves after this time.
+    RedisUnread(Duration),
+    Grpc(MethodDescriptor),
+    /// HTTP/1.1. With a method, the answer is that method's response in JSON.
+    Http(Option<MethodDescriptor>),
+}
+
+#[derive(Clone)]
+pub struct Request {
+    pub protocol: Protocol,
+    pub template: Template,
+    /// Its commands or operations.
+    pub operations: usize,
+}
+
+impl Request {
+    /// A call of HTTP. `line` is the method and the path, and each header ends with CRLF.
+    pub fn http(line: &str, headers: &str, body: &Template) -> Self {
+        let length = body.bytes.len();
+        let head = format!(
+            "{line} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {length}\r\n{headers}\r\n"
+        );
+        let template = Template::join([&Template::fixed(head), body]);
+        Self { protocol: Protocol::Http(None), template, operations: 1 }
+    }
+}
+
+/// Commands of the Redis protocol that are sent together.
+#[derive(Clone, Default)]
+pub struct Commands {
+    bytes: Vec<u8>,
+    count: usize,
+}
+
+impl Commands {
+    /// One command.
+    pub fn of<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> Self {
+        let (mut bytes, mut count) = (Vec::new(), 0);
+        for word in words {
+            let word = word.as_ref();
+            write!(bytes, "${}\r\n{word}\r\n", word.len()).expect("a vector has room");
+            count += 1;
+        }
+        Self { bytes: [format!("*{count}\r\n").into_bytes(), bytes].concat(), count: 1 }
+    }
+
+    /// One command with words that are separated by blanks.
+    pub fn line(line: impl AsRef<str>) -> Self {
+        Self::of(line.as_ref().split(' '))
+    }
+
+    /// Commands that differ only in a number of five digits, which replaces each `#####`.
+    pub fn numbered(&self, count: usize) -> Self {
+        let places: Vec<_> = memchr::memmem::find_iter(&self.bytes, "#####").collect();
+        let mut all = self.times(count);
+        for (number, bytes) in all.bytes.chunks_mut(self.bytes.len()).enumerate() {
+            for place in &places {
+                write!(&mut bytes[*place..], "{number:05}").expect("there are five places");
+            }
+        }
+        all
+    }
+
+    pub fn times(&self, count: usize) -> Self {
+        Self { bytes: self.bytes.repeat(count), count: self.count * count }
+    }
+
+    pub fn then(mut self, next: &Self) -> Self {
+        self.bytes.extend_from_slice(&next.bytes);
+        self.count += next.count;
+        self
+    }
+
+    pub fn transaction(&self) -> Self {
+        Self::line("MULTI").then(self).then(&Self::line("EXEC"))
+    }
+
+    pub fn request(self) -> Request {
+        let template = Template::fixed(self.bytes);
+        Request { protocol: Protocol::Redis, template, operations: self.count }
+    }
+
+    pub fn unread(self, leaves_after: Duration) -> Request {
+        Request { protocol: Protocol::RedisUnread(leaves_after), ..self.request() }
+    }
+}

@@ -1,0 +1,155 @@
+//! A whole run: phases in an order that the seed chooses, and the checks afterwards.
+//!
+//! If a phase ends a node or leaves one stuck, the run continues with new nodes. So one run finds
+//! all kinds that do.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::Options;
+use super::bystander::Bystander;
+use super::dice::Dice;
+use super::kinds::Kind;
+use super::nodes::Nodes;
+use super::phase::{self, Setup, Target};
+use super::report::{Period, Report};
+
+/// The kinds in a mix. After as many phases with one kind each, they run together.
+const MIXED: usize = 4;
+/// The name of the time in which what a phase has stored is deleted.
+const CLEANING: &str = "(cleaning up)";
+
+/// The phases of a run.
+struct Schedule<'a> {
+    options: &'a Options,
+    dice: Dice,
+    end: Instant,
+    round: VecDeque<Vec<Kind>>,
+    rounds: usize,
+}
+
+impl Schedule<'_> {
+    /// Whether another phase follows. It is then the first of `round`.
+    fn goes_on(&mut self) -> bool {
+        let is_once = self.options.duration.is_zero();
+        if self.round.is_empty() && !(is_once && self.rounds > 0) {
+            let mut kinds = self.options.kinds.clone();
+            self.dice.shuffle(&mut kinds);
+            for group in kinds.chunks(MIXED) {
+                self.round.extend(group.iter().map(|kind| vec![*kind]));
+                self.round.extend((!is_once && group.len() > 1).then(|| group.to_vec()));
+            }
+            self.rounds += 1;
+        }
+        !self.round.is_empty() && (is_once || Instant::now() < self.end)
+    }
+
+    fn next(&mut self) -> Option<Vec<Kind>> {
+        self.goes_on().then(|| self.round.pop_front())?
+    }
+}
+
+pub async fn run(options: &Options) -> Result<Report> {
+    let (dice, begun) = (Dice::new(options.seed, options.is_slice()), Instant::now());
+    let (end, round) = (begun + options.duration, VecDeque::new());
+    let mut schedule = Schedule { options, dice, end, round, rounds: 0 };
+    let report = RefCell::new(Report::default());
+    while schedule.goes_on() {
+        let faults = report.borrow().faults().len();
+        let mut nodes = Nodes::start(options).await?;
+        let addresses = nodes.cluster.endpoints();
+        let bystander = Bystander::start(addresses.clone(), options).await?;
+        let target = Target { options, addresses, report: &report, stocks: RefCell::default() };
+        let mut last = String::new();
+        while let Some(kinds) = schedule.next() {
+            last = kinds.iter().map(|kind| kind.name).collect::<Vec<_>>().join("+");
+            if let Err(error) = phase(&mut nodes, &target, &last, &kinds, &schedule.dice).await {
+                report.borrow_mut().note_fault(format!("{last}: {error:#}"));
+                break;
+            }
+        }
+        let samples = bystander.stop()?;
+        report.borrow_mut().note_bystander(samples);
+        report.borrow_mut().nodes_cpu += nodes.cluster.cpu_time();
+        match check(&mut nodes).await {
+            Ok(()) => report.borrow_mut().restarts += 1,
+            Err(error) => report.borrow_mut().note_fault(format!("after {last}: {error:#}")),
+        }
+        if report.borrow().faults().len() > faults {
+            println!("The nodes' logs stay in {}.", nodes.keep_logs()?);
+        }
+    }
+    Ok(report.into_inner().finish(begun.elapsed()))
+}
+
+async fn phase(
+    nodes: &mut Nodes,
+    target: &Target<'_>,
+    name: &str,
+    kinds: &[Kind],
+    dice: &Dice,
+) -> Result<()> {
+    let setups = kinds.iter().enumerate();
+    let setups: Vec<_> = setups.map(|(at, it)| Setup::new(target, *it, at, dice.split())).collect();
+    observe(nodes, target, name, phase::run(&setups)).await?;
+    let clean = async { try_join_all(setups.iter().map(Setup::clean)).await.map(drop) };
+    observe(nodes, target, CLEANING, clean).await.context("while cleaning up")
+}
+
+/// Does some work, and waits until the nodes have finished it, so that none of its effects count
+/// for the next kind. Fails if a node ends or is stuck.
+async fn observe(
+    nodes: &mut Nodes,
+    target: &Target<'_>,
+    name: &str,
+    work: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let (begun, patience) = (Instant::now(), target.options.patience);
+    let ending = async {
+        while nodes.ended().is_empty() {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let worked = tokio::select! {
+        worked = work => Some(worked),
+        () = ending => None,
+    };
+    let settled = nodes.settle(if worked.is_some() { patience } else { patience / 10 }).await;
+    let (peak_bytes, disk_bytes) = (nodes.take_peaks(), nodes.cluster.disk_bytes()?);
+    let term = settled.as_ref().ok().map(|(_, term)| *term);
+    let period =
+        Period { name: name.into(), begun, took: begun.elapsed(), peak_bytes, disk_bytes, term };
+    if name != CLEANING {
+        println!("{period}");
+    }
+    let mut report = target.report.borrow_mut();
+    report.periods.push(period);
+    if let Some(Err(error)) = worked {
+        report
+            .note_fault(format!("{name}: a request that prepares or cleans up failed: {error:#}"));
+    }
+    match &nodes.ended()[..] {
+        [] => settled.map(drop).context("the nodes are stuck"),
+        ended => bail!("{}", ended.join("; ")),
+    }
+}
+
+/// The nodes must agree, start again after SIGKILL, and still agree.
+async fn check(nodes: &mut Nodes) -> Result<()> {
+    if nodes.ended().is_empty() {
+        nodes.compare_digests().await?;
+    }
+    let started = match nodes.restart().await {
+        Ok(()) => nodes.compare_digests().await,
+        failed => failed,
+    };
+    match &nodes.ended()[..] {
+        [] => started.context("the nodes don't start again"),
+        ended => bail!("at the next start, {}", ended.join("; ")),
+    }
+}
