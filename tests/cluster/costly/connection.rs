@@ -203,6 +203,8 @@ impl Connection {
         Ok(outcome.unwrap_or_else(|status: Status| match status.code() {
             // The channel gives up at the deadline, too.
             tonic::Code::Cancelled if status.message() == "Timeout expired" => Outcome::Late,
+            // The node's gRPC library refuses a message that is too large, without Jeton's details.
+            tonic::Code::OutOfRange => Outcome::of_reason("OUT_OF_RANGE", status.message()),
             _ => Outcome::of_failure(&status.into()),
         }))
     }

@@ -93,8 +93,8 @@ impl Nodes {
     }
 
     /// Checks that all nodes have the same state after everything that was committed.
-    pub async fn compare_digests(&self) -> Result<()> {
-        let (after, _) = self.settle(COME_UP).await?;
+    pub async fn compare_digests(&self, within: Duration) -> Result<()> {
+        let (after, _) = self.settle(within).await?;
         let common = |all: &[ClusterStatus]| {
             let mut digests: BTreeMap<_, Vec<_>> = BTreeMap::new();
             for (position, digest) in all.iter().flat_map(|status| &status.digests) {
@@ -102,21 +102,21 @@ impl Nodes {
             }
             digests.into_iter().find(|(position, all)| *position >= after && all.len() == NODES)
         };
-        let statuses = self.wait(COME_UP, |all| common(all).is_some()).await;
+        let statuses = self.wait(within, |all| common(all).is_some()).await;
         let (position, digests) = common(&statuses.context("no common digest")?).context("none")?;
         ensure!(digests.iter().all(|it| *it == digests[0]), "digests differ at {position:?}");
         Ok(())
     }
 
     /// Kills all nodes, and starts them again under the same cap.
-    pub async fn restart(&mut self) -> Result<()> {
+    pub async fn restart(&mut self, within: Duration) -> Result<()> {
         for node in 0..NODES {
             if self.cluster.process(node).is_running() {
                 self.cluster.kill(node).await?;
             }
         }
         (0..NODES).try_for_each(|node| self.cluster.restart(node))?;
-        self.cluster.wait_ready(COME_UP).await
+        self.cluster.wait_ready(within).await
     }
 
     /// The nodes that have ended, each with the line of its log that says why.

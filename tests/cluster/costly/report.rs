@@ -216,9 +216,9 @@ impl Display for Report {
 
 /// Counts reasons that differ only in their numbers together.
 fn count(reasons: &mut BTreeMap<String, usize>, why: &str) {
-    let words = why
-        .split_whitespace()
-        .map(|word| if word.contains(|letter: char| letter.is_ascii_digit()) { "N" } else { word });
+    let words = why.split_whitespace().map(|word| {
+        if word.starts_with(|letter: char| letter.is_ascii_digit()) { "N" } else { word }
+    });
     let why = words.collect::<Vec<_>>().join(" ").chars().take(REASON_CHARS_MAX).collect();
     *reasons.entry(why).or_default() += 1;
 }

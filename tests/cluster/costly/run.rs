@@ -65,18 +65,19 @@ pub async fn run(options: &Options) -> Result<Report> {
         let addresses = nodes.cluster.endpoints();
         let bystander = Bystander::start(addresses.clone(), options).await?;
         let target = Target { options, addresses, report: &report, stocks: RefCell::default() };
-        let mut last = String::new();
+        let (mut last, mut is_well) = (String::new(), true);
         while let Some(kinds) = schedule.next() {
             last = kinds.iter().map(|kind| kind.name).collect::<Vec<_>>().join("+");
             if let Err(error) = phase(&mut nodes, &target, &last, &kinds, &schedule.dice).await {
                 report.borrow_mut().note_fault(format!("{last}: {error:#}"));
+                is_well = false;
                 break;
             }
         }
         let samples = bystander.stop()?;
         report.borrow_mut().note_bystander(samples);
         report.borrow_mut().nodes_cpu += nodes.cluster.cpu_time();
-        match check(&mut nodes).await {
+        match check(&mut nodes, is_well, options.patience).await {
             Ok(()) => report.borrow_mut().restarts += 1,
             Err(error) => report.borrow_mut().note_fault(format!("after {last}: {error:#}")),
         }
@@ -140,12 +141,14 @@ async fn observe(
 }
 
 /// The nodes must agree, start again after SIGKILL, and still agree.
-async fn check(nodes: &mut Nodes) -> Result<()> {
-    if nodes.ended().is_empty() {
-        nodes.compare_digests().await?;
+async fn check(nodes: &mut Nodes, is_well: bool, patience: Duration) -> Result<()> {
+    // Nodes that have already failed the run don't hold it up for long.
+    let within = if is_well { patience * 6 } else { patience };
+    if is_well {
+        nodes.compare_digests(within).await?;
     }
-    let started = match nodes.restart().await {
-        Ok(()) => nodes.compare_digests().await,
+    let started = match nodes.restart(within).await {
+        Ok(()) => nodes.compare_digests(within).await,
         failed => failed,
     };
     match &nodes.ended()[..] {

@@ -128,11 +128,12 @@ pub async fn records(setup: &Setup<'_>) -> Result<Flood> {
 /// Writes that return the largest record. Their replies are remembered for 20 minutes.
 pub async fn replies(setup: &Setup<'_>) -> Result<Flood> {
     store_records(setup, 1).await?;
-    let named = json!({"kind": setup.subject(), "key": id(0)});
+    let named = json!({"kind": setup.subject(), "key": id(0), "guesser": id(0)});
     let put = record(setup, &id(1), RECORD_VALUE_BYTES_MAX);
-    let consume = json!({"record": {"kind": setup.subject(), "key": id(1)}});
-    let both = json!({"then": [{"putRecord": put}, {"consume": consume}]});
-    let requests = setup.calls(128, [("LookUpRecord", named), ("Transact", both)])?;
+    let code = json!({"kind": setup.subject(), "key": id(1)});
+    let then = json!([{"deleteRecord": code}, {"putRecord": put}, {"consume": {"record": code}}]);
+    let requests =
+        setup.calls(128, [("LookUpRecord", named), ("Transact", json!({"then": then}))])?;
     Ok(Flood { requests, operations_max: 500 })
 }
 
@@ -223,7 +224,7 @@ pub async fn find(setup: &Setup<'_>) -> Result<Flood> {
     let page = with(indexed.clone(), json!({"pageSize": PAGE_ROWS_MAX}));
     let mut requests = setup.calls(32, [("FindRecords", page), ("GetRecord", indexed.clone())])?;
     // Its replies are remembered, so only single calls are sent.
-    requests.push(Call::new("LookUpRecord", indexed)?.grpc());
+    requests.push(Call::new("LookUpRecord", with(indexed, json!({"guesser": id(0)})))?.grpc());
     Ok(Flood { requests, operations_max: 4_000 })
 }
 
