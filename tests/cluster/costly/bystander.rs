@@ -118,11 +118,14 @@ impl Users {
                 let login = users.logins.lock().pop();
                 let revoked = users.revoke(number, login.as_ref()).await;
                 let took = due.elapsed();
-                let result = match (revoked, login) {
-                    (Ok(()), Some((_, issued))) => users.check(number, &issued).await,
-                    (revoked, _) => revoked,
+                let rest = async {
+                    revoked?;
+                    if let Some((_, issued)) = &login {
+                        users.check(number, issued).await?;
+                    }
+                    users.log_in(format!("user-{number}")).await.context("the next login")
                 };
-                Sample::new(due, took, result)
+                Sample::new(due, took, rest.await)
             });
         }
         calls.join_all().await
@@ -143,14 +146,14 @@ impl Users {
         Ok(())
     }
 
-    /// Asks another node for the revoked token, and logs the next user in.
+    /// Asks another node for the revoked token.
     async fn check(&self, number: usize, revoked: &Issued) -> Result<()> {
         let node = &self.nodes[(number + 1) % self.nodes.len()];
         let answer = node.validate(&revoked.token, Check::new(), self.patience).await;
         let answer = answer.context("the check afterwards")?;
         let is_revoked = matches!(answer, Validation::Refused(Refusal::Revoked(_)));
         ensure!(is_revoked, "it took no effect: {answer:?}");
-        self.log_in(format!("user-{number}")).await.context("the next login")
+        Ok(())
     }
 }
 

@@ -16,7 +16,7 @@ use super::kinds::web;
 use super::{BYSTANDER, COSTLY, Options};
 use crate::world::COME_UP;
 
-const NODES: usize = 3;
+pub const NODES: usize = 3;
 const POLL: Duration = Duration::from_millis(20);
 
 pub struct Nodes {
@@ -134,15 +134,15 @@ impl Nodes {
         ended
     }
 
-    /// The most memory that each node has used since the last call, in bytes.
-    pub fn take_peaks(&mut self) -> Vec<u64> {
-        let memory = self.cluster.memory().into_iter();
-        let peaks = memory.map(|memory| memory.map_or(0, |it| it.peak_bytes)).collect();
+    /// Raises `peaks` to the most memory that each node has used since the last call, in bytes.
+    pub fn raise_peaks(&mut self, peaks: &mut [u64]) {
+        for (peak, memory) in peaks.iter_mut().zip(self.cluster.memory()) {
+            *peak = memory.map_or(0, |memory| memory.peak_bytes).max(*peak);
+        }
         for pid in (0..NODES).filter_map(|node| self.cluster.process(node).pid()) {
             // See proc_pid_clear_refs(5). If this fails, later phases report the earlier peak.
             let _ = std::fs::write(format!("/proc/{pid}/clear_refs"), "5");
         }
-        peaks
     }
 
     /// Ends the nodes, and keeps their logs. Their data is too large to keep.

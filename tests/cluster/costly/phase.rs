@@ -76,11 +76,14 @@ impl<'a> Setup<'a> {
         Connection::new(&addresses[number % addresses.len()], self.database, options.patience)
     }
 
-    /// Sends requests one after the other. Returns the connection with the last answer.
+    /// Sends requests one after the other, and leaves out the rest if that takes too long. Returns
+    /// the connection with the last answer.
     pub async fn store(&self, requests: impl IntoIterator<Item = Request>) -> Result<Connection> {
         let mut connection = self.connection(self.database);
+        let end = Instant::now() + self.target.options.patience;
         for request in requests {
-            match connection.send(&request).await {
+            let is_late = Instant::now() > end;
+            match if is_late { Outcome::Late } else { connection.send(&request).await } {
                 Outcome::Answered => {}
                 Outcome::Lost(why) => bail!("{why}"),
                 other => self.target.report.borrow_mut().note_unstored(self.kind.name, other),

@@ -20,6 +20,8 @@ pub struct Period {
     pub name: String,
     pub begun: Instant,
     pub took: Duration,
+    /// Processor time of all nodes.
+    pub cpu: Duration,
     /// For each node.
     pub peak_bytes: Vec<u64>,
     pub disk_bytes: Vec<u64>,
@@ -32,7 +34,8 @@ impl Display for Period {
         let (name, took) = (&self.name, self.took.as_secs_f64());
         let (memory, disk) = (megabytes(&self.peak_bytes), megabytes(&self.disk_bytes));
         let term = self.term.map_or("unknown".to_owned(), |term| term.to_string());
-        write!(out, "{name:<24} {took:5.1} s, memory {memory} MB, disk {disk} MB, term {term}")
+        write!(out, "{name:<24} {took:5.1} s, processors {:4.1} s, ", self.cpu.as_secs_f64())?;
+        write!(out, "memory {memory} MB, disk {disk} MB, term {term}")
     }
 }
 
@@ -82,7 +85,6 @@ pub struct Report {
     pub periods: Vec<Period>,
     /// How often nodes agreed on their digests, started again after SIGKILL, and agreed again.
     pub restarts: usize,
-    pub nodes_cpu: Duration,
     own_cpu: Duration,
     took: Duration,
     kinds: BTreeMap<&'static str, Tally>,
@@ -208,7 +210,8 @@ impl Display for Report {
         let memory = megabytes(&self.highest(None, |period| &period.peak_bytes));
         let disk = megabytes(&self.highest(None, |period| &period.disk_bytes));
         writeln!(out, "\nThe nodes used up to {memory} MB of memory, and {disk} MB of disk.")?;
-        let [took, nodes, own] = [self.took, self.nodes_cpu, self.own_cpu].map(|it| it.as_secs());
+        let nodes = self.periods.iter().map(|period| period.cpu).sum();
+        let [took, nodes, own] = [self.took, nodes, self.own_cpu].map(|it| it.as_secs());
         writeln!(out, "In {took} s, they took {nodes} s of processor time, the callers {own} s.")?;
         writeln!(out, "Clusters that started again, with equal digests: {}.", self.restarts)
     }
@@ -235,7 +238,15 @@ fn two_slow_revocations_in_a_hundred_fail_the_run_and_name_their_kind() {
         for (name, after_s) in [("first", 0), ("second", 90)] {
             let (name, begun) = (name.to_owned(), begun + Duration::from_secs(after_s));
             let (took, peak_bytes, disk_bytes) = (Duration::ZERO, Vec::new(), Vec::new());
-            report.periods.push(Period { name, begun, took, peak_bytes, disk_bytes, term: None });
+            report.periods.push(Period {
+                name,
+                begun,
+                took,
+                cpu: took,
+                peak_bytes,
+                disk_bytes,
+                term: None,
+            });
         }
         let revocations = (0..100).map(|second| {
             let took = if second >= 100 - slow { P99_MAX } else { P99_MAX / 2 };

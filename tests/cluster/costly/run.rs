@@ -15,7 +15,7 @@ use super::Options;
 use super::bystander::Bystander;
 use super::dice::Dice;
 use super::kinds::Kind;
-use super::nodes::Nodes;
+use super::nodes::{NODES, Nodes};
 use super::phase::{self, Setup, Target};
 use super::report::{Period, Report};
 
@@ -76,7 +76,6 @@ pub async fn run(options: &Options) -> Result<Report> {
         }
         let samples = bystander.stop()?;
         report.borrow_mut().note_bystander(samples);
-        report.borrow_mut().nodes_cpu += nodes.cluster.cpu_time();
         match check(&mut nodes, is_well, options.patience).await {
             Ok(()) => report.borrow_mut().restarts += 1,
             Err(error) => report.borrow_mut().note_fault(format!("after {last}: {error:#}")),
@@ -111,8 +110,10 @@ async fn observe(
     work: impl Future<Output = Result<()>>,
 ) -> Result<()> {
     let (begun, patience) = (Instant::now(), target.options.patience);
+    let (cpu_before, mut peak_bytes) = (nodes.cluster.cpu_time(), [0; NODES]);
     let ending = async {
         while nodes.ended().is_empty() {
+            nodes.raise_peaks(&mut peak_bytes);
             sleep(Duration::from_millis(100)).await;
         }
     };
@@ -121,10 +122,16 @@ async fn observe(
         () = ending => None,
     };
     let settled = nodes.settle(if worked.is_some() { patience } else { patience / 10 }).await;
-    let (peak_bytes, disk_bytes) = (nodes.take_peaks(), nodes.cluster.disk_bytes()?);
-    let term = settled.as_ref().ok().map(|(_, term)| *term);
-    let period =
-        Period { name: name.into(), begun, took: begun.elapsed(), peak_bytes, disk_bytes, term };
+    nodes.raise_peaks(&mut peak_bytes);
+    let period = Period {
+        name: name.into(),
+        begun,
+        took: begun.elapsed(),
+        cpu: nodes.cluster.cpu_time().saturating_sub(cpu_before),
+        peak_bytes: peak_bytes.into(),
+        disk_bytes: nodes.cluster.disk_bytes()?,
+        term: settled.as_ref().ok().map(|(_, term)| *term),
+    };
     if name != CLEANING {
         println!("{period}");
     }

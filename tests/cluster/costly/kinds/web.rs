@@ -7,6 +7,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use futures::future::try_join_all;
 use jeton_core::limits::*;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
@@ -187,7 +188,8 @@ pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
                 "description": dice.text(STREAM_BYTES_MAX - 1_024)});
             Ok(Call::new("SetStream", json!({"stream": stream}))?.grpc())
         });
-        setup.store(calls.collect::<Result<Vec<_>>>()?).await?;
+        let calls = calls.collect::<Result<Vec<_>>>()?;
+        try_join_all(calls.chunks(STREAMS_MAX / 8).map(|it| setup.store(it.to_vec()))).await?;
     }
     let details = json!({"credential_type": "password", "change_type": "update",
         "reason_admin": {"en": dice.text(dice.near(SIGNAL_BYTES_MAX - 128))}});
