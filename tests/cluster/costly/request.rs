@@ -14,6 +14,10 @@ pub const FRESH_ID: &str = "FRESHFRESHFRESHAAAAAAA==";
 /// What base64 decodes [`FRESH`] to.
 const FRESH_DECODED: &[u8; 12] = b"\x15\x11\x12\x1c\x54\x44\x48\x71\x51\x11\x21\xc0";
 
+/// The limits of a transaction of the Redis protocol.
+const TRANSACTION_COMMANDS_MAX: usize = 10_000;
+const TRANSACTION_BYTES_MAX: usize = 496 * 1024;
+
 /// An encoded request, with the places of [`FRESH`] in it.
 #[derive(Clone, Default)]
 pub struct Template {
@@ -96,18 +100,20 @@ impl Request {
 pub struct Commands {
     bytes: Vec<u8>,
     count: usize,
+    /// Their bytes as a transaction counts them: 8 more for each word.
+    size: usize,
 }
 
 impl Commands {
     /// One command.
     pub fn of<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> Self {
-        let (mut bytes, mut count) = (Vec::new(), 0);
+        let (mut bytes, mut count, mut size) = (Vec::new(), 0, 0);
         for word in words {
             let word = word.as_ref();
             write!(bytes, "${}\r\n{word}\r\n", word.len()).expect("a vector has room");
-            count += 1;
+            (count, size) = (count + 1, size + word.len() + 8);
         }
-        Self { bytes: [format!("*{count}\r\n").into_bytes(), bytes].concat(), count: 1 }
+        Self { bytes: [format!("*{count}\r\n").into_bytes(), bytes].concat(), count: 1, size }
     }
 
     /// One command with words that are separated by blanks.
@@ -128,13 +134,19 @@ impl Commands {
     }
 
     pub fn times(&self, count: usize) -> Self {
-        Self { bytes: self.bytes.repeat(count), count: self.count * count }
+        Self { bytes: self.bytes.repeat(count), count: self.count * count, size: self.size * count }
     }
 
     pub fn then(mut self, next: &Self) -> Self {
         self.bytes.extend_from_slice(&next.bytes);
         self.count += next.count;
+        self.size += next.size;
         self
+    }
+
+    /// How often they fit into a transaction, beside one short command.
+    pub fn times_max(&self) -> usize {
+        ((TRANSACTION_COMMANDS_MAX - 1) / self.count).min((TRANSACTION_BYTES_MAX - 32) / self.size)
     }
 
     pub fn transaction(&self) -> Self {

@@ -10,8 +10,6 @@ use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX};
 use crate::costly::phase::{Flood, Setup};
 use crate::costly::request::{Commands, Request};
 
-/// Commands in a transaction.
-pub const TRANSACTION_MAX: usize = 10_000;
 /// Keys that a connection may watch.
 const WATCHED_MAX: usize = 1_000;
 /// Commands in a pipeline, and large keys in a database. Nothing limits either, but each command
@@ -22,9 +20,9 @@ fn line(line: impl AsRef<str>) -> Commands {
     Commands::line(line)
 }
 
-/// Stores the key `text`, which has almost the largest value.
+/// Stores the key `text`, which has the largest value that a transaction of `APPEND` can extend.
 pub async fn store_text(setup: &Setup<'_>) -> Result<()> {
-    let value = setup.dice.text(setup.dice.near(KEY_VALUE_BYTES_MAX - TRANSACTION_MAX));
+    let value = setup.dice.text(setup.dice.near(KEY_VALUE_BYTES_MAX - 10_000));
     setup.run(Commands::of(["SET", "text", value])).await
 }
 
@@ -61,7 +59,7 @@ pub fn repeated(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
     let mut requests = Vec::new();
     for command in some(setup, commands) {
         // With a write, the transaction is an entry of the log, which every node applies.
-        let transactions = setup.dice.ladder(TRANSACTION_MAX - 1).into_iter();
+        let transactions = setup.dice.ladder(command.times_max()).into_iter();
         let transactions = transactions.map(|it| line("INCR n").then(&command.numbered(it)));
         requests.extend(transactions.map(|commands| commands.transaction().request()));
         requests.push(command.numbered(setup.dice.stock(setup.dice.near(MANY / 4))).request());
@@ -98,7 +96,7 @@ pub async fn copy(setup: &Setup<'_>) -> Result<Flood> {
 pub async fn rename(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let there_and_back = line("RENAME text other").then(&line("RENAME other text"));
-    let counts = setup.dice.ladder(TRANSACTION_MAX / 2).into_iter();
+    let counts = setup.dice.ladder(there_and_back.times_max()).into_iter();
     let renames = counts.map(|count| there_and_back.times(count).transaction().request());
     let expiries = [line("EXPIRE k##### 1#####"), line("GETEX k##### EX 1#####")];
     Ok(renames.chain(repeated(setup, &expiries)).collect::<Vec<_>>().into())
@@ -149,7 +147,7 @@ pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
     let requests =
         patterns(setup, member.len() / 2).into_iter().zip(scans).map(|(pattern, scan)| {
             let scan = line(format!("{scan} 0 MATCH {pattern}"));
-            let times = (REQUEST_BYTES_MAX / (pattern.len() + 64)).min(setup.dice.stock(MANY));
+            let times = scan.times_max().min(setup.dice.stock(MANY));
             [
                 scan.clone().request(),
                 line("INCR n").then(&scan.times(times)).transaction().request(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
-use super::keys::{TRANSACTION_MAX, some, store_collections, store_text};
+use super::keys::{some, store_collections, store_text};
 use crate::costly::phase::{Flood, Setup};
 use crate::costly::request::Commands;
 
@@ -22,8 +22,7 @@ fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
         // Scripts on one key wait for each other, so each request has a key of its own.
         requests.extend(ladder.iter().map(|n| eval(script, dice.text(8), *n).request()));
         let script = eval(script, dice.text(8), ladder[dice.below(ladder.len())]);
-        let fits = REQUEST_BYTES_MAX / script.clone().request().template.bytes.len();
-        for count in [fits.min(TRANSACTION_MAX), 2 + dice.below(50)] {
+        for count in [script.times_max(), 2 + dice.below(50)] {
             requests.push(script.times(count).transaction().request());
         }
     }
@@ -149,8 +148,9 @@ pub async fn compile(setup: &Setup<'_>) -> Result<Flood> {
 /// Clients send scripts that never end, and leave.
 pub async fn abandoned(setup: &Setup<'_>) -> Result<Flood> {
     let after = Duration::from_millis(setup.dice.stock(500) as u64);
-    let requests = setup.dice.ladder(5_000).into_iter().flat_map(|count| {
-        let scripts = eval("while true do end", setup.dice.text(8), 0).times(count);
+    let endless = || eval("while true do end", setup.dice.text(8), 0);
+    let requests = setup.dice.ladder(endless().times_max()).into_iter().flat_map(|count| {
+        let scripts = endless().times(count);
         [scripts.transaction().unread(after), scripts.unread(after)]
     });
     Ok(requests.collect::<Vec<_>>().into())
