@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use jeton_client::{Check, Client, Config, Cut, Issued, NewFamily, Reach, RedisConnection};
 use jeton_client::{Refusal, Tenant, Validation};
 use jeton_core::reply::KeyAnswer;
@@ -157,33 +157,35 @@ impl Users {
     }
 }
 
-/// An app at each node takes and releases a lock.
+/// Takes and releases a lock at each node in turn. It opens another connection if all are busy.
 async fn locks(
     addresses: &[String],
     every: Duration,
     patience: Duration,
     stop: &watch::Receiver<bool>,
 ) -> Vec<Sample> {
-    let apps = addresses.iter().map(|address| async move {
-        let mut ticks = interval(every * addresses.len() as u32);
-        let (mut samples, mut connection) = (Vec::new(), None);
-        while !*stop.borrow() && stop.has_changed().is_ok() {
-            let due = ticks.tick().await;
-            let name = format!("lock-{address}-{}", samples.len());
-            let result = timeout(patience, lock(address, &mut connection, &name)).await;
-            samples.push(Sample::new(due, due.elapsed(), result.context("no answer").flatten()));
-        }
-        samples
-    });
-    join_all(apps).await.into_iter().flatten().collect()
+    let (mut ticks, mut calls) = (interval(every), JoinSet::new());
+    let pools: Vec<_> =
+        addresses.iter().map(|it| Arc::new((it.clone(), Mutex::default()))).collect();
+    while !*stop.borrow() && stop.has_changed().is_ok() {
+        let (due, number) = (ticks.tick().await, calls.len());
+        let pool = Arc::clone(&pools[number % pools.len()]);
+        calls.spawn(async move {
+            let result = timeout(patience, lock(&pool.0, &pool.1, &format!("lock-{number}"))).await;
+            Sample::new(due, due.elapsed(), result.context("no answer").flatten())
+        });
+    }
+    calls.join_all().await
 }
 
-async fn lock(address: &str, kept: &mut Option<RedisConnection>, name: &str) -> Result<()> {
-    let mut connection = match kept.take() {
+async fn lock(address: &str, pool: &Mutex<Vec<RedisConnection>>, name: &str) -> Result<()> {
+    let idle = pool.lock().pop();
+    let mut connection = match idle {
         Some(connection) => connection,
         None => {
             let mut connection = RedisConnection::connect(address, None).await?;
-            connection.ask(&[vec!["AUTH", BYSTANDER, "any"]]).await?;
+            let answers = connection.ask(&[vec!["AUTH", BYSTANDER, "any"]]).await?;
+            ensure!(answers == [KeyAnswer::Ok], "the login was answered {answers:?}");
             connection
         }
     };
@@ -191,6 +193,6 @@ async fn lock(address: &str, kept: &mut Option<RedisConnection>, name: &str) -> 
         let answers = connection.ask(&[vec!["EVAL", script, "1", name, "holder"]]).await?;
         ensure!(answers == [KeyAnswer::Int(1)], "the script answered {answers:?}");
     }
-    *kept = Some(connection);
+    pool.lock().push(connection);
     Ok(())
 }

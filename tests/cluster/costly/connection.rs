@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use bytes::{Buf as _, BufMut as _, Bytes};
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use jeton_wire::Failure;
 use memchr::memmem::find;
 use prost_reflect::MethodDescriptor;
@@ -89,8 +89,8 @@ impl Connection {
     pub async fn send(&mut self, request: &Request) -> Outcome {
         let (bytes, count) = (request.template.fill(), request.operations);
         let outcome = match &request.protocol {
-            Protocol::Redis => self.redis(&bytes, count).await,
-            Protocol::RedisUnread(after) => self.leave(&bytes, *after).await,
+            Protocol::Redis => self.redis(&bytes, count, None).await,
+            Protocol::RedisUnread(after) => self.redis(&bytes, 0, Some(*after)).await,
             Protocol::Grpc(method) => self.grpc(method, bytes, count).await,
             Protocol::Http(method) => self.http(&bytes, method.is_some()).await,
         };
@@ -108,35 +108,34 @@ impl Connection {
         Ok(socket)
     }
 
-    async fn logged_in(&mut self) -> Result<TcpStream> {
-        if let Some(socket) = self.redis.take() {
-            return Ok(socket);
-        }
-        let mut socket = self.open().await?;
-        let select = Commands::line(format!("SELECT {}", self.database));
-        let login = Commands::of(["AUTH", COSTLY, "any"]).then(&select).request();
-        socket.write_all(&login.template.bytes).await?;
-        let outcome = Reader::new(&mut socket, &mut self.buffer, self.patience).redis(2).await?;
-        ensure!(outcome == Outcome::Answered, "the login failed: {outcome:?}");
-        Ok(socket)
-    }
-
-    async fn redis(&mut self, bytes: &[u8], answers: usize) -> Result<Outcome> {
-        let mut socket = self.logged_in().await?;
+    /// Sends commands, and reads their answers. With `leaves_after`, it reads none.
+    async fn redis(
+        &mut self,
+        bytes: &[u8],
+        answers: usize,
+        leaves_after: Option<Duration>,
+    ) -> Result<Outcome> {
+        let mut socket = match self.redis.take() {
+            Some(socket) => socket,
+            None => {
+                let mut socket = self.open().await?;
+                let select = Commands::line(format!("SELECT {}", self.database));
+                let login = Commands::of(["AUTH", COSTLY, "any"]).then(&select).request();
+                socket.write_all(&login.template.bytes).await?;
+                match Reader::new(&mut socket, &mut self.buffer, self.patience).redis(2).await? {
+                    Outcome::Answered => socket,
+                    refused => return Ok(refused),
+                }
+            }
+        };
         let (reader, writer) = socket.split();
+        if let Some(after) = leaves_after {
+            return exchange(writer, bytes, sleep(after).map(|()| Ok(Outcome::Answered))).await;
+        }
         let reader = Reader::new(reader, &mut self.buffer, self.patience);
         let outcome = exchange(writer, bytes, reader.redis(answers)).await?;
         self.redis = Some(socket);
         Ok(outcome)
-    }
-
-    async fn leave(&mut self, bytes: &[u8], after: Duration) -> Result<Outcome> {
-        let mut socket = self.logged_in().await?;
-        let leaving = async {
-            sleep(after).await;
-            Ok(Outcome::Answered)
-        };
-        exchange(socket.split().1, bytes, leaving).await
     }
 
     async fn http(&mut self, bytes: &[u8], is_api: bool) -> Result<Outcome> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Options;
 use super::api::{Call, PIPELINE_OPERATIONS_MAX};
@@ -141,7 +141,9 @@ impl<'a> Setup<'a> {
                 let request = &requests[sent.replace(sent.get() + 1) % requests.len()];
                 operations.set(operations.get() + request.operations);
                 let begun = Instant::now();
-                let outcome = connection.send(request).await;
+                // A long pipeline may get answer after answer for minutes.
+                let sending = timeout_at(end + options.patience * 2, connection.send(request));
+                let outcome = sending.await.unwrap_or(Outcome::Late);
                 self.target.report.borrow_mut().note(self.kind.name, &outcome, begun.elapsed());
                 match outcome {
                     Outcome::Answered => {}

@@ -133,6 +133,12 @@ impl Commands {
         all
     }
 
+    /// Replaces each `%%` by these two letters.
+    pub fn named(&self, letters: &str) -> Self {
+        let bytes = String::from_utf8_lossy(&self.bytes).replace("%%", &letters[..2]).into_bytes();
+        Self { bytes, ..*self }
+    }
+
     pub fn times(&self, count: usize) -> Self {
         Self { bytes: self.bytes.repeat(count), count: self.count * count, size: self.size * count }
     }

@@ -55,14 +55,18 @@ pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
 
 /// Transactions of each length and one pipeline, for each of these commands. A slice takes one of
 /// the commands.
-pub fn repeated(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
-    let mut requests = Vec::new();
+///
+/// Names with `%%` differ from request to request. Nodes limit what a transaction reads, so it can
+/// write more keys if they don't exist yet.
+fn repeated(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
+    let (dice, mut requests) = (&setup.dice, Vec::new());
     for command in some(setup, commands) {
-        // With a write, the transaction is an entry of the log, which every node applies.
-        let transactions = setup.dice.ladder(command.times_max()).into_iter();
-        let transactions = transactions.map(|it| line("INCR n").then(&command.numbered(it)));
-        requests.extend(transactions.map(|commands| commands.transaction().request()));
-        requests.push(command.numbered(setup.dice.stock(setup.dice.near(MANY / 4))).request());
+        let many = |count| command.named(dice.text(2)).numbered(count);
+        for count in dice.ladder(command.times_max()) {
+            // With a write, the transaction is an entry of the log, which every node applies.
+            requests.push(line("INCR n").then(&many(count)).transaction().request());
+        }
+        requests.push(many(dice.stock(dice.near(MANY / 4))).request());
     }
     requests
 }
@@ -89,7 +93,7 @@ fn wide(setup: &Setup<'_>, commands: &[(&str, &str)], most: usize) -> Vec<Reques
 /// Each `COPY` writes a whole value.
 pub async fn copy(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
-    Ok(repeated(setup, &[line("COPY text k##### REPLACE")]).into())
+    Ok(repeated(setup, &[line("COPY text %%##### REPLACE")]).into())
 }
 
 /// Each `RENAME` and each new expiry writes a whole value again.
@@ -114,14 +118,14 @@ pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
 /// `SETRANGE` makes the largest value out of nothing.
 pub async fn setrange(setup: &Setup<'_>) -> Result<Flood> {
     let last = setup.dice.near(KEY_VALUE_BYTES_MAX - 1);
-    Ok(repeated(setup, &[line(format!("SETRANGE k##### {last} x"))]).into())
+    Ok(repeated(setup, &[line(format!("SETRANGE %%##### {last} x"))]).into())
 }
 
 /// Full sets are combined, with themselves and into new keys.
 pub async fn combine(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
     let stores =
-        ["SUNIONSTORE k##### set", "SINTERSTORE k##### set set", "SDIFFSTORE k##### set no"];
+        ["SUNIONSTORE %%##### set", "SINTERSTORE %%##### set set", "SDIFFSTORE %%##### set no"];
     let commands = ["SUNIONSTORE to", "SINTERSTORE to", "SDIFFSTORE to set", "SUNION", "SINTER"];
     let wide = wide(setup, &commands.map(|command| (command, "set")), REQUEST_WORDS_MAX - 3);
     Ok([repeated(setup, &stores.map(line)), wide].concat().into())

@@ -89,8 +89,8 @@ pub async fn calls(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     store_collections(setup).await?;
     let commands = [
-        "'copy', 'text', 'k' .. i, 'replace'",
-        "'setrange', 'k' .. i, 262143, 'x'",
+        "'copy', 'text', KEYS[1] .. i, 'replace'",
+        "'setrange', KEYS[1] .. i, 262143, 'x'",
         "'get', 'text'",
         "'smembers', 'set'",
         "'zrank', 'sorted', '0001'",
