@@ -10,8 +10,8 @@
 //! creation is refused, and a revocation takes a cheaper way. [`Operation::budget`] lists what
 //! bounds each operation.
 //!
-//! From [`Level::OF_BUDGETS`] on, the prices decide what apply does. So a price can only change with
-//! a level, and what apply reads must never depend on a cache or on the kind of build: see
+//! From [`Level::OF_BUDGETS`] on, the prices decide what apply does. So a price can only change
+//! with a level, and what apply reads must never depend on a cache or on the kind of build: see
 //! [`unmetered`].
 //!
 //! [`Operation::budget`]: crate::command::Operation::budget

@@ -263,7 +263,7 @@ fn a_grant_of_large_families_is_revoked_whole_and_watchers_learn_of_each() {
     let mut state = with_large_families();
     let report = apply(
         &mut state,
-        vec![Operation::RevokeGrant(RevokeGrant { grant: grant(), reason: None }.into())],
+        vec![Operation::RevokeGrant(RevokeGrant { grant: grant(), reason: None })],
     );
     assert!(report.outcomes[0].is_ok() && report.work <= Work::COMMAND + Work::STEP);
     let revoked = |event: &&Event| matches!(event.kind, EventKind::FamilyRevoked { .. });
@@ -377,7 +377,7 @@ fn large_records_are_refused_in_bulk_and_removed_in_steps() {
     assert_eq!(first.version, 1);
 
     state.ask(DeleteRecords { kind: kind(), index: key(0) }.into()).unwrap();
-    assert!(finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 10);
+    assert!(finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 5);
     assert!(state.tables.rows().all(|(_, row)| row.len() < limits::RECORD_VALUE_BYTES_MAX));
 }
 

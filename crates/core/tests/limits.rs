@@ -590,9 +590,13 @@ fn a_command_whose_answer_does_not_fit_changes_nothing() {
     assert_eq!(found, format!("[Int({}), Text(b\"1\")]", KEY_ANSWER_BYTES_MAX / 2));
 }
 
-/// Tested where their stories are: `predicates.rs`, `properties.rs`, `roster_limits.rs`,
-/// `session_pages.rs`, the transcripts, and the tests of the public API.
+/// Tested where their stories are: `budgets.rs`, `predicates.rs`, `properties.rs`,
+/// `roster_limits.rs`, `session_pages.rs`, the transcripts, and the tests of the public API.
 const ELSEWHERE: &[&str] = &[
+    "WORK_MAX",
+    "STEP_WORK_MAX",
+    "ENTRY_WORK_MAX",
+    "ORDINARY_WORK_MAX",
     "ALIASES_MAX",
     "ROSTER_MEMBERS_MAX",
     "ROSTER_SEARCH_MAX",

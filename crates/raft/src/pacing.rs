@@ -1,7 +1,7 @@
 //! Paces costly work by tenant, so that no tenant keeps the nodes busy for long.
 //!
 //! Work is only known after it was done. So a tenant pays afterwards, with a [`WorkDebt`] that time
-//! pays off, and its costly commands wait while it is in debt. Ordinary commands never wait for this.
+//! pays off, and its costly commands wait while it is in debt. Ordinary commands pass them.
 //!
 //! A command counts as costly if it is large, or if the last ones of the same caller and operation
 //! were. A wrong guess costs little: the state machine ends an entry whose budget is spent, and the

@@ -30,9 +30,9 @@ impl Operation {
             | Self::Transact(_)
             | Self::CreateFamily(_)
             | Self::LookUpRecord(_)
-            // Revocations are never refused for their cost. Each writes one cutoff. It loads at most
-            // twice `EXCEPTIONS_MAX` logins, and lists what it ends for event streams while the
-            // budget lasts.
+            // Revocations are never refused for their cost. Each writes one cutoff. It loads at
+            // most twice `EXCEPTIONS_MAX` logins, and lists what it ends for event streams while
+            // the budget lasts.
             | Self::RevokeWhere(_)
             | Self::RequireReauthentication(_)
             // These may revoke a grant. That rewrites its families while the budget lasts, and only
@@ -84,8 +84,8 @@ impl Operation {
             | Self::NoteAudit(_)
             | Self::RaiseLevel(_) => Work::COMMAND,
 
-            // It must correct all rows at one position, so it reads the whole state. Only the leader
-            // proposes it, after a jump of the cluster's clock.
+            // It must correct all rows at one position, so it reads the whole state. Only the
+            // leader proposes it, after a jump of the cluster's clock.
             Self::SetClockBack(_) => Work::UNLIMITED,
         }
     }

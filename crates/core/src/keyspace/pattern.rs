@@ -4,7 +4,7 @@
 use crate::budget::{Budget, Work};
 
 /// Whether a text matches a pattern. That can take as many steps as the product of their lengths,
-/// which the budget pays for. Once it is spent, nothing matches: the caller must refuse its command.
+/// which the budget pays for. Once it is spent, nothing matches: the command must be refused.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
     let (mut at, mut read) = (0, 0);

@@ -48,7 +48,9 @@ impl OverLimit {
             series.logged_at = Some(now);
             let refused = series.count;
             drop(all);
-            tracing::warn!(tenant, limit, refused, %error, "a request was refused for its size or cost");
+            tracing::warn!(
+                tenant, limit, refused, %error, "a request was refused for its size or cost"
+            );
         }
     }
 

@@ -214,8 +214,8 @@ impl Session {
         keys.look(look).await
     }
 
-    /// Waits until this node has applied all acknowledged changes. Reads of one `kind` wait for each
-    /// other if they are costly.
+    /// Waits until this node has applied all acknowledged changes. Reads of one `kind` wait for
+    /// each other if they are costly.
     pub(super) async fn key_reader<'a>(
         &'a self,
         tenant: &'a TenantId,

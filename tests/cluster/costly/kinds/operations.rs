@@ -40,7 +40,8 @@ fn attributes(setup: &Setup<'_>) -> Map<String, Value> {
 /// What families and sessions have in common.
 fn login(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
     let (device, payload) = (setup.dice.text(ID_BYTES_MAX), setup.dice.base64(payload_bytes));
-    json!({"subject": subject, "device": device, "attributes": attributes(setup), "payload": payload})
+    let attributes = attributes(setup);
+    json!({"subject": subject, "device": device, "attributes": attributes, "payload": payload})
 }
 
 pub fn family(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {

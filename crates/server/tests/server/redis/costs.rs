@@ -74,7 +74,7 @@ async fn commands_that_an_entry_has_no_room_for_are_applied_later_and_once() {
         connections.push(Redis::log_in(&rig).await);
     }
     assert_eq!(connections[0].ask(&["SETRANGE", "text", "249999", "x"]).await, "250000");
-    // After many cheap commands, the leader takes the next ones for cheap, and proposes them together.
+    // After many cheap commands, the leader expects more of them, and proposes them together.
     for _ in 0..10 {
         connections[0].ask(&["SET", "small", "1"]).await;
     }
