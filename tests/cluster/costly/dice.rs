@@ -41,13 +41,13 @@ impl Dice {
         if self.below(3) == 0 { limit - self.below(limit / 4 + 1) } else { limit }
     }
 
-    /// The limit, one more, and ever smaller numbers down to 1.
+    /// The limit, one more, and ever smaller numbers down to 1. A slice has only 1 and the limit.
     ///
     /// A node refuses what exceeds its budget, so the most expensive request is the largest one
     /// that it accepts. Wherever that is, one of these numbers is at least a third of it.
     pub fn ladder(&self, limit: usize) -> Vec<usize> {
         if self.is_slice {
-            return vec![limit, 1];
+            return vec![1, limit];
         }
         let (mut numbers, mut number) = (vec![limit + 1], limit);
         while number > 1 {

@@ -38,12 +38,7 @@ impl Nodes {
         std::fs::write(&capped, format!("#!/bin/sh\n{limits} && exec \"${{0%-*}}\" \"$@\"\n"))?;
         std::fs::set_permissions(&capped, std::fs::Permissions::from_mode(0o755))?;
 
-        let mut flags = [web::flags(files.path())?, options.flags.clone()].concat();
-        // A node in a container of this size chooses the same by itself.
-        const STATE: &str = "--state-memory-bytes";
-        if !flags.iter().any(|flag| flag.starts_with(STATE)) {
-            flags.extend([STATE.to_owned(), (cap / 2).to_string()]);
-        }
+        let flags = [web::flags(files.path())?, options.flags.clone()].concat();
         let spec = if options.is_slice() { ClusterSpec::small } else { ClusterSpec::new };
         let flags = flags.into_iter().map(Into::into).collect();
         let mut cluster = Cluster::start(ClusterSpec { flags, ..spec(capped, NODES) })?;

@@ -127,7 +127,10 @@ impl<'a> Setup<'a> {
 
     /// Sends the requests on this many connections, in an order that the seed chooses.
     async fn flood(&self, mut flood: Flood, connections: usize) {
-        self.dice.shuffle(&mut flood.requests);
+        // In a slice, the least request goes first, so that it waits for no other.
+        if !self.dice.is_slice {
+            self.dice.shuffle(&mut flood.requests);
+        }
         let (options, first) = (self.target.options, self.dice.below(self.target.addresses.len()));
         let (end, requests) = (Instant::now() + options.phase, &flood.requests);
         let (sent, operations) = (&Cell::new(0), &Cell::new(0));

@@ -111,7 +111,7 @@ pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let shorten = line("COPY k00000 text REPLACE").request();
     let commands =
-        [line("APPEND text x"), line("SETRANGE text ##### x"), line("SETRANGE k##### 1 x")];
+        [line("APPEND text x"), line("SETRANGE text 1##### x"), line("SETRANGE k##### 1 x")];
     Ok([repeated(setup, &commands), vec![shorten]].concat().into())
 }
 

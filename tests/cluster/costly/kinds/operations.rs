@@ -99,14 +99,15 @@ pub async fn create(setup: &Setup<'_>) -> Result<Flood> {
 /// Short requests that read the largest family or session, or write it again.
 pub async fn touch(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
-    let token = json!({"text": setup.ask("CreateFamily", large).await?["token"]});
+    let token = json!({"text": setup.ask("CreateFamily", large.clone()).await?["token"]});
+    let rotated = json!({"text": setup.ask("CreateFamily", large).await?["token"]});
     let name = setup.subject();
     setup.ask("CreateSession", session(setup, name, PAYLOAD_BYTES_MAX)).await?;
     let calls = [
         ("Validate", json!({"token": token})),
         ("GetFamily", json!({"token": token})),
         ("Touch", json!({"token": token})),
-        ("Rotate", json!({"token": token, "client": "web"})),
+        ("Rotate", json!({"token": rotated, "client": "web"})),
         ("GetSession", json!({"session": name})),
         ("TouchSession", json!({"session": name, "proof": {"methods": [FRESH]}})),
     ];

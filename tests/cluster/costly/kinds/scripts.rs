@@ -22,8 +22,8 @@ fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
         // Scripts on one key wait for each other, so each request has a key of its own.
         requests.extend(ladder.iter().map(|n| eval(script, dice.text(8), *n).request()));
         let script = eval(script, dice.text(8), ladder[dice.below(ladder.len())]);
-        for count in [script.times_max(), 2 + dice.below(50)] {
-            requests.push(script.times(count).transaction().request());
+        for count in some(setup, &[script.times_max(), 2 + dice.below(50)]) {
+            requests.push(script.times(*count).transaction().request());
         }
     }
     requests.into()

@@ -12,6 +12,7 @@ use jeton_core::limits::*;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
+use super::keys::some;
 use super::operations::{family, store_logins};
 use crate::costly::COSTLY;
 use crate::costly::api::{self, Call, DEADLINE_MS, MESSAGE_BYTES_MAX, PIPELINE_OPERATIONS_MAX};
@@ -99,7 +100,8 @@ pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
         ("Transact", r#""then":["#, r#"{"putRecord":{}},"#, "{}]"),
     ];
     let mut requests = Vec::new();
-    for (method, first, middle, last) in shapes {
+    // A slice always takes the first shape, which nodes accept.
+    for (method, first, middle, last) in shapes[..1].iter().chain(some(setup, &shapes[1..])) {
         for count in setup.dice.ladder((MESSAGE_BYTES_MAX - 100) / middle.len()) {
             let body = format!(r#"{{"tenant":"{COSTLY}",{first}{}{last}}}"#, middle.repeat(count));
             requests.push(api::json_request(&api::method(method)?, &Template::fixed(body)));
