@@ -111,7 +111,8 @@ async fn soak() -> Result<()> {
     let options = options()?;
     let report = run::run(&options).await?;
     println!("{report}");
-    let faults = [report.faults(), report.slow_revocations().into_iter().collect()].concat();
+    let mut faults = [report.faults(), report.failed_locks()].concat();
+    faults.extend(report.slow_revocations());
     ensure!(faults.is_empty(), "seed {}:\n{}", options.seed, faults.join("\n"));
     println!("No node ended, and the other tenant's revocations were fast enough.");
     Ok(())

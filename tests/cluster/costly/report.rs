@@ -143,14 +143,21 @@ impl Report {
             let lost = tally.lost.iter();
             faults.extend(lost.map(|(why, count)| format!("{kind}: {count} unanswered: {why}")));
         }
-        for (name, columns) in &self.bystander {
-            for (what, calls) in ["revocations", "locks"].iter().zip(columns) {
-                if let Some(error) = &calls.first_error {
-                    faults.push(format!("{name}: {} {what} failed: {error}", calls.failed));
-                }
-            }
-        }
+        faults.extend(self.failed_calls(0, "revocations"));
         faults
+    }
+
+    /// A slow machine may cause these, because Redis commands have the nodes' own deadline.
+    pub fn failed_locks(&self) -> Vec<String> {
+        self.failed_calls(1, "locks")
+    }
+
+    fn failed_calls(&self, column: usize, what: &str) -> Vec<String> {
+        let failed = self.bystander.iter().filter_map(|(name, columns)| {
+            let Latencies { failed, first_error, .. } = &columns[column];
+            Some(format!("{name}: {failed} {what} failed: {}", first_error.as_ref()?))
+        });
+        failed.collect()
     }
 
     /// Names the kinds that are to blame, if revocations were too slow overall.
