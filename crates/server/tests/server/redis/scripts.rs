@@ -158,7 +158,10 @@ async fn what_connections_keep_in_memory_is_limited_by_tenant() {
     };
     assert!(refused.contains("PINNED_BYTES_MAX"), "{refused}");
     mine.talk(&[("SET small 1", "OK")]).await;
-    assert_eq!(log_in_as_other(&rig).await.ask(&["EVAL", &text, "0"]).await, "1");
+    let mut other = log_in_as_other(&rig).await;
+    assert_eq!(other.ask(&["EVAL", &text, "0"]).await, "1");
+    // A large request counts until after its answer.
+    other.talk(&[("PING", "PONG")]).await;
     open[0].talk(&[("DISCARD", "OK")]).await;
     assert_eq!(mine.ask(&["EVALSHA", &digest, "0"]).await, "1");
     rig.stop().await;
