@@ -311,7 +311,7 @@ impl Engine {
             let now = Instant::now();
             // The voters report as soon as they know this leader, and that wakes the pump.
             let Some(stamp) = self.stamp(now) else { return };
-            let (batch, shed) = self.queue.take_paced(now);
+            let (batch, shed) = self.queue.take_paced(now, || self.state.is_crowded());
             for waiting in shed {
                 self.answer(waiting, Err(ProposeError::Overloaded { retry_after: SHED_PAUSE }));
             }

@@ -35,7 +35,7 @@ use lanes::Lanes;
 /// Commands that may wait. Lanes that hold less than their share may exceed it.
 const QUEUE_COMMANDS_MAX: usize = 65_536;
 /// Bytes that may wait.
-const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Lanes below their share are shed only beyond this many times the limits.
 const RESERVE: usize = 2;
 /// A batch starts whenever fewer than this many are in flight.
@@ -272,9 +272,14 @@ impl CommandQueue {
     }
 
     /// Takes the next batch to propose, which may be empty while costly commands wait. Also returns
-    /// the costly commands that have waited too long, and must be refused.
-    pub(crate) fn take_paced(&self, now: Instant) -> (Vec<Waiting>, Vec<Waiting>) {
-        self.queue.lock().lanes.take_paced(now)
+    /// the costly commands that have waited too long, and must be refused. While the state
+    /// `is_crowded`, revocations are the only costly commands that it takes.
+    pub(crate) fn take_paced(
+        &self,
+        now: Instant,
+        is_crowded: impl FnOnce() -> bool,
+    ) -> (Vec<Waiting>, Vec<Waiting>) {
+        self.queue.lock().lanes.take_paced(now, is_crowded)
     }
 
     /// Accounts for the work of a proposed command; `None` if it was not applied.
@@ -532,13 +537,15 @@ mod tests {
         let (queue, now) = (after_costly_rotation(), Instant::now());
         queue.push(waiting(rotation("quiet", 7), 7, LONG), true);
         queue.push(waiting(revocation("loud"), 8, LONG), true);
-        assert_eq!(tags(&queue.take_paced(now).0), [8, 7]);
-        assert!(queue.take_paced(now).0.is_empty());
+        assert_eq!(tags(&queue.take_paced(now, || false).0), [8, 7]);
+        assert!(queue.take_paced(now, || false).0.is_empty());
 
         let later = now + Duration::from_secs(1);
         queue.push(waiting(rotation("quiet", 6), 6, LONG), true);
-        assert_eq!(tags(&queue.take_paced(later).0), [6, 0]);
-        assert!(queue.take_paced(later).0.is_empty(), "its estimate is paid in advance");
+        assert_eq!(tags(&queue.take_paced(later, || true).0), [6], "memory is short");
+        queue.push(waiting(rotation("quiet", 5), 5, LONG), true);
+        assert_eq!(tags(&queue.take_paced(later, || false).0), [5, 0]);
+        assert!(queue.take_paced(later, || false).0.is_empty(), "its estimate is paid in advance");
     }
 
     #[tokio::test(start_paused = true)]
@@ -550,7 +557,7 @@ mod tests {
         }
         let mut rounds = 0;
         while queue.waiting().0 > 0 {
-            for taken in queue.take_paced(Instant::now()).0 {
+            for taken in queue.take_paced(Instant::now(), || false).0 {
                 queue.settle(&WorkTicket::of(&taken), Some(Work::NONE));
             }
             rounds += 1;
@@ -561,7 +568,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn costly_commands_are_refused_before_their_callers_give_up() {
         let queue = after_costly_rotation();
-        let (batch, shed) = queue.take_paced(Instant::now() + Duration::from_secs(4));
+        let (batch, shed) = queue.take_paced(Instant::now() + Duration::from_secs(4), || false);
         assert_eq!((tags(&batch), tags(&shed)), (vec![0], vec![1, 2]));
     }
 

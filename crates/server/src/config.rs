@@ -261,8 +261,8 @@ settings! {
     clock_skew_max_ms: u64 = 2_000;
 
     /// About how much memory the stored data may use, in bytes. The rest is read from disk when it
-    /// is needed. Default 0: half of the machine's memory, or of this service's own limit. At least
-    /// 33554432 (32 MiB).
+    /// is needed. Default 0: half of the machine's memory, or of this service's own limit; a third
+    /// below 1.5 GiB. At least 33554432 (32 MiB).
     state_memory_bytes: u64 = 0;
 
     /// Maximum number of client connections. Further ones wait, except for probes, metrics and

@@ -7,13 +7,16 @@ use rustix::process::{Resource, getrlimit};
 /// Assumed if the system doesn't report a limit.
 const UNKNOWN: u64 = 2 << 30;
 
-/// Half of the memory that this process may use. The rest is for the log's cache, for requests and
-/// answers, and for the system's file cache.
+/// Below this much memory, half of it is too little for requests and answers.
+const SMALL: u64 = 3 << 29;
+
+/// Half of the memory that this process may use, or a third of a small one. The rest is for the
+/// log's cache, for requests and answers, and for the system's file cache.
 pub fn for_state() -> usize {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = [machine(), cgroup(&groups, Path::new("/sys/fs/cgroup")), resource_limit()];
     let least = limits.into_iter().flatten().min().unwrap_or(UNKNOWN);
-    usize::try_from(least / 2).unwrap_or(usize::MAX)
+    usize::try_from(least / if least < SMALL { 3 } else { 2 }).unwrap_or(usize::MAX)
 }
 
 /// What `ulimit -d` and `ulimit -v` leave for use. They also count memory that the allocator has

@@ -167,7 +167,11 @@ impl Lanes {
     }
 
     /// Takes a batch to propose, and the costly commands that have waited too long.
-    pub(super) fn take_paced(&mut self, now: Instant) -> (Vec<Waiting>, Vec<Waiting>) {
+    pub(super) fn take_paced(
+        &mut self,
+        now: Instant,
+        is_crowded: impl FnOnce() -> bool,
+    ) -> (Vec<Waiting>, Vec<Waiting>) {
         let commands = Vec::with_capacity(self.len.min(BATCH_COMMANDS_MAX));
         let mut batch = Taken { commands, bytes: 0 };
         let has_costly = !self.turns[Class::Costly as usize].is_empty();
@@ -183,17 +187,20 @@ impl Lanes {
                 }
             }
         }
-        let shed = self.add_costly(&mut batch, now);
+        let shed = match self.turns[Class::Costly as usize].is_empty() {
+            true => Vec::new(),
+            false => self.add_costly(&mut batch, now, is_crowded()),
+        };
         (batch.commands, shed)
     }
 
     /// Adds costly commands to a batch, until they make a step's work or all their tenants are in
     /// debt. Returns those that have waited too long.
-    fn add_costly(&mut self, batch: &mut Taken, now: Instant) -> Vec<Waiting> {
+    fn add_costly(&mut self, batch: &mut Taken, now: Instant, is_crowded: bool) -> Vec<Waiting> {
         let (mut shed, mut work, mut skipped) = (Vec::new(), Work::NONE, 0);
         let turns = Class::Costly as usize;
         while let Some(next) = self.next(Class::Costly) {
-            if self.pacer.holds_back(next, now) {
+            if self.pacer.holds_back(next, now) || is_crowded && !is_urgent(&next.command) {
                 let is_late =
                     |it: &Waiting| !is_urgent(&it.command) && it.since + COSTLY_WAIT_MAX <= now;
                 if let Some(late) = self.pop_if(Class::Costly, is_late) {

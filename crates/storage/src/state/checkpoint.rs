@@ -80,6 +80,15 @@ impl State {
             || self.inner.lonely.load(Ordering::Acquire)
     }
 
+    /// Whether changes come faster than checkpoints and base files take them out of memory. Then
+    /// large writes should wait: otherwise all writes will, or the changes outgrow the memory.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        let options = &self.inner.options;
+        self.overlay_bytes() > options.overlay_bytes_max / 4 * 3
+            || self.inner.memory.changes() > options.memory_bytes / 2
+    }
+
     /// Whether the last checkpoint found no room on the disk. The checkpointer retries by itself.
     #[must_use]
     pub fn disk_full(&self) -> bool {

@@ -34,6 +34,9 @@ pub(super) enum Reach {
 /// Memory of a cached frame in addition to its bytes.
 const HELD_COST: usize = 64;
 
+/// A frame with no more rows is not split, however large they are.
+const FEW_ROWS: u64 = 64;
+
 /// The rows of a cached frame.
 struct CachedRows {
     rows: Arc<Packed>,
@@ -119,9 +122,11 @@ impl Frame {
     }
 
     /// Whether the frame has a normal size, so that it can be copied unchanged. Frames of other
-    /// releases may have another size, and so may frames that lost many rows.
+    /// releases may have another size, and so may frames that lost many rows. A frame that is large
+    /// because one of its few rows is would only get the same size again.
     pub(super) fn is_well_sized(&self) -> bool {
-        (BASE_FRAME_BYTES / 4..=BASE_FRAME_BYTES * 4).contains(&self.place.raw)
+        let is_small_enough = self.place.raw <= BASE_FRAME_BYTES * 4 || self.rows <= FEW_ROWS;
+        self.place.raw >= BASE_FRAME_BYTES / 4 && is_small_enough
     }
 }
 

@@ -10,17 +10,29 @@ const FRAMES_LEAST: usize = 16;
 pub(super) struct Memory {
     bytes_max: usize,
     frames: AtomicUsize,
+    /// The changes since the base, and those together with the overlays.
+    changes: AtomicUsize,
     rest: AtomicUsize,
 }
 
 impl Memory {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, frames: AtomicUsize::new(0), rest: AtomicUsize::new(0) }
+        Self {
+            bytes_max,
+            frames: AtomicUsize::new(0),
+            changes: AtomicUsize::new(0),
+            rest: AtomicUsize::new(0),
+        }
     }
 
     /// Updates the memory used by everything but frames.
-    pub(super) fn set_rest(&self, bytes: usize) {
-        self.rest.store(bytes, Ordering::Relaxed);
+    pub(super) fn set_rest(&self, changes: usize, overlays: usize) {
+        self.changes.store(changes, Ordering::Relaxed);
+        self.rest.store(changes + overlays, Ordering::Relaxed);
+    }
+
+    pub(super) fn changes(&self) -> usize {
+        self.changes.load(Ordering::Relaxed)
     }
 
     pub(super) fn take(&self, bytes: usize) {
