@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::budget::Work;
-use jeton_core::command::Command;
+use jeton_core::command::{Command, Operation};
 use jeton_core::ids::TenantId;
 use tokio::time::Instant;
 
@@ -89,12 +89,20 @@ pub(crate) struct Pacer {
     tidied_at: Option<Instant>,
 }
 
+/// The tenant that pays for a command.
+fn tenant(command: &Command) -> Option<&TenantId> {
+    match &command.operation {
+        Operation::EraseSubject(erasure) => Some(&erasure.tenant),
+        _ => command.tenant.as_ref(),
+    }
+}
+
 fn debtor(command: &Command) -> Option<Debtor> {
-    Some((command.tenant.clone()?, is_urgent(command)))
+    Some((tenant(command)?.clone(), is_urgent(command)))
 }
 
 fn habit(command: &Command, caller: u64) -> Option<Habit> {
-    Some((command.tenant.clone()?, caller, command.operation.name()))
+    Some((tenant(command)?.clone(), caller, command.operation.name()))
 }
 
 impl Pacer {
@@ -106,7 +114,7 @@ impl Pacer {
         {
             work = work.max(*known);
         }
-        (work > Work::ORDINARY && waiting.command.tenant.is_some()).then_some(work)
+        (work > Work::ORDINARY && tenant(&waiting.command).is_some()).then_some(work)
     }
 
     /// Whether a costly command must wait, because its tenant is in debt.

@@ -4,8 +4,8 @@
 //! The leader proposes small steps, one after the other, as long as there is something to mark.
 //! Unlike other sweeps, these never wait for a quiet moment, since watchers learn of a revoked
 //! family by its mark. While clients write, a step is followed by a pause several times as long, so
-//! that the clients keep their speed. With many predicates at once there is no pause, so that they
-//! don't accumulate. A new leader continues at the place that the rows contain.
+//! that the clients keep their speed. With many predicates at once the pause is only as long as the
+//! step, so that they don't accumulate. A new leader continues at the place that the rows contain.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,8 +64,7 @@ impl Engine {
         let rows_max = self.config.revocation_step_rows;
         let sweep = SweepRevocation { tenant, revocation, rows_max };
         match self.propose_own(Operation::SweepRevocation(sweep)).await {
-            Ok(_) if crowded => Some(Duration::ZERO),
-            Ok(_) if self.clients_write() => Some(began.elapsed() * BUSY_REST_FACTOR),
+            Ok(_) if self.clients_write() && !crowded => Some(began.elapsed() * BUSY_REST_FACTOR),
             Ok(_) => Some(began.elapsed()),
             Err(error) => {
                 tracing::debug!(%error, "a step of a sweep failed");

@@ -74,7 +74,7 @@ pub(super) struct Output {
 
 impl Output {
     /// Sends what is ready. The bytes count towards what clients have not read.
-    async fn send(&mut self) -> io::Result<()> {
+    pub(super) async fn send(&mut self) -> io::Result<()> {
         let _held = self.admission.unread.hold(self.bytes.len());
         let mut rest = &self.bytes[..];
         while !rest.is_empty() {

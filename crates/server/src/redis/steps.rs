@@ -140,6 +140,10 @@ impl Session {
                 answers.next();
                 self.reply(out, answer).await?;
             }
+            if !steps.is_empty() {
+                // The rest may have to wait for its tenant's pace.
+                out.send().await?;
+            }
         }
         for known in answers.flatten() {
             self.reply(out, known).await?;
