@@ -25,7 +25,7 @@ pub const REASON_BYTES_MAX: usize = 256;
 /// Active predicates of a tenant. At the limit, the oldest one must be swept before another one is
 /// created. Until then the caller retries; it is never refused for good.
 pub const PREDICATES_MAX: usize = 64;
-/// From this number of active predicates on, sweeps run without pauses.
+/// From this number of active predicates on, sweeps run with shorter pauses.
 pub const PREDICATES_CROWD: usize = PREDICATES_MAX / 2;
 /// How long a caller waits before it retries because of [`PREDICATES_MAX`].
 pub const PREDICATE_PAUSE: DurationMs = DurationMs(250);

@@ -161,6 +161,8 @@ fn the_longest_transactions_of_ordinary_commands_fit() {
         (10_000, "EXPIRE hash 1{}"),
         (100, "ZREMRANGEBYSCORE sorted -inf {}"),
         (100, "ZRANK sorted m5000"),
+        (100, "ZRANGE sorted 0 0"),
+        (100, "ZPOPMIN sorted"),
     ] {
         succeeds(&mut state, steps(count, |at| line.replace("{}", &at.to_string())));
     }

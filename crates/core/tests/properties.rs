@@ -61,7 +61,9 @@ pub fn config() -> ProptestConfig {
     let asked = std::env::var("PROPTEST_CASES").is_ok();
     let default = ProptestConfig::default();
     let cases = if asked { default.cases } else { 64 };
-    ProptestConfig { cases, failure_persistence: None, ..default }
+    // With PROPTEST_CASES, each run tries other histories.
+    let rng_seed = if asked { default.rng_seed } else { proptest::test_runner::RngSeed::Fixed(1) };
+    ProptestConfig { cases, rng_seed, failure_persistence: None, ..default }
 }
 
 proptest! {

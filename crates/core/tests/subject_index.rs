@@ -364,7 +364,7 @@ fn restore(state: &mut State, keep: bool) {
         tables.put(key.to_vec(), value.to_vec());
     }
     let meta = state.machine.meta().clone();
-    let (base, now) = (meta.position.0 + 1, state.now);
+    let (base, now) = (meta.base + 1, state.now);
     let (cluster, release) = (ClusterId([1; 16]), String::new());
     let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
     let keep = keep.then(acme).into_iter().collect();

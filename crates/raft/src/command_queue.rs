@@ -34,8 +34,8 @@ use lanes::Lanes;
 
 /// Commands that may wait. Lanes that hold less than their share may exceed it.
 const QUEUE_COMMANDS_MAX: usize = 65_536;
-/// Bytes that may wait.
-const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Bytes that may wait; on a node with little memory down to a quarter of this.
+const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Lanes below their share are shed only beyond this many times the limits.
 const RESERVE: usize = 2;
 /// A batch starts whenever fewer than this many are in flight.
@@ -206,6 +206,8 @@ struct Queue {
     /// No waiting command has an earlier deadline.
     earliest: Option<Instant>,
     closed: bool,
+    /// Bytes that may wait, if they are fewer than [`QUEUE_BYTES_MAX`].
+    bytes_max: Option<usize>,
 }
 
 /// The queue of a node.
@@ -219,6 +221,12 @@ pub(crate) struct CommandQueue {
 }
 
 impl CommandQueue {
+    /// The queue of a node whose state may use this much memory.
+    pub(crate) fn beside_state(memory_bytes: usize) -> Self {
+        let bytes_max = Some((memory_bytes / 8).clamp(QUEUE_BYTES_MAX / 4, QUEUE_BYTES_MAX));
+        Self { queue: Mutex::new(Queue { bytes_max, ..Queue::default() }), ..Self::default() }
+    }
+
     /// Queues a command, or answers it at once if it is refused. `collapse`: let it wait for an
     /// equal rotation.
     pub(crate) fn push(&self, mut waiting: Waiting, collapse: bool) {
@@ -358,14 +366,15 @@ impl Queue {
             let (bytes, max) = (waiting.bytes, COMMAND_BYTES_MAX);
             return Err(ProposeError::TooLarge { bytes, max });
         }
+        let bytes_max = self.bytes_max.unwrap_or(QUEUE_BYTES_MAX);
         let is_full = |times| {
             self.lanes.len + self.grouped >= QUEUE_COMMANDS_MAX * times
-                || self.lanes.bytes + self.grouped_bytes >= QUEUE_BYTES_MAX * times
+                || self.lanes.bytes + self.grouped_bytes >= bytes_max * times
         };
         // A rotation that waits for an equal one is in no lane.
         let is_spared = || {
             !equals.is_some_and(|key| self.groups.contains_key(key))
-                && self.lanes.has_less_than_share(waiting, QUEUE_COMMANDS_MAX, QUEUE_BYTES_MAX)
+                && self.lanes.has_less_than_share(waiting, QUEUE_COMMANDS_MAX, bytes_max * RESERVE)
         };
         if is_full(1) && (is_full(RESERVE) || !is_spared()) {
             return Err(ProposeError::Overloaded { retry_after: Duration::from_millis(100) });
@@ -523,8 +532,11 @@ mod tests {
     }
 
     /// A queue in which the rotations of "loud" have just spent a whole budget, with three more.
-    fn after_costly_rotation() -> CommandQueue {
+    /// The command before them was one of the tenant `before`.
+    fn after_costly_rotation(before: &str) -> CommandQueue {
         let queue = CommandQueue::default();
+        queue.push(waiting(revocation(before), 0, LONG), true);
+        queue.take(1, usize::MAX);
         for tag in 0..3 {
             queue.push(waiting(rotation("loud", tag), u64::from(tag), LONG), true);
         }
@@ -534,7 +546,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn costly_commands_wait_for_the_debt_of_their_tenant_and_come_last() {
-        let (queue, now) = (after_costly_rotation(), Instant::now());
+        let (queue, now) = (after_costly_rotation("quiet"), Instant::now());
         queue.push(waiting(rotation("quiet", 7), 7, LONG), true);
         queue.push(waiting(revocation("loud"), 8, LONG), true);
         assert_eq!(tags(&queue.take_paced(now, || false).0), [8, 7]);
@@ -549,8 +561,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_tenant_that_is_alone_waits_for_no_debt() {
+        let queue = after_costly_rotation("loud");
+        for tag in 0..3 {
+            assert_eq!(tags(&queue.take_paced(Instant::now(), || false).0), [tag]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn commands_that_turn_out_cheap_soon_wait_no_more() {
-        let queue = after_costly_rotation();
+        let queue = after_costly_rotation("quiet");
         tokio::time::advance(Duration::from_secs(1)).await;
         for tag in 3..100 {
             queue.push(waiting(rotation("loud", tag), u64::from(tag), LONG), true);
@@ -567,8 +587,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn costly_commands_are_refused_before_their_callers_give_up() {
-        let queue = after_costly_rotation();
-        let (batch, shed) = queue.take_paced(Instant::now() + Duration::from_secs(4), || false);
+        let queue = after_costly_rotation("quiet");
+        let (batch, shed) = queue.take_paced(Instant::now() + LONG - LONG / 5, || false);
         assert_eq!((tags(&batch), tags(&shed)), (vec![0], vec![1, 2]));
     }
 

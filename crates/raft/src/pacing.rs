@@ -2,6 +2,7 @@
 //!
 //! Work is only known after it was done. So a tenant pays afterwards, with a [`WorkDebt`] that time
 //! pays off, and its costly commands wait while it is in debt. Ordinary commands pass them.
+//! A tenant that has the cluster for itself runs up no debt.
 //!
 //! A command counts as costly if it is large, or if the last ones of the same caller and operation
 //! were. A wrong guess costs little: the state machine ends an entry whose budget is spent, and the
@@ -24,6 +25,9 @@ const WORK_PER_SECOND: Work = Work(4 * Work::COMMAND.0);
 const BURST: Duration = Duration::from_millis(50);
 /// How long the cost of a caller's operation is remembered.
 const REMEMBERED: Duration = Duration::from_secs(10);
+
+/// How long the cluster counts as shared after commands of two tenants have arrived.
+const SHARED_FOR: Duration = Duration::from_secs(600);
 
 /// Work that was done ahead of the pace that a tenant may keep.
 #[derive(Debug, Clone, Copy, Default)]
@@ -87,6 +91,9 @@ pub(crate) struct Pacer {
     debts: BTreeMap<Debtor, WorkDebt>,
     costs: BTreeMap<Habit, (Work, Instant)>,
     tidied_at: Option<Instant>,
+    last_tenant: Option<TenantId>,
+    /// When a command last followed one of another tenant.
+    shared_at: Option<Instant>,
 }
 
 /// The tenant that pays for a command.
@@ -106,6 +113,21 @@ fn habit(command: &Command, caller: u64) -> Option<Habit> {
 }
 
 impl Pacer {
+    /// Notes whose command has arrived.
+    pub(crate) fn note_tenant(&mut self, waiting: &Waiting) {
+        let tenant = &waiting.command.tenant;
+        if tenant.is_some() && *tenant != self.last_tenant {
+            self.shared_at = self.last_tenant.is_some().then_some(waiting.since);
+            self.last_tenant.clone_from(tenant);
+        }
+    }
+
+    /// The debt that a command adds to; `None` while no other tenant needs the cluster.
+    fn debt_of(&mut self, command: &Command, now: Instant) -> Option<&mut WorkDebt> {
+        self.shared_at.filter(|at| *at + SHARED_FOR > now)?;
+        Some(self.debts.entry(debtor(command)?).or_default())
+    }
+
     /// The work that a command will probably do, if that makes it costly.
     pub(crate) fn estimate(&self, waiting: &Waiting) -> Option<Work> {
         let mut work = Work::written(waiting.bytes);
@@ -125,22 +147,20 @@ impl Pacer {
 
     /// Adds the estimate of a command that is about to be proposed to its tenant's debt.
     pub(crate) fn prepay(&mut self, waiting: &mut Waiting, now: Instant) {
-        if let (Some(work), Some(debtor)) = (self.estimate(waiting), debtor(&waiting.command)) {
-            waiting.prepaid = work;
-            self.debts.entry(debtor).or_default().add(work, now);
+        waiting.prepaid = self.estimate(waiting).unwrap_or_default();
+        if let Some(debt) = self.debt_of(&waiting.command, now) {
+            debt.add(waiting.prepaid, now);
         }
     }
 
     /// Replaces an estimate by the real work; `None` if the command was not applied.
     pub(crate) fn settle(&mut self, ticket: &WorkTicket, work: Option<Work>, now: Instant) {
         let WorkTicket { command, caller, prepaid } = ticket;
-        let (Some(debtor), Some(habit)) = (debtor(command), habit(command, *caller)) else {
-            return;
-        };
-        let debt = self.debts.entry(debtor).or_default();
-        debt.refund(*prepaid);
-        let Some(work) = work else { return };
-        debt.add(work, now);
+        if let Some(debt) = self.debt_of(command, now) {
+            debt.refund(*prepaid);
+            debt.add(work.unwrap_or_default(), now);
+        }
+        let (Some(work), Some(habit)) = (work, habit(command, *caller)) else { return };
         // The estimate rises at once, and falls by half with each cheaper command.
         let before = self.costs.remove(&habit).map_or(Work::NONE, |(before, _)| before);
         let cost = work.max(Work(before.0 / 2));

@@ -355,7 +355,7 @@ async fn assemble(
         resolver: seams.resolver,
         stamps: Stamps::new(Arc::clone(&seams.clock)),
         clock: seams.clock,
-        queue: CommandQueue::default(),
+        queue: CommandQueue::beside_state(config.state_memory_bytes),
         open_batches: OpenBatches::default(),
         reads: Reads::default(),
         relayed: RelayState::default(),

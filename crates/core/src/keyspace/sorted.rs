@@ -30,6 +30,23 @@ fn ranked<'a>(
     found
 }
 
+/// The first `count` members in their order, or in reverse. It sorts only these.
+fn first<'a>(sorted: &'a Sorted, count: usize, reverse: bool, budget: &Budget) -> Members<'a> {
+    let order = |one: &(&Bytes, f64), other: &(&Bytes, f64)| {
+        let order = one.1.total_cmp(&other.1).then_with(|| one.0.cmp(other.0));
+        if reverse { order.reverse() } else { order }
+    };
+    let mut all: Members<'_> = sorted.iter().map(|(member, score)| (member, *score)).collect();
+    budget.spend(Work::visited(all.len()));
+    if count < all.len() {
+        all.select_nth_unstable_by(count, order);
+        all.truncate(count);
+    }
+    budget.spend(Work::built(all.len()));
+    all.sort_unstable_by(order);
+    all
+}
+
 impl SortedSpan {
     /// Whether a member may be meant: ranks are only known after sorting.
     fn admits(&self, member: &Bytes, score: f64) -> bool {
@@ -44,14 +61,15 @@ impl SortedSpan {
     /// The members that are meant, in their order or in reverse. Ranks then count from the other
     /// end, scores and names don't.
     fn of<'a>(&self, sorted: &'a Sorted, reverse: bool, budget: &Budget) -> Members<'a> {
+        if let Self::Ranks(from, to) = self {
+            let ranks = span(*from, *to, sorted.len());
+            return first(sorted, ranks.end, reverse, budget).split_off(ranks.start);
+        }
         let mut found = ranked(sorted, budget, |member, score| self.admits(member, score));
         if reverse {
             found.reverse();
         }
-        match self {
-            Self::Ranks(from, to) => found.drain(span(*from, *to, found.len())).collect(),
-            _ => found,
-        }
+        found
     }
 
     /// The number of members that are meant.
@@ -183,9 +201,7 @@ impl SortedCommand {
             }
             Self::Pop { name, count, max } => {
                 let taken = take(keys, name, |sorted, budget| {
-                    let mut all = SortedSpan::Ranks(0, -1).of(sorted, *max, budget);
-                    all.truncate(count.unwrap_or(1) as usize);
-                    all
+                    first(sorted, count.unwrap_or(1) as usize, *max, budget)
                 })?;
                 let answers = taken.iter().map(|(member, score)| scored((member, *score)));
                 match count {

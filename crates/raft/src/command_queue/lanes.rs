@@ -8,7 +8,6 @@
 //! Costly commands come last in a batch, because an entry may end after any of them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use jeton_core::budget::Work;
 use jeton_core::ids::TenantId;
@@ -21,9 +20,13 @@ use crate::types::NodeId;
 
 /// Places in a batch that ordinary commands leave to costly ones.
 const COSTLY_PLACES: usize = BATCH_COMMANDS_MAX / 8;
-/// A costly command that still has to wait after this time is refused, so that its caller learns
-/// that it was not executed. Revocations wait until their deadline.
-const COSTLY_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Whether a costly command that still has to wait is refused: after three quarters of its time, so
+/// that its caller learns that it was not executed. Revocations wait until their deadline.
+fn is_late(waiting: &Waiting, now: Instant) -> bool {
+    let time = waiting.deadline.saturating_duration_since(waiting.since);
+    !is_urgent(&waiting.command) && waiting.since + time / 4 * 3 <= now
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
@@ -95,6 +98,7 @@ impl Lanes {
     /// Counts a command, and returns the lane to put it in.
     fn enter(&mut self, waiting: &mut Waiting) -> &mut VecDeque<Waiting> {
         waiting.prepaid = Work::NONE;
+        self.pacer.note_tenant(waiting);
         let lane = self.lanes.entry(self.key_of(waiting)).or_insert_with_key(|key| {
             self.turns[key.class as usize].push_back(key.clone());
             Lane::default()
@@ -200,10 +204,11 @@ impl Lanes {
         let (mut shed, mut work, mut skipped) = (Vec::new(), Work::NONE, 0);
         let turns = Class::Costly as usize;
         while let Some(next) = self.next(Class::Costly) {
-            if self.pacer.holds_back(next, now) || is_crowded && !is_urgent(&next.command) {
-                let is_late =
-                    |it: &Waiting| !is_urgent(&it.command) && it.since + COSTLY_WAIT_MAX <= now;
-                if let Some(late) = self.pop_if(Class::Costly, is_late) {
+            let waits = work >= Work::STEP
+                || self.pacer.holds_back(next, now)
+                || is_crowded && !is_urgent(&next.command);
+            if waits {
+                if let Some(late) = self.pop_if(Class::Costly, |next| is_late(next, now)) {
                     shed.push(late);
                     skipped = 0;
                     continue;
@@ -217,9 +222,7 @@ impl Lanes {
             }
             // The first one has room however many bytes the others have.
             let bytes_max = if work == Work::NONE { usize::MAX } else { BATCH_BYTES_MAX };
-            let fits = |next: &Waiting| {
-                work < Work::STEP && batch.has_room(next, BATCH_COMMANDS_MAX, bytes_max)
-            };
+            let fits = |next: &Waiting| batch.has_room(next, BATCH_COMMANDS_MAX, bytes_max);
             let Some(mut waiting) = self.pop_if(Class::Costly, fits) else { break };
             self.pacer.prepay(&mut waiting, now);
             work += waiting.prepaid.max(Work::rows(1));

@@ -52,6 +52,10 @@ const ENTRY_BYTES: usize = 140;
 /// Capacity of the filter: this many index entries fit into the largest usual overlay.
 const ENTRIES: usize = 500_000;
 
+/// A value up to this size shares an allocation with its key. The maps keep a row's first key, so
+/// such a value stays in memory after it was replaced or removed, and is no longer counted.
+const SHARED_BYTES_MAX: usize = 1024;
+
 /// The writes since the last checkpoint: see the module.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
@@ -130,6 +134,9 @@ impl Overlay {
         let mut keys = BytesMut::with_capacity(entries.map(|(key, _)| key.len()).sum());
         for (key, value) in writes {
             match value {
+                Some(value) if value.len() > SHARED_BYTES_MAX => {
+                    self.write_row(key, Some(Bytes::copy_from_slice(&value)));
+                }
                 Some(value) if !is_entry(Some(&value)) => {
                     let mut row = BytesMut::with_capacity(key.len() + value.len());
                     let mut moved = |bytes: &[u8]| {
