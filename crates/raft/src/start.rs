@@ -339,6 +339,7 @@ async fn assemble(
     .await
     .map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
     let engine = Arc::new(Engine {
+        queue: CommandQueue::beside_state(config.state_memory_bytes),
         config,
         cluster: identity.cluster,
         id: identity.node,
@@ -355,7 +356,6 @@ async fn assemble(
         resolver: seams.resolver,
         stamps: Stamps::new(Arc::clone(&seams.clock)),
         clock: seams.clock,
-        queue: CommandQueue::beside_state(config.state_memory_bytes),
         open_batches: OpenBatches::default(),
         reads: Reads::default(),
         relayed: RelayState::default(),
