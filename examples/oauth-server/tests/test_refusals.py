@@ -20,8 +20,10 @@ def test_a_user_may_say_no(endpoints, alice):
         tv.poll()
 
 
-def test_codes_need_their_verifier(endpoints, alice):
-    bare = requests.get(f"{endpoints.authorization}?{ASKED}", allow_redirects=False)
+def test_codes_need_their_verifier(system, endpoints, alice):
+    # Only a user who has logged in is sent back with an error (RFC 9700, section 4.11.2).
+    alice.open(f"{system.issuer}/")
+    bare = alice.browser.get(f"{endpoints.authorization}?{ASKED}", allow_redirects=False)
     assert "error=invalid_request" in bare.headers["location"]
     notes = Notes(endpoints)
     answer, _ = alice.decide(notes.address)
