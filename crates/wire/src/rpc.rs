@@ -25,7 +25,7 @@ pub type Answering<R> = Pin<Box<dyn Future<Output = Result<Response<R>, Status>>
 
 /// A codec for messages that are already encoded.
 #[derive(Debug, Clone, Copy)]
-struct BytesCodec;
+pub struct BytesCodec;
 
 impl Codec for BytesCodec {
     type Encode = Bytes;

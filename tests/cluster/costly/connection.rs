@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use jeton_wire::Failure;
+use jeton_wire::rpc::BytesCodec;
 use memchr::memmem::find;
 use prost_reflect::MethodDescriptor;
 use serde_json::Value;
@@ -13,7 +14,6 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 
 use super::COSTLY;
@@ -187,7 +187,7 @@ impl Connection {
         }
         let call = async {
             grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
-            let mut responses = grpc.streaming(request, path, Encoded).await?.into_inner();
+            let mut responses = grpc.streaming(request, path, BytesCodec).await?.into_inner();
             let (mut outcome, mut left) = (Outcome::Answered, operations);
             while let Some(response) = responses.message().await? {
                 outcome = outcome.max(api::outcome_of(&method.output(), &response));
@@ -324,42 +324,5 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
             }
             self.buffer.drain(..length + 2);
         }
-    }
-}
-
-/// The codec for messages of gRPC that stay encoded.
-struct Encoded;
-
-impl Codec for Encoded {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for Encoded {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for Encoded {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
 }
