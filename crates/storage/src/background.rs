@@ -75,7 +75,7 @@ pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Jo
 }
 
 /// Lowers the priority of the current thread from now on, if the system supports that for a single
-/// thread. Checkpoints and base files shorten later starts, but no request waits for them.
+/// thread. This is for long work, which revocations should not wait for.
 pub fn let_others_first() {
     if is_simulated() {
         return;

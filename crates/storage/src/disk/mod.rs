@@ -24,6 +24,10 @@ pub use encrypted::EncryptedDisk;
 pub use mem::{Loss, MemDisk};
 pub use real::RealDisk;
 
+/// Large files are synced after this many written bytes. A sync of the log may have to wait for all
+/// that a disk was given before, and callers wait for the log.
+pub(crate) const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
+
 /// Directories and names. Calls return a plain `io::Result`; the caller adds the context.
 pub trait Disk: fmt::Debug + Send + Sync {
     /// Creates a directory and its missing parents, durably. It may exist already.

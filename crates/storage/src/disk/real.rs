@@ -185,10 +185,15 @@ impl DiskFile for RealFile {
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
         let mut at = self.len()?;
+        let mut synced = at;
         while at < len {
             let piece = (len - at).min(ZEROS.len() as u64);
             self.0.write_all_at(&ZEROS[..piece as usize], at)?;
             at += piece;
+            if at - synced >= super::UNSYNCED_BYTES_MAX {
+                self.sync()?;
+                synced = at;
+            }
         }
         Ok(())
     }

@@ -4,7 +4,6 @@
 //! the whole file is read at open. So damage is found then, or by the first read that meets it.
 
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,9 +17,9 @@ use super::edge::Edges;
 use super::error::{RowsError, StateError};
 use super::filter::{Filter, hash};
 use super::memory::Memory;
-use super::packed::Packed;
+use super::packed::{Packed, Row};
+use super::page::Page;
 use super::row_file::{BASE_FRAME_BYTES, FramePlace, Reader, packed, read_frame, rows_in_frame};
-use super::sorted::Write;
 use crate::disk::DiskFile;
 
 /// Whether a read may wait for the disk.
@@ -283,29 +282,22 @@ impl Frames {
         Ok(rows.get(key).flatten().map(Bytes::copy_from_slice))
     }
 
-    /// Returns up to `rows_max` rows with `from <= key < to`, ascending.
+    /// Returns a page of up to `rows_max` rows with `from <= key < to`, ascending.
     pub(super) fn page(
         &self,
         from: &[u8],
         to: &[u8],
         rows_max: usize,
         reach: Reach,
-    ) -> Result<Vec<Write>, RowsError> {
-        let mut page = Vec::new();
-        let first = self.frame_of(from);
-        for at in first..self.frames.len() {
-            let rows = self.load(at, reach)?;
-            let at = rows.find(from).unwrap_or_else(|at| at);
-            let whole = rows.rows_from(at).try_for_each(|row| {
-                if page.len() == rows_max || row.cmp_key(to).is_ge() {
-                    return ControlFlow::Break(());
-                }
-                page.push(row.to_write());
-                ControlFlow::Continue(())
-            });
-            if whole.is_break() {
+    ) -> Result<Page, RowsError> {
+        let mut page = Page::of(rows_max, []);
+        for (at, frame) in self.frames.iter().enumerate().skip(self.frame_of(from)) {
+            if page.is_full() || *frame.edge >= *to {
                 break;
             }
+            let rows = self.load(at, reach)?;
+            let found = rows.rows_from(rows.find(from).unwrap_or_else(|at| at));
+            page.fill(found.take_while(|row| row.cmp_key(to).is_lt()).map(Row::to_write));
         }
         Ok(page)
     }

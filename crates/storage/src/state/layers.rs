@@ -24,6 +24,7 @@ use super::gaps::Gaps;
 use super::marker::Marker;
 use super::overlay::{Overlay, Writes, span};
 use super::packed::Row;
+use super::page::Page;
 use super::sorted::{Sorted, Write};
 use super::touched::Touched;
 
@@ -51,6 +52,7 @@ pub(super) struct Layers {
     sealed: Option<Arc<Sealed>>,
     base: Arc<Frames>,
     pinned: BTreeMap<Bytes, Bytes>,
+    pinned_bytes: usize,
     /// Marker of the last merged entry; `None` before the first.
     marker: Option<Marker>,
     gaps: Mutex<Gaps>,
@@ -60,6 +62,11 @@ pub(super) struct Layers {
 /// Whether the row with this key is pinned, that is, always in memory.
 pub(super) fn is_pinned(key: &[u8]) -> bool {
     key < [PINNED_END].as_slice()
+}
+
+/// Approximate memory of a pinned row.
+fn pinned_bytes(key: &[u8], value: &[u8]) -> usize {
+    key.len() + value.len() + 200
 }
 
 impl Layers {
@@ -76,6 +83,7 @@ impl Layers {
             changes: Arc::new(RwLock::new(changes)),
             sealed: None,
             base: Arc::new(base),
+            pinned_bytes: pinned.iter().map(|(key, value)| pinned_bytes(key, value)).sum(),
             pinned,
             marker,
             gaps: Mutex::default(),
@@ -121,6 +129,11 @@ impl Layers {
         (self.sealed.take(), std::mem::replace(&mut self.base, Arc::new(base)))
     }
 
+    /// Memory of the pinned rows.
+    pub(super) fn pinned_bytes(&self) -> usize {
+        self.pinned_bytes
+    }
+
     /// Memory of both overlays.
     pub(super) fn bytes(&self) -> usize {
         self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
@@ -140,10 +153,12 @@ impl Layers {
                 gaps.filled(key);
             }
             if is_pinned(key) {
-                match value {
+                let old = match value {
                     Some(value) => self.pinned.insert(key.clone(), value.clone()),
                     None => self.pinned.remove(key),
                 };
+                self.pinned_bytes += value.as_ref().map_or(0, |value| pinned_bytes(key, value));
+                self.pinned_bytes -= old.map_or(0, |old| pinned_bytes(key, &old));
             }
         }
         self.active.merge(writes);
@@ -303,18 +318,18 @@ impl<'a> CommittedRows<'a> {
     }
 }
 
-fn page_of_overlay(overlay: &Overlay, from: &[u8], to: &[u8], rows_max: usize) -> Vec<Write> {
-    let found = overlay.range(from, to).take(rows_max);
-    found.map(|(key, value)| (key.clone(), value.clone())).collect()
+fn page_of_overlay(overlay: &Overlay, from: &[u8], to: &[u8], rows_max: usize) -> Page {
+    let found = overlay.range(from, to).map(|(key, value)| (key.clone(), value.clone()));
+    Page::of(rows_max, found)
 }
 
-fn page_of_changes(changes: &Sorted, from: &[u8], to: &[u8], rows_max: usize) -> Vec<Write> {
+fn page_of_changes(changes: &Sorted, from: &[u8], to: &[u8], rows_max: usize) -> Page {
     let found = changes.from(from).take_while(|row| row.cmp_key(to).is_lt());
-    found.take(rows_max).map(Row::to_write).collect()
+    Page::of(rows_max, found.map(Row::to_write))
 }
 
-/// Reads up to this many writes with `from <= key < to`.
-type ReadPage<'a> = Box<dyn Fn(&[u8], &[u8], usize) -> Result<Vec<Write>, RowsError> + 'a>;
+/// Reads a page of up to this many writes with `from <= key < to`.
+type ReadPage<'a> = Box<dyn Fn(&[u8], &[u8], usize) -> Result<Page, RowsError> + 'a>;
 
 /// One layer, read a page at a time.
 struct Pager<'a> {
@@ -342,13 +357,13 @@ impl<'a> Pager<'a> {
     fn peek(&mut self) -> Result<Option<&Bytes>, RowsError> {
         if self.page.as_slice().is_empty() && !self.done {
             let page = (self.read)(&self.from, &self.to, self.page_rows)?;
-            self.done = page.len() < self.page_rows;
-            if let Some((last, _)) = page.last() {
+            self.done = !page.is_full();
+            if let Some((last, _)) = page.writes.last() {
                 self.from.clear();
                 self.from.extend_from_slice(last);
                 self.from.push(0);
             }
-            self.page = page.into_iter();
+            self.page = page.writes.into_iter();
         }
         Ok(self.page.as_slice().first().map(|(key, _)| key))
     }

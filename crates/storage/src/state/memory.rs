@@ -10,7 +10,7 @@ const FRAMES_LEAST: usize = 16;
 pub(super) struct Memory {
     bytes_max: usize,
     frames: AtomicUsize,
-    /// The changes since the base, and those together with the overlays.
+    /// The changes since the base, and those together with the overlays and the pinned rows.
     changes: AtomicUsize,
     rest: AtomicUsize,
 }
@@ -26,9 +26,9 @@ impl Memory {
     }
 
     /// Updates the memory used by everything but frames.
-    pub(super) fn set_rest(&self, changes: usize, overlays: usize) {
+    pub(super) fn set_rest(&self, changes: usize, others: usize) {
         self.changes.store(changes, Ordering::Relaxed);
-        self.rest.store(changes + overlays, Ordering::Relaxed);
+        self.rest.store(changes + others, Ordering::Relaxed);
     }
 
     pub(super) fn changes(&self) -> usize {

@@ -72,6 +72,7 @@ mod marker;
 mod memory;
 mod overlay;
 mod packed;
+mod page;
 mod recovery;
 mod redo;
 mod row_file;
@@ -347,7 +348,8 @@ impl State {
         // Under the lock, as in `merge`.
         self.note_overlays(&layers);
         // Count the next overlay too: it grows while this one is written.
-        self.inner.memory.set_rest(changes, overlays.max(self.inner.options.checkpoint_bytes));
+        let overlays = overlays.max(self.inner.options.checkpoint_bytes);
+        self.inner.memory.set_rest(changes, overlays + layers.pinned_bytes());
         layers.base().make_room();
         let spared = self.inner.spared_bytes.load(Ordering::Acquire);
         let needed = base_bytes(&layers).saturating_sub(spared);

@@ -33,7 +33,7 @@ use super::files::remove_later;
 use super::marker::Marker;
 use super::packed::{KEY_BYTES_MAX, Packed, Row};
 use super::sorted::Write;
-use crate::disk::{Disk, DiskFile, tmp_path};
+use crate::disk::{self, Disk, DiskFile, tmp_path};
 
 const VERSION: u16 = 1;
 const START_BYTES: usize = 8 + 2 + 4;
@@ -46,9 +46,6 @@ pub(super) const BASE_FRAME_BYTES: usize = 16 << 10;
 /// No frame is larger than this: its last row has at most half a MiB, and a head less than two. A
 /// backup may come from an attacker, and must not take more memory than that.
 const FRAME_BYTES_MAX: usize = 4 << 20;
-/// The file is synced after this many written bytes. This keeps the last sync short, which syncs of
-/// the log on the same disk have to wait for.
-const SYNC_BYTES: u64 = 32 << 20;
 /// A low level, because the rows are mostly digests and ids.
 const ZSTD_LEVEL: i32 = 1;
 
@@ -284,7 +281,7 @@ impl<'d> Writer<'d> {
         self.file.write_at(bytes, self.at).map_err(disk_error("write", &self.tmp))?;
         self.hash.update(bytes);
         self.at += bytes.len() as u64;
-        if self.at - self.synced >= SYNC_BYTES {
+        if self.at - self.synced >= disk::UNSYNCED_BYTES_MAX {
             self.file.sync().map_err(disk_error("sync", &self.tmp))?;
             self.synced = self.at;
         }
