@@ -40,6 +40,8 @@ impl Work {
     pub const ENTRY: Self = Self(limits::ENTRY_WORK_MAX as u64);
     /// A command or read with more work is *costly*: nodes pace such work by tenant.
     pub const ORDINARY: Self = Self(limits::ORDINARY_WORK_MAX as u64);
+    /// More work than this at once is *heavy*: its pace is slower. Steps stay below it.
+    pub const HEAVY: Self = Self(2 * Self::STEP.0);
     /// More than any command can do.
     pub const UNLIMITED: Self = Self(u64::MAX);
 
@@ -76,7 +78,7 @@ impl Work {
     /// Steps of matching a pattern.
     #[must_use]
     pub const fn pattern(steps: usize) -> Self {
-        Self(steps as u64 * 8)
+        Self(steps as u64 * 32)
     }
 }
 
@@ -156,11 +158,23 @@ impl<'a, R> Metered<'a, R> {
     }
 }
 
+/// The first bytes of the keys of families, sessions and records.
+pub(crate) const LOGIN_KINDS: [u8; 3] = [0x40, 0x43, 0x47];
+
+/// What a large row costs beyond the reading of its bytes. It is unpacked from a frame of its own,
+/// and copied when it is decoded. Redis keys also pay by their elements, so theirs begins later.
+fn surcharge(key: &[u8], bytes: usize) -> Work {
+    let is_login = key.first().is_some_and(|kind| LOGIN_KINDS.contains(kind));
+    let usual_bytes = if is_login { 8 * 1024 } else { 64 * 1024 };
+    Work::read(3 * bytes.saturating_sub(usual_bytes))
+}
+
 impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {
     #[inline]
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
         let found = self.tables.get(key)?;
-        self.budget.spend(Work::rows(1) + Work::read(found.as_ref().map_or(0, Bytes::len)));
+        let bytes = found.as_ref().map_or(0, Bytes::len);
+        self.budget.spend(Work::rows(1) + Work::read(bytes) + surcharge(key, bytes));
         Ok(found)
     }
 

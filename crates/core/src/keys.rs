@@ -13,6 +13,7 @@ pub(crate) mod redis;
 pub(crate) mod revocation;
 pub(crate) mod subject;
 
+use crate::budget::LOGIN_KINDS;
 use crate::command::audit::ChainId;
 use crate::ids::{
     ClientId, FamilyId, Generation, IdentityName, KeyDigest, LeaseMs, LockName, Position,
@@ -24,6 +25,7 @@ use crate::tables::PINNED_END;
 pub(crate) use crate::kinds::kind;
 
 const _: () = assert!(kind::REDIS_FLUSH < PINNED_END && kind::FAMILY >= PINNED_END);
+const _: () = assert!(matches!(LOGIN_KINDS, [kind::FAMILY, kind::SESSION, kind::RECORD]));
 
 fn start(kind: u8, tenant: &TenantId, more: usize) -> Vec<u8> {
     let tenant = tenant.as_str().as_bytes();

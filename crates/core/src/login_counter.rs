@@ -109,8 +109,8 @@ impl LoginCounter {
         Ok(())
     }
 
-    /// Judges up to about `rows_max` rows. Returns whether nothing is due any more. The counts are
-    /// then exact for `tables`, if every write up to there was noted.
+    /// Judges up to about `rows_max` rows, until a budget is spent. Returns whether nothing is due
+    /// any more. The counts are then exact for `tables`, if every write up to there was noted.
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
@@ -121,7 +121,7 @@ impl LoginCounter {
         rows_max: usize,
     ) -> Result<bool, TablesError> {
         let mut left = rows_max;
-        while left > 0 {
+        while left > 0 && !tables.is_spent() {
             if let Some(key) = self.due.pop_first() {
                 self.judge(tables, now, key)?;
                 left -= 1;
@@ -271,8 +271,10 @@ impl LoginCounter {
                 kind::SESSION => source.session(key).map(|name| keys::session(id, &name)),
                 _ => source.family(key).map(|(family, _)| keys::family(id, family)),
             };
-            if let Some(key) = key {
-                self.judge(tables, now, key)?;
+            match key {
+                Some(key) if tables.is_spent() => self.touched(&key),
+                Some(key) => self.judge(tables, now, key)?,
+                None => {}
             }
         }
         if found.len() == rows_max {

@@ -49,8 +49,16 @@ pub fn of<T: ReadTables>(
 
 /// Whether a tenant has any stream.
 pub(crate) fn are_there(tables: &impl ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
+    has_at_least(tables, tenant, 1)
+}
+
+fn has_at_least(
+    tables: &impl ReadTables,
+    tenant: &TenantId,
+    count: usize,
+) -> Result<bool, TablesError> {
     let (from, to) = keys::all_of_tenant(kind::STREAM, tenant);
-    Ok(!tables.scan(&from, &to, 1)?.is_empty())
+    Ok(tables.scan(&from, &to, count)?.len() == count)
 }
 
 /// Returns all streams of a tenant, by id: at most [`limits::STREAMS_MAX`].
@@ -85,7 +93,7 @@ pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetStream) -> Out
             if turn.tenant(tenant)?.is_none() {
                 return Err(Refusal::TenantUnknown.into());
             }
-            if kept.is_none() && of_tenant(turn.tables, tenant)?.len() >= limits::STREAMS_MAX {
+            if kept.is_none() && has_at_least(turn.tables, tenant, limits::STREAMS_MAX)? {
                 end_abandoned(turn, tenant)?;
             }
             let was = kept.map_or(Status::Disabled, |kept| kept.stream.status);

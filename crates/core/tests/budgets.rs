@@ -398,6 +398,7 @@ fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     assert_eq!(within_budget(&mut state, Operation::RunKeys(Box::new(run))), too_costly());
 
     succeeds(&mut state, steps(1, |_| "FLUSHDB".to_owned()));
-    assert!(finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 3);
+    let steps = finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 }));
+    assert!((3..10).contains(&steps), "{steps}: each step removes the keys that it reads");
     assert!(state.tables.rows().all(|(_, row)| row.len() < 50_000));
 }

@@ -158,24 +158,33 @@ fn make_room(
     if read.roster.members.len() < max {
         return Ok(());
     }
-    let mut lives = Vec::new();
-    for named in std::mem::take(&mut read.roster.members) {
+    // The newest ones stay. Their rows are dropped at once, since together they may be large.
+    let (mut staying, mut evicted, mut ended) = (Vec::new(), Vec::new(), Vec::new());
+    let earlier = room.evicted.iter().chain(&room.ended);
+    let mut writing = Work::written(earlier.map(|(_, loaded)| loaded.bytes.len()).sum());
+    for named in std::mem::take(&mut read.roster.members).into_iter().rev() {
         match member(rows, named)? {
-            Member::Lives(loaded) => lives.push((named, loaded)),
-            Member::Lingers(loaded) => room.ended.push((named.1, loaded)),
+            Member::Lives(_) if staying.len() + 1 < max => staying.push(named),
+            Member::Lives(_) if cap.policy == CapPolicy::Deny => {
+                return Err(Refusal::CapReached { max: cap.max }.into());
+            }
+            Member::Lives(loaded) => {
+                writing += Work::written(loaded.bytes.len());
+                evicted.push((named.1, loaded));
+            }
+            Member::Lingers(loaded) => {
+                writing += Work::written(loaded.bytes.len());
+                ended.push((named.1, loaded));
+            }
             Member::Dead => {}
         }
-        afford(rows, Work::NONE)?;
+        afford(rows, writing)?;
     }
-    let excess = (lives.len() + 1).saturating_sub(max);
-    if excess > 0 && cap.policy == CapPolicy::Deny {
-        return Err(Refusal::CapReached { max: cap.max }.into());
-    }
-    let staying = lives.split_off(excess);
-    room.evicted.extend(lives.into_iter().map(|((_, family), loaded)| (family, loaded)));
-    read.roster.members = staying.into_iter().map(|(named, _)| named).collect();
-    let revoked = room.evicted.iter().chain(&room.ended);
-    afford(rows, Work::written(revoked.map(|(_, loaded)| loaded.bytes.len()).sum()))
+    room.evicted.extend(evicted.into_iter().rev());
+    room.ended.extend(ended.into_iter().rev());
+    staying.reverse();
+    read.roster.members = staying;
+    Ok(())
 }
 
 /// Refuses the creation if its budget is spent, or has no room for this work.

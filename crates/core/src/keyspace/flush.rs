@@ -17,6 +17,9 @@ use crate::turn::Turn;
 use super::apply::remove;
 use super::head::KeyHead;
 
+/// Keys that a sweep reads at once.
+const PAGE_ROWS: usize = 8;
+
 /// The deletion of all keys of a database.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Flush {
@@ -61,19 +64,23 @@ pub(crate) fn visit<T: Tables>(
         from = keys::behind(swept);
     }
     let rows_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
-    let found = turn.tables.scan(&from, &to, rows_max)?;
-    let (mut rows, mut more) = (0, found.len() == rows_max);
-    for (at, (key, bytes)) in found.iter().enumerate() {
-        if at > 0 && turn.tables.is_spent() {
-            more = true;
-            break;
+    let (mut rows, mut left) = (0, rows_max);
+    let more = loop {
+        // Keys may be large, so no more are read than the budget lets this step visit.
+        let page = left.min(PAGE_ROWS);
+        let found = turn.tables.scan(&from, &to, page)?;
+        for (key, bytes) in &found {
+            if KeyHead::decode(turn.tables, bytes)?.changed < flush.position {
+                remove(turn, key, bytes)?;
+                rows += 2;
+            }
         }
-        if KeyHead::decode(turn.tables, bytes)?.changed < flush.position {
-            remove(turn, key, bytes)?;
-            rows += 2;
+        let Some((last, _)) = found.last().filter(|_| found.len() == page) else { break false };
+        (from, flush.swept, left) = (keys::behind(last), Some(last.clone()), left - page);
+        if left == 0 || turn.tables.is_spent() {
+            break true;
         }
-        flush.swept = Some(key.clone());
-    }
+    };
     if !more {
         return Ok(Fate::Bulk { rows, next: None });
     }

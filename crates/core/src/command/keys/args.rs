@@ -87,7 +87,8 @@ impl<'a> Args<'a> {
         }
         let (count, max) = (self.int()?, limits::KEY_CHOICES_MAX as i64);
         if count < -max {
-            return Err(KeyError::new(&format!("ERR value is out of range: ask for up to {max}")));
+            let words = format!("ERR value is out of range: ask for up to {max}");
+            return Err(KeyError::over_limit("KEY_CHOICES_MAX", &words));
         }
         Ok(Some(count))
     }
