@@ -126,6 +126,8 @@ fn only_the_codec_knows_bincode() {
 /// other module of the crate.
 const SERVER_LAYERS: &[&str] = &[
     "budget",
+    "shares",
+    "threads",
     "traces",
     "api",
     "calling",

@@ -39,7 +39,7 @@ const SEED: &str = "JETON_SIMULATION_SEED";
 /// Names a fault to plant there.
 const FAULT: &str = "JETON_SIMULATION_FAULT";
 /// Short seeds that the tests always run, twice. Each planted fault must fail one of them.
-const SEEDS: [u64; 2] = [12, 6];
+const SEEDS: [u64; 3] = [12, 6, 1];
 
 /// One test, as other test programs call it.
 enum Check {

@@ -20,6 +20,7 @@ use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::pacing::timed_work;
 use crate::progress::Progress;
 use crate::snapshot::SnapshotFile;
 use crate::state_machine::{EventSink, MarkerForm, parts};
@@ -302,7 +303,8 @@ impl Applier {
                 sink.login(&tenant, &subject, event);
             }
         }
-        Applied { replies, costly }
+        let took = out.first_began.map(|began| began.elapsed()).unwrap_or_default();
+        Applied { replies, costly, took }
     }
 
     fn marker(&self, id: &LogId) -> Marker {
@@ -375,6 +377,9 @@ struct EntryOutput {
     wanted: bool,
     replies: Vec<Reply>,
     costly: Vec<(usize, Work)>,
+    /// When the first and the latest command began, if replies are wanted.
+    first_began: Option<Instant>,
+    command_began: Option<Instant>,
     commands: usize,
     digest: Option<(Position, StateDigest)>,
     notices: Vec<LeaseNotice>,
@@ -406,6 +411,8 @@ impl Replies for EntryOutput {
         if let Some(watch) = &self.watch {
             watch.begin_command(place);
         }
+        self.command_began = self.wanted.then(Instant::now);
+        self.first_began = self.first_began.or(self.command_began);
     }
 
     fn reply(&mut self, place: usize, reply: Reply) {
@@ -414,7 +421,8 @@ impl Replies for EntryOutput {
     }
 
     fn costly(&mut self, place: usize, work: Work) {
-        self.costly.push((place, work));
+        let took = self.command_began.map(|began| began.elapsed()).unwrap_or_default();
+        self.costly.push((place, timed_work(work, took)));
     }
 
     fn digest(&mut self, position: Position, digest: StateDigest) {

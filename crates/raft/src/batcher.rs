@@ -41,7 +41,8 @@ use crate::types::{Applied, Callback, Proposal, TypeConfig};
 
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
-/// Shortest time between two further batches: enough to notice that applying falls behind.
+/// Shortest time between two further batches: enough to notice that applying falls behind. They are
+/// also as far apart as applying one takes.
 const BATCHES_APART: Duration = Duration::from_millis(2);
 /// How often deadlines and debts are checked while commands wait.
 const TICK: Duration = Duration::from_millis(20);
@@ -126,7 +127,10 @@ impl Completion {
         self.close();
     }
 
-    fn reply(&self, Applied { replies, costly }: Applied) {
+    fn reply(&self, Applied { replies, costly, took }: Applied) {
+        if costly.is_empty() {
+            self.engine.queue.speed.note(replies.len(), took);
+        }
         self.settle_work(replies.len(), &costly);
         let mut slots = std::mem::take(&mut *self.batch.waiting.lock()).into_iter();
         for (reply, slot) in replies.into_iter().zip(slots.by_ref()) {
@@ -180,8 +184,8 @@ impl Drop for Completion {
 struct Pump {
     /// The term that this node leads in.
     leading: Option<u64>,
-    /// When the last batch started.
-    launched_at: Option<Instant>,
+    /// No further batch starts earlier.
+    further_at: Option<Instant>,
     link: Option<Link>,
     /// Streams to former leaders that still owe answers, and when those leaders were replaced.
     draining: Vec<(Instant, Link)>,
@@ -220,12 +224,12 @@ impl Engine {
                 tokio::time::sleep(TURNED_AWAY_PAUSE).await;
                 continue;
             }
-            let idle = self.is_idle(&pump);
+            let (idle, next_look) = (self.is_idle(&pump), self.next_look(&pump));
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
                 () = self.queue.more.notified() => {}
-                () = tokio::time::sleep(TICK), if !idle => {}
+                () = tokio::time::sleep_until(next_look), if !idle => {}
                 changed = health.changed() => if changed.is_err() { return },
             }
         }
@@ -280,6 +284,13 @@ impl Engine {
             && pump.links().all(Link::is_idle)
     }
 
+    /// When to look again if nothing happens: as soon as a full batch may start, or after a tick.
+    fn next_look(&self, pump: &Pump) -> Instant {
+        let now = Instant::now();
+        let further = pump.further_at.filter(|at| *at > now && self.queue.waiting().1);
+        further.map_or(now + TICK, |at| at.min(now + TICK))
+    }
+
     fn answer_expired(&self, pump: &Pump) {
         let now = Instant::now();
         for waiting in self.queue.expired(now) {
@@ -295,7 +306,7 @@ impl Engine {
     /// they wait to be applied, it would just be in the way of later revocations.
     fn has_room_for_further_batch(&self, pump: &Pump) -> bool {
         let committed = self.raft.metrics().borrow_watched().local_committed.map(|id| id.index());
-        pump.launched_at.is_none_or(|at| at.elapsed() >= BATCHES_APART)
+        pump.further_at.is_none_or(|at| at <= Instant::now())
             && committed.unwrap_or_default() <= *self.progress.applied.borrow() + 1
     }
 
@@ -320,7 +331,8 @@ impl Engine {
             }
             let batch = self.with_room(batch);
             if !batch.is_empty() {
-                pump.launched_at = Some(now);
+                let applying = self.queue.speed.time_for(batch.len());
+                pump.further_at = Some(now + applying.max(BATCHES_APART));
                 self.launch(batch, stamp).await;
             }
         }

@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::apply_speed::ApplySpeed;
 use crate::config::millis;
 use crate::errors::ProposeError;
 use crate::pacing::WorkTicket;
@@ -34,7 +35,7 @@ use lanes::Lanes;
 
 /// Commands that may wait. Lanes that hold less than their share may exceed it.
 const QUEUE_COMMANDS_MAX: usize = 65_536;
-/// Bytes that may wait; on a node with little memory down to a quarter of this.
+/// Bytes that may wait; on a node with little memory down to half of this.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Lanes below their share are shed only beyond this many times the limits.
 const RESERVE: usize = 2;
@@ -218,12 +219,13 @@ pub(crate) struct CommandQueue {
     pub(crate) more: Notify,
     /// Batches proposed and not yet answered.
     pub(crate) in_flight: AtomicUsize,
+    pub(crate) speed: ApplySpeed,
 }
 
 impl CommandQueue {
     /// The queue of a node whose state may use this much memory.
     pub(crate) fn beside_state(memory_bytes: usize) -> Self {
-        let bytes_max = Some((memory_bytes / 8).clamp(QUEUE_BYTES_MAX / 4, QUEUE_BYTES_MAX));
+        let bytes_max = Some((memory_bytes / 8).clamp(QUEUE_BYTES_MAX / 2, QUEUE_BYTES_MAX));
         Self { queue: Mutex::new(Queue { bytes_max, ..Queue::default() }), ..Self::default() }
     }
 
@@ -287,12 +289,17 @@ impl CommandQueue {
         now: Instant,
         is_crowded: impl FnOnce() -> bool,
     ) -> (Vec<Waiting>, Vec<Waiting>) {
-        self.queue.lock().lanes.take_paced(now, is_crowded)
+        self.queue.lock().lanes.take_paced(now, &self.speed, is_crowded)
     }
 
     /// Accounts for the work of a proposed command; `None` if it was not applied.
     pub(crate) fn settle(&self, ticket: &WorkTicket, work: Option<Work>) {
         self.queue.lock().lanes.pacer.settle(ticket, work, Instant::now());
+    }
+
+    /// Whether commands of another tenant than this have arrived lately.
+    pub(crate) fn has_other_tenant(&self, tenant: &TenantId) -> bool {
+        self.queue.lock().lanes.pacer.tenants.has_other_than(tenant, Instant::now())
     }
 
     /// Number of waiting commands, and whether they fill a batch.
@@ -561,6 +568,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn after_a_heavy_command_a_low_estimate_does_not_start_a_second_batch() {
+        let queue = after_costly_rotation("quiet");
+        queue.take(3, usize::MAX);
+        let large =
+            |tag| Waiting { bytes: 8_192, caller: 2, ..waiting(rotation("loud", 0), tag, LONG) };
+        let next = async |tag| {
+            queue.push(large(tag), false);
+            tokio::time::advance(Duration::from_millis(400)).await;
+            queue.take_paced(Instant::now(), || false).0
+        };
+        let first = next(1).await;
+        assert_eq!((tags(&first), tags(&next(2).await)), (vec![1], vec![]));
+        queue.settle(&WorkTicket::of(&first[0]), Some(Work::NONE));
+        assert_eq!(tags(&next(3).await), [2, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_tenant_that_is_alone_waits_for_no_debt() {
         let queue = after_costly_rotation("loud");
         for tag in 0..3 {
@@ -590,6 +614,17 @@ mod tests {
         let queue = after_costly_rotation("quiet");
         let (batch, shed) = queue.take_paced(Instant::now() + LONG - LONG / 5, || false);
         assert_eq!((tags(&batch), tags(&shed)), (vec![0], vec![1, 2]));
+    }
+
+    #[tokio::test]
+    async fn a_shared_cluster_gets_short_batches_in_which_a_flood_of_revocations_leaves_room() {
+        let queue = CommandQueue::default();
+        (0..2_000).for_each(|_| queue.push(waiting(revocation("loud"), 0, LONG), true));
+        assert_eq!(queue.take_paced(Instant::now(), || false).0.len(), limits::BATCH_COMMANDS_MAX);
+        queue.push(waiting(rotation("quiet", 1), 1, LONG), true);
+        let batch = tags(&queue.take_paced(Instant::now(), || false).0);
+        assert!(batch.len() <= queue.speed.shared_batch_commands(), "{}", batch.len());
+        assert_eq!(batch.last(), Some(&1));
     }
 
     /// A rotation of the tenant "a", submitted by `caller`.

@@ -22,6 +22,7 @@
 
 mod answering;
 mod applier;
+mod apply_speed;
 mod backup;
 mod batcher;
 pub mod bootstrap;
@@ -91,7 +92,7 @@ pub use engine::Stages;
 pub use errors::{DISK_FULL_PAUSE, MembersError, ProposeError, ReadError, StartError};
 pub use leadership::Health;
 pub use node::{Node, Starting};
-pub use pacing::WorkDebt;
+pub use pacing::{RecentTenants, WorkDebt, timed_work};
 pub use problem::{Problem, Severity};
 pub use reads::{Consistency, ReadPoint};
 pub use relayed::AnswersOthers;

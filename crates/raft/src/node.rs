@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use jeton_core::command::Command;
 use jeton_core::error::Error;
-use jeton_core::ids::{ClusterId, DurationMs, Position, UnixMs};
+use jeton_core::ids::{ClusterId, DurationMs, Position, TenantId, UnixMs};
 use jeton_core::machine::Meta;
 use jeton_core::reply::{Refusal, Reply};
 use jeton_core::tables::TablesError;
@@ -316,6 +316,12 @@ impl Node {
     #[must_use]
     pub fn lags(&self) -> bool {
         self.inner.engine.relayed.lags()
+    }
+
+    /// Whether this node has received commands of another tenant than this lately.
+    #[must_use]
+    pub fn has_other_tenant(&self, tenant: &TenantId) -> bool {
+        self.inner.engine.queue.has_other_tenant(tenant)
     }
 
     /// Sends an encoded read to the leader and returns its answer. `None`: the leader can't answer,

@@ -20,8 +20,10 @@ use crate::engine::Engine;
 use crate::peer::handler::PeerLinks;
 use crate::reads::Consistency;
 use crate::types::{Member, NodeId};
+use crate::upkeep::has_spent_budget;
 
-/// While clients write, the pause after a step is this many times as long as the step.
+/// While clients write, and among large rows, the pause after a step is this many times as long as
+/// the step.
 const BUSY_REST_FACTOR: u32 = 4;
 /// How often a leader checks for a new predicate.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -64,6 +66,9 @@ impl Engine {
         let rows_max = self.config.revocation_step_rows;
         let sweep = SweepRevocation { tenant, revocation, rows_max };
         match self.propose_own(Operation::SweepRevocation(sweep)).await {
+            Ok(reply) if has_spent_budget(&reply, rows_max) => {
+                Some(began.elapsed() * BUSY_REST_FACTOR)
+            }
             Ok(_) if self.clients_write() && !crowded => Some(began.elapsed() * BUSY_REST_FACTOR),
             Ok(_) => Some(began.elapsed()),
             Err(error) => {

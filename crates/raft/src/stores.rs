@@ -54,8 +54,9 @@ pub(crate) async fn open(
         if disk.exists(&incoming).is_ok_and(|exists| exists) {
             disk.remove_dir_all(&incoming).map_err(boxed(StartError::State))?;
         }
-        let log_options =
-            LogOptions { segment_bytes: config.segment_bytes, ..LogOptions::default() };
+        let usual = LogOptions::default();
+        let cache_bytes = usual.cache_bytes.min(config.state_memory_bytes / 8);
+        let log_options = LogOptions { segment_bytes: config.segment_bytes, cache_bytes, ..usual };
         let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, log_options)
             .map_err(boxed(StartError::Log))?;
         let options = StateOptions {

@@ -125,6 +125,8 @@ pub struct Applied {
     pub replies: Vec<Reply>,
     /// The places of the costly commands, in order, with their work.
     pub costly: Vec<(usize, jeton_core::budget::Work)>,
+    /// How long its commands took.
+    pub took: std::time::Duration,
 }
 
 /// Receives the outcome of a write from openraft: a closure, called on the applying thread. Dropped

@@ -47,6 +47,11 @@ struct AbsentMembers {
     nodes: BTreeSet<NodeId>,
 }
 
+/// Whether a step of a sweep has ended before its `rows_max`, because its rows were large.
+pub(crate) fn has_spent_budget(reply: &Reply, rows_max: u32) -> bool {
+    matches!(reply.outcome, Ok(Done::Swept { visited, more: true, .. }) if visited < rows_max)
+}
+
 impl Engine {
     /// Reports this node's clock once a second, and whenever the leader changes or the disk fills
     /// up.
@@ -304,10 +309,11 @@ impl Engine {
         }
         let began = Instant::now();
         let sweep = Sweep { rows_max: limits::SWEEP_ROWS_MAX };
-        let swept = self.propose_own(Operation::Sweep(sweep)).await.map(|reply| reply.outcome);
-        let pause = match swept {
+        let swept = self.propose_own(Operation::Sweep(sweep)).await;
+        let is_costly = swept.as_ref().is_ok_and(|it| has_spent_budget(it, limits::SWEEP_ROWS_MAX));
+        let pause = match swept.map(|reply| reply.outcome) {
             // A sweep that was put off has to finish before the next one can be put off.
-            Ok(Ok(Done::Swept { more: true, .. })) if busy => {
+            Ok(Ok(Done::Swept { more: true, .. })) if busy || is_costly => {
                 return began.elapsed() * SWEEP_REST_FACTOR;
             }
             Ok(Ok(Done::Swept { more: true, .. })) => return Duration::ZERO,

@@ -24,7 +24,6 @@ use jeton_raft::{Clock, Health as NodeHealth, Incoming, Node, NodeConfig, Seams,
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_tls::waiting::{Wait, aside};
 use jeton_wire::decode::DEADLINE_MS_MAX;
-use jeton_wire::pb::v1::pipeline_service_server::PipelineServiceServer;
 use jeton_wire::pb::v1::watch_service_server::WatchServiceServer;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -55,6 +54,7 @@ use crate::metrics::{Metrics, Protection};
 use crate::node_events::NodeEvents;
 use crate::proxies::Proxies;
 use crate::redis::{self, Door, HttpConnection};
+use crate::request_room::{RequestRoom, SMALL_BYTES};
 use crate::routes::Routes;
 use crate::service::for_others::ForOthers;
 use crate::service::local::LocalService;
@@ -543,7 +543,13 @@ fn port(
 ) -> Port {
     let bytes_max = config.message_bytes_max;
     let outstanding_max = config.pipeline_outstanding_max;
-    let pipelines = Pipelines { dispatcher: dispatcher.clone(), outstanding_max };
+    let room = Arc::new(RequestRoom::new(memory::for_state() / 2, bytes_max));
+    let pipelines = Pipelines {
+        dispatcher: dispatcher.clone(),
+        outstanding_max,
+        message_bytes_max: bytes_max,
+        room: room.clone(),
+    };
     let sized = Methods::new(dispatcher, Some(bytes_max))
         .of(service::revocation::methods)
         .of(service::tenants::methods);
@@ -555,13 +561,13 @@ fn port(
         .of(service::oauth_clients::methods)
         .of(service::signals::methods)
         .of(service::subjects::methods);
-    let pipelines = PipelineServiceServer::new(pipelines).max_decoding_message_size(bytes_max);
+    let watches = WatchServiceServer::new(Watches(dispatcher.clone()));
     let streams = [
         LocalService::named(health),
-        LocalService::named(pipelines),
-        LocalService::named(WatchServiceServer::new(Watches(dispatcher.clone()))),
+        pipelines.named(),
+        LocalService::named(watches.max_decoding_message_size(SMALL_BYTES)),
     ];
-    let grpc = Routes::new(dispatcher, bytes_max)
+    let grpc = Routes::new(dispatcher, bytes_max, &room)
         .with(streams)
         .with(config.reflection.then(crate::http::reflection))
         .with(sized.services())
@@ -574,6 +580,7 @@ fn port(
         token_keys,
         status_lists: StatusLists::new(Duration::from_secs(config.status_list_ttl_s)),
         json_bytes_max: bytes_max,
+        room,
         console: config.console,
     });
     Port { grpc, web }

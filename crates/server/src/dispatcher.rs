@@ -56,6 +56,7 @@ use crate::responses::{self, ResponseWriter, WriteResult};
 use crate::revocations;
 use crate::spans::SpanExporter;
 use crate::state::{catch_up, look};
+use crate::threads::Threads;
 use crate::traces::{self, Trace};
 
 /// Operations that are written to the audit log: they revoke much at once, or undo a suspension.
@@ -77,6 +78,8 @@ pub(crate) struct Dispatcher {
     pub(crate) calling: Calling,
     /// Events that receivers did not accept.
     pub(crate) refusals: Refusals,
+    /// For signatures and status lists.
+    pub(crate) threads: Threads,
     limits: Arc<Limits>,
     keys: Arc<KeyCache>,
     lock_waiters: Arc<LockWaiters>,
@@ -120,6 +123,7 @@ impl Dispatcher {
             access,
             calling,
             refusals: Refusals::default(),
+            threads: Threads::default(),
             limits,
             keys,
             lock_waiters,

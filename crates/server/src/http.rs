@@ -44,6 +44,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{self, Request, Response};
 
+use crate::request_room::SMALL_BYTES;
 use crate::routes::Routes;
 use crate::service::local::{Answering, LocalService};
 use crate::{deadline, failures};
@@ -58,7 +59,7 @@ pub(crate) use web::{Shared, Web};
 const GRPC: &[u8] = b"application/grpc";
 
 /// The path of gRPC server reflection.
-const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
+pub(crate) const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
 
 /// gRPC server reflection: serves the API's descriptors to tools.
 pub(crate) fn reflection() -> (&'static str, LocalService) {
@@ -66,7 +67,8 @@ pub(crate) fn reflection() -> (&'static str, LocalService) {
         .register_encoded_file_descriptor_set(jeton_wire::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1();
-    LocalService::named(service.expect("the build wrote these descriptors"))
+    let service = service.expect("the build wrote these descriptors");
+    LocalService::named(service.max_decoding_message_size(SMALL_BYTES))
 }
 
 /// Whether this is a gRPC call.

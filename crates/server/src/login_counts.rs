@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jeton_core::budget::{Budget, Metered, Work};
 use jeton_core::ids::{Position, TenantId, UnixMs};
 use jeton_core::login_counter::LoginCounter;
 use jeton_core::reply::ActiveLogins;
@@ -21,9 +22,7 @@ use tokio::time::{Instant, sleep};
 /// Time between two counts, at least.
 const EVERY: Duration = Duration::from_secs(1);
 /// Rows that are judged at once. Applying waits meanwhile.
-const PAGE_ROWS: usize = 64;
-/// Pages that are read until the processor is left to others.
-const PAGES: usize = 64;
+const PAGE_ROWS: usize = 16;
 /// More bytes of keys than this are noted while nothing waits.
 const KEYS_BYTES: usize = 16 << 10;
 /// How much longer than each piece of work the pause after it is.
@@ -99,13 +98,15 @@ impl LoginCounts {
     }
 }
 
-/// Judges some rows. Returns the counts if nothing is due any more.
+/// Judges rows for a step's work. Returns the counts if nothing is due any more.
 fn look(
     counter: &mut Option<LoginCounter>,
     node: &Node,
     now: UnixMs,
 ) -> Result<Option<Counts>, TablesError> {
-    for _ in 0..PAGES {
+    let budget = Budget::new(Work::STEP);
+    while !budget.is_spent() {
+        budget.spend(Work::ORDINARY);
         let (exact_at, many) = node.view(|rows, meta| {
             let keys = rows.touched(LoginCounter::follows);
             if !keys.complete {
@@ -123,7 +124,10 @@ fn look(
                 return Ok((None, Some(keys)));
             }
             keys.iter().for_each(|key| known.touched(key));
-            Ok((known.look(rows, now, PAGE_ROWS)?.then_some(meta.position), None))
+            Ok((
+                known.look(&Metered::new(rows, &budget), now, PAGE_ROWS)?.then_some(meta.position),
+                None,
+            ))
         })?;
         let Some(known) = counter else { continue };
         if let Some(position) = exact_at {

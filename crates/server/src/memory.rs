@@ -20,10 +20,10 @@ pub fn for_state() -> usize {
 }
 
 /// What `ulimit -d` and `ulimit -v` leave for use. They also count memory that the allocator has
-/// reserved or given back, which can be as much again.
+/// reserved or given back, which can be more than is in use.
 fn resource_limit() -> Option<u64> {
     let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
-    limits.into_iter().flatten().min().map(|bytes| bytes / 2)
+    limits.into_iter().flatten().min().map(|bytes| bytes / 5 * 2)
 }
 
 fn machine() -> Option<u64> {

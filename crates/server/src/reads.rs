@@ -168,7 +168,7 @@ impl Reader {
             Query::FamilyOf { token, mac } => {
                 Answer::Now(questions::family_of(&rows, &self.keys, (token, mac.as_ref())))
             }
-            Query::Access(tokens) if tokens.len() > questions::CHECKS_A_LOOK => {
+            Query::Access(tokens) if tokens.len() > 1 => {
                 Answer::Later(Box::pin(questions::check_many(rows, tokens)))
             }
             Query::Access(tokens) => Answer::Now(questions::check_access(&rows, tokens)),

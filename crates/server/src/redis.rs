@@ -28,6 +28,7 @@ mod transaction;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use jeton_core::ids::TenantId;
 use jeton_core::reply::KeyError;
 use jeton_raft::bootstrap::Lobby;
 use jeton_wire::Failure;
@@ -39,6 +40,7 @@ use crate::access::Access;
 use crate::dispatcher::Dispatcher;
 use crate::metrics::REQUEST_SIZE;
 
+use crate::shares::Shares;
 pub(crate) use divert::{HttpConnection, divert};
 use pinned::Pinned;
 use scripts::Scripts;
@@ -55,6 +57,8 @@ pub(crate) struct Door {
     subjects: Subjects,
     scripts: Scripts,
     pinned: Arc<Pinned>,
+    /// Commands that read all keys of a database.
+    walks: Shares<TenantId>,
     connections: AtomicU64,
 }
 
@@ -73,7 +77,8 @@ impl Door {
             closing,
             subjects: Subjects::new(subjects),
             scripts: Scripts::default(),
-            pinned: Arc::default(),
+            pinned: Pinned::beside_state(crate::memory::for_state()),
+            walks: Shares::new(scan::WALKS_MAX),
             connections: AtomicU64::new(0),
         })
     }
@@ -82,6 +87,13 @@ impl Door {
     pub(crate) fn open(&self, dispatcher: Arc<Dispatcher>) {
         // Set only here.
         let _ = self.dispatcher.set(dispatcher);
+    }
+
+    /// Counts an error, if it is a refusal for size or cost.
+    fn count_refusal(&self, tenant: Option<&TenantId>, error: &KeyError) {
+        if let (Some(limit), Some(dispatcher)) = (error.limit(), self.dispatcher.get()) {
+            dispatcher.metrics.over_limit.count(tenant.map_or("", TenantId::as_str), limit, error);
+        }
     }
 
     /// The started node, unless it is stopping.

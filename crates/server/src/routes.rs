@@ -2,33 +2,50 @@
 //! [`unary`] answers all of them.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use jeton_wire::operation::Kind;
 use jeton_wire::rpc::server::Limits;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, http};
-use tonic::{Code, Status};
 
 use crate::access;
+use crate::connection_limit::Admission;
 use crate::dispatcher::Dispatcher;
+use crate::grpc_frames::Incoming;
+use crate::request_room::RequestRoom;
 use crate::service::local::{Answering, LocalService};
-use crate::service::unary;
+use crate::service::{pipeline, unary, watch};
+
+/// The size of requests that services accept unless they have a limit of their own.
+const USUAL_BYTES_MAX: usize = 4 << 20;
 
 /// Passes each call to the service in its path.
 #[derive(Clone)]
 pub(crate) struct Routes {
     dispatcher: Arc<Dispatcher>,
-    /// The limits for operations.
-    limits: Limits,
+    /// The size of an operation's largest request.
+    bytes_max: usize,
+    room: Arc<RequestRoom>,
     services: Arc<HashMap<&'static str, LocalService>>,
+}
+
+/// Whether the caller of a method sends any number of messages.
+fn takes_stream(path: &str) -> bool {
+    [pipeline::PIPELINE, watch::WATCH].contains(&path) || path.starts_with(crate::http::REFLECTION)
 }
 
 impl Routes {
     /// Creates routes for operations only. `bytes_max` limits the size of their requests.
-    pub(crate) fn new(dispatcher: &Arc<Dispatcher>, bytes_max: usize) -> Self {
-        let (dispatcher, services) = (Arc::clone(dispatcher), Arc::default());
-        Self { dispatcher, limits: Limits { message_bytes_max: Some(bytes_max) }, services }
+    pub(crate) fn new(
+        dispatcher: &Arc<Dispatcher>,
+        bytes_max: usize,
+        room: &Arc<RequestRoom>,
+    ) -> Self {
+        let (dispatcher, room) = (Arc::clone(dispatcher), Arc::clone(room));
+        Self { dispatcher, bytes_max, room, services: Arc::default() }
     }
 
     /// Adds other services, by their names.
@@ -45,25 +62,47 @@ impl Routes {
         self.services.get(path.split('/').nth(1)?).cloned()
     }
 
-    /// Answers a call whose caller was checked. Only the service in question is cloned.
+    /// Answers a call whose caller was checked. The node's own calls need no room: the request that
+    /// they serve has it.
     pub(crate) fn answer(&self, request: http::Request<Body>) -> Answering {
+        let is_own = request.extensions().get::<Arc<Admission>>().is_none();
+        match is_own || takes_stream(request.uri().path()) {
+            true => self.pass_on(request),
+            false => Box::pin(self.clone().answer_when_read(request)),
+        }
+    }
+
+    /// Reads the message of a call, and keeps its room until the answer begins.
+    async fn answer_when_read(
+        self,
+        request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, Infallible> {
+        let (head, body) = request.into_parts();
+        let least = if Kind::at(head.uri.path()).is_some() { 0 } else { USUAL_BYTES_MAX };
+        let caller = self.dispatcher.asker(&access::caller(&head.extensions)).number;
+        let incoming =
+            Incoming::new(body, self.bytes_max.max(least), Arc::clone(&self.room), caller);
+        let (bytes, _room) = match incoming.only().await {
+            Ok(message) => message.map(|it| (it.bytes, it.room)).unwrap_or_default(),
+            Err(status) => {
+                self.dispatcher.metrics.over_limit.count_status(&status);
+                return Ok(status.into_http());
+            }
+        };
+        let body = Body::new(axum::body::Body::from(bytes));
+        self.pass_on(http::Request::from_parts(head, body)).await
+    }
+
+    /// Calls the service in question. Only that one is cloned.
+    fn pass_on(&self, request: http::Request<Body>) -> Answering {
         let path = request.uri().path();
         if let Some(kind) = Kind::at(path) {
             let dispatcher = Arc::clone(&self.dispatcher);
             let call = move |request| -> BoxFuture<_, _> {
                 Box::pin(unary::call(dispatcher, kind, request))
             };
-            let answering = self.limits.bytes(request, Box::new(call));
-            let over_limit = Arc::clone(&self.dispatcher.metrics.over_limit);
-            return Box::pin(async move {
-                let answer = answering.await?;
-                // The transport refuses a message that is too large, before the call begins.
-                let status = Status::from_header_map(answer.headers());
-                if let Some(status) = status.filter(|it| it.code() == Code::OutOfRange) {
-                    over_limit.count_status(&status);
-                }
-                Ok(answer)
-            });
+            return Limits { message_bytes_max: Some(self.bytes_max) }
+                .bytes(request, Box::new(call));
         }
         let Some(service) = self.service(path) else {
             return Box::pin(async {

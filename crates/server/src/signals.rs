@@ -23,15 +23,6 @@ use std::fmt::Display;
 use jeton_wire::{Failure, reply};
 use tracing::error;
 
-/// Runs work that takes much processor time on another thread, so that connections are served
-/// meanwhile.
-#[allow(clippy::disallowed_methods, reason = "what it does touches no seam")]
-pub(crate) async fn aside<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| unmade(&error))
-}
-
 /// The failure for an answer that could not be made. The reason is written to the log.
 pub(crate) fn unmade(why: &dyn Display) -> Failure {
     error!(%why, "an event for receivers could not be created");

@@ -268,7 +268,8 @@ pub fn message(refusal: &Refusal) -> String {
             let advice = match &**limit {
                 "WORK_MAX" => {
                     ": this is too much work for one request, and nothing was changed. Split a \
-                     transaction, or use fewer or smaller families and records under one name"
+                     transaction, or use fewer or smaller families and records under one name. For \
+                     a cap, revoke some of the subject's families first"
                 }
                 _ => "",
             };

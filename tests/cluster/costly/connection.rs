@@ -178,7 +178,7 @@ impl Connection {
         let mut grpc = tonic::client::Grpc::new(self.grpc.insert(channel).clone())
             .max_decoding_message_size(usize::MAX);
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name()).parse()?;
-        // A stream stays open until all of its operations are answered.
+        // A stream stays open for good, so the nodes collect idle ones that once carried much.
         let is_open = method.is_client_streaming();
         let rest = stream::pending().take(usize::from(is_open));
         let mut request = tonic::Request::new(stream::iter([message]).chain(rest));

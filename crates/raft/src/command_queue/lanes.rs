@@ -15,6 +15,7 @@ use jeton_core::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
 use tokio::time::Instant;
 
 use super::{Waiting, is_urgent};
+use crate::apply_speed::ApplySpeed;
 use crate::pacing::Pacer;
 use crate::types::NodeId;
 
@@ -174,13 +175,21 @@ impl Lanes {
     pub(super) fn take_paced(
         &mut self,
         now: Instant,
+        speed: &ApplySpeed,
         is_crowded: impl FnOnce() -> bool,
     ) -> (Vec<Waiting>, Vec<Waiting>) {
         let commands = Vec::with_capacity(self.len.min(BATCH_COMMANDS_MAX));
         let mut batch = Taken { commands, bytes: 0 };
         let has_costly = !self.turns[Class::Costly as usize].is_empty();
-        let places = BATCH_COMMANDS_MAX - if has_costly { COSTLY_PLACES } else { 0 };
-        for class in [Class::Urgent, Class::Ordinary] {
+        let mut places = BATCH_COMMANDS_MAX - if has_costly { COSTLY_PLACES } else { 0 };
+        let mut urgent_places = places;
+        if self.pacer.is_shared(now) {
+            places = places.min(speed.shared_batch_commands());
+            // One tenant's flood of revocations must not keep the others from logging in.
+            let has_ordinary = !self.turns[Class::Ordinary as usize].is_empty();
+            urgent_places = places - if has_ordinary { places / 8 } else { 0 };
+        }
+        for (class, places) in [(Class::Urgent, urgent_places), (Class::Ordinary, places)] {
             while let Some(waiting) =
                 self.pop_if(class, |next| batch.has_room(next, places, BATCH_BYTES_MAX))
             {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, BodyDataStream};
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use futures::StreamExt as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
 /// Why a body could not be read.
@@ -36,29 +36,57 @@ pub(super) async fn read(
     max: usize,
     deadline: Instant,
 ) -> Result<Zeroizing<Vec<u8>>, BodyError> {
-    let until = deadline.min(Instant::now() + BODY_TIME_MAX);
-    let reading = tokio::time::timeout_at(until, gather(body, max));
-    reading.await.unwrap_or(Err(BodyError::Incomplete))
+    let mut body = Arriving::new(body, max, deadline);
+    body.read_beyond(max).await?;
+    Ok(body.bytes)
 }
 
-async fn gather(body: Body, max: usize) -> Result<Zeroizing<Vec<u8>>, BodyError> {
-    let mut frames = body.into_data_stream();
-    let mut bytes = Zeroizing::new(Vec::new());
-    while let Some(frame) = frames.next().await {
-        let frame = frame.map_err(|_| BodyError::Incomplete)?;
-        if frame.len() > max - bytes.len() {
+/// A body that is read in steps.
+pub(super) struct Arriving {
+    frames: BodyDataStream,
+    max: usize,
+    until: Instant,
+    /// What has arrived. Its memory is erased when it is dropped.
+    pub(super) bytes: Zeroizing<Vec<u8>>,
+}
+
+impl Arriving {
+    /// A body of at most `max` bytes.
+    pub(super) fn new(body: Body, max: usize, deadline: Instant) -> Self {
+        let until = deadline.min(Instant::now() + BODY_TIME_MAX);
+        Self { frames: body.into_data_stream(), max, until, bytes: Zeroizing::default() }
+    }
+
+    /// Reads until there are more than `bytes`. Returns `false` if the body has ended before.
+    pub(super) async fn read_beyond(&mut self, bytes: usize) -> Result<bool, BodyError> {
+        while self.bytes.len() <= bytes {
+            match timeout_at(self.until, self.frames.next()).await {
+                Ok(Some(Ok(frame))) => self.append(&frame)?,
+                Ok(None) => return Ok(false),
+                Ok(Some(Err(_))) | Err(_) => return Err(BodyError::Incomplete),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Makes room for this many bytes. Growing in place would leave copies in freed memory.
+    pub(super) fn grow(&mut self, capacity: usize) {
+        let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
+        larger.extend_from_slice(&self.bytes);
+        self.bytes = larger;
+    }
+
+    fn append(&mut self, frame: &[u8]) -> Result<(), BodyError> {
+        let len = self.bytes.len() + frame.len();
+        if len > self.max {
             return Err(BodyError::TooLarge);
         }
-        if bytes.len() + frame.len() > bytes.capacity() {
-            // Growing in place would leave copies in freed memory.
-            let capacity = (2 * (bytes.len() + frame.len())).clamp(512.min(max), max);
-            let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
-            larger.extend_from_slice(&bytes);
-            bytes = larger;
+        if len > self.bytes.capacity() {
+            self.grow((2 * len).max(512).min(self.max));
         }
-        bytes.extend_from_slice(&frame);
+        self.bytes.extend_from_slice(frame);
+        Ok(())
     }
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::HeaderMap;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -32,8 +33,9 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::codegen::http::Extensions;
 use tonic::codegen::http::uri::PathAndQuery;
+use zeroize::Zeroizing;
 
-use super::body::{self, BodyError};
+use super::body::{self, Arriving, BodyError};
 use super::problem::Problem;
 use super::transcode::{self, Garbled, Parsed, Shape, as_json_names};
 use super::web::Shared;
@@ -41,6 +43,7 @@ use super::{Received, batch, request_name, unset};
 use crate::access::{self, Caller};
 use crate::deadline;
 use crate::failures::unexecuted;
+use crate::request_room::{SMALL_BYTES, TakenRoom};
 use crate::service::unary;
 
 /// Header: how long the caller waits, in milliseconds.
@@ -107,12 +110,7 @@ impl Method {
         }
         let deadline = received + deadline(&parts.headers)?;
         let caller = access::caller(&parts.extensions);
-        let bytes_max = self.shared.json_bytes_max;
-        let bytes = body::read(body, bytes_max, deadline).await;
-        let bytes = bytes.map_err(|error| match error {
-            BodyError::TooLarge => Problem::too_large(bytes_max),
-            BodyError::Incomplete => incomplete().into(),
-        })?;
+        let (bytes, _room) = self.read(body, &caller, deadline).await?;
         let sent = from_json(self.input, &bytes)?;
         let has_proto_names = sent.has_proto_names;
         let call = Call { headers: &parts.headers, json: &bytes, caller, received, deadline };
@@ -125,6 +123,32 @@ impl Method {
             true => failure.into(),
             false => failure_in_json_names(failure).into(),
         })
+    }
+
+    /// Reads a body. A large one takes room, until that is dropped.
+    async fn read(
+        &self,
+        body: Body,
+        caller: &Caller,
+        deadline: Instant,
+    ) -> Result<(Zeroizing<Vec<u8>>, Option<TakenRoom>), Problem> {
+        let Shared { json_bytes_max: max, room, dispatcher, .. } = &*self.shared;
+        let problem = |error| match error {
+            BodyError::TooLarge => Problem::too_large(*max),
+            BodyError::Incomplete => incomplete().into(),
+        };
+        let announced = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+        let mut body = Arriving::new(body, *max, deadline);
+        if !body.read_beyond(SMALL_BYTES).await.map_err(problem)? {
+            return Ok((body.bytes, None));
+        }
+        let bytes = announced.unwrap_or(*max).min(*max);
+        let taken = room.take(dispatcher.asker(caller).number, bytes).await;
+        let taken =
+            taken.inspect_err(|why| dispatcher.metrics.over_limit.count_failure("", why))?;
+        body.grow(bytes);
+        body.read_beyond(*max).await.map_err(problem)?;
+        Ok((body.bytes, Some(taken)))
     }
 
     async fn operation(

@@ -51,7 +51,7 @@ use crate::service::signals::send;
 use crate::signals::events::{self, VERIFICATION};
 use crate::signals::outbox::{Item, Outbox, Reach};
 use crate::signals::report::{Why, refuse};
-use crate::signals::{aside, signing, unmade};
+use crate::signals::{signing, unmade};
 use crate::state::{catch_up, look};
 
 /// The line in `access/needs.rs` with the permission that receivers need.
@@ -772,7 +772,7 @@ async fn poll(mut receiver: Receiver) -> Answer {
     }
     let new: HashSet<EventPosition> =
         outbox.due().filter(|item| is_new(&outbox, item)).map(|item| item.position).collect();
-    let signed = aside({
+    let signed = dispatcher.threads.run(&receiver.tenant, {
         let now = receiver.now;
         move || {
             let mut open = outbox.due().filter(|item| new.contains(&item.position));

@@ -13,6 +13,7 @@ use super::problem::Problem;
 use super::{console, events, json, openapi, probes, services, signals};
 use crate::dispatcher::Dispatcher;
 use crate::metrics::REQUEST_SIZE;
+use crate::request_room::RequestRoom;
 use crate::service::local::{Answering, LocalService};
 use crate::signals::status_list::StatusLists;
 use crate::token_keys::AllTokenKeys;
@@ -30,6 +31,8 @@ pub(crate) struct Shared {
     pub(crate) status_lists: StatusLists,
     /// Largest JSON body, in bytes.
     pub(crate) json_bytes_max: usize,
+    /// Memory for large ones.
+    pub(crate) room: Arc<RequestRoom>,
     /// Whether the console is served.
     pub(crate) console: bool,
 }

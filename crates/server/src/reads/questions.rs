@@ -16,6 +16,7 @@ use jeton_core::read::{self, Counted, FamilyQuery, MatchWalk};
 use jeton_core::reply::{
     Flight, MatchCount, Page as Rows, RecordPage, RecordView, Refusal, SessionView,
 };
+use jeton_core::tables::ReadTables as _;
 use jeton_raft::Node;
 use jeton_wire::answer::Page;
 use jeton_wire::lock::r#await::{self, FlightAsked};
@@ -79,8 +80,8 @@ fn genuine(rows: &RowReader<'_>, keys: &KeyCache, (token, mac): Token<'_>) -> Re
     }
 }
 
-/// Access tokens that one look checks. Each takes a handful of rows.
-pub(super) const CHECKS_A_LOOK: usize = 8;
+/// Access tokens that one look checks, unless its budget is spent. Most take a handful of rows.
+const CHECKS_A_LOOK: usize = 8;
 
 pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
     let answers =
@@ -92,10 +93,19 @@ pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Rea
 /// ones may be newer than the read point, never older.
 pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
     let mut answers = Vec::with_capacity(tokens.len());
-    for tokens in tokens.chunks(CHECKS_A_LOOK) {
-        let checked =
-            rows.look_in_turn(|tables| read::check_access(tables, rows.now, rows.tenant, tokens));
-        answers.extend(checked.await?);
+    while answers.len() < tokens.len() {
+        let checked = rows.look_in_turn(|tables| {
+            let mut checked = Vec::new();
+            for token in tokens[answers.len()..].chunks(1).take(CHECKS_A_LOOK) {
+                checked.extend(read::check_access(tables, rows.now, rows.tenant, token)?);
+                if tables.is_spent() {
+                    break;
+                }
+            }
+            Ok(checked)
+        });
+        let checked = checked.await?;
+        answers.extend(checked);
         tokio::task::coop::consume_budget().await;
     }
     Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))

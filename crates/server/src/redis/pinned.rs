@@ -13,14 +13,16 @@ use jeton_core::ids::TenantId;
 use jeton_core::reply::KeyError;
 use parking_lot::Mutex;
 
-/// Bytes that all clients of a node pin together.
+/// Bytes that all clients of a node pin together; with little memory down to a quarter of this.
 const PINNED_BYTES_MAX: usize = 256 << 20;
 /// Bytes of a claim that is not counted.
 const SMALL_BYTES: usize = 16 * 1024;
 
 /// See the module.
-#[derive(Default)]
-pub(super) struct Pinned(Mutex<Held>);
+pub(super) struct Pinned {
+    bytes_max: usize,
+    held: Mutex<Held>,
+}
 
 #[derive(Default)]
 struct Held {
@@ -37,6 +39,12 @@ pub(super) struct Claim {
 }
 
 impl Pinned {
+    /// For a node whose state may use this much memory.
+    pub(super) fn beside_state(memory_bytes: usize) -> Arc<Self> {
+        let bytes_max = (memory_bytes / 2).clamp(PINNED_BYTES_MAX / 4, PINNED_BYTES_MAX);
+        Arc::new(Self { bytes_max, held: Mutex::default() })
+    }
+
     /// A claim of no bytes yet.
     pub(super) fn claim(self: &Arc<Self>, tenant: Option<&TenantId>) -> Claim {
         Claim { pinned: Arc::clone(self), tenant: tenant.cloned(), bytes: 0 }
@@ -78,10 +86,10 @@ impl Claim {
     ) -> Result<(), KeyError> {
         let tenant = tenant.cloned();
         if bytes.max(self.bytes) > SMALL_BYTES {
-            let mut held = self.pinned.0.lock();
+            let mut held = self.pinned.held.lock();
             held.give_back(&self.tenant, self.bytes);
             let own = held.by_tenant.get(&tenant).copied().unwrap_or_default();
-            if bytes > SMALL_BYTES && own + held.bytes + 2 * bytes > PINNED_BYTES_MAX {
+            if bytes > SMALL_BYTES && own + held.bytes + 2 * bytes > self.pinned.bytes_max {
                 held.take(&self.tenant, self.bytes);
                 let words = format!(
                     "ERR this node has no room for {bytes} more bytes, because large requests, \
@@ -101,7 +109,7 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         if self.bytes > SMALL_BYTES {
-            self.pinned.0.lock().give_back(&self.tenant, self.bytes);
+            self.pinned.held.lock().give_back(&self.tenant, self.bytes);
         }
     }
 }
@@ -122,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_tenant_gets_half_of_what_others_leave_and_small_claims_always_fit() {
-        let pinned = Arc::<Pinned>::default();
+        let pinned = Pinned::beside_state(1 << 30);
         let claim = |name: &str, bytes: usize| {
             let mut claim = pinned.claim(TenantId::new(name).ok().as_ref());
             claim.add(bytes).map(|()| claim)
@@ -134,7 +142,7 @@ mod tests {
         assert_eq!((refusal.limit(), second[0].bytes()), (Some("PINNED_BYTES_MAX"), 1 << 20));
         assert!(claim("first", SMALL_BYTES).is_ok());
         drop((first, second));
-        let held = pinned.0.lock();
+        let held = pinned.held.lock();
         assert_eq!((held.bytes, held.by_tenant.len()), (0, 0));
     }
 }

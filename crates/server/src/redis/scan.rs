@@ -2,14 +2,19 @@
 //! a budget of its own, and costly pages are paced.
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use jeton_core::budget::{Budget, Work};
 use jeton_core::ids::TenantId;
 use jeton_core::keyspace::{self, pattern};
+use jeton_core::limits::KEY_NAME_BYTES_MAX;
 use jeton_core::reply::{KeyAnswer, KeyError};
 use jeton_core::tables::ReadTables as _;
+use tokio::time::timeout;
 
-use super::session::{Session, random};
+use super::error_of;
+use super::session::{PATIENCE, Session, random};
 use super::steps::KeyReader;
+use crate::failures;
 
 /// Rows that are read at once. Meanwhile the node applies nothing.
 const ROWS_MAX: usize = 64;
@@ -17,6 +22,12 @@ const ROWS_MAX: usize = 64;
 const COUNT_MAX: usize = 1_000;
 /// Names that `KEYS` returns at most.
 const KEYS_MAX: usize = 10_000;
+
+/// Steps of a pattern that any name may take. Beyond them, all pages of a command share one budget.
+const USUAL_STEPS: usize = 3 * KEY_NAME_BYTES_MAX;
+/// A tenant's `KEYS` and `DBSIZE` that run at once on a node. They share its pace, so more of them
+/// would all end late.
+pub(super) const WALKS_MAX: u32 = 2;
 
 /// Which keys are wanted.
 #[derive(Default)]
@@ -29,18 +40,21 @@ struct Wanted<'a> {
 struct Keys<'a> {
     reader: KeyReader<'a>,
     space: (&'a TenantId, u8),
+    /// What its pattern has cost beyond the usual.
+    unusual: Budget,
 }
 
 impl Keys<'_> {
     /// Returns the wanted names among the next rows, and where to continue; 0: nowhere.
     async fn page(
-        &self,
+        &mut self,
         cursor: u64,
         rows_max: usize,
         wanted: &Wanted<'_>,
     ) -> Result<(Vec<KeyAnswer>, u64), KeyError> {
+        let space = self.space;
         let page = self.reader.look(|rows, now| {
-            let page = keyspace::page(rows, now, self.space, cursor, rows_max)?;
+            let page = keyspace::page(rows, now, space, cursor, rows_max)?;
             let budget = Budget::new(Work::STEP);
             let fits = |(name, kind): &(Bytes, keyspace::KeyType)| {
                 wanted.pattern.is_none_or(|wanted| pattern::matches(wanted, name, &budget))
@@ -49,9 +63,13 @@ impl Keys<'_> {
             let names = page.keys.into_iter().filter(fits).map(|(name, _)| KeyAnswer::Text(name));
             let names = names.collect();
             rows.spend(budget.spent());
-            Ok((!budget.is_spent()).then_some((names, page.next)))
+            Ok((names, page.next, budget))
         });
-        let (names, next) = page.await?.ok_or(KeyError::TooCostly)?;
+        let (names, next, budget) = page.await?;
+        self.unusual.spend(budget.spent() - Work::pattern(rows_max * USUAL_STEPS));
+        if budget.is_spent() || self.unusual.is_spent() {
+            return Err(KeyError::TooCostly);
+        }
         if next != 0 {
             tokio::task::yield_now().await;
         }
@@ -67,10 +85,17 @@ impl Session {
         args: &[Bytes],
     ) -> Result<KeyAnswer, KeyError> {
         let _counted = self.enter_alone().await?;
+        let walk = self.door.walks.take(tenant, 1);
+        let walk = matches!(name, "keys" | "dbsize").then(|| timeout(PATIENCE, walk));
+        let _walk = OptionFuture::from(walk)
+            .await
+            .transpose()
+            .map_err(|_| error_of(&failures::reads_too_costly()))?;
         let reader = self.key_reader(tenant, "redis scan").await?;
-        let (keys, all) = (Keys { reader, space: (tenant, self.db) }, Wanted::default());
+        let mut keys = Keys { reader, space: (tenant, self.db), unusual: Budget::new(Work::STEP) };
+        let all = Wanted::default();
         match (name, args) {
-            ("scan", [cursor, options @ ..]) => scan(&keys, cursor, options).await,
+            ("scan", [cursor, options @ ..]) => scan(&mut keys, cursor, options).await,
             ("keys", [pattern]) => {
                 let wanted = Wanted { pattern: Some(pattern), kind: None };
                 let (mut names, mut cursor) = (Vec::new(), 0);
@@ -119,7 +144,11 @@ impl Session {
     }
 }
 
-async fn scan(keys: &Keys<'_>, cursor: &[u8], options: &[Bytes]) -> Result<KeyAnswer, KeyError> {
+async fn scan(
+    keys: &mut Keys<'_>,
+    cursor: &[u8],
+    options: &[Bytes],
+) -> Result<KeyAnswer, KeyError> {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
     let mut cursor = number(cursor).ok_or_else(|| KeyError::new("ERR invalid cursor"))?;
     let (mut wanted, mut count) = (Wanted { pattern: None, kind: None }, 10);

@@ -307,7 +307,7 @@ impl KeyWorker {
                 return Ok(vec![Err(waited_too_long())]);
             };
             let now = now.plus(DurationMs(asked.elapsed().as_millis() as u64));
-            let Batch { answers, answer_bytes, guards, steps, .. } =
+            let Batch { answers, answer_bytes, guards, steps, swallowed, .. } =
                 self.on_thread(permit, now, Arc::clone(jobs)).await?;
             let mut memory = self.door.pinned.claim(Some(tenant));
             let written = match memory.add(answer_bytes) {
@@ -315,7 +315,10 @@ impl KeyWorker {
                 Err(error) => Err(error),
             };
             let error = match written {
-                Ok(true) => return Ok(answers),
+                Ok(true) => {
+                    swallowed.iter().for_each(|error| self.door.count_refusal(Some(tenant), error));
+                    return Ok(answers);
+                }
                 Ok(false) if Instant::now() < first.until => continue,
                 Ok(false) => {
                     let words = "TRYAGAIN other clients keep changing the keys of this script";
@@ -337,6 +340,7 @@ impl KeyWorker {
         let keys = NodeKeys { node: self.node.clone(), tenant, db, now };
         let (sender, done) = oneshot::channel();
         let run = move || {
+            background::let_others_first();
             let batch = Batch::run(Draft::new(keys, now, Position::default()), &jobs);
             permit.release(batch.time);
             // The task may have stopped waiting.

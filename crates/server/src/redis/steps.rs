@@ -161,11 +161,8 @@ impl Session {
             one => std::slice::from_ref(one),
         };
         for answer in answers {
-            if let KeyAnswer::Error(error) = answer
-                && let (Some(limit), Some(dispatcher)) = (error.limit(), self.door.dispatcher.get())
-            {
-                let tenant = self.tenant().map_or("", TenantId::as_str);
-                dispatcher.metrics.over_limit.count(tenant, limit, error);
+            if let KeyAnswer::Error(error) = answer {
+                self.door.count_refusal(self.tenant(), error);
             }
         }
         out.put(self.version, answer).await

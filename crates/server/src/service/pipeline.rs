@@ -9,21 +9,30 @@
 use std::iter::Peekable;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::StreamExt as _;
-use futures::stream::Map;
+use jeton_wire::codec::decode_message;
 use jeton_wire::pb::v1;
-use jeton_wire::pb::v1::pipeline_service_server::PipelineService;
+use jeton_wire::rpc::server::unknown_method;
 use jeton_wire::{Failure, Violation};
 use prost::Message as _;
 use tokio::sync::mpsc;
+use tokio::task::yield_now;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming, async_trait};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
 
+use super::local::{Answering, LocalService};
 use crate::budget::Holding;
 use crate::dispatcher::Dispatcher;
+use crate::grpc_frames::{self, Incoming};
+use crate::request_room::RequestRoom;
 use crate::response_queue::ResponseQueue;
 
+/// The path of the service's only method.
+pub(crate) const PIPELINE: &str = "/jeton.v1.PipelineService/Pipeline";
 /// Maximum of operations in one message, and of results in one message.
 const OPERATIONS_MAX: usize = 1_024;
 /// Operations that are accepted before the queue's room is checked again.
@@ -37,36 +46,41 @@ const MESSAGES_WAITING: usize = 2;
 pub(crate) struct Pipelines {
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) outstanding_max: usize,
+    pub(crate) message_bytes_max: usize,
+    pub(crate) room: Arc<RequestRoom>,
 }
 
-type Message = Result<v1::PipelineResponse, Status>;
 /// A message that waits for the transport, and the memory that it takes.
-type Waiting = (Message, Holding);
+type Waiting = (Result<Bytes, Status>, Holding);
 type Outgoing = mpsc::Sender<Waiting>;
 
-#[async_trait]
-impl PipelineService for Pipelines {
-    type PipelineStream = Map<ReceiverStream<Waiting>, fn(Waiting) -> Message>;
+impl Pipelines {
+    /// The service, with its name.
+    pub(crate) fn named(self) -> (&'static str, LocalService) {
+        ("jeton.v1.PipelineService", LocalService::from_fn(move |request| self.open(request)))
+    }
 
-    async fn pipeline(
-        &self,
-        request: Request<Streaming<v1::PipelineRequest>>,
-    ) -> Result<Response<Self::PipelineStream>, Status> {
+    fn open(&self, request: Request<Body>) -> Answering {
+        if request.uri().path() != PIPELINE {
+            return unknown_method();
+        }
         let queue = self.dispatcher.queue(self.outstanding_max, request.extensions());
+        let (body, room) = (request.into_body(), Arc::clone(&self.room));
+        let incoming = Incoming::new(body, self.message_bytes_max, room, queue.who.asker.number);
         let (outgoing, responses) = mpsc::channel(MESSAGES_WAITING);
-        let incoming = request.into_inner();
         tokio::spawn(read(self.dispatcher.clone(), incoming, queue.clone()));
         tokio::spawn(write(self.dispatcher.clone(), queue, outgoing));
-        let taken: fn(Waiting) -> Message = |(message, _)| message;
-        Ok(Response::new(ReceiverStream::new(responses).map(taken)))
+        let response = grpc_frames::respond(ReceiverStream::new(responses).map(|(it, _)| it));
+        Box::pin(async { Ok(response) })
     }
 }
 
-async fn read(
-    dispatcher: Arc<Dispatcher>,
-    mut incoming: Streaming<v1::PipelineRequest>,
-    queue: Arc<ResponseQueue>,
-) {
+async fn next_request(incoming: &mut Incoming) -> Result<Option<v1::PipelineRequest>, Status> {
+    let message = incoming.next().await?;
+    Ok(message.map(|framed| decode_message(framed.into_message())).transpose()?)
+}
+
+async fn read(dispatcher: Arc<Dispatcher>, mut incoming: Incoming, queue: Arc<ResponseQueue>) {
     let mut closing = dispatcher.closing.clone();
     let end = loop {
         if !queue.room().await {
@@ -75,7 +89,7 @@ async fn read(
         let message = tokio::select! {
             biased;
             _ = closing.wait_for(|closing| *closing) => break None,
-            message = incoming.message() => message,
+            message = next_request(&mut incoming) => message,
         };
         match message {
             Ok(Some(message)) if message.operations.len() > OPERATIONS_MAX => {
@@ -94,6 +108,7 @@ async fn read(
                 while operations.len() > AT_ONCE {
                     let rest = operations.split_off(AT_ONCE);
                     take(std::mem::replace(&mut operations, rest));
+                    yield_now().await;
                     queue.room().await;
                 }
                 take(operations);
@@ -124,7 +139,7 @@ async fn write(dispatcher: Arc<Dispatcher>, queue: Arc<ResponseQueue>, outgoing:
         let mut results = dispatcher.results(ready, &queue).into_iter().peekable();
         while results.peek().is_some() {
             let (results, bytes) = message_of(&mut results);
-            let message = Ok(v1::PipelineResponse { results });
+            let message = Ok(grpc_frames::framed(&v1::PipelineResponse { results }));
             let held = room.bytes(&queue.unread).part(bytes);
             if outgoing.send((message, held)).await.is_err() {
                 queue.abandon();

@@ -27,7 +27,7 @@ use crate::minting::random;
 use crate::refusals::problem_of;
 use crate::signals::events::{self, UPDATED};
 use crate::signals::outbox::{Outbox, Reach};
-use crate::signals::{aside, signing};
+use crate::signals::signing;
 use crate::state::{catch_up, look};
 
 /// How long a key is published before it signs, if the request doesn't contain that.
@@ -78,7 +78,8 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> Answer<pb::SetIssuerRes
     keys.retain(|key| key.ends_at.is_none_or(|at| now < at));
     if keys.is_empty() || call.asked.new_key || !call.asked.private_key.is_empty() {
         let signs_from = if keys.is_empty() { now } else { now.plus(ahead) };
-        let mut key = key(call.asked.private_key, algorithm, signs_from).await?;
+        let mut key =
+            key(&call.dispatcher, &tenant, call.asked.private_key, algorithm, signs_from).await?;
         if !signing::is_known_to_all(&key.private.0) && !is_upgraded(&call.dispatcher) {
             let words = "older members can't sign with such a key: upgrade all of them first";
             return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
@@ -266,11 +267,13 @@ fn is_upgraded(dispatcher: &Dispatcher) -> bool {
 
 /// The given key, or a new one.
 async fn key(
+    dispatcher: &Dispatcher,
+    tenant: &TenantId,
     given: Bytes,
     algorithm: Option<Algorithm>,
     signs_from: UnixMs,
 ) -> Result<SigningKey, Failure> {
-    let made = aside(move || {
+    let made = dispatcher.threads.run(tenant, move || {
         let private = match given.is_empty() {
             true => signing::draw(algorithm.unwrap_or(Algorithm::RS256)),
             false => signing::from_pem(&String::from_utf8_lossy(&given), algorithm),

@@ -21,6 +21,7 @@ use jeton_wire::pb::v1::watch_service_server::WatchService;
 use jeton_wire::watch::{self as wire, FeedPlace};
 use jeton_wire::{Failure, Violation, check};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::yield_now;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
@@ -44,7 +45,7 @@ const START_TIME: Duration = Duration::from_secs(10);
 /// Rows in one message of a snapshot.
 const ROWS_A_LOOK: usize = 64;
 
-const WATCH: &str = "/jeton.v1.WatchService/Watch";
+pub(crate) const WATCH: &str = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT: &str = "/jeton.v1.WatchService/SnapshotRevocations";
 
 /// See the module.
@@ -159,6 +160,8 @@ async fn snapshot(
     let cluster = dispatcher.node.cluster();
     let mut snapshot = core_feed::Snapshot::default();
     loop {
+        // A caller that reads fast never makes this wait.
+        yield_now().await;
         let ((found, last), position, clock) = look(&dispatcher.node, |tables, meta| {
             let part = snapshot.part(tables, meta, tenant, ROWS_A_LOOK)?;
             Ok((part, meta.position, meta.clock))
@@ -310,6 +313,7 @@ impl Watcher {
                         }
                         self.send(v1::watch_response::Response::Event(event)).await?;
                     }
+                    yield_now().await;
                 }
                 Next::Nothing(position, clock) => {
                     self.at = (position, clock.max(self.at.1));

@@ -25,7 +25,7 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{aside, signing, unmade};
+use super::{signing, unmade};
 use crate::dispatcher::Dispatcher;
 use crate::state::{catch_up, look};
 
@@ -120,9 +120,9 @@ impl StatusLists {
             let made = Instant::now();
             let now = catch_up(&dispatcher.node, until).await?;
             let before = ready.take().map(|ready| (ready.list, ready.signed));
-            let node = dispatcher.node.clone();
-            let making = move || make(&node, &tenant, number, before, (now, ttl_s));
-            let Some((list, signed)) = aside(making).await?? else {
+            let (node, own) = (dispatcher.node.clone(), tenant.clone());
+            let making = move || make(&node, &own, number, before, (now, ttl_s));
+            let Some((list, signed)) = dispatcher.threads.run(&tenant, making).await?? else {
                 return Ok(None);
             };
             *ready = Some(Ready { made, list, signed: signed.clone() });

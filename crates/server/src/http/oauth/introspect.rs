@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::error::{NEVER_KEPT, OAuthError};
 use super::{ClientRequest, reference, signed};
 use crate::config::{ClientKind, Reach};
-use crate::signals::{aside, signing, unmade};
+use crate::signals::{signing, unmade};
 use crate::state::{catch_up, look};
 
 /// The content type of signed answers.
@@ -69,7 +69,8 @@ async fn sign(asked: &ClientRequest, members: &Value) -> Result<Option<String>, 
         "token_introspection": members,
     });
     let sign = move || signing::sign(&kept.issuer, now, "token-introspection+jwt", &claims);
-    Ok(Some(aside(sign).await?.map_err(|error| unmade(&error))?))
+    let signed = asked.shared.dispatcher.threads.run(&asked.tenant, sign).await?;
+    Ok(Some(signed.map_err(|error| unmade(&error))?))
 }
 
 /// The response for a refresh token. `None` if it could not be rotated now.

@@ -48,6 +48,8 @@ pub(super) struct Batch {
     pub(super) steps: Vec<KeyCommand>,
     /// Processor time that the tenant is charged for.
     pub(super) time: Duration,
+    /// Refusals for size that scripts have received, and not passed on.
+    pub(super) swallowed: Vec<KeyError>,
 }
 
 /// Where scripts read and write.
@@ -64,6 +66,8 @@ struct State<S> {
     time: Option<u64>,
     /// The last refusal for size that it has received from a command.
     refusal: Option<KeyError>,
+    /// Those that the scripts of the current job have not passed on.
+    swallowed: Vec<KeyError>,
 }
 
 impl Batch {
@@ -75,7 +79,7 @@ impl Batch {
             let budget = Rc::new(ScriptBudget::new(job.departure.clone()));
             let ran = run_job(&state, job, &budget);
             batch.time += budget.time().saturating_sub(FREE_TIME);
-            let (state, is_first) = (state.borrow(), batch.answers.is_empty());
+            let (mut state, is_first) = (state.borrow_mut(), batch.answers.is_empty());
             let answers = match (budget.refusal(), ran) {
                 (None, Ok(answers)) => answers,
                 _ if state.is_full && !is_first => break,
@@ -92,6 +96,7 @@ impl Batch {
             batch.answers.push(Ok(answers));
             batch.answer_bytes += budget.answer_bytes();
             batch.guards = guards;
+            batch.swallowed.append(&mut state.swallowed);
             // Callers that wait for a lock try to create it again and again.
             step_count = if state.draft.is_unchanged() { 0 } else { state.steps.len() };
             if !is_small || batch.answer_bytes >= ANSWER_BYTES || thread_time() >= begun + SLOW {
@@ -130,13 +135,17 @@ fn run_job<S: Source + 'static>(
                 state.borrow_mut().begin(script.only_reads);
                 let answer = interpreter.run(script);
                 // Passed on by a script, a refusal has lost the name of its limit.
-                match (answer, state.borrow_mut().refusal.take()) {
+                let mut state = state.borrow_mut();
+                match (answer, state.refusal.take()) {
                     (KeyAnswer::Error(KeyError::Said(words)), Some(refusal))
                         if *words == refusal.to_string() =>
                     {
                         refusal.into()
                     }
-                    (answer, _) => answer,
+                    (answer, refusal) => {
+                        state.swallowed.extend(refusal);
+                        answer
+                    }
                 }
             }
         });
@@ -147,8 +156,18 @@ fn run_job<S: Source + 'static>(
 impl<S: Source> State<S> {
     fn new(draft: Draft<S>) -> Self {
         let (steps, time, refusal) = (Vec::new(), None, None);
-        let (is_full, only_reads) = (false, false);
-        Self { draft, steps, written: 0, answered: 0, is_full, only_reads, time, refusal }
+        let (is_full, only_reads, swallowed) = (false, false, Vec::new());
+        Self {
+            draft,
+            steps,
+            written: 0,
+            answered: 0,
+            is_full,
+            only_reads,
+            time,
+            refusal,
+            swallowed,
+        }
     }
 
     fn begin(&mut self, only_reads: bool) {
@@ -182,10 +201,7 @@ impl<S: Source> State<S> {
                 self.is_full = true;
                 return Err(budget.refuse(error.clone()));
             }
-            KeyAnswer::Error(error) if error.limit().is_some() => {
-                self.refusal = Some(error.clone());
-            }
-            KeyAnswer::Error(_) => {}
+            KeyAnswer::Error(error) => self.note(error),
             _ if writes => self.keep(command, &answer, budget)?,
             _ => {}
         }
@@ -248,7 +264,17 @@ impl<S: Source> State<S> {
             // The audit log names who does this.
             Ok(command) if command.flushes() => Ok(refused::in_script(&name).into()),
             Ok(command) => self.run(&command, spoken.writes, budget),
-            Err(error) => Ok(error.into()),
+            Err(error) => {
+                self.note(&error);
+                Ok(error.into())
+            }
+        }
+    }
+
+    /// Remembers an error that the current script receives, if it is a refusal for size.
+    fn note(&mut self, error: &KeyError) {
+        if error.limit().is_some() {
+            self.refusal = Some(error.clone());
         }
     }
 }

@@ -99,6 +99,11 @@ async fn refusals_for_size_are_counted_by_tenant_and_limit_at_every_protocol() {
     let inside = transaction(&mut redis, [format!("SET session {large}")].into_iter()).await;
     assert!(inside.starts_with("[-ERR"), "{inside}");
     assert_eq!(refusals(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 2);
+    let swallows = "redis.pcall('SET', 'session', ARGV[1]) redis.pcall('GET', 'other') return 1";
+    assert_eq!(redis.ask(&["EVAL", swallows, "0", &large]).await, "1");
+    assert_eq!(refusals(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 3);
+    assert!(redis.ask(&["SRANDMEMBER", "set", "-99999999"]).await.starts_with("-ERR"));
+    assert_eq!(refusals(&rig, TENANT, "KEY_CHOICES_MAX").await, 1);
 
     let path = "/v1/RevocationService/RevokeWhere";
     let long = json!({"tenant": TENANT, "subject": "alice", "reason": &large[..1_000]});

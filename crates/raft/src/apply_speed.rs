@@ -1,0 +1,61 @@
+//! How fast this leader applies ordinary commands. Whatever is proposed faster only waits in the
+//! log, where no revocation can pass it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use jeton_core::limits::BATCH_COMMANDS_MAX;
+
+/// Smaller entries say little about a flood of commands.
+const SAMPLE_COMMANDS_MIN: usize = 32;
+/// Assumed for each command until an entry has shown better.
+const FIRST_NANOS: u64 = 20_000;
+/// How long a batch should take to apply while tenants share the cluster.
+const SHARED_BATCH_TIME: Duration = Duration::from_millis(5);
+
+/// Nanoseconds for each command, averaged over the last entries.
+pub(crate) struct ApplySpeed(AtomicU64);
+
+impl Default for ApplySpeed {
+    fn default() -> Self {
+        Self(AtomicU64::new(FIRST_NANOS))
+    }
+}
+
+impl ApplySpeed {
+    /// Notes an applied entry of ordinary commands.
+    pub(crate) fn note(&self, commands: usize, took: Duration) {
+        if commands >= SAMPLE_COMMANDS_MIN {
+            let each = u64::try_from(took.as_nanos() / commands as u128).unwrap_or(u64::MAX);
+            self.0.store(each.midpoint(self.0.load(Ordering::Relaxed)), Ordering::Relaxed);
+        }
+    }
+
+    /// How long so many commands will take.
+    pub(crate) fn time_for(&self, commands: usize) -> Duration {
+        Duration::from_nanos(self.0.load(Ordering::Relaxed).saturating_mul(commands as u64))
+    }
+
+    /// The size of a batch behind which other tenants don't wait long.
+    pub(crate) fn shared_batch_commands(&self) -> usize {
+        let fitting = SHARED_BATCH_TIME.as_nanos() / self.time_for(1).as_nanos().max(1);
+        (fitting as usize).clamp(2 * SAMPLE_COMMANDS_MIN, BATCH_COMMANDS_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_follow_the_speed_of_large_entries_within_their_limits() {
+        let after = |commands, micros_each| {
+            let speed = ApplySpeed::default();
+            let took = Duration::from_micros(micros_each * commands as u64);
+            (0..64).for_each(|_| speed.note(commands, took));
+            speed.shared_batch_commands()
+        };
+        assert_eq!(after(1, 1_000), ApplySpeed::default().shared_batch_commands());
+        assert_eq!([after(100, 0), after(100, 10), after(100, 1_000)], [1_024, 500, 64]);
+    }
+}
