@@ -104,7 +104,8 @@ pub async fn run(args: DevArgs) -> anyhow::Result<Exit> {
     let secure = secured.iter().flat_map(|secured| secured.flags.iter().cloned());
     let flags = flags.chain(secure).chain(args.settings).collect();
     let config = Layers { flags, ..Layers::default() }.load().map_err(StartError::from)?;
-    let logging = jeton_server::logging::init(&config).map_err(StartError::from)?;
+    let logging = jeton_server::logging::init(&config.log_filter, config.log_format)
+        .map_err(StartError::from)?;
     let authorities = secured.as_ref().map(|secured| secured.authorities.clone());
     let greeting = tokio::spawn(async move {
         let authorities = authorities.as_deref();

@@ -73,7 +73,8 @@ pub fn exit_code(error: &anyhow::Error) -> Option<u8> {
 /// Runs the command.
 pub async fn run(args: ServerArgs) -> anyhow::Result<Exit> {
     let config = args.layers().and_then(|layers| layers.load()).map_err(StartError::from)?;
-    let logging = jeton_server::logging::init(&config).map_err(StartError::from)?;
+    let logging = jeton_server::logging::init(&config.log_filter, config.log_format)
+        .map_err(StartError::from)?;
     for doubt in variables::doubts() {
         warn!("{doubt}");
     }

@@ -45,7 +45,7 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
     let mut config = Config::default();
     config.log_filter = "jeton_client=warn".to_owned();
     config.log_format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
-    jeton_server::logging::init(&config)?;
+    jeton_server::logging::init(&config.log_filter, config.log_format)?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let begin = if args.snapshot { Begin::Snapshot } else { Begin::Now };
     let (probe_every, silence_max) = (Duration::from_millis(500), Duration::from_secs(2));

@@ -15,12 +15,13 @@
 //! present a certificate or key are refused only after a read barrier. A node that can't keep up
 //! asks its leader for the identity of each call. Methods that are not in the table are refused.
 //!
-//! The node also calls itself for clients that it has authenticated in another way, as for the
-//! OAuth endpoints. Such calls are marked. A call without any mark or proof is a stranger's.
+//! OAuth's endpoints authenticate their clients themselves, and put them into the [`Caller`]. A
+//! call without any proof is a stranger's. Protocols don't ask this module, but the admission.
 
 mod directory;
 pub(crate) mod leader;
 mod needs;
+mod oauth_client;
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -44,6 +45,7 @@ pub(crate) use directory::{CallerIdentity, Proof};
 use directory::{Directory, LeaderAnswer};
 use needs::Needs;
 pub(crate) use needs::REVOKE_WITHOUT_SUBJECT;
+pub(crate) use oauth_client::{AuthenticatedClient, ClientRight};
 
 use crate::audit::{self, Actor, Audit};
 use crate::connection_limit::Line;
@@ -61,8 +63,10 @@ const KEY_BYTES_MAX: usize = 256;
 /// A caller, with the proofs of its identity.
 #[derive(Default)]
 pub(crate) struct Caller {
-    /// The node itself, calling for a client that it has authenticated.
-    own: bool,
+    /// Another node, which relays a call and has checked its caller.
+    is_relay: bool,
+    /// The OAuth client that an endpoint has authenticated.
+    client: Option<AuthenticatedClient>,
     /// Its request revokes access, so the higher limits of revocations apply to all operations that
     /// the request needs.
     pub(crate) revokes: bool,
@@ -97,11 +101,29 @@ enum PresentedKey {
 }
 
 impl Caller {
-    /// The node itself, calling for a client that it has authenticated, on the connection of
-    /// `caller`.
-    pub(crate) fn own(client: &str, caller: &Self, revokes: bool) -> Arc<Self> {
-        let line = Arc::new(Line::of(client, Arc::clone(&caller.line.users)));
-        Arc::new(Self { own: true, revokes, line, trace: caller.trace, ..Self::default() })
+    /// Another node, which relays a call and has checked its caller.
+    pub(crate) fn relay() -> Self {
+        Self { is_relay: true, ..Self::default() }
+    }
+
+    /// The same caller at an endpoint of OAuth, which may have found it to be a client.
+    pub(crate) fn at_endpoint(
+        &self,
+        client: Option<AuthenticatedClient>,
+        revokes: bool,
+    ) -> Arc<Self> {
+        let (line, trace, key) = (Arc::clone(&self.line), self.trace, self.key);
+        Arc::new(Self { client, revokes, line, trace, key, ..Self::default() })
+    }
+
+    /// The OAuth client that an endpoint has authenticated.
+    pub(crate) fn oauth_client(&self) -> Option<&AuthenticatedClient> {
+        self.client.as_ref()
+    }
+
+    /// Whether it needs no identity of the cluster, because it was checked in another way.
+    fn is_checked(&self) -> bool {
+        self.is_relay || self.client.is_some()
     }
 
     /// The sender of these headers on a connection.
@@ -196,8 +218,16 @@ impl Access {
 
     /// The caller as the audit log names it.
     pub(crate) fn actor(&self, caller: &Caller) -> Actor {
-        let known = self.who(caller).ok().flatten();
-        Actor { name: known.map(|known| known.name), from: caller.line.from, trace: caller.trace }
+        Actor { name: self.name(caller), from: caller.line.from, trace: caller.trace }
+    }
+
+    /// The name of a caller that has proved who it is.
+    fn name(&self, caller: &Caller) -> Option<Arc<str>> {
+        match &caller.client {
+            Some(client) => Some(Arc::clone(&client.name)),
+            None if caller.is_relay => None,
+            None => Some(self.who(caller).ok()??.name),
+        }
     }
 
     /// Logs the failure if the caller was refused for lack of authentication or permission.
@@ -246,9 +276,14 @@ impl Access {
 
     /// Whether a caller may call a method, as far as this node knows now. The check is for
     /// `tenant`, or for any tenant if the method is about one and none is given.
-    pub(crate) fn admit(&self, path: &str, caller: &Caller, tenant: Option<&TenantId>) -> Allowed {
+    pub(crate) fn check(
+        &self,
+        path: &str,
+        caller: &Caller,
+        tenant: Option<&TenantId>,
+    ) -> Result<(), Failure> {
         let needs = match needs::of(path) {
-            _ if self.directory.is_none() || caller.own => return Ok(()),
+            _ if self.directory.is_none() || caller.is_checked() => return Ok(()),
             Some(Needs::Nobody) => return Ok(()),
             Some(needs) => needs,
             None => return Err(denied(&format!("{path} is not available to any client"))),
@@ -267,7 +302,7 @@ impl Access {
         )))
     }
 
-    /// Like [`Access::admit`], but conclusive: waits for this node to catch up if necessary.
+    /// Like [`Access::check`], but conclusive: waits for this node to catch up if necessary.
     pub(crate) async fn allow(
         &self,
         path: &str,
@@ -279,11 +314,11 @@ impl Access {
         caller.forget();
         // A caller with a short deadline could end the check, and so guess without a trace.
         let until = until.max(Instant::now() + CATCH_UP);
-        let judged = match self.admit(path, caller, tenant) {
+        let judged = match self.check(path, caller, tenant) {
             Ok(()) if self.knows(caller) => return Ok(()),
             Err(failure) if caller.is_nobody() => Err(failure),
             known => match self.identify(caller, until).await {
-                Ok(()) => self.admit(path, caller, tenant),
+                Ok(()) => self.check(path, caller, tenant),
                 Err(failure) => {
                     let Err(unknown) = known else { return Ok(()) };
                     if unknown.code == Code::Unauthenticated {
@@ -312,7 +347,7 @@ impl Access {
 
     /// Whether this node can identify a caller without the leader.
     pub(crate) fn knows(&self, caller: &Caller) -> bool {
-        !self.node().is_some_and(Node::lags) || caller.own || caller.is_nobody()
+        !self.node().is_some_and(Node::lags) || caller.is_checked() || caller.is_nobody()
     }
 
     /// Waits until this node can identify a caller from all acknowledged changes. A node that has
@@ -388,11 +423,7 @@ impl Access {
     /// The name under which limits count a caller: its identity, or its address if access control
     /// is off.
     pub(crate) fn goes_by(&self, caller: &Caller) -> Option<Arc<str>> {
-        let known = match caller.own {
-            true => None,
-            false => self.who(caller).ok().flatten(),
-        };
-        let name = known.map_or_else(|| Arc::clone(&caller.line.address), |known| known.name);
+        let name = self.name(caller).unwrap_or_else(|| Arc::clone(&caller.line.address));
         Some(name).filter(|name| !name.is_empty())
     }
 }
@@ -409,7 +440,7 @@ impl Caller {
     /// Whether it presents no proof: then no change in the cluster can give it more permissions.
     pub(crate) fn is_nobody(&self) -> bool {
         let Proof { certificate, key, .. } = self.proof();
-        !self.own && certificate.is_none() && key.is_none()
+        !self.is_checked() && certificate.is_none() && key.is_none()
     }
 
     /// The names in the certificate that it presents, unless that has expired.
@@ -436,9 +467,6 @@ async fn catch_up(node: &Node, until: Instant) -> Result<(), Failure> {
 fn denied(words: &str) -> Failure {
     Failure::new(Code::PermissionDenied, reason::PERMISSION_DENIED, words.to_owned()).not_executed()
 }
-
-/// `Ok`, or why a caller may not.
-type Allowed = Result<(), Failure>;
 
 /// The node of a [`Directory`], once it has started.
 type Started = OnceLock<Node>;

@@ -4,12 +4,12 @@
 //! ```text
 //!  calls of operators (calls.rs) ─┐
 //!  refusals ──────────────────────┼─▶ line.rs ─▶ keeper.rs, a thread ─▶ log.rs: number, code, file
-//!  revocations, suspensions ──────┘                    └─ once a second: its last line ─▶ cluster
+//!  permits of the admission ──────┘                    └─ once a second: its last line ─▶ cluster
 //! ```
 //!
 //! These are always logged: calls of operators, whatever their outcome; callers without
-//! authentication or permission; and operations that revoke or suspend much at once. Rotations and
-//! checks are only counted, as metrics.
+//! authentication or permission; and operations that end or suspend logins. Rotations and checks
+//! are only counted, as metrics.
 //!
 //! No line contains a token, a digest or a key: fields of bytes are left out of requests.
 
@@ -18,9 +18,9 @@ mod keeper;
 mod line;
 mod log;
 mod message;
+mod quota;
 pub(crate) mod sealed;
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -37,6 +37,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 use tracing::{debug, error};
 
+use self::quota::LineQuota;
 use crate::metrics::AuditLines;
 use crate::traces::Trace;
 
@@ -45,12 +46,8 @@ use self::keeper::{Job, Keeper, Own};
 pub(crate) use self::line::{Deed, Outcome};
 use self::log::Log;
 pub(crate) use self::log::{Limits, files};
-pub(crate) use self::message::shown;
+pub(crate) use self::message::{operation, shown};
 
-/// Refusals per second that get a line each. Beyond them, equal refusals share a line.
-const REFUSALS_A_SECOND: u32 = 1_000;
-/// Different kinds of refusals that are counted beyond that.
-const CROWDS_MAX: usize = 1_000;
 /// How often the node sends the log's last line to the cluster.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
@@ -61,7 +58,8 @@ pub(crate) struct Audit {
     /// If the log can't be written, calls that belong in it are refused.
     required: bool,
     node: OnceLock<u64>,
-    refusals: Mutex<Refusals>,
+    refusals: Mutex<LineQuota>,
+    logouts: Mutex<LineQuota>,
 }
 
 /// The failure of calls that belong in the log while it can't be written.
@@ -82,14 +80,6 @@ pub(crate) struct Actor {
     pub(crate) trace: Option<Trace>,
 }
 
-/// The refusals of the current second.
-struct Refusals {
-    since: Instant,
-    written: u32,
-    /// Refusals beyond those with lines of their own, counted by caller, action and reason.
-    more: HashMap<(Option<Arc<str>>, String, String), u64>,
-}
-
 impl Audit {
     /// An audit log that is off.
     pub(crate) fn off(clock: Arc<dyn Clock>) -> Arc<Self> {
@@ -99,14 +89,15 @@ impl Audit {
     /// An audit log that writes to a file. Its key is stored in the data directory.
     pub(crate) fn open(
         file: &Path,
-        (data_disk, data_dir): (&dyn Disk, &Path),
+        data_disk: &dyn Disk,
+        data_dir: &Path,
         limits: Limits,
         required: bool,
         counted: Arc<AuditLines>,
         clock: Arc<dyn Clock>,
     ) -> std::io::Result<Arc<Self>> {
         let key = data_dir.join("AUDIT");
-        let log = Log::open(Arc::new(RealDisk), file, (data_disk, &key), limits)?;
+        let log = Log::open(Arc::new(RealDisk), file, data_disk, &key, limits)?;
         let now = Arc::clone(&clock);
         let own = move |own| {
             let nobody = Actor::default();
@@ -129,9 +120,8 @@ impl Audit {
     }
 
     fn with(keeper: Option<Keeper>, clock: Arc<dyn Clock>, required: bool) -> Arc<Self> {
-        let refusals = Refusals { since: Instant::now(), written: 0, more: HashMap::new() };
-        let (node, refusals) = (OnceLock::new(), Mutex::new(refusals));
-        Arc::new(Self { keeper, clock, required, node, refusals })
+        let (node, refusals, logouts) = (OnceLock::new(), Mutex::default(), Mutex::default());
+        Arc::new(Self { keeper, clock, required, node, refusals, logouts })
     }
 
     pub(crate) fn is_on(&self) -> bool {
@@ -148,9 +138,10 @@ impl Audit {
         self.keeper.as_ref().map(Keeper::key)
     }
 
-    /// Why calls that belong in the log are refused now; `None` if they are not.
-    pub(crate) fn blocked(&self) -> Option<Failure> {
-        self.keeper.as_ref().filter(|_| self.required)?.is_failing().then(unwritable)
+    /// Fails while what belongs in the log must be refused, because it can't be written.
+    pub(crate) fn check_writable(&self) -> Result<(), Failure> {
+        let is_failing = self.required && self.keeper.as_ref().is_some_and(Keeper::is_failing);
+        if is_failing { Err(unwritable()) } else { Ok(()) }
     }
 
     /// Writes a line, and returns whether it is on disk. Before the node belongs to a cluster,
@@ -173,6 +164,13 @@ impl Audit {
         }
     }
 
+    /// The same for the end of a single login. In a flood, equal ones share a line.
+    pub(crate) fn note_logout(&self, deed: &Deed<'_>) {
+        if self.logouts.lock().take(deed) {
+            self.note(deed);
+        }
+    }
+
     /// Logs that a caller was refused for lack of authentication or permission.
     pub(crate) fn refused(
         &self,
@@ -181,44 +179,21 @@ impl Audit {
         tenant: Option<&str>,
         failure: &Failure,
     ) {
-        if !self.is_on() {
-            return;
+        let deed = Deed { tenant, ..Deed::new(actor, action, outcome_of(failure)) };
+        if self.refusals.lock().take(&deed) {
+            self.note(&deed);
         }
-        let mut refusals = self.refusals.lock();
-        refusals.written += 1;
-        if refusals.written > REFUSALS_A_SECOND {
-            let reason = failure.reason.to_string();
-            let mut kind = (actor.name.clone(), action.to_owned(), reason.clone());
-            if refusals.more.len() >= CROWDS_MAX && !refusals.more.contains_key(&kind) {
-                kind = (None, String::new(), reason);
-            }
-            *refusals.more.entry(kind).or_default() += 1;
-            return;
-        }
-        drop(refusals);
-        let outcome = Outcome::Failure { reason: &failure.reason, words: &failure.message };
-        self.note(&Deed { tenant, ..Deed::new(actor, action, outcome) });
     }
 
     fn line(&self, deed: &Deed<'_>) -> String {
         line::line(deed, self.clock.wall(), self.node.get().copied())
     }
 
-    /// Writes the lines of refusals that were only counted, once their second is over.
+    /// Writes the lines of what was only counted since the last time.
     fn sum_up(&self) {
-        let more = {
-            let mut refusals = self.refusals.lock();
-            if refusals.since.elapsed() < REPORT_EVERY {
-                return;
-            }
-            (refusals.since, refusals.written) = (Instant::now(), 0);
-            std::mem::take(&mut refusals.more)
-        };
-        for ((name, action, reason), count) in more {
-            let words = "refused so often that these calls share a line";
-            let actor = Actor { name, ..Actor::default() };
-            let outcome = Outcome::Failure { reason: &reason, words };
-            self.note(&Deed { count, ..Deed::new(&actor, &action, outcome) });
+        for quota in [&self.refusals, &self.logouts] {
+            let spent = std::mem::take(&mut *quota.lock());
+            spent.for_each_shared_line(|deed| self.note(deed));
         }
     }
 

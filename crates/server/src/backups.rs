@@ -13,6 +13,7 @@
 mod bucket;
 mod name;
 mod place;
+mod settings;
 mod steps;
 
 use std::io;
@@ -33,18 +34,17 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::config::Config;
-use crate::dispatcher::Dispatcher;
 use crate::metrics::Metrics;
 use crate::offline::{self, Incoming, OfflineError, OperatorKeys, Passphrase, Restore};
 use crate::passphrase::TypedPassphrase;
+use crate::services::Services;
 use crate::state::catch_up;
 use crate::text;
 use name::Name;
 use place::Place;
 use steps::Steps;
 
-pub(crate) use place::problems;
+pub(crate) use settings::BackupSettings;
 
 /// How often a node checks whether it leads, and whether a backup is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -98,14 +98,19 @@ struct BackupHistory {
 
 impl Backups {
     /// `None` if the settings name no place.
-    pub(crate) fn new(config: &Config, keys: OperatorKeys, metrics: &Arc<Metrics>) -> Option<Self> {
+    pub(crate) fn new(
+        settings: &BackupSettings,
+        data_dir: &Path,
+        keys: OperatorKeys,
+        metrics: &Arc<Metrics>,
+    ) -> Option<Self> {
         Some(Self {
-            place: Place::of(config).ok()??,
-            every: DurationMs::from_secs(config.backup_every_s),
-            keep: config.backup_keep,
-            passphrase_file: config.backup_passphrase_file.clone(),
+            place: Place::of(settings).ok()??,
+            every: DurationMs::from_secs(settings.every_s),
+            keep: settings.keep,
+            passphrase_file: settings.passphrase_file.clone(),
             keys,
-            own_dir: config.data_dir.join(SCRATCH),
+            own_dir: data_dir.join(SCRATCH),
             steps: Steps::new(Arc::clone(metrics)),
         })
     }
@@ -123,14 +128,14 @@ impl Backups {
     }
 
     /// Makes backups while this node leads, until it is dropped.
-    pub(crate) async fn run(self, dispatcher: Arc<Dispatcher>) {
+    pub(crate) async fn run(self, services: Arc<Services>) {
         let mut known = None;
         loop {
-            let status = dispatcher.node.status();
+            let status = services.node.status();
             let mut pause = LOOK_EVERY;
             let failed = if status.leader == Some(status.node) {
                 let known = known.get_or_insert_with(BackupHistory::default);
-                let done = self.turn(&dispatcher, known).await;
+                let done = self.turn(&services, known).await;
                 if done.is_err() {
                     pause = PAUSE;
                     known.newest = None;
@@ -146,8 +151,8 @@ impl Backups {
         }
     }
 
-    async fn turn(&self, dispatcher: &Dispatcher, known: &mut BackupHistory) -> Result<(), Why> {
-        let cluster = dispatcher.node.cluster();
+    async fn turn(&self, services: &Services, known: &mut BackupHistory) -> Result<(), Why> {
+        let cluster = services.node.cluster();
         let kept = || async {
             let all = self.place.list(&self.steps).await?;
             let mut names: Vec<_> = all.iter().filter_map(|name| Name::parse(name)).collect();
@@ -160,13 +165,13 @@ impl Backups {
             // Later ones are from a clock that was ahead.
             known.newest = kept().await?.into_iter().rfind(|name| name.at <= now);
             let at = known.newest.as_ref().map_or(0, |name| name.at.0);
-            dispatcher.metrics.backup_ms.fetch_max(at, Ordering::Relaxed);
+            services.metrics.backup_ms.fetch_max(at, Ordering::Relaxed);
         }
         let newest = known.newest.as_ref().map_or(UnixMs(0), |name| name.at);
         if now.since(newest) >= self.every {
             let name = Name { cluster, at: now };
-            let at = self.make(dispatcher, &name).await?;
-            dispatcher.metrics.backup_ms.store(at.0, Ordering::Relaxed);
+            let at = self.make(services, &name).await?;
+            services.metrics.backup_ms.store(at.0, Ordering::Relaxed);
             known.newest = Some(name.clone());
             known.own = Some(name);
             // Later ones are from a clock that was ahead. If they counted, this one would be
@@ -184,7 +189,7 @@ impl Backups {
             known.trial = Some(Instant::now() + pause);
             if tried.is_ok() {
                 let now = SystemClock.wall().0;
-                dispatcher.metrics.backup_trial_ms.store(now, Ordering::Relaxed);
+                services.metrics.backup_trial_ms.store(now, Ordering::Relaxed);
             }
             known.trial_failed = tried.err().map(|why| format!("{name} can't be restored: {why}"));
         }
@@ -192,13 +197,13 @@ impl Backups {
     }
 
     /// Makes a backup, and returns the time up to which it contains everything.
-    async fn make(&self, dispatcher: &Dispatcher, name: &Name) -> Result<UnixMs, Why> {
-        let caught_up = catch_up(&dispatcher.node, Instant::now() + BARRIER_TIME).await;
+    async fn make(&self, services: &Services, name: &Name) -> Result<UnixMs, Why> {
+        let caught_up = catch_up(&services.node, Instant::now() + BARRIER_TIME).await;
         let at = caught_up.map_err(|failure| failure.message.into_owned())?;
         let passphrase = self.passphrase().await?.typed();
         let dir = self.place.folder().unwrap_or(&self.own_dir);
         self.tidy(dir, name).await?;
-        let backup = dispatcher.node.backup(passphrase.is_none()).await.map_err(explain)?;
+        let backup = services.node.backup(passphrase.is_none()).await.map_err(explain)?;
         let (checked, size) = (dir.to_owned(), backup.bytes);
         let room = move || check_room(&RealDisk, &checked, size + LEFT_FREE);
         self.steps.in_file(dir, 0, room).await?.map_err(explain)?;

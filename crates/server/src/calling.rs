@@ -4,6 +4,7 @@
 //! and redirects are never followed.
 
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -203,6 +204,14 @@ pub(crate) async fn why(response: Response<Body>) -> String {
         said.extend_from_slice(&part[..part.len().min(WHY_BYTES_MAX - said.len())]);
     }
     String::from_utf8_lossy(&said).replace(char::is_control, " ")
+}
+
+/// Whether a secret that is sent to this URL could be read on the way.
+pub(crate) fn is_open(url: &str) -> bool {
+    let uri: Option<Uri> = url.parse().ok();
+    let host = uri.as_ref().and_then(Uri::host).unwrap_or_default().trim_matches(['[', ']']);
+    let is_near = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+    uri.as_ref().and_then(Uri::scheme_str) == Some("http") && !is_near
 }
 
 #[cfg(test)]

@@ -2,35 +2,22 @@
 //! replace the files. If new files can't be used, this is logged once, and the old certificate
 //! stays.
 
-use std::path::PathBuf;
+use crate::reread;
+use jeton_tls::{Oldest, TlsError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use jeton_core::causes;
-use jeton_tls::waiting::aside;
 use jeton_tls::{Callers, Certificate, Files, Mode, Port};
 use tracing::{error, info};
 
-use crate::config::Config;
-use crate::start_error::StartError;
-
-/// How often the files are checked.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
-
-/// Calls `look` regularly, as long as `read` is in use elsewhere. It runs on another thread,
-/// since a file may hang, and the next call waits for it.
-pub(crate) fn follow<T: ?Sized + Send + Sync + 'static>(read: &Arc<T>, look: fn(Arc<T>)) {
-    let read = Arc::downgrade(read);
-    tokio::spawn(async move {
-        loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let Some(read) = read.upgrade() else { return };
-            if let Err(error) = aside("rereading", move || look(read)).await {
-                error!(%error, "files could not be reread: the old certificates and keys stay");
-            }
-        }
-    });
+/// The settings of TLS for both ports.
+pub(crate) struct TlsSettings {
+    pub(crate) oldest: Oldest,
+    pub(crate) client_mode: Mode,
+    pub(crate) client_files: Files,
+    pub(crate) peer_mode: Mode,
+    pub(crate) peer_files: Files,
 }
 
 /// The certificates of both ports, if they use TLS. Clones share them.
@@ -48,26 +35,16 @@ struct Served {
 }
 
 impl Certificates {
-    /// Reads the configured files.
-    pub(crate) fn open(config: &Config) -> Result<Self, StartError> {
-        let served = |key, mode, callers, files: [&PathBuf; 3]| {
-            let [certificate, key_file, authorities] = files.map(PathBuf::clone);
-            let files = Files { certificate, key: key_file, authorities };
-            let port = match mode {
-                Mode::Off => None,
-                mode => {
-                    let port = Port::open(mode, config.tls_oldest, callers, files);
-                    Some(port.map_err(|source| StartError::Tls { key, source })?)
-                }
-            };
-            Ok::<_, StartError>(Served { key, port, stale: AtomicBool::new(false) })
+    /// Reads the files of both ports. An error names the port's setting.
+    pub(crate) fn open(settings: TlsSettings) -> Result<Self, (&'static str, TlsError)> {
+        let served = |key, callers, mode, files| {
+            let open = || Port::open(mode, settings.oldest, callers, files);
+            let port = (mode != Mode::Off).then(open).transpose().map_err(|error| (key, error))?;
+            Ok(Served { key, port, stale: AtomicBool::new(false) })
         };
-        let c = config;
-        let clients = [&c.client_tls_certificate, &c.client_tls_key, &c.client_tls_authorities];
-        let peers = [&c.peer_tls_certificate, &c.peer_tls_key, &c.peer_tls_authorities];
         Ok(Self(Arc::new([
-            served("client_tls", config.client_tls, Callers::Clients, clients)?,
-            served("peer_tls", config.peer_tls, Callers::Members, peers)?,
+            served("client_tls", Callers::Clients, settings.client_mode, settings.client_files)?,
+            served("peer_tls", Callers::Members, settings.peer_mode, settings.peer_files)?,
         ])))
     }
 
@@ -107,7 +84,7 @@ impl Certificates {
     /// Rereads them regularly while a clone exists.
     pub(crate) fn follow(&self) {
         if self.0.iter().any(|served| served.port.is_some()) {
-            follow(&self.0, |served| Self(served).reload());
+            reread::regularly(&self.0, |served| Self(served).reload());
         }
     }
 

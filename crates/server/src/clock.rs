@@ -3,21 +3,19 @@
 //! The offset is in a file, so that a test can change it while the node runs. A node that is killed
 //! restarts with the same offset.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jeton_core::ids::UnixMs;
 use jeton_raft::{Clock, SystemClock};
 use tracing::warn;
 
-use crate::config::Config;
-
-/// The configured clock.
-pub(crate) fn of(config: &Config) -> Arc<dyn Clock> {
-    if config.chaos_clock_offset_file.as_os_str().is_empty() {
+/// The clock for the setting `chaos_clock_offset_file`, which may be empty.
+pub(crate) fn of(offset_file: &Path) -> Arc<dyn Clock> {
+    if offset_file.as_os_str().is_empty() {
         return Arc::new(SystemClock);
     }
-    let file = config.chaos_clock_offset_file.clone();
+    let file = offset_file.to_owned();
     warn!(file = %file.display(), "chaos_clock_offset_file can shift this node's clock: use it in \
                                    tests only");
     Arc::new(OffsetClock { file })
@@ -53,7 +51,7 @@ mod tests {
         if let Some(content) = content {
             std::fs::write(&file, content).unwrap();
         }
-        let clock = of(&Config { chaos_clock_offset_file: file, ..Config::default() });
+        let clock = of(&file);
         let off = |at: UnixMs| UnixMs(at.0.saturating_add_signed(offset_ms));
         let before = off(SystemClock.wall());
         let seen = clock.wall();

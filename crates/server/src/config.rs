@@ -13,9 +13,11 @@ mod disclosed;
 pub mod encryption_keys;
 pub mod environment;
 mod explain;
+mod features;
 mod gateway;
 mod layers;
 mod limits;
+pub(crate) mod missing_protections;
 mod setting;
 mod timing;
 mod token_keys;
@@ -23,16 +25,18 @@ mod token_keys;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+pub use crate::address::address_problem;
+pub use crate::http::oauth::settings::{GatewayClient, SecretHash};
+pub use crate::logging::LogFormat;
+pub use crate::token_keys::TokenKeys;
+pub use check::Fault;
 pub(crate) use check::cluster_id;
-pub use check::{Fault, address_problem};
 pub use explain::{Explained, Source};
-pub use gateway::{GatewayClient, SecretHash};
 pub use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 use jeton_tls::{Mode, Oldest};
 pub use layers::{ConfigError, Layers};
-pub use setting::{LogFormat, Setting, SettingError};
+pub use setting::{Setting, SettingError};
 pub use timing::Timing;
-pub use token_keys::TokenKeys;
 
 pub use crate::limits::{Limit, Limited};
 
@@ -352,7 +356,7 @@ settings! {
     /// Levels of the messages to log, by target if needed ("info,jeton_raft=debug").
     /// Default "info". Messages of openraft below warnings are logged only if it is named
     /// ("info,openraft=info"). A running node rereads this setting at SIGHUP.
-    log_filter: String = "info".to_owned();
+    log_filter: String = crate::logging::DEFAULT_FILTER.to_owned();
 
     /// Format of log lines, "text" or "json". Default "text".
     log_format: LogFormat = LogFormat::Text;

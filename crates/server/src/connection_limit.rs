@@ -110,11 +110,6 @@ impl Line {
             place.take(Arc::clone(&place.free).try_acquire_owned().ok());
         }
     }
-
-    /// For calls that the node makes itself, for a client that it has authenticated.
-    pub(crate) fn of(client: &str, users: Users) -> Self {
-        Self { address: client.into(), users, ..Self::default() }
-    }
 }
 
 /// The users of a connection, as far as their connections are limited.

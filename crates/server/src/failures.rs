@@ -21,7 +21,11 @@
 //! If another node may be able to answer, the failure contains the leader's client address, unless
 //! this node leads or doesn't know the leader: `ErrorInfo.metadata["leader"]`.
 
+use jeton_core::reply::Refusal;
+use jeton_wire::refusal;
+use jeton_wire::reply;
 use std::borrow::Cow;
+use std::fmt::Display;
 use std::time::Duration;
 
 use jeton_core::tables::TablesError;
@@ -201,4 +205,15 @@ pub(crate) fn overdue() -> Failure {
         "there was no answer by the deadline; a write may have taken effect: repeat it under the \
          same request id",
     )
+}
+
+/// The failure for a thing that doesn't exist.
+pub(crate) fn nothing(words: &str) -> Failure {
+    Failure { message: words.to_owned().into(), ..refusal::failure(Refusal::NotFound) }
+}
+
+/// The failure for an answer that could not be made. The reason is written to the log.
+pub(crate) fn not_created(why: &dyn Display) -> Failure {
+    error!(%why, "an event for receivers could not be created");
+    reply::bug("the response could not be created: see the log of this node")
 }

@@ -17,7 +17,7 @@
 //!    [`http`]. There the message is decoded. Each operation is then counted for the limits of its
 //!    caller and tenant, and checked for access to its tenant ([`crate::dispatcher`]).
 //!
-//! Each step refuses with a [`Failure`]. [`http::refuse`] converts it into the format of the
+//! Each step refuses with a [`Failure`]. [`port::refuse`] converts it into the format of the
 //! request.
 
 mod newcomer;
@@ -33,7 +33,7 @@ use tonic::codegen::http::{HeaderMap, Request, Response};
 
 use crate::access::{self, Access, CATCH_UP, Caller};
 use crate::connection_limit::{self, Admission, Line};
-use crate::http::{self, Port};
+use crate::port::{self, Port};
 use crate::proxies::Proxies;
 use crate::service::local::{Answering, LocalService};
 use crate::unread::{self, Unread};
@@ -80,13 +80,13 @@ impl Gate {
     /// The steps after that of the connections.
     fn answer_within_limit(&self, request: Request<Body>) -> Answering {
         let Some(port) = self.open.get() else { return self.answer_before_start(request) };
-        if http::is_grpc(&request) && deadline::is_passed(request.headers()) {
+        if port::is_grpc(&request) && deadline::is_passed(request.headers()) {
             return refuse(&request, deadline::expired());
         }
         let caller = access::caller(request.extensions());
         // Other paths check their callers themselves.
-        let admitted = http::method(&request).is_none_or(|method| {
-            self.access.admit(&method, &caller, None).is_ok() && self.access.knows(&caller)
+        let admitted = port::method(&request).is_none_or(|method| {
+            self.access.check(&method, &caller, None).is_ok() && self.access.knows(&caller)
         });
         match admitted {
             true => answer_with_room(port, request),
@@ -102,8 +102,8 @@ impl Gate {
     }
 
     fn answer_before_start(&self, request: Request<Body>) -> Answering {
-        if !http::is_grpc(&request) {
-            let answer = http::before_start(&self.lobby, &request);
+        if !port::is_grpc(&request) {
+            let answer = port::before_start(&self.lobby, &request);
             return Box::pin(async { Ok(answer) });
         }
         if deadline::is_passed(request.headers()) {
@@ -111,7 +111,7 @@ impl Gate {
         }
         let path = request.uri().path();
         let caller = access::caller(request.extensions());
-        if let Err(failure) = self.access.admit(path, &caller, None) {
+        if let Err(failure) = self.access.check(path, &caller, None) {
             // Identities are known only after the start, so callers with a proof get this failure
             // instead.
             let failure = match caller.is_nobody() {
@@ -132,7 +132,7 @@ impl Gate {
 }
 
 fn refuse(request: &Request<Body>, failure: Failure) -> Answering {
-    let answer = http::refuse(request, failure);
+    let answer = port::refuse(request, failure);
     Box::pin(async { Ok(answer) })
 }
 
@@ -145,13 +145,13 @@ async fn answer_late(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
     let received = Instant::now();
-    let until = http::deadline(&request).min(received + CATCH_UP);
-    let method = http::method(&request).unwrap_or_default();
+    let until = port::deadline(&request).min(received + CATCH_UP);
+    let method = port::method(&request).unwrap_or_default();
     if let Err(failure) = access.allow(&method, &caller, None, until).await {
         return Ok(port.refuse(&request, failure));
     }
     drop(method);
-    request.extensions_mut().insert(http::Received(received));
+    request.extensions_mut().insert(crate::http::json::Received(received));
     answer_with_room(&port, request).await
 }
 
@@ -175,9 +175,9 @@ async fn answer_page(
     unread: Arc<Unread>,
     request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
-    let until = http::deadline(&request);
+    let until = port::deadline(&request);
     match unread.page(until).await {
         Some(room) => Ok(port.answer(request).await?.map(|body| unread.lay(body, Some(room)))),
-        None => Ok(http::refuse(&request, failures::not_taken("pages of listings"))),
+        None => Ok(port::refuse(&request, failures::not_taken("pages of listings"))),
     }
 }

@@ -19,7 +19,8 @@ use tonic_health::server::{HealthReporter, HealthService};
 use tracing::{info, warn};
 
 use crate::api::API;
-use crate::dispatcher::Dispatcher;
+use crate::services::Services;
+use crate::signals::Transmitter;
 use crate::troubles;
 
 /// How often the node's status is checked.
@@ -32,18 +33,6 @@ static SERVICES: LazyLock<Vec<String>> = LazyLock::new(|| {
     let names = API.services().map(|service| service.full_name().to_owned());
     std::iter::once(String::new()).chain(names).collect()
 });
-
-/// The node's status, with all problems.
-pub(crate) fn look(dispatcher: &Dispatcher) -> Status {
-    let mut status = dispatcher.node.status();
-    if dispatcher.is_draining() && !status.problems.contains(&Problem::Stopping) {
-        status.problems.insert(0, Problem::Stopping);
-    }
-    let exceeded = dispatcher.metrics.limit.get().and_then(|limit| limit.exceeded());
-    let exhausted = |connections_max| Problem::ConnectionsExhausted { connections_max };
-    status.problems.extend(exceeded.map(exhausted));
-    status
-}
 
 /// `grpc.health.v1`. A watch of an unknown service reports that, and does not end: the protocol
 /// demands it, and tonic's service refuses the call.
@@ -123,7 +112,8 @@ impl Outage {
 
 /// Reports whether this node serves, and why not, until it is dropped.
 pub(crate) async fn follow(
-    dispatcher: Arc<Dispatcher>,
+    services: Arc<Services>,
+    transmitter: Arc<Transmitter>,
     reporter: HealthReporter,
     reasons: watch::Sender<Option<String>>,
 ) {
@@ -133,13 +123,13 @@ pub(crate) async fn follow(
     let mut ticks = tokio::time::interval(LOOK_EVERY);
     loop {
         ticks.tick().await;
-        let status = look(&dispatcher);
-        if let Some(protection) = dispatcher.metrics.protection.get() {
+        let status = services.status();
+        if let Some(protection) = services.metrics.protection.get() {
             let now = SystemClock.wall();
             let mut troubles = troubles::of(&(protection.served)(), &status, now);
-            troubles.extend(dispatcher.metrics.backup_trouble.lock().clone());
-            troubles.extend(dispatcher.refusals.trouble());
-            dispatcher.node.set_troubles(troubles);
+            troubles.extend(services.metrics.backup_trouble.lock().clone());
+            troubles.extend(transmitter.trouble());
+            services.node.set_troubles(troubles);
         }
         complain(&status, &mut complained);
         let why_not = status.why_not_ready();

@@ -14,6 +14,8 @@
 //! rules of the state machine, bytes on disk or the peers' protocol.
 
 mod access;
+mod address;
+mod admission;
 mod api;
 mod app;
 mod audit;
@@ -30,7 +32,6 @@ mod deadline;
 mod descriptors;
 mod dispatcher;
 pub mod events;
-mod exposure;
 mod failures;
 mod feed;
 mod gate;
@@ -51,17 +52,21 @@ mod node_events;
 pub mod offline;
 pub mod passphrase;
 mod pending;
+mod port;
 mod proxies;
+mod random;
 mod reads;
 mod redis;
 mod refusals;
 mod relay;
 mod request_room;
+mod reread;
 mod response_queue;
 mod responses;
 mod revocations;
 mod routes;
 mod service;
+mod services;
 mod shares;
 mod signals;
 mod spans;

@@ -24,7 +24,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use jeton_core::limits::ID_BYTES_MAX;
 use jeton_wire::Failure;
-use jeton_wire::operation::Kind;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -79,20 +78,6 @@ pub(crate) struct Limits {
     /// Counts of refusals, and of operations near a limit, by limit.
     refused: Arc<Tally>,
     near: Arc<Tally>,
-}
-
-/// Whether an operation revokes access. Such operations are accepted up to twice each limit.
-pub(crate) fn is_revocation(kind: Kind) -> bool {
-    matches!(
-        kind,
-        Kind::RevokeFamily
-            | Kind::RevokeToken
-            | Kind::RevokeWhere
-            | Kind::RevokeAccessToken
-            | Kind::EndSession
-            | Kind::Suspend
-            | Kind::RequireReauthentication
-    )
 }
 
 impl Shares {

@@ -32,6 +32,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::admission::Permit;
 use crate::failures::{self, unreadable};
 use crate::response_queue::{ResponseQueue, Slot};
 
@@ -273,7 +274,7 @@ impl LockWaiters {
         for (_, tenant, withdraw) in inner.lingering.extract_if(.., |(until, ..)| *until <= now) {
             let operation = Operation::Withdraw(withdraw);
             let command = Command { tenant: Some(tenant), request: None, operation };
-            node.submit(command, now, now + WITHDRAW_DEADLINE, 0, Arc::new(DiscardedReplies));
+            Permit::of_node().submit_and_forget(node, command, now + WITHDRAW_DEADLINE);
         }
     }
 
@@ -380,20 +381,5 @@ pub(crate) fn response(
     match flight {
         Ok(flight) => Ok(Response::Await(r#await::reply(read, flight))),
         Err(refusal) => operation::refuse(Kind::Await, read, refusal),
-    }
-}
-
-/// Receives replies that nobody waits for.
-pub(crate) struct DiscardedReplies;
-
-impl ReplySink for DiscardedReplies {
-    fn reply(&self, _: u64, result: Result<Reply, ProposeError>) {
-        match result.map(|reply| reply.outcome) {
-            Ok(Ok(_) | Err(Refusal::TenantUnknown)) => {}
-            // Not needed: its effect expires by itself, or the command is repeated.
-            other => {
-                tracing::debug!(?other, "a lock of a disconnected caller could not be released")
-            }
-        }
     }
 }

@@ -11,8 +11,6 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt;
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::config::{Config, LogFormat};
-
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -39,11 +37,24 @@ const REPETITIVE: &str = "openraft=warn,openraft::core::heartbeat=error,\
 /// While a node stops, openraft logs errors since its own tasks and its peers' are gone.
 const STOPPING: &str = "openraft=off";
 
+/// The filter of a node whose settings have none.
+pub(crate) const DEFAULT_FILTER: &str = "info";
+
+/// Form of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum LogFormat {
+    /// Lines for people.
+    #[default]
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
 /// The filter, which leaves out openraft's repeated lines unless it names openraft itself. Blanks
 /// don't matter. An empty filter means the default, since it must not silence the log.
 fn directives(filter: &str, openraft: &str) -> String {
     let parts: Vec<&str> = parts(filter).collect();
-    let filter = if parts.is_empty() { Config::default().log_filter } else { parts.join(",") };
+    let filter = if parts.is_empty() { DEFAULT_FILTER.to_owned() } else { parts.join(",") };
     if filter.contains("openraft") { filter } else { format!("{filter},{openraft}") }
 }
 
@@ -180,11 +191,11 @@ impl io::Write for Line {
 ///
 /// # Errors
 /// [`LoggingError`].
-pub fn init(config: &Config) -> Result<Reload, LoggingError> {
-    let lines = fmt().with_env_filter(filter(&config.log_filter, REPETITIVE)?).with_writer(Lines);
+pub fn init(log_filter: &str, format: LogFormat) -> Result<Reload, LoggingError> {
+    let lines = fmt().with_env_filter(filter(log_filter, REPETITIVE)?).with_writer(Lines);
     // Standard error may be closed. Reporting that there would end the thread that logs.
     let lines = lines.log_internal_errors(false);
-    let replace: Box<Replace> = match config.log_format {
+    let replace: Box<Replace> = match format {
         LogFormat::Text => {
             let lines = lines.with_ansi(false).with_filter_reloading();
             let handle = lines.reload_handle();
@@ -198,7 +209,7 @@ pub fn init(config: &Config) -> Result<Reload, LoggingError> {
             Box::new(move |filter| handle.reload(filter))
         }
     };
-    Ok(Reload { replace, filter: Mutex::new(config.log_filter.clone()) })
+    Ok(Reload { replace, filter: Mutex::new(log_filter.to_owned()) })
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 use crate::key_cache::KeyCache;
+use crate::random::random;
 
 /// The token that this node has minted for an operation.
 pub(crate) struct MintedToken {
@@ -137,15 +138,6 @@ fn opaque(secret: &[u8; SECRET_BYTES]) -> (Token, SecretDigest) {
     URL_SAFE_NO_PAD.encode_string(secret, &mut text);
     let digest = opaque_digest(&text).expect("43 characters are enough for a token");
     (Token::Opaque(text), digest)
-}
-
-/// Returns random bytes that nobody can guess.
-pub(crate) fn random<const N: usize>() -> Result<[u8; N], Failure> {
-    let mut bytes = [0; N];
-    match getrandom::fill(&mut bytes) {
-        Ok(()) => Ok(bytes),
-        Err(_) => Err(reply::bug("the operating system returned no random bytes").not_executed()),
-    }
 }
 
 impl MintedToken {

@@ -5,17 +5,11 @@ use std::sync::Arc;
 
 use jeton_core::command::{Command, Criteria, Operation, Part};
 use jeton_core::ids::{SecretDigest, TenantId};
-use jeton_core::reply::Reply;
-use jeton_raft::ProposeError;
 use jeton_wire::operation::Kind;
-use jeton_wire::refusal;
 use jeton_wire::transaction::part;
-use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::audit::{self, Actor, Audit, Deed, Outcome};
-use crate::failures;
-use crate::limits::CountedOperation;
+use crate::admission::Permit;
 
 /// See the module.
 #[derive(Clone)]
@@ -33,45 +27,8 @@ pub(crate) struct Pending {
     pub(crate) needs: Needs,
     /// The token that this node has minted for the operation.
     pub(crate) minted: Option<Arc<crate::minting::MintedToken>>,
-    /// The audit log's data, if the operation is logged there.
-    pub(crate) noted: Option<Arc<AuditContext>>,
-    /// What the operation takes of the limits until it is answered.
-    #[allow(dead_code, reason = "it counts until it is dropped")]
-    pub(crate) counted: Option<Arc<CountedOperation>>,
-}
-
-/// Data for the audit log: the caller and its request.
-pub(crate) struct AuditContext {
-    pub(crate) audit: Arc<Audit>,
-    pub(crate) actor: Actor,
-    pub(crate) tenant: String,
-    pub(crate) request: Option<Value>,
-}
-
-impl AuditContext {
-    /// Logs the outcome.
-    pub(crate) fn replied(&self, kind: Kind, replied: &Result<Reply, ProposeError>) {
-        let (failure, position) = match replied {
-            Ok(reply) => {
-                let refused = reply.outcome.as_ref().err();
-                (refused.map(|it| refusal::failure(it.clone())), Some(reply.position.0))
-            }
-            Err(error) => (Some(failures::of_proposal(error, None)), None),
-        };
-        self.log(kind, failure.as_ref().map_or(Outcome::Success, audit::outcome_of), position);
-    }
-
-    /// Logs that the outcome is unknown.
-    pub(crate) fn overdue(&self, kind: Kind) {
-        self.log(kind, Outcome::Unknown, None);
-    }
-
-    fn log(&self, kind: Kind, outcome: Outcome<'_>, position: Option<u64>) {
-        let action = kind.path().rsplit('/').next().unwrap_or_default();
-        let (tenant, request) = (Some(self.tenant.as_str()), self.request.as_ref());
-        let deed = Deed::new(&self.actor, action, outcome);
-        self.audit.note(&Deed { tenant, request, position, ..deed });
-    }
+    /// It counts towards the limits until it is answered, and is logged then.
+    pub(crate) permit: Permit,
 }
 
 /// What an answer needs beyond the node's reply.

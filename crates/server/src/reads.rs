@@ -110,7 +110,7 @@ impl Reader {
                     pacer: &self.pacer,
                     node: &self.keys.node,
                     tenant: &asking.read.tenant,
-                    caller: caller.who.asker.number,
+                    caller: caller.who.number(),
                     kind: asking.kind.label(),
                 };
                 let answer = match reads.turn(asking.deadline).await {

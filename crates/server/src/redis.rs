@@ -37,8 +37,8 @@ use tokio::sync::watch;
 use tonic::Code;
 
 use crate::access::Access;
-use crate::dispatcher::Dispatcher;
 use crate::metrics::REQUEST_SIZE;
+use crate::services::Services;
 
 use crate::shares::Shares;
 pub(crate) use divert::{HttpConnection, divert};
@@ -51,7 +51,7 @@ pub(crate) struct Door {
     lobby: Arc<Lobby>,
     access: Arc<Access>,
     /// Set when the node has started.
-    dispatcher: OnceLock<Arc<Dispatcher>>,
+    services: OnceLock<Arc<Services>>,
     /// Turns true when connections must end.
     closing: watch::Receiver<bool>,
     subjects: Subjects,
@@ -73,7 +73,7 @@ impl Door {
         Arc::new(Self {
             lobby,
             access,
-            dispatcher: OnceLock::new(),
+            services: OnceLock::new(),
             closing,
             subjects: Subjects::new(subjects),
             scripts: Scripts::default(),
@@ -84,30 +84,30 @@ impl Door {
     }
 
     /// From now on commands on keys are answered.
-    pub(crate) fn open(&self, dispatcher: Arc<Dispatcher>) {
+    pub(crate) fn open(&self, services: Arc<Services>) {
         // Set only here.
-        let _ = self.dispatcher.set(dispatcher);
+        let _ = self.services.set(services);
     }
 
     /// Counts an error, if it is a refusal for size or cost.
     fn count_refusal(&self, tenant: Option<&TenantId>, error: &KeyError) {
-        if let (Some(limit), Some(dispatcher)) = (error.limit(), self.dispatcher.get()) {
-            dispatcher.metrics.over_limit.count(tenant.map_or("", TenantId::as_str), limit, error);
+        if let (Some(limit), Some(services)) = (error.limit(), self.services.get()) {
+            services.metrics.over_limit.count(tenant.map_or("", TenantId::as_str), limit, error);
         }
     }
 
-    /// The started node, unless it is stopping.
-    fn dispatcher(&self) -> Result<&Arc<Dispatcher>, KeyError> {
-        match self.dispatcher.get() {
-            Some(dispatcher) if dispatcher.is_draining() => {
-                Err(KeyError::new("LOADING this node is stopping: use another one"))
-            }
-            Some(dispatcher) => Ok(dispatcher),
-            None => {
-                let why = self.lobby.why();
-                Err(KeyError::new(&format!("LOADING this node has not started: {why}")))
-            }
-        }
+    /// The started node.
+    fn services(&self) -> Result<&Arc<Services>, KeyError> {
+        self.services.get().ok_or_else(|| {
+            KeyError::new(&format!("LOADING this node has not started: {}", self.lobby.why()))
+        })
+    }
+
+    /// The same, unless it is stopping. This is for commands that need no admission.
+    fn serving(&self) -> Result<&Arc<Services>, KeyError> {
+        let services = self.services()?;
+        services.admission.check_not_draining().map_err(|failure| error_of(&failure))?;
+        Ok(services)
     }
 
     /// A number for a new connection.
@@ -120,6 +120,7 @@ impl Door {
 /// that they repeat by themselves.
 fn error_of(failure: &Failure) -> KeyError {
     let code = match (failure.code, &*failure.reason) {
+        (_, reason::SHUTTING_DOWN) if failure.not_executed => "LOADING",
         (Code::Unauthenticated, _) => "WRONGPASS",
         (Code::PermissionDenied, _) => "NOPERM",
         (_, reason::DISK_FULL) => "OOM command not allowed:",

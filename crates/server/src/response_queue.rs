@@ -34,8 +34,9 @@ use tonic::Status;
 use v1::operation_result::Response;
 
 use crate::access::Caller;
+use crate::admission::Requester;
 use crate::budget::{Account, Holding, Resource};
-use crate::limits::{Asker, LimitRefusal};
+use crate::limits::LimitRefusal;
 use crate::metrics::Latencies;
 use crate::pending::Pending;
 use crate::traced_calls::TracedCalls;
@@ -164,13 +165,7 @@ impl Inner {
             place.pending.as_ref().is_some_and(|pending| pending.deadline + OVERDUE < now)
         };
         let late: Vec<_> = (0..self.places.len()).filter(|at| is_late(&self.places[*at])).collect();
-        let late: Vec<_> = late.into_iter().filter_map(|at| self.close_at(at)).collect();
-        for pending in &late {
-            if let Some(noted) = &pending.noted {
-                noted.overdue(pending.kind);
-            }
-        }
-        late
+        late.into_iter().filter_map(|at| self.close_at(at)).collect()
     }
 }
 
@@ -183,15 +178,8 @@ pub(crate) struct ResponseQueue {
     pub(crate) unread: Arc<Unread>,
     held_max: usize,
     latencies: Arc<Latencies>,
-    pub(crate) who: Party,
+    pub(crate) who: Requester,
     pub(crate) traced: TracedCalls,
-}
-
-/// Who gets the answers.
-#[derive(Default)]
-pub(crate) struct Party {
-    pub(crate) caller: Arc<Caller>,
-    pub(crate) asker: Asker,
 }
 
 /// Counts the outstanding operations of the whole server, and how long finished ones took.
@@ -203,7 +191,12 @@ pub(crate) struct Gauge {
 
 impl ResponseQueue {
     /// Creates a queue with room for `held_max` operations and answers.
-    pub(crate) fn new(held_max: usize, gauge: Gauge, unread: Arc<Unread>, who: Party) -> Arc<Self> {
+    pub(crate) fn new(
+        held_max: usize,
+        gauge: Gauge,
+        unread: Arc<Unread>,
+        who: Requester,
+    ) -> Arc<Self> {
         let Gauge { node, latencies } = gauge;
         let open = Some(Holding::none(node, Resource::Operations));
         Arc::new(Self {
@@ -422,10 +415,7 @@ impl ReplySink for ResponseQueue {
         let mut inner = self.inner.lock();
         let Some(pending) = inner.close_slot(Slot(tag)) else { return };
         self.latencies.add(pending.kind, pending.received);
-        // The audit line is written even if the caller is gone.
-        if let Some(noted) = &pending.noted {
-            noted.replied(pending.kind, &result);
-        }
+        pending.permit.note_reply(&result);
         if inner.abandoned {
             return;
         }
@@ -440,7 +430,7 @@ impl ReplySink for ResponseQueue {
     }
 
     fn caller(&self) -> u64 {
-        self.who.asker.number
+        self.who.number()
     }
 }
 
@@ -463,8 +453,7 @@ mod tests {
             deadline,
             needs: Needs::Nothing,
             minted: None,
-            noted: None,
-            counted: None,
+            permit: crate::admission::Permit::of_node(),
         }
     }
 
@@ -474,7 +463,8 @@ mod tests {
 
     #[tokio::test]
     async fn answers_that_are_ready_together_leave_together() {
-        let queue = ResponseQueue::new(8, Gauge::default(), Unread::unbounded(), Party::default());
+        let queue =
+            ResponseQueue::new(8, Gauge::default(), Unread::unbounded(), Requester::default());
         let first = queue.open(pending(1));
         let second = queue.open(pending(2));
         queue.reply(second.0, unknown());
@@ -487,7 +477,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_slot_is_answered_once_even_after_its_place_was_used_again() {
-        let queue = ResponseQueue::new(8, Gauge::default(), Unread::unbounded(), Party::default());
+        let queue =
+            ResponseQueue::new(8, Gauge::default(), Unread::unbounded(), Requester::default());
         let first = queue.open(pending(1));
         queue.reply(first.0, unknown());
         let second = queue.open(pending(2));
@@ -503,7 +494,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_has_no_room_until_answers_left() {
-        let queue = ResponseQueue::new(1, Gauge::default(), Unread::unbounded(), Party::default());
+        let queue =
+            ResponseQueue::new(1, Gauge::default(), Unread::unbounded(), Requester::default());
         let slot = queue.open(pending(1));
         queue.reply(slot.0, unknown());
         let waits = tokio::spawn({
@@ -519,7 +511,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_a_limit_refuses_leaves_after_a_pause_and_holds_up_nothing_else() {
-        let queue = ResponseQueue::new(2, Gauge::default(), Unread::unbounded(), Party::default());
+        let queue =
+            ResponseQueue::new(2, Gauge::default(), Unread::unbounded(), Requester::default());
         let begin = Instant::now();
         let failure = Failure::from(jeton_wire::Violation::new("f", "d"));
         queue.hold_off(1, LimitRefusal { failure, until: begin + Duration::from_secs(1) });
@@ -548,7 +541,7 @@ mod tests {
     async fn large_answers_to_writes_that_nobody_takes_leave_no_room_for_more() {
         let unread = Unread::unbounded();
         let queue =
-            ResponseQueue::new(1_000, Gauge::default(), Arc::clone(&unread), Party::default());
+            ResponseQueue::new(1_000, Gauge::default(), Arc::clone(&unread), Requester::default());
         let soon = Duration::from_millis(100);
         let slots = [1, 2].map(|tag| queue.open(pending(tag)));
         for slot in &slots {
@@ -568,7 +561,7 @@ mod tests {
     #[tokio::test]
     async fn a_wait_for_room_ends_when_nobody_takes_answers() {
         let gauge = Gauge::default();
-        let queue = ResponseQueue::new(1, gauge.clone(), Unread::unbounded(), Party::default());
+        let queue = ResponseQueue::new(1, gauge.clone(), Unread::unbounded(), Requester::default());
         queue.open(pending(1));
         assert_eq!(gauge.node.taken(Resource::Operations), 1);
         let waits = tokio::spawn({
@@ -589,7 +582,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_caller_that_has_gone_takes_no_memory() {
         let unread = Unread::unbounded();
-        let queue = ResponseQueue::new(8, Gauge::default(), Arc::clone(&unread), Party::default());
+        let queue =
+            ResponseQueue::new(8, Gauge::default(), Arc::clone(&unread), Requester::default());
         let failure = || Err(Failure::from(jeton_wire::Violation::new("f", "d")));
         let slots = [1, 2].map(|tag| queue.open(pending(tag)));
         queue.complete(slots[0], failure());
@@ -603,7 +597,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_nobody_answers_is_overdue_after_its_deadline() {
-        let queue = ResponseQueue::new(1, Gauge::default(), Unread::unbounded(), Party::default());
+        let queue =
+            ResponseQueue::new(1, Gauge::default(), Unread::unbounded(), Requester::default());
         let deadline = Instant::now() + Duration::from_secs(2);
         queue.open(Pending { deadline, ..pending(7) });
         let ready = queue.next().await.expect("the overdue one");

@@ -15,6 +15,7 @@ use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::revocation::revoke_where;
 use tokio::time::Instant;
 
+use crate::admission::Submission;
 use crate::pending::{MatchingRevocation, Needs, Pending};
 use crate::reads::pacing::{PacedReads, ReadPacer};
 use crate::reads::questions::count_matching;
@@ -42,7 +43,7 @@ pub(crate) fn settle(
         Ok(Done::RevokedWhere(revoked)) => {
             let (node, deadline) = (node.clone(), pending.deadline);
             let revocation = Arc::clone(revocation);
-            let (pacer, number, kind) = (Arc::clone(pacer), caller.who.asker.number, pending.kind);
+            let (pacer, number, kind) = (Arc::clone(pacer), caller.who.number(), pending.kind);
             caller.complete_later(pending.clone(), async move {
                 let (node, tenant, kind) = (&node, &revocation.tenant, kind.label());
                 let reads = PacedReads { pacer: &pacer, node, tenant, caller: number, kind };
@@ -76,11 +77,12 @@ fn try_again(
     }
     let slot = caller.open(pending.clone());
     let (node, caller) = (node.clone(), Arc::clone(caller));
-    let revocation = Arc::clone(revocation);
+    let (revocation, permit) = (Arc::clone(revocation), pending.permit.clone());
     tokio::spawn(async move {
         tokio::time::sleep_until(at).await;
         let MatchingRevocation { command, received, .. } = &*revocation;
-        node.submit(command.clone(), *received, deadline, slot.0, caller);
+        let (command, received, tag) = (command.clone(), *received, slot.0);
+        permit.submit(&node, Submission { command, received, deadline, tag, sink: caller });
     });
     true
 }

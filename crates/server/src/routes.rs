@@ -34,7 +34,8 @@ pub(crate) struct Routes {
 
 /// Whether the caller of a method sends any number of messages.
 fn takes_stream(path: &str) -> bool {
-    [pipeline::PIPELINE, watch::WATCH].contains(&path) || path.starts_with(crate::http::REFLECTION)
+    [pipeline::PIPELINE, watch::WATCH].contains(&path)
+        || path.starts_with(crate::service::reflection::REFLECTION)
 }
 
 impl Routes {
@@ -79,13 +80,18 @@ impl Routes {
     ) -> Result<http::Response<Body>, Infallible> {
         let (head, body) = request.into_parts();
         let least = if Kind::at(head.uri.path()).is_some() { 0 } else { USUAL_BYTES_MAX };
-        let caller = self.dispatcher.asker(&access::caller(&head.extensions)).number;
+        let caller = self
+            .dispatcher
+            .services()
+            .admission
+            .requester(&access::caller(&head.extensions))
+            .number();
         let incoming =
             Incoming::new(body, self.bytes_max.max(least), Arc::clone(&self.room), caller);
         let (bytes, _room) = match incoming.only().await {
             Ok(message) => message.map(|it| (it.bytes, it.room)).unwrap_or_default(),
             Err(status) => {
-                self.dispatcher.metrics.over_limit.count_status(&status);
+                self.dispatcher.services().metrics.over_limit.count_status(&status);
                 return Ok(status.into_http());
             }
         };
@@ -111,6 +117,9 @@ impl Routes {
             });
         };
         let caller = access::caller(request.extensions());
-        self.dispatcher.access.audited(&caller, request, move |request| service.answer(request))
+        self.dispatcher
+            .services()
+            .access
+            .audited(&caller, request, move |request| service.answer(request))
     }
 }

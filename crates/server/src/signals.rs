@@ -1,7 +1,7 @@
 //! Notifies other systems of revocations by public standards.
 //!
 //! ```text
-//!  feed (replicated) ─▶ events ─▶ outbox ─┬─▶ a receiver polls any node    http/signals.rs
+//!  feed (replicated) ─▶ events ─▶ outbox ─┬─▶ a receiver polls any node    http/poll.rs
 //!    what happened      as JSON  progress │
 //!                                         └─▶ the leader calls it          delivery.rs
 //! ```
@@ -9,22 +9,65 @@
 //! There is no queue. Pending events are made from the feed each time they are sent, and only the
 //! progress of each receiver is stored. So a slow or unreachable receiver costs one row, and a new
 //! leader continues where the old one stopped. An event always has the same `jti`, whichever node
-//! sends it. `crate::refusals` has those that a receiver did not accept.
+//! sends it. `retries.rs` has those that a receiver did not accept.
 
+pub(crate) mod admin;
 pub(crate) mod delivery;
 pub(crate) mod events;
+pub(crate) mod http;
 pub(crate) mod outbox;
+mod receiver_auth;
 pub(crate) mod report;
 pub(crate) mod signing;
 pub(crate) mod status_list;
 
-use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
 
-use jeton_wire::{Failure, reply};
-use tracing::error;
+use jeton_raft::Trouble;
+use prost::Message as _;
 
-/// The failure for an answer that could not be made. The reason is written to the log.
-pub(crate) fn unmade(why: &dyn Display) -> Failure {
-    error!(%why, "an event for receivers could not be created");
-    reply::bug("the response could not be created: see the log of this node")
+use self::status_list::StatusLists;
+use crate::calling::Calling;
+use crate::dispatcher::Dispatcher;
+use crate::refusals::Refusals;
+use crate::services::Services;
+use crate::token_keys::AllTokenKeys;
+
+/// The transmitter of a started node, as Shared Signals calls the sender of events.
+pub(crate) struct Transmitter {
+    services: Arc<Services>,
+    dispatcher: Arc<Dispatcher>,
+    /// Keys that verify the access tokens of receivers.
+    token_keys: AllTokenKeys,
+    /// Calls the receivers that want to be called.
+    calling: Calling,
+    /// Events that receivers did not accept.
+    refusals: Refusals,
+    /// Status lists that were requested recently.
+    status_lists: StatusLists,
+}
+
+impl Transmitter {
+    /// Verifiers may use a status list for `status_list_ttl`.
+    pub(crate) fn new(
+        dispatcher: Arc<Dispatcher>,
+        token_keys: AllTokenKeys,
+        calling: Calling,
+        status_list_ttl: Duration,
+    ) -> Arc<Self> {
+        let (services, refusals) = (Arc::clone(dispatcher.services()), Refusals::default());
+        let status_lists = StatusLists::new(status_list_ttl);
+        Arc::new(Self { services, dispatcher, token_keys, calling, refusals, status_lists })
+    }
+
+    /// The problem of this node, if receivers have not accepted its events for a while.
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
+        self.refusals.trouble()
+    }
+
+    /// The receivers' problems as a protobuf message, for the other members.
+    pub(crate) fn report(&self) -> Vec<u8> {
+        self.refusals.report().encode_to_vec()
+    }
 }

@@ -16,9 +16,27 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use tracing::{error, info};
 
-use crate::certificates::follow;
-use crate::config::TokenKeys;
+use crate::reread;
 use crate::text::{self, TextError};
+
+/// A file of public keys.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TokenKeys {
+    /// Whose access tokens are signed with them.
+    pub tenant: String,
+    /// A JWK set, as its authorization server publishes it.
+    pub file: PathBuf,
+    /// Who issues them (`iss`), if others sign with the same keys.
+    pub issuer: Option<String>,
+}
+
+impl TokenKeys {
+    /// Returns whether these keys apply to a token with this issuer.
+    pub(crate) fn are_for(&self, claims: &serde_json::Map<String, serde_json::Value>) -> bool {
+        let issuer = claims.get("iss").and_then(serde_json::Value::as_str);
+        self.issuer.is_none() || self.issuer.as_deref() == issuer
+    }
+}
 
 /// Why a file of keys can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -168,7 +186,7 @@ impl AllTokenKeys {
     /// Rereads them regularly while a clone exists.
     pub(crate) fn follow(&self) {
         if !self.0.is_empty() {
-            follow(&self.0, |sources| Self(sources).reload());
+            reread::regularly(&self.0, |sources| Self(sources).reload());
         }
     }
 

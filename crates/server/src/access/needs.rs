@@ -136,6 +136,7 @@ const METHODS: &[(&str, Needs)] = &[
     ("/metrics", Anyone),
     // Streams of Shared Signals.
     ("/ssf", CHECK),
+    ("/ssf of a stream's owner", Anyone),
     // Commands of the Redis protocol.
     ("/redis", AUTH),
 ];

@@ -220,7 +220,7 @@ mod tests {
         disk.create_dir_all(Path::new("/data")).unwrap();
         let (path, key) = (Path::new("/logs/audit.jsonl"), Path::new("/data/AUDIT"));
         let limits = Limits { file_bytes: u64::MAX, files: 0, encrypt: false };
-        let log = Log::open(Arc::new(disk.clone()), path, (&disk, key), limits).unwrap();
+        let log = Log::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
         let (head, failing, counted) = (log.head().clone(), AtomicBool::new(false), Arc::default());
         let chain = ChainId::of(&head.key);
         let shared = Shared { counted, failing, head: Mutex::new(head), chain };

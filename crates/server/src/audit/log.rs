@@ -92,7 +92,8 @@ impl Log {
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
-        (key_disk, key_file): (&dyn Disk, &Path),
+        key_disk: &dyn Disk,
+        key_file: &Path,
         limits: Limits,
     ) -> io::Result<Self> {
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
@@ -336,7 +337,7 @@ mod tests {
     fn open(disk: &MemDisk, file_bytes: u64) -> io::Result<Log> {
         disk.create_dir_all(Path::new("/data"))?;
         let limits = Limits { file_bytes, files: 0, encrypt: false };
-        Log::open(Arc::new(disk.clone()), Path::new(PATH), (disk, Path::new(KEY)), limits)
+        Log::open(Arc::new(disk.clone()), Path::new(PATH), disk, Path::new(KEY), limits)
     }
 
     fn line(name: &str) -> String {

@@ -6,9 +6,13 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey};
 use serde_json::{Map, Value as Json};
 
 use crate::api::API;
+use jeton_wire::pb::v1;
+use prost::Message as _;
 
-/// The only field of bytes that is logged: it identifies retries.
-const REQUEST_ID: &str = "request_id";
+/// The only fields of bytes that are logged: they identify retries and logins, and prove nothing.
+const IDS: [&str; 2] = ["request_id", "family_id"];
+/// The field with the text of a whole token, which some callers send.
+const TOKEN_TEXT: &str = "jeton.v1.PresentedToken.text";
 
 /// The request of a method, by its path. `None`: there is no such method, or the bytes are no such
 /// request.
@@ -26,10 +30,20 @@ pub(crate) fn shown(name: &str, bytes: &[u8]) -> Option<Json> {
     Some(object(&message))
 }
 
+/// The request of an operation.
+pub(crate) fn operation(request: v1::operation::Request) -> Option<Json> {
+    let bytes = v1::Operation { request: Some(request), ..Default::default() }.encode_to_vec();
+    // The message has no other field.
+    shown("jeton.v1.Operation", &bytes)?.as_object_mut()?.values_mut().next().map(Json::take)
+}
+
 fn object(message: &DynamicMessage) -> Json {
     let fields = message.fields().filter_map(|(field, value)| {
         let name = field.json_name().to_owned();
-        if let (REQUEST_ID, Some(bytes)) = (field.name(), value.as_bytes()) {
+        if field.full_name() == TOKEN_TEXT {
+            return None;
+        }
+        if let Some(bytes) = value.as_bytes().filter(|_| IDS.contains(&field.name())) {
             return Some((name, hex::encode(bytes).into()));
         }
         Some((name, json(&field, value)?))

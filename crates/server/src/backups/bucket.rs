@@ -19,8 +19,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::BackupSettings;
 use crate::calling;
-use crate::config::Config;
 
 /// How long a request and its signature are valid, beside the time for its bytes.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
@@ -60,28 +60,28 @@ pub(super) struct Bucket {
 
 impl Bucket {
     /// `to` is `bucket` or `bucket/folder`. An error names its setting.
-    pub(super) fn new(to: &str, config: &Config) -> Result<Self, (&'static str, String)> {
+    pub(super) fn new(to: &str, settings: &BackupSettings) -> Result<Self, (&'static str, String)> {
         let Some(credentials) = Credentials::from_env() else {
             let problem = "names a bucket, but the environment has no key for it: set \
                            AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
             return Err(("backup_to", problem.to_owned()));
         };
-        Self::with(to, credentials, config)
+        Self::with(to, credentials, settings)
     }
 
     fn with(
         to: &str,
         credentials: Credentials,
-        config: &Config,
+        settings: &BackupSettings,
     ) -> Result<Self, (&'static str, String)> {
         let (name, folder) = to.split_once('/').unwrap_or((to, ""));
         let folder = folder.trim_matches('/');
         if name.is_empty() || folder.split('/').any(|part| matches!(part, "." | "..")) {
             return Err(("backup_to", format!("is \"s3://{to}\": write s3://bucket/folder")));
         }
-        let region = config.backup_s3_region.trim().to_owned();
+        let region = settings.s3_region.trim().to_owned();
         // Other servers than Amazon's rarely have a host name for each bucket.
-        let (endpoint, style) = match config.backup_s3_endpoint.trim() {
+        let (endpoint, style) = match settings.s3_endpoint.trim() {
             "" => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::VirtualHost),
             own => (own.to_owned(), UrlStyle::Path),
         };
@@ -93,7 +93,7 @@ impl Bucket {
             return Err(("backup_s3_endpoint", problem));
         };
         let folder = if folder.is_empty() { String::new() } else { format!("{folder}/") };
-        let authorities = config.outgoing_tls_authorities.clone();
+        let authorities = settings.authorities.clone();
         let files = Files { authorities, ..Files::default() };
         let tls = ClientTls::new(files, None).oldest(Oldest::V1_2).http1();
         let (dial, stored_bytes) = (Dial::servers(Arc::new(tls)), AtomicU64::new(0));
@@ -291,10 +291,14 @@ mod tests {
                 tokio::spawn(served);
             }
         });
-        let config = Config { backup_s3_endpoint: endpoint, ..Config::default() };
+        let settings = BackupSettings {
+            s3_endpoint: endpoint,
+            s3_region: "us-east-1".to_owned(),
+            ..BackupSettings::default()
+        };
         let made = |key: &str| {
             let credentials = Credentials::new(key, "secret");
-            Bucket::with("things/jeton/", credentials, &config).ok().unwrap()
+            Bucket::with("things/jeton/", credentials, &settings).ok().unwrap()
         };
         let bucket = made("key");
         let dir = tempfile::tempdir().unwrap();
@@ -324,8 +328,12 @@ mod tests {
         {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let endpoint = format!("http://{}", listener.local_addr().unwrap());
-            let config = Config { backup_s3_endpoint: endpoint, ..Config::default() };
-            let bucket = Bucket::with("things", Credentials::new("key", "secret"), &config);
+            let settings = BackupSettings {
+                s3_endpoint: endpoint,
+                s3_region: "us-east-1".to_owned(),
+                ..BackupSettings::default()
+            };
+            let bucket = Bucket::with("things", Credentials::new("key", "secret"), &settings);
             let bucket = bucket.ok().unwrap();
             let storage = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -355,8 +363,12 @@ mod tests {
     #[test]
     fn wrong_settings_are_named() {
         let wrong = |to: &str, endpoint: &str| {
-            let config = Config { backup_s3_endpoint: endpoint.to_owned(), ..Config::default() };
-            Bucket::with(to, Credentials::new("key", "secret"), &config).err().unwrap().0
+            let settings = BackupSettings {
+                s3_endpoint: endpoint.to_owned(),
+                s3_region: "us-east-1".to_owned(),
+                ..BackupSettings::default()
+            };
+            Bucket::with(to, Credentials::new("key", "secret"), &settings).err().unwrap().0
         };
         assert_eq!(wrong("", ""), "backup_to");
         assert_eq!(wrong("bucket/../other", ""), "backup_to");

@@ -6,7 +6,7 @@ use std::fmt;
 use chrono::{DateTime, NaiveDateTime};
 use jeton_core::ids::{ClusterId, UnixMs};
 
-use crate::config::cluster_id;
+use jeton_core::hex;
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 
@@ -24,7 +24,10 @@ impl Name {
         let (cluster, time) =
             name.strip_prefix("jeton-")?.strip_suffix(".backup")?.split_once('-')?;
         let at = NaiveDateTime::parse_from_str(time, TIME).ok()?.and_utc().timestamp_millis();
-        Some(Self { cluster: cluster_id(cluster)?, at: UnixMs(at.try_into().ok()?) })
+        Some(Self {
+            cluster: hex::decode_array(cluster).map(ClusterId)?,
+            at: UnixMs(at.try_into().ok()?),
+        })
     }
 }
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use jeton_storage::disk::{Disk as _, RealDisk};
 
+use super::BackupSettings;
 use super::bucket::Bucket;
 use super::{Steps, Why, explain};
-use crate::config::Config;
 
 /// A folder, or a bucket of object storage.
 pub(super) enum Place {
@@ -15,20 +15,15 @@ pub(super) enum Place {
     Bucket(Box<Bucket>),
 }
 
-/// What is wrong with the settings for backups.
-pub(crate) fn problems(config: &Config) -> Option<(&'static str, String)> {
-    Place::of(config).err()
-}
-
 impl Place {
     /// The place in the settings, if any. An error names its setting.
-    pub(super) fn of(config: &Config) -> Result<Option<Self>, (&'static str, String)> {
-        let to = config.backup_to.trim();
+    pub(super) fn of(settings: &BackupSettings) -> Result<Option<Self>, (&'static str, String)> {
+        let to = settings.to.trim();
         if to.is_empty() {
             return Ok(None);
         }
         if let Some(bucket) = to.strip_prefix("s3://") {
-            return Bucket::new(bucket, config).map(|it| Some(Self::Bucket(Box::new(it))));
+            return Bucket::new(bucket, settings).map(|it| Some(Self::Bucket(Box::new(it))));
         }
         if to.contains("://") || !Path::new(to).is_absolute() {
             let problem = format!(

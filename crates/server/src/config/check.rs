@@ -5,13 +5,14 @@ use std::fmt;
 
 use jeton_core::hex;
 use jeton_core::ids::ClusterId;
-use jeton_core::ip::{IpRange, with_brackets};
+use jeton_core::ip::IpRange;
 use jeton_raft::resolver::{SERVICE, stand_for_all};
 use jeton_raft::{CommandId, has_place};
 use jeton_tls::Mode;
 
 use super::{Config, ConfigError, MIB};
-use crate::{backups, calling, spans};
+use crate::address::address_problem;
+use crate::{calling, spans};
 
 /// A setting that is out of bounds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +82,7 @@ impl Config {
         faults.all("receiver_hosts", hosts);
         faults.range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
         faults.range("backup_keep", self.backup_keep as u64, 1, 1_000_000);
-        if let Some((key, problem)) = backups::problems(self) {
+        if let Some((key, problem)) = self.backups().problem() {
             faults.add(key, problem);
         }
         faults.all("trace_collector", spans::problem(&self.trace_collector));
@@ -236,29 +237,6 @@ fn seed_problem(entry: &str) -> Option<String> {
              \"{SERVICE}_peer._tcp.example.com\""
         )
     })
-}
-
-/// What is wrong with a `host:port`, and how to write it.
-#[must_use]
-pub fn address_problem(address: &str) -> Option<String> {
-    if let Some(meant) = with_brackets(address) {
-        return Some(format!("is an IPv6 address without brackets: write \"{meant}\""));
-    }
-    let form = || {
-        "is not host:port: write it as in \"node1.example.com:7402\" or \"[2001:db8::1]:7402\""
-            .to_owned()
-    };
-    let Some((host, port)) = address.rsplit_once(':') else { return Some(form()) };
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let odd = |c: char| c.is_whitespace() || c.is_control() || c == '/';
-    if host.is_empty() || address.contains(odd) || (bare.is_none() && host.contains(':')) {
-        return Some(form());
-    }
-    match port.parse::<u16>() {
-        Ok(0) => Some("has port 0, which others can't reach: name the real port".to_owned()),
-        Ok(_) => None,
-        Err(_) => Some(form()),
-    }
 }
 
 /// A cluster by its id in hexadecimal digits.

@@ -1,35 +1,18 @@
 //! Clients that may use OAuth's endpoints (RFC 7009, RFC 7662), as they are configured.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use jeton_core::hex;
 use jeton_core::ids::RecordKind;
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
-use subtle::ConstantTimeEq as _;
 use toml::{Table, Value};
 
 use super::setting::{Entry, SettingError};
-use super::token_keys::TokenKeys;
+
+use crate::http::oauth::settings::{GatewayClient, SecretHash};
 
 /// More clients than this are refused.
 const CLIENTS_MAX: usize = 1_000;
-
-/// SHA-256 of a client's secret. Can't be printed by accident, compared in constant time.
-#[derive(Clone)]
-pub struct SecretHash(pub(crate) [u8; 32]);
-
-impl PartialEq for SecretHash {
-    fn eq(&self, other: &Self) -> bool {
-        self.0[..].ct_eq(&other.0[..]).into()
-    }
-}
-
-impl fmt::Debug for SecretHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SecretHash(…)")
-    }
-}
 
 fn kind_of(kind: Option<&str>, audience: Option<&str>) -> Result<ClientKind, &'static str> {
     let audience = audience.filter(|audience| !audience.is_empty());
@@ -56,29 +39,6 @@ fn kind_written(kind: &ClientKind) -> String {
             format!(", kind = \"resource_server\", audience = {audience}")
         }
     }
-}
-
-/// A client of OAuth's endpoints.
-#[derive(Debug, Clone, PartialEq)]
-pub struct GatewayClient {
-    /// Its `client_id`.
-    pub id: String,
-    /// The tenant whose tokens it knows.
-    pub tenant: String,
-    /// What it is.
-    pub kind: ClientKind,
-    /// Of its secret, which must have 128 bits of randomness or more. Public clients have none.
-    pub secret_sha256: Option<SecretHash>,
-    /// What it may revoke.
-    pub revoke: Reach,
-    /// What it may introspect.
-    pub introspect: Reach,
-    /// The kind of records that its tenant's reference access tokens are kept in.
-    pub access_token_kind: Option<String>,
-    /// A file with its public keys, a JWK set, if it signs who it is (`private_key_jwt`).
-    pub keys: Option<PathBuf>,
-    /// A DNS name or URI in its TLS certificate, if that shows who it is (`tls_client_auth`).
-    pub certificate: Option<String>,
 }
 
 impl Entry for GatewayClient {
@@ -163,51 +123,38 @@ impl Entry for GatewayClient {
     }
 
     fn to_toml(&self) -> String {
-        self.written(&|hash| hex::encode(&hash.0))
+        written(self, &|hash| hex::encode(&hash.0))
     }
 }
 
-impl GatewayClient {
-    /// The name under which its keys are looked up.
-    pub(crate) fn keys_name(&self) -> String {
-        format!("{:?} {:?}", self.tenant, self.id)
-    }
-
-    /// Where its keys are, if it has any.
-    pub(crate) fn token_keys(&self) -> Option<TokenKeys> {
-        let file = self.keys.clone()?;
-        Some(TokenKeys { tenant: self.keys_name(), file, issuer: None })
-    }
-
-    fn written(&self, hash: &dyn Fn(&SecretHash) -> String) -> String {
-        let text = |text: &str| Value::String(text.to_owned()).to_string();
-        let kind = self.access_token_kind.as_deref();
-        let kind = kind.map(|kind| format!(", access_token_kind = {}", text(kind)));
-        let certificate = self.certificate.as_deref();
-        let certificate = certificate.map(|name| format!(", certificate = {}", text(name)));
-        let hash = self.secret_sha256.as_ref().map(hash);
-        let hash = hash.map(|hash| format!(" secret_sha256 = \"{hash}\","));
-        let keys =
-            self.keys.as_ref().map(|keys| format!(", keys = {}", text(&keys.to_string_lossy())));
-        format!(
-            "{{ id = {}, tenant = {},{} revoke = \"{}\", introspect = \"{}\"{}{}{}{} }}",
-            text(&self.id),
-            text(&self.tenant),
-            hash.unwrap_or_default(),
-            self.revoke.name(),
-            self.introspect.name(),
-            kind.unwrap_or_default(),
-            kind_written(&self.kind),
-            keys.unwrap_or_default(),
-            certificate.unwrap_or_default(),
-        )
-    }
+fn written(client: &GatewayClient, hash: &dyn Fn(&SecretHash) -> String) -> String {
+    let text = |text: &str| Value::String(text.to_owned()).to_string();
+    let kind = client.access_token_kind.as_deref();
+    let kind = kind.map(|kind| format!(", access_token_kind = {}", text(kind)));
+    let certificate = client.certificate.as_deref();
+    let certificate = certificate.map(|name| format!(", certificate = {}", text(name)));
+    let hash = client.secret_sha256.as_ref().map(hash);
+    let hash = hash.map(|hash| format!(" secret_sha256 = \"{hash}\","));
+    let keys =
+        client.keys.as_ref().map(|keys| format!(", keys = {}", text(&keys.to_string_lossy())));
+    format!(
+        "{{ id = {}, tenant = {},{} revoke = \"{}\", introspect = \"{}\"{}{}{}{} }}",
+        text(&client.id),
+        text(&client.tenant),
+        hash.unwrap_or_default(),
+        client.revoke.name(),
+        client.introspect.name(),
+        kind.unwrap_or_default(),
+        kind_written(&client.kind),
+        keys.unwrap_or_default(),
+        certificate.unwrap_or_default(),
+    )
 }
 
 /// As they are written in the file, for people who only want to know who is there.
 pub(super) fn without_hashes(clients: &[GatewayClient]) -> String {
     let entries: Vec<String> =
-        clients.iter().map(|client| client.written(&|_| "…".to_owned())).collect();
+        clients.iter().map(|client| written(client, &|_| "…".to_owned())).collect();
     format!("[{}]", entries.join(", "))
 }
 

@@ -8,6 +8,7 @@ use jeton_tls::{Mode, Oldest};
 use toml::Table;
 
 use super::timing::Timing;
+use crate::logging::LogFormat;
 
 /// Why a value was not taken: what it must be, and what it is.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -35,16 +36,6 @@ pub trait Setting: Sized {
 
     /// The value, as it is written in the file.
     fn to_toml(&self) -> String;
-}
-
-/// Form of log lines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum LogFormat {
-    /// Lines for people.
-    #[default]
-    Text,
-    /// One JSON object a line.
-    Json,
 }
 
 /// Reads and writes the values of a type as words.

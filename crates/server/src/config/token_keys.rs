@@ -5,25 +5,7 @@ use std::path::PathBuf;
 use toml::{Table, Value};
 
 use super::setting::{Entry, SettingError};
-
-/// A file of public keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenKeys {
-    /// Whose access tokens are signed with them.
-    pub tenant: String,
-    /// A JWK set, as its authorization server publishes it.
-    pub file: PathBuf,
-    /// Who issues them (`iss`), if others sign with the same keys.
-    pub issuer: Option<String>,
-}
-
-impl TokenKeys {
-    /// Returns whether these keys apply to a token with this issuer.
-    pub(crate) fn are_for(&self, claims: &serde_json::Map<String, serde_json::Value>) -> bool {
-        let issuer = claims.get("iss").and_then(serde_json::Value::as_str);
-        self.issuer.is_none() || self.issuer.as_deref() == issuer
-    }
-}
+use crate::token_keys::TokenKeys;
 
 impl Entry for TokenKeys {
     const WANT: &'static str = "an array of tables { tenant, file }, with an issuer if need be";

@@ -17,7 +17,7 @@ use tonic::codegen::http::{Request, Response, Version};
 
 use super::Gate;
 use crate::connection_limit::Admission;
-use crate::{access, deadline, failures, http};
+use crate::{access, deadline, failures, port};
 
 /// How long a call waits for another connection to close, unless its deadline comes first. So its
 /// caller learns within a second that it should use another node.
@@ -50,7 +50,7 @@ pub(super) async fn answer(
         || admission.wait(deadline::within(request.headers(), CONNECTION_WAIT)).await;
     let mut response = match is_admitted {
         true => gate.answer_within_limit(request).await?,
-        false => http::refuse(&request, failures::no_connection_left()),
+        false => port::refuse(&request, failures::no_connection_left()),
     };
     // A stream is accepted before its request has ended. gRPC refuses with a header.
     let is_refused = response.headers().contains_key(Status::GRPC_STATUS);

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 /// Why a body could not be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BodyError {
+pub(crate) enum BodyError {
     /// It is larger than allowed.
     TooLarge,
     /// It did not arrive in time, or was incomplete.
@@ -22,7 +22,7 @@ pub(super) enum BodyError {
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Whether the body has this content type. Parameters such as `; charset=utf-8` don't matter.
-pub(super) fn is_of_type(headers: &HeaderMap, want: &str) -> bool {
+pub(crate) fn is_of_type(headers: &HeaderMap, want: &str) -> bool {
     let Some(text) = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()) else {
         return false;
     };
@@ -31,7 +31,7 @@ pub(super) fn is_of_type(headers: &HeaderMap, want: &str) -> bool {
 }
 
 /// Reads a body of at most `max` bytes. Its memory is erased when it is dropped.
-pub(super) async fn read(
+pub(crate) async fn read(
     body: Body,
     max: usize,
     deadline: Instant,
@@ -42,23 +42,23 @@ pub(super) async fn read(
 }
 
 /// A body that is read in steps.
-pub(super) struct Arriving {
+pub(crate) struct Arriving {
     frames: BodyDataStream,
     max: usize,
     until: Instant,
     /// What has arrived. Its memory is erased when it is dropped.
-    pub(super) bytes: Zeroizing<Vec<u8>>,
+    pub(crate) bytes: Zeroizing<Vec<u8>>,
 }
 
 impl Arriving {
     /// A body of at most `max` bytes.
-    pub(super) fn new(body: Body, max: usize, deadline: Instant) -> Self {
+    pub(crate) fn new(body: Body, max: usize, deadline: Instant) -> Self {
         let until = deadline.min(Instant::now() + BODY_TIME_MAX);
         Self { frames: body.into_data_stream(), max, until, bytes: Zeroizing::default() }
     }
 
     /// Reads until there are more than `bytes`. Returns `false` if the body has ended before.
-    pub(super) async fn read_beyond(&mut self, bytes: usize) -> Result<bool, BodyError> {
+    pub(crate) async fn read_beyond(&mut self, bytes: usize) -> Result<bool, BodyError> {
         while self.bytes.len() <= bytes {
             match timeout_at(self.until, self.frames.next()).await {
                 Ok(Some(Ok(frame))) => self.append(&frame)?,
@@ -70,7 +70,7 @@ impl Arriving {
     }
 
     /// Makes room for this many bytes. Growing in place would leave copies in freed memory.
-    pub(super) fn grow(&mut self, capacity: usize) {
+    pub(crate) fn grow(&mut self, capacity: usize) {
         let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
         larger.extend_from_slice(&self.bytes);
         self.bytes = larger;

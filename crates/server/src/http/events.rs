@@ -17,7 +17,6 @@
 //! learns how old the node's data was, but not how long the message took. It learns that with a
 //! read of its own, whose position it waits for: see `docs/reference/http.md`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -42,12 +41,11 @@ use v1::watch_response::Response as WatchReply;
 
 use super::oauth::form::Form;
 use super::problem::Problem;
-use super::web::Shared;
 use super::{json, transcode};
 use crate::service::local::LocalService;
 
 /// The path of the stream.
-pub(super) const PATH: &str = "/v1/WatchService/Watch";
+pub(crate) const PATH: &str = "/v1/WatchService/Watch";
 /// How often the node confirms that its data is fresh, or at least sends a sign of life.
 const FRESH_EVERY: Duration = Duration::from_secs(1);
 /// How long a client should wait before it reconnects, in milliseconds.
@@ -76,7 +74,7 @@ fn streamed(body: Body) -> Response {
 }
 
 /// The gRPC method that a request for a stream calls first.
-pub(super) fn method<B>(request: &http::Request<B>) -> &'static str {
+pub(crate) fn method<B>(request: &http::Request<B>) -> &'static str {
     let asked = WatchParameters::of(request.uri().query().unwrap_or_default(), request.headers());
     match asked.is_ok_and(|asked| asked.snapshot && asked.from.is_none()) {
         true => "/jeton.v1.WatchService/SnapshotRevocations",
@@ -92,7 +90,7 @@ fn is_event_source<B>(request: &http::Request<B>) -> bool {
 
 /// The response to a failed request. An `EventSource` gets a temporary failure as a stream with one
 /// event, which then ends.
-pub(super) fn trouble<B>(request: &http::Request<B>, failure: Failure) -> Response {
+pub(crate) fn trouble<B>(request: &http::Request<B>, failure: Failure) -> Response {
     let passes = matches!(
         failure.code,
         Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::ResourceExhausted
@@ -107,13 +105,13 @@ pub(super) fn trouble<B>(request: &http::Request<B>, failure: Failure) -> Respon
 }
 
 /// `GET /v1/WatchService/Watch`.
-pub(super) async fn watch(State(shared): State<Arc<Shared>>, request: Request) -> Response {
+pub(crate) async fn watch(State(grpc): State<LocalService>, request: Request) -> Response {
     let asked = WatchParameters::of(request.uri().query().unwrap_or_default(), request.headers());
     let asked = match asked {
         Ok(asked) => asked,
         Err(failure) => return trouble(&request, failure),
     };
-    let services = shared.grpc.on_behalf_of(request.extensions());
+    let services = grpc.on_behalf_of(request.extensions());
     let (out, texts) = mpsc::channel(1);
     tokio::spawn(async move {
         if let Err(status) = send_events(WatchServiceClient::new(services), asked, &out).await {

@@ -38,23 +38,29 @@ use zeroize::Zeroizing;
 use super::body::{self, Arriving, BodyError};
 use super::problem::Problem;
 use super::transcode::{self, Garbled, Parsed, Shape, as_json_names};
-use super::web::Shared;
-use super::{Received, batch, request_name, unset};
+use super::{batch, request_name, unset};
 use crate::access::{self, Caller};
 use crate::deadline;
+use crate::dispatcher::Dispatcher;
 use crate::failures::unexecuted;
+use crate::request_room::RequestRoom;
 use crate::request_room::{SMALL_BYTES, TakenRoom};
+use crate::service::local::LocalService;
 use crate::service::unary;
 
 /// Header: how long the caller waits, in milliseconds.
-pub(super) const DEADLINE_HEADER: &str = "jeton-deadline-ms";
+pub(crate) const DEADLINE_HEADER: &str = "jeton-deadline-ms";
 /// How long a caller without that header waits.
-pub(super) const DEADLINE_MS_DEFAULT: u64 = 5_000;
+pub(crate) const DEADLINE_MS_DEFAULT: u64 = 5_000;
+
+/// When a request arrived that had to wait. Its deadline counts from then on.
+#[derive(Clone, Copy)]
+pub(crate) struct Received(pub(crate) Instant);
 
 /// One method of the API, as JSON.
 #[derive(Clone)]
-pub(super) struct Method {
-    shared: Arc<Shared>,
+pub(crate) struct Method {
+    api: Arc<JsonApi>,
     /// Its path in gRPC.
     path: PathAndQuery,
     input: &'static Shape,
@@ -73,7 +79,7 @@ enum Way {
 impl Method {
     /// # Panics
     /// If the API has no such method.
-    pub(super) fn new(method: &MethodDescriptor, shared: &Arc<Shared>) -> Self {
+    pub(crate) fn new(method: &MethodDescriptor, api: &Arc<JsonApi>) -> Self {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let input = transcode::shape(method.input().full_name());
         let way = match Kind::at(&path) {
@@ -82,7 +88,7 @@ impl Method {
             None => Way::Service,
         };
         Self {
-            shared: Arc::clone(shared),
+            api: Arc::clone(api),
             path: path.parse().expect("names are letters and dots"),
             input,
             output: transcode::shape(method.output().full_name()),
@@ -91,7 +97,7 @@ impl Method {
     }
 
     /// Answers a request.
-    pub(super) async fn answer(self, request: Request) -> Response {
+    pub(crate) async fn answer(self, request: Request) -> Response {
         match self.try_answer(request).await {
             Ok(json) => {
                 let headers = [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")];
@@ -129,10 +135,10 @@ impl Method {
     async fn read(
         &self,
         body: Body,
-        caller: &Caller,
+        caller: &Arc<Caller>,
         deadline: Instant,
     ) -> Result<(Zeroizing<Vec<u8>>, Option<TakenRoom>), Problem> {
-        let Shared { json_bytes_max: max, room, dispatcher, .. } = &*self.shared;
+        let JsonApi { json_bytes_max: max, room, dispatcher, .. } = &*self.api;
         let problem = |error| match error {
             BodyError::TooLarge => Problem::too_large(*max),
             BodyError::Incomplete => incomplete().into(),
@@ -143,9 +149,10 @@ impl Method {
             return Ok((body.bytes, None));
         }
         let bytes = announced.unwrap_or(*max).min(*max);
-        let taken = room.take(dispatcher.asker(caller).number, bytes).await;
         let taken =
-            taken.inspect_err(|why| dispatcher.metrics.over_limit.count_failure("", why))?;
+            room.take(dispatcher.services().admission.requester(caller).number(), bytes).await;
+        let taken = taken
+            .inspect_err(|why| dispatcher.services().metrics.over_limit.count_failure("", why))?;
         body.grow(bytes);
         body.read_beyond(*max).await.map_err(problem)?;
         Ok((body.bytes, Some(taken)))
@@ -160,7 +167,7 @@ impl Method {
         let mut request = operation::request_from_bytes(kind, sent.bytes.into())?;
         unset::check(&request, call.json)?;
         request_name::fill(&mut request, call.headers, 0)?;
-        let dispatcher = &self.shared.dispatcher;
+        let dispatcher = &self.api.dispatcher;
         let queue = dispatcher.queue(1, &call.extensions());
         let (left_ms, received) = (call.left()?, call.received);
         let answered = unary::one(dispatcher, kind, request, left_ms, received, &queue);
@@ -170,7 +177,7 @@ impl Method {
     async fn batch(&self, sent: Parsed, call: Call<'_>) -> Result<Vec<u8>, Failure> {
         let has_proto_names = sent.has_proto_names;
         let request: v1::PipelineRequest = decode(sent.bytes)?;
-        let mut response = batch::call(&self.shared.dispatcher, request, call).await?;
+        let mut response = batch::call(&self.api.dispatcher, request, call).await?;
         for result in &mut response.results {
             if let (Some(Answer::Failure(failure)), false) = (&mut result.response, has_proto_names)
             {
@@ -182,31 +189,31 @@ impl Method {
 
     async fn service(&self, mut sent: Parsed, call: Call<'_>) -> Result<Vec<u8>, Failure> {
         request_name::add(self.input, &mut sent, call.headers)?;
-        let services = self.shared.grpc.on_behalf_of(&call.extensions());
+        let services = self.api.grpc.on_behalf_of(&call.extensions());
         let answered = services.unary(&self.path, sent.bytes.into(), call.deadline).await?;
         to_json(self.output, &answered)
     }
 }
 
 /// A request without its decoded message.
-pub(super) struct Call<'a> {
-    pub(super) headers: &'a HeaderMap,
-    pub(super) json: &'a [u8],
+pub(crate) struct Call<'a> {
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) json: &'a [u8],
     caller: Arc<Caller>,
-    pub(super) received: Instant,
+    pub(crate) received: Instant,
     deadline: Instant,
 }
 
 impl Call<'_> {
     /// The caller for which the node acts.
-    pub(super) fn extensions(&self) -> Extensions {
+    pub(crate) fn extensions(&self) -> Extensions {
         let mut extensions = Extensions::new();
         extensions.insert(Arc::clone(&self.caller));
         extensions
     }
 
     /// The milliseconds from its arrival until it must be answered.
-    pub(super) fn left(&self) -> Result<u64, Failure> {
+    pub(crate) fn left(&self) -> Result<u64, Failure> {
         if Instant::now() >= self.deadline {
             return Err(deadline::expired());
         }
@@ -216,7 +223,7 @@ impl Call<'_> {
 }
 
 /// How long the caller waits.
-pub(super) fn deadline(headers: &HeaderMap) -> Result<Duration, Failure> {
+pub(crate) fn deadline(headers: &HeaderMap) -> Result<Duration, Failure> {
     let Some(header) = headers.get(DEADLINE_HEADER) else {
         return Ok(Duration::from_millis(DEADLINE_MS_DEFAULT));
     };
@@ -265,6 +272,17 @@ fn failure_in_json_names(mut failure: Failure) -> Failure {
         violation.description = as_json_names(&violation.description).into_owned();
     }
     failure
+}
+
+/// What the handlers of the JSON API need.
+pub(crate) struct JsonApi {
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    /// The gRPC services that answer JSON requests.
+    pub(crate) grpc: LocalService,
+    /// Largest JSON body, in bytes.
+    pub(crate) json_bytes_max: usize,
+    /// Memory for large ones.
+    pub(crate) room: Arc<RequestRoom>,
 }
 
 #[cfg(test)]

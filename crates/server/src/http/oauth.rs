@@ -10,15 +10,17 @@
 //! its memory is erased when the request ends. Buffers of the HTTP library are not erased.
 
 mod assertion;
-mod claims;
+pub(crate) mod claims;
 mod clients;
 mod error;
-pub(super) mod form;
+pub(crate) mod form;
 mod global;
 mod introspect;
-pub(super) mod receivers;
+mod visibility;
+
 mod reference;
 mod revoke;
+pub(crate) mod settings;
 mod signed;
 
 use std::sync::Arc;
@@ -50,9 +52,14 @@ use self::form::Form;
 use super::body::{self, BodyError};
 use super::json;
 use super::problem::Problem;
-use super::web::Shared;
+use crate::access::{AuthenticatedClient, ClientRight};
+use crate::admission::Action;
+use crate::dispatcher::Dispatcher;
+use crate::token_keys::AllTokenKeys;
+use jeton_core::oauth_client::Reach;
+
 use crate::access::{self, CATCH_UP, Caller};
-use crate::config::GatewayClient;
+use crate::http::oauth::settings::GatewayClient;
 use crate::service::{oauth_clients, unary};
 use crate::state::{catch_up, look};
 
@@ -72,12 +79,19 @@ const PREFLIGHT: (StatusCode, [(&str, &str); 4]) = (
     ],
 );
 
-/// A request whose client is authenticated.
+/// The OAuth endpoints of a started node.
+pub(crate) struct Endpoints {
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) clients: Clients,
+    /// Keys that verify signed access tokens.
+    pub(crate) token_keys: AllTokenKeys,
+}
+
+/// A request whose client is authenticated and admitted.
 struct ClientRequest {
-    shared: Arc<Shared>,
+    endpoints: Arc<Endpoints>,
     caller: Arc<Caller>,
-    /// It revokes access, so its limits are higher.
-    revokes: bool,
+
     client: Arc<GatewayClient>,
     tenant: TenantId,
     form: Form,
@@ -86,9 +100,11 @@ struct ClientRequest {
     deadline: Instant,
 }
 
-pub(super) fn routes() -> Router<Arc<Shared>> {
+/// The paths of the endpoints.
+pub(crate) fn routes(endpoints: Endpoints) -> Router {
     let endpoint = |revokes| {
-        let answer = move |State(shared), tenant, request| answer(shared, tenant, request, revokes);
+        let answer =
+            move |State(endpoints), tenant, request| answer(endpoints, tenant, request, revokes);
         // Apps in browsers give back their own tokens. Each caller presents a token or a secret, so
         // other pages can do nothing in a user's name.
         post(answer).options(async || PREFLIGHT)
@@ -99,10 +115,11 @@ pub(super) fn routes() -> Router<Arc<Shared>> {
         .route("/oauth2/introspect", endpoint(false))
         .route("/t/{tenant}/oauth2/revoke", endpoint(true))
         .route("/t/{tenant}/oauth2/introspect", endpoint(false))
+        .with_state(Arc::new(endpoints))
 }
 
 async fn answer(
-    shared: Arc<Shared>,
+    endpoints: Arc<Endpoints>,
     tenant: Result<Path<String>, PathRejection>,
     request: Request,
     revokes: bool,
@@ -113,7 +130,7 @@ async fn answer(
         Err(_) => return Problem::unknown_path(request.uri().path()).into_response(),
     };
     let answered = async {
-        let asked = ask(shared, tenant.as_deref(), request, revokes).await?;
+        let asked = ask(endpoints, tenant.as_deref(), request, revokes).await?;
         match revokes {
             true => revoke::revoke(&asked).await,
             false => introspect::introspect(&asked).await,
@@ -126,7 +143,7 @@ async fn answer(
 
 /// Everything before the request itself: reads the form, and authenticates the client.
 async fn ask(
-    shared: Arc<Shared>,
+    endpoints: Arc<Endpoints>,
     tenant: Option<&str>,
     request: Request,
     revokes: bool,
@@ -143,30 +160,27 @@ async fn ask(
         BodyError::Incomplete => OAuthError::incomplete(),
     })?;
     let form = Form::parse(&bytes).map_err(OAuthError::form)?;
-    let caller = access::caller(&parts.extensions);
-    let client = match authenticate(&shared, tenant, &parts, &form, revokes, deadline).await {
-        Err(error) if error.is_wrong_client() => {
-            log_failed_authentication(&shared, tenant, &parts);
-            shared.dispatcher.access.slow_down(&caller).await;
-            return Err(error);
-        }
-        client => client?,
-    };
-    // Anyone may know the id of a public client.
-    if client.kind != oauth_client::OauthKind::Public {
-        caller.line.identify();
-    }
+    let authenticated = authenticate(&endpoints, tenant, &parts, &form, revokes, deadline).await;
+    let client = check_authentication(&endpoints, tenant, &parts, authenticated).await?;
     // The configuration was checked, so this can't fail.
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
+    let caller = client_caller(&client, &parts, revokes);
+    let action = match revokes {
+        true => Action::method("/oauth2/revoke").for_clients_with(ClientRight::Revoke),
+        false => Action::method("/oauth2/introspect").for_clients_with(ClientRight::Introspect),
+    };
+    // Its operations are admitted one by one, and count then.
+    let admission = &endpoints.dispatcher.services().admission;
+    admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
     let mut accepted = parts.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
     let wants_signed = accepted.any(|kinds| kinds.contains(introspect::SIGNED_TYPE));
-    Ok(ClientRequest { shared, caller, revokes, client, tenant, form, wants_signed, deadline })
+    Ok(ClientRequest { endpoints, caller, client, tenant, form, wants_signed, deadline })
 }
 
 /// The client that sent a request. This node may lag: an unknown client is refused only after it
 /// has caught up.
 async fn authenticate(
-    shared: &Arc<Shared>,
+    endpoints: &Arc<Endpoints>,
     tenant: Option<&str>,
     request: &Parts,
     form: &Form,
@@ -180,12 +194,12 @@ async fn authenticate(
         if has_other {
             return Err(OAuthError::two_methods());
         }
-        let client = assertion::client(shared, tenant, signed, request, revokes, until).await?;
+        let client = assertion::client(endpoints, tenant, signed, request, revokes, until).await?;
         // RFC 7521 §4.2.
         let other = form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
         return if other { Err(OAuthError::two_methods()) } else { Ok(client) };
     }
-    let node = &shared.dispatcher.node;
+    let node = &endpoints.dispatcher.services().node;
     let named = tenant.and_then(|tenant| TenantId::new(tenant).ok());
     let kept = |id: &ClientId| {
         let Some(tenant) = &named else {
@@ -195,14 +209,13 @@ async fn authenticate(
         Ok(kept.map(|kept| (tenant.clone(), id.clone(), kept)).into_iter().collect())
     };
     let caller = access::caller(&request.extensions);
-    let names = caller.names(shared.clients.now());
-    let find = || shared.clients.authenticate(tenant, &request.headers, form, names, kept);
+    let names = caller.names(endpoints.clients.now());
+    let find = || endpoints.clients.authenticate(tenant, &request.headers, form, names, kept);
     match find() {
         Err(error) if error.is_wrong_client() => {
             // Not the caller's deadline: a short one would end the check without a trace.
             if let Err(failure) = catch_up(node, until.max(Instant::now() + CATCH_UP)).await {
-                log_failed_authentication(shared, tenant, request);
-                shared.dispatcher.access.slow_down(&caller).await;
+                refuse_wrong_client(endpoints, tenant, request).await;
                 return Err(failure.into());
             }
             find()
@@ -211,13 +224,47 @@ async fn authenticate(
     }
 }
 
-/// Logs a failed authentication in the audit log.
-fn log_failed_authentication(shared: &Shared, tenant: Option<&str>, request: &Parts) {
+/// Passes on the result of an authentication, once its consequences for the caller have followed.
+async fn check_authentication(
+    endpoints: &Endpoints,
+    tenant: Option<&str>,
+    request: &Parts,
+    authenticated: Result<Arc<GatewayClient>, OAuthError>,
+) -> Result<Arc<GatewayClient>, OAuthError> {
+    match &authenticated {
+        Err(error) if error.is_wrong_client() => {
+            refuse_wrong_client(endpoints, tenant, request).await
+        }
+        // Anyone may know the id of a public client.
+        Ok(client) if client.kind != oauth_client::OauthKind::Public => {
+            access::caller(&request.extensions).line.identify();
+        }
+        _ => {}
+    }
+    authenticated
+}
+
+/// Writes a failed authentication to the audit log, and delays its answer.
+async fn refuse_wrong_client(endpoints: &Endpoints, tenant: Option<&str>, request: &Parts) {
     let words = "unknown client id, or wrong secret";
     let failure = Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, words);
     let (caller, path) = (access::caller(&request.extensions), request.uri.path());
     let tenant = tenant.and_then(|tenant| TenantId::new(tenant).ok());
-    shared.dispatcher.access.refused(path, &caller, tenant.as_ref(), failure);
+    let access = &endpoints.dispatcher.services().access;
+    access.refused(path, &caller, tenant.as_ref(), failure);
+    access.slow_down(&caller).await;
+}
+
+/// The sender of a request, as the client that it has proved to be.
+fn client_caller(client: &GatewayClient, request: &Parts, revokes: bool) -> Arc<Caller> {
+    let rights = [
+        (client.revoke != Reach::None).then_some(ClientRight::Revoke),
+        (client.revoke == Reach::Any).then_some(ClientRight::RevokeAny),
+        (client.introspect != Reach::None).then_some(ClientRight::Introspect),
+    ];
+    let name = format!("{}/{}", client.tenant, client.id).into();
+    let client = AuthenticatedClient { name, rights: rights.into_iter().flatten().collect() };
+    access::caller(&request.extensions).at_endpoint(Some(client), revokes)
 }
 
 impl ClientRequest {
@@ -253,25 +300,15 @@ impl ClientRequest {
 
     /// Executes an operation for the client, in the remaining time of the caller.
     async fn ask<Q: Asks>(&self, message: Q) -> Result<Q::Response, Failure> {
-        let client = format!("{}/{}", self.tenant, self.client.id);
-        let (shared, revokes) = (&self.shared, self.revokes);
-        ask_as(shared, &client, &self.caller, revokes, self.deadline, message).await
+        unary::ask(&self.endpoints.dispatcher, &self.caller, self.deadline, message).await
     }
-}
 
-/// Executes an operation for a client on the connection of `caller`, whose permissions were already
-/// checked.
-async fn ask_as<Q: Asks>(
-    shared: &Shared,
-    client: &str,
-    caller: &Caller,
-    revokes: bool,
-    until: Instant,
-    message: Q,
-) -> Result<Q::Response, Failure> {
-    let mut request = tonic::Request::new(message);
-    request.set_timeout(until.saturating_duration_since(Instant::now()));
-    request.extensions_mut().insert(Caller::own(client, caller, revokes));
-    let answered = unary::ask(&shared.dispatcher, request).await;
-    answered.map_err(|status| Failure::from(&status))
+    /// Logs that the client wanted to revoke another one's token, and returns the error for that.
+    fn refuse_foreign_token(&self) -> OAuthError {
+        let words = "the token was issued to another client";
+        let failure = Failure::new(Code::PermissionDenied, reason::PERMISSION_DENIED, words);
+        let access = &self.endpoints.dispatcher.services().access;
+        access.refused("/oauth2/revoke", &self.caller, Some(&self.tenant), failure);
+        OAuthError::issued_to_another()
+    }
 }

@@ -10,42 +10,44 @@ use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
 use super::problem::Problem;
-use super::web::Shared;
 use crate::access;
-use crate::health;
+use crate::admission::Action;
 use crate::metrics;
+use crate::services::Services;
 
 /// How long a request for metrics waits until this node can identify its caller.
 const CATCH_UP: Duration = Duration::from_secs(5);
 
 /// `GET /livez`: whether this process answers. It doesn't depend on the cluster, so that no
 /// orchestrator restarts nodes because a quorum is missing.
-pub(super) async fn live() -> &'static str {
+pub(crate) async fn live() -> &'static str {
     "ok\n"
 }
 
 /// `GET /readyz`: whether this node serves and has a quorum; if not, 503 and the reason.
-pub(super) async fn ready(State(shared): State<Arc<Shared>>) -> Response {
-    match health::look(&shared.dispatcher).why_not_ready() {
+pub(crate) async fn ready(State(services): State<Arc<Services>>) -> Response {
+    match services.status().why_not_ready() {
         None => "ok\n".into_response(),
         Some(why) => not_ready(&why.to_string()),
     }
 }
 
 /// The answer of `/readyz` for a node that does not serve.
-pub(super) fn not_ready(why: &str) -> Response {
+pub(crate) fn not_ready(why: &str) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response()
 }
 
 /// `GET /metrics`: see [`crate::metrics`].
-pub(super) async fn metrics(State(shared): State<Arc<Shared>>, request: Request) -> Response {
+pub(crate) async fn metrics(State(services): State<Arc<Services>>, request: Request) -> Response {
     let caller = access::caller(request.extensions());
     let until = Instant::now() + CATCH_UP;
-    let access = &shared.dispatcher.access;
-    if let Err(failure) = access.allow("/metrics", &caller, None, until).await {
+    let (access, action) = (&services.access, Action::method("/metrics"));
+    if let Err(failure) =
+        services.admission.admit_after_catch_up(&caller, None, action, until).await
+    {
         return Problem::from(failure).into_response();
     }
-    let names = access.admit("/jeton.admin.v1.TenantService/ListTenants", &caller, None).is_ok();
-    let page = shared.dispatcher.metrics.page(&health::look(&shared.dispatcher), names);
+    let names = access.check("/jeton.admin.v1.TenantService/ListTenants", &caller, None).is_ok();
+    let page = services.metrics.page(&services.status(), names);
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page).into_response()
 }

@@ -7,6 +7,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, 
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use jeton_wire::Failure;
+use jeton_wire::Violation;
 use jeton_wire::failure::reason;
 use serde_json::{Value, json};
 use tonic::Code;
@@ -31,11 +32,11 @@ impl Problem {
     }
 
     /// The same for a caller that has shown a token or a key (RFC 6750 §3.1).
-    pub(super) fn of_token(self) -> Self {
+    pub(crate) fn of_token(self) -> Self {
         Self { is_of_token: true, ..self }
     }
 
-    pub(super) fn unknown_path(path: &str) -> Self {
+    pub(crate) fn unknown_path(path: &str) -> Self {
         let known = "/openapi.json lists all paths";
         // Only short paths in plain ASCII are repeated in the message.
         let plain = path.len() <= 128 && path.bytes().all(|b| b.is_ascii_graphic());
@@ -44,20 +45,20 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, Code::Unimplemented, reason::NOT_FOUND, words)
     }
 
-    pub(super) fn method_not_allowed(method: &Method) -> Self {
+    pub(crate) fn method_not_allowed(method: &Method) -> Self {
         let words =
             format!("{method} is not allowed here: the header Allow lists the allowed methods");
         let status = StatusCode::METHOD_NOT_ALLOWED;
         Self::new(status, Code::Unimplemented, reason::INVALID_REQUEST, words)
     }
 
-    pub(super) fn unsupported_media_type(want: &str) -> Self {
+    pub(crate) fn unsupported_media_type(want: &str) -> Self {
         let words = format!("the body must be {want}, and so must the header Content-Type");
         let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         Self::new(status, Code::InvalidArgument, reason::INVALID_REQUEST, words)
     }
 
-    pub(super) fn too_large(max: usize) -> Self {
+    pub(crate) fn too_large(max: usize) -> Self {
         let words = format!("the body is larger than {max} bytes, which is the limit");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, Code::OutOfRange, reason::TOO_LARGE, words)
     }
@@ -128,6 +129,12 @@ impl IntoResponse for Problem {
             headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
         }
         response
+    }
+}
+
+impl From<Violation> for Problem {
+    fn from(wrong: Violation) -> Self {
+        Failure::from(wrong).into()
     }
 }
 

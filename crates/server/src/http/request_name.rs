@@ -14,7 +14,7 @@ use jeton_wire::{Failure, Violation};
 use sha2::{Digest as _, Sha256};
 
 use super::transcode::{Parsed, Shape};
-use crate::minting::random;
+use crate::random::random;
 
 /// The header with the same value in all calls that are one request.
 pub(super) const HEADER: &str = "idempotency-key";

@@ -18,7 +18,7 @@ use crate::api::API;
 const OWN: &str = "jeton.";
 
 /// The methods by their paths, sorted.
-pub(super) fn methods() -> BTreeMap<String, MethodDescriptor> {
+pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
     let mut methods = BTreeMap::new();
     for service in API.services() {
         let Some(package) = service.package_name().strip_prefix(OWN) else { continue };
@@ -37,7 +37,7 @@ pub(super) fn methods() -> BTreeMap<String, MethodDescriptor> {
 }
 
 /// The gRPC name of the method at a path; `None`: there is no such method.
-pub(super) fn method_at(path: &str) -> Option<String> {
+pub(crate) fn method_at(path: &str) -> Option<String> {
     let (package, method) = match path.strip_prefix("/v1/") {
         Some(method) => ("jeton.v1", method),
         None => ("jeton.admin.v1", path.strip_prefix("/admin/v1/")?),

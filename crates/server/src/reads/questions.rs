@@ -35,9 +35,10 @@ use tokio::time::Instant;
 
 use super::rows::{NoAnswer, ROWS_A_LOOK, RowReader};
 use super::{Asking, ReadResult};
+use crate::admission::Permit;
 use crate::key_cache::{KeyCache, Verdict};
-use crate::lock_waiters::{Awaiting, DiscardedReplies, Patient};
-use crate::minting::random;
+use crate::lock_waiters::{Awaiting, Patient};
+use crate::random::random;
 use crate::response_queue::ResponseQueue;
 
 /// A presented token, with the mac of a native one. The mac is verified first, so that nobody can
@@ -202,8 +203,7 @@ fn renew(node: &Node, tenant: &TenantId, record: &RecordView) {
         request: Some(RequestName { id: RequestId(id), age: DurationMs(0) }),
         operation: Operation::UpdateRecord(Box::new(touch)),
     };
-    let now = Instant::now();
-    node.submit(command, now, now + RENEW_WITHIN, 0, Arc::new(DiscardedReplies));
+    Permit::of_node().submit_and_forget(node, command, Instant::now() + RENEW_WITHIN);
 }
 
 pub(super) async fn records(rows: RowReader<'_>, asked: &RecordsAsked) -> ReadResult {

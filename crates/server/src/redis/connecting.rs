@@ -80,7 +80,7 @@ impl Session {
                 Err(KeyError::new("ERR MULTI calls can not be nested"))
             }
             // Only for clients that have logged in: what they queue takes memory.
-            ("multi", _) => match self.space().await {
+            ("multi", _) => match self.authorize().await {
                 Ok(tenant) => {
                     self.queue = Some(Queue::new(self.door.pinned.claim(Some(&tenant))));
                     Ok(KeyAnswer::Ok)
@@ -142,7 +142,7 @@ impl Session {
             }
         }
         // Without a login, clients must learn that they need one.
-        self.space().await?;
+        self.authorize().await?;
         self.version = version;
         let fields = [
             ("server", text("redis")),
@@ -158,7 +158,7 @@ impl Session {
 
     /// `TIME`: the cluster's clock.
     pub(super) async fn time(&self) -> Answered {
-        let node = self.door.dispatcher()?.node.clone();
+        let node = self.door.serving()?.node.clone();
         let now = node.time(Instant::now() + PATIENCE).await;
         let now = now.map_err(|error| KeyError::new(&format!("ERR {error}")))?;
         Ok(time_answer(unique_micros(now)))
@@ -204,7 +204,7 @@ impl Session {
             ])),
             ("lastsave", []) => {
                 // Everything that was answered is on disk.
-                let at = self.door.dispatcher()?.node.view(|_, meta| Ok(meta.clock));
+                let at = self.door.serving()?.node.view(|_, meta| Ok(meta.clock));
                 let at = at.map_err(|error| KeyError::new(&format!("ERR {error}")))?.0;
                 Ok(KeyAnswer::Int((at / 1_000) as i64))
             }
@@ -276,11 +276,8 @@ impl Session {
     }
 
     fn info(&self) -> String {
-        let started = self
-            .door
-            .dispatcher
-            .get()
-            .map_or(0, |dispatcher| dispatcher.node.status().up.as_secs());
+        let started =
+            self.door.services.get().map_or(0, |services| services.node.status().up.as_secs());
         format!(
             "# Server\r\nredis_version:{REDIS}\r\nredis_mode:standalone\r\narch_bits:64\r\n\
              uptime_in_seconds:{started}\r\njeton_version:{}\r\n\r\n\

@@ -79,7 +79,11 @@ async fn open(mut connection: Connection, door: Arc<Door>, others: mpsc::Sender<
 impl Session {
     /// Lets complete requests pass if the connection is within the limit, and otherwise replaces
     /// them by an error that ends it.
-    pub(super) fn admit(&self, requests: &mut Vec<Request>, error: &mut Option<KeyError>) {
+    pub(super) fn check_connection_limit(
+        &self,
+        requests: &mut Vec<Request>,
+        error: &mut Option<KeyError>,
+    ) {
         if !self.door.access.is_on() && !requests.is_empty() {
             self.admission.line.identify();
         }

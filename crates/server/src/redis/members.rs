@@ -68,7 +68,7 @@ impl Place {
 impl Session {
     /// This node, and the others that can take its place.
     fn places(&self) -> Result<(Place, Vec<Place>), KeyError> {
-        let status = self.door.dispatcher()?.node.status();
+        let status = self.door.serving()?.node.status();
         if !status.ready() {
             let words = "LOADING this node can't answer now: use another one";
             return Err(KeyError::new(words));
@@ -87,7 +87,7 @@ impl Session {
 
     /// How many other nodes have every acknowledged write on disk.
     pub(super) fn copies(&self) -> Result<usize, KeyError> {
-        let status = self.door.dispatcher()?.node.status();
+        let status = self.door.serving()?.node.status();
         Ok(status.members.iter().filter(|member| member.voter).count() / 2)
     }
 

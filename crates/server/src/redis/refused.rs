@@ -274,8 +274,8 @@ impl Session {
     fn note_refusal(&self, command: &'static str, name: &str) {
         let own = |library: &&&str| self.library.starts_with(**library);
         let library = LIBRARIES.iter().find(own).copied().unwrap_or("other");
-        if let Some(dispatcher) = self.door.dispatcher.get() {
-            dispatcher.metrics.redis.refuse(command, library);
+        if let Some(services) = self.door.services.get() {
+            services.metrics.redis.refuse(command, library);
         }
         let now = Instant::now();
         let mut logged = LAST_LOGGED.lock();

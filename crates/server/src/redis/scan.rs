@@ -84,7 +84,7 @@ impl Session {
         name: &str,
         args: &[Bytes],
     ) -> Result<KeyAnswer, KeyError> {
-        let _counted = self.enter_alone().await?;
+        let _permit = self.admit_alone(tenant, false).await?;
         let walk = self.door.walks.take(tenant, 1);
         let walk = matches!(name, "keys" | "dbsize").then(|| timeout(PATIENCE, walk));
         let _walk = OptionFuture::from(walk)

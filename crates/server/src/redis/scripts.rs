@@ -37,6 +37,7 @@ use super::pinned::{bytes_of, copies};
 use super::session::{PATIENCE, Session};
 use super::steps::propose;
 use super::{Door, error_of, refused};
+use crate::admission::Permit;
 use crate::failures::unreadable;
 use crate::state::reach;
 use batch::Batch;
@@ -84,8 +85,7 @@ struct Job {
     items: Vec<Item>,
     guards: Vec<KeyGuard>,
     departure: Departure,
-    /// The number by which callers take turns at the log.
-    caller: u64,
+    permit: Permit,
     /// It is refused if it has not begun by then.
     until: Instant,
 }
@@ -149,15 +149,15 @@ impl Session {
         let script = script?;
         let mut memory = self.door.pinned.claim(Some(tenant));
         memory.add(script.text.len() + bytes_of(&script.keys) + bytes_of(&script.args))?;
-        let counted = self.enter_alone().await?;
+        let permit = self.admit_alone(tenant, false).await?;
         let answers = loop {
             let items = vec![Item::Script(script.clone())];
-            match self.run_scripts(tenant, items, self.watched.absent(self.db)).await? {
+            match self.run_scripts(&permit, tenant, items, self.watched.absent(self.db)).await? {
                 Some(answers) => break answers,
                 None => self.watched.is_changed = true,
             }
         };
-        drop(counted);
+
         Ok(answers.into_iter().next().unwrap_or(KeyAnswer::Nil))
     }
 
@@ -224,18 +224,19 @@ impl Session {
     /// Runs a script or a transaction when its first key is free. `None`: a guard failed.
     pub(super) async fn run_scripts(
         &self,
+        permit: &Permit,
         tenant: &TenantId,
         items: Vec<Item>,
         guards: Vec<KeyGuard>,
     ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
-        let dispatcher = self.door.dispatcher()?;
+        let services = self.door.services()?;
         let key = items.iter().find_map(|item| match item {
             Item::Script(script) => script.keys.first().cloned(),
             _ => None,
         });
         let turn = (tenant.clone(), self.db, key.unwrap_or_default());
-        let (departure, caller) = (self.departure.clone(), dispatcher.asker(&self.caller).number);
-        let job = Job { items, guards, departure, caller, until: Instant::now() + SCRIPT_WAIT_MAX };
+        let (departure, permit) = (self.departure.clone(), permit.clone());
+        let job = Job { items, guards, departure, permit, until: Instant::now() + SCRIPT_WAIT_MAX };
         let (answers, answered) = oneshot::channel();
         let is_first = {
             let mut waiting = self.door.scripts.waiting.lock();
@@ -245,7 +246,7 @@ impl Session {
         };
         if is_first {
             // A task of its own: it also runs the scripts of others, whatever becomes of this one.
-            let (door, node) = (Arc::clone(&self.door), dispatcher.node.clone());
+            let (door, node) = (Arc::clone(&self.door), services.node.clone());
             tokio::spawn(KeyWorker { door, node, turn }.work_off());
         }
         answered
@@ -292,7 +293,10 @@ impl KeyWorker {
             all.remove(&self.turn);
             return None;
         }
-        Some(waiting.iter().take(TOGETHER_MAX).map(|(job, _)| Arc::clone(job)).collect())
+        // The permit of the first job proposes the entry. So a job for the audit log runs alone.
+        let together = waiting.iter().take_while(|(job, _)| !job.permit.is_audited()).count();
+        let jobs = waiting.iter().take(together.clamp(1, TOGETHER_MAX));
+        Some(jobs.map(|(job, _)| Arc::clone(job)).collect())
     }
 
     /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
@@ -311,7 +315,7 @@ impl KeyWorker {
                 self.on_thread(permit, now, Arc::clone(jobs)).await?;
             let mut memory = self.door.pinned.claim(Some(tenant));
             let written = match memory.add(answer_bytes) {
-                Ok(()) => self.write(now, guards, steps, first.caller).await,
+                Ok(()) => self.write(&first.permit, now, guards, steps).await,
                 Err(error) => Err(error),
             };
             let error = match written {
@@ -363,10 +367,10 @@ impl KeyWorker {
     /// Writes the steps of a batch, if it has any. Returns whether its guards have held.
     async fn write(
         &self,
+        permit: &Permit,
         now: UnixMs,
         guards: Vec<KeyGuard>,
         steps: Vec<KeyCommand>,
-        caller: u64,
     ) -> Result<bool, KeyError> {
         let (tenant, db, _) = &self.turn;
         if steps.is_empty() {
@@ -378,7 +382,7 @@ impl KeyWorker {
         }
         let (count, owners) = (steps.len(), self.door.subjects.of(&steps));
         let run = RunKeys { db: *db, guards, steps, whole: true, owners };
-        match propose(&self.node, tenant, run, caller).await? {
+        match propose(permit, &self.node, tenant, run).await? {
             Some(ran) if ran.len() < count => Err(KeyError::TooMuch),
             ran => Ok(ran.is_some()),
         }

@@ -23,12 +23,13 @@ use super::steps::Group;
 use super::transaction::{Queue, Watched};
 use super::{Door, error_of, refused};
 use crate::access::Caller;
+use crate::admission::Action;
 use crate::connection_limit::Admission;
 use crate::connections::Connection;
 use crate::state::{look, reach};
 
 /// The method whose permission all commands need.
-const METHOD: &str = "/redis";
+pub(super) const METHOD: &str = "/redis";
 /// The tenant of clients that name none.
 const TENANT: &str = "default";
 /// How long a command may take.
@@ -189,9 +190,9 @@ impl Session {
                     _ => return,
                 }
             }
-            self.admit(&mut taken, &mut broken);
+            self.check_connection_limit(&mut taken, &mut broken);
             // Until the answers are sent, a stopping node waits for them.
-            let _begun = self.door.dispatcher.get().map(|it| it.begin(taken.len()));
+            let _begun = self.door.services.get().map(|it| it.begin(taken.len()));
             let mut answered = self.answer(taken, &mut arrived, &mut out).await;
             if let Some(error) = broken {
                 answered = answered.and(self.reply(&mut out, error.into()).await);
@@ -216,7 +217,7 @@ impl Session {
         arrived: &mut BytesMut,
         out: &mut Output,
     ) -> io::Result<()> {
-        let (mut group, mut is_known) = (Group::default(), self.tenant.is_some());
+        let mut group = Group::default();
         for request in requests {
             let words = match request {
                 Request::Words(words) => words,
@@ -233,17 +234,7 @@ impl Session {
             if let Some(spoken) = Spoken::find(&name) {
                 match &mut self.queue {
                     Some(queue) => group.answer(queue.push(spoken, &words)),
-                    None => {
-                        if !std::mem::replace(&mut is_known, true) {
-                            // Limits count by tenant. If it is refused, so is the group.
-                            let _ = self.space().await;
-                        }
-                        let parsed = spoken.parse(&words[1..], random());
-                        self.add(&mut group, spoken, parsed, &words);
-                        if group.is_full() {
-                            self.run_group(&mut group, out).await?;
-                        }
-                    }
+                    None => self.add(&mut group, spoken, &words, out).await?,
                 }
                 continue;
             }
@@ -256,8 +247,6 @@ impl Session {
             if self.ends {
                 return Ok(());
             }
-            // It may have logged in, or out.
-            is_known = self.tenant.is_some();
         }
         self.run_group(&mut group, out).await
     }
@@ -300,7 +289,7 @@ impl Session {
         let begun = Instant::now();
         let answered = match self.connecting(name, args).await {
             Some(answered) => answered,
-            None => match self.space().await {
+            None => match self.authorize().await {
                 Err(error) => {
                     if name == "exec" {
                         // Otherwise all that follows would be queued, too.
@@ -338,8 +327,8 @@ impl Session {
 
     /// Counts a command that was answered.
     pub(super) fn count(&self, name: &'static str, begun: Instant) {
-        if let Some(dispatcher) = self.door.dispatcher.get() {
-            dispatcher.metrics.redis.count(name, begun.elapsed());
+        if let Some(services) = self.door.services.get() {
+            services.metrics.redis.count(name, begun.elapsed());
         }
     }
 
@@ -348,19 +337,21 @@ impl Session {
         self.tenant.as_ref()
     }
 
-    /// The tenant whose keys the client uses, if it may.
-    pub(super) async fn space(&mut self) -> Result<TenantId, KeyError> {
-        let until = Instant::now() + PATIENCE;
-        self.door.dispatcher()?;
-        let Some(tenant) = self.tenant.clone() else {
-            if self.door.access.is_on() && self.caller.is_nobody() {
-                return Err(KeyError::new("NOAUTH Authentication required."));
-            }
+    /// Admits a command that counts towards no limit, and returns the tenant whose keys the client
+    /// uses. This looks up the client's identity again, and logs it in if it needs no password.
+    pub(super) async fn authorize(&mut self) -> Result<TenantId, KeyError> {
+        let (door, until) = (Arc::clone(&self.door), Instant::now() + PATIENCE);
+        if self.tenant.is_none() && !(door.access.is_on() && self.caller.is_nobody()) {
             // A client certificate is enough; without access control, so is nothing.
             return self.log_in(b"", b"").await;
-        };
-        let allowed = self.door.access.allow(METHOD, &self.caller, Some(&tenant), until).await;
-        allowed.map(|()| tenant).map_err(|failure| error_of(&failure))
+        }
+        let (admission, action) = (&door.services()?.admission, Action::method(METHOD));
+        let admitted = admission.admit_after_catch_up(&self.caller, self.tenant(), action, until);
+        match (admitted.await, &self.tenant) {
+            (Ok(_), Some(tenant)) => Ok(tenant.clone()),
+            (Err(failure), Some(_)) => Err(error_of(&failure)),
+            (_, None) => Err(KeyError::new("NOAUTH Authentication required.")),
+        }
     }
 
     /// Logs the client in. The password is an API key, and the user a tenant.
@@ -370,7 +361,7 @@ impl Session {
         password: &[u8],
     ) -> Result<TenantId, KeyError> {
         let until = Instant::now() + PATIENCE;
-        let node = self.door.dispatcher()?.node.clone();
+        let node = self.door.serving()?.node.clone();
         let access = &self.door.access;
         let named = std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
         let named = named.filter(|named| named.as_str() != TENANT);
@@ -392,8 +383,9 @@ impl Session {
             return Ok(tenant);
         }
         let caller = Arc::new(Caller::with_key(password, &self.admission.line));
-        let allowed = access.allow(METHOD, &caller, named.as_ref(), until).await;
-        allowed.map_err(|failure| error_of(&failure))?;
+        let (admission, action) = (&self.door.services()?.admission, Action::method(METHOD));
+        let admitted = admission.admit_after_catch_up(&caller, named.as_ref(), action, until).await;
+        admitted.map_err(|failure| error_of(&failure))?;
         let tenant = match named {
             Some(named) => named,
             None => {

@@ -1,7 +1,6 @@
 //! Runs commands on keys: as one linearizable read if all of them only read, or else as one entry.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,18 +10,17 @@ use jeton_core::error::Error;
 use jeton_core::ids::{DurationMs, RequestId, TenantId, UnixMs};
 use jeton_core::keyspace;
 use jeton_core::reply::{Done, KeyAnswer, KeyError, Reply};
-use jeton_raft::{Consistency, Node, ProposeError, ReplySink};
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use jeton_raft::{Consistency, Node, ProposeError};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::session::{METHOD, random};
 use super::session::{Output, PATIENCE, Session};
 use super::{error_of, refused};
-use crate::audit::{Deed, Outcome};
+use crate::admission::{Action, Counting, Denial, Permit};
 use crate::failures::{self, unreadable};
-use crate::limits::CountedOperation;
 use crate::reads::pacing::{MeteredRows, PacedReads};
 use crate::state::reach;
+use futures::future::OptionFuture;
 
 /// Commands that run together.
 const STEPS_MAX: usize = 1_000;
@@ -40,8 +38,10 @@ pub(super) struct Group {
     names: Vec<&'static str>,
     writes: bool,
     bytes: usize,
-    /// The steps count as in flight until the group is dropped.
-    counted: Vec<Arc<CountedOperation>>,
+    /// The result of checking the client's login, which is done once for a group.
+    tenant: Option<Result<TenantId, KeyError>>,
+    /// One for each step. They count as in flight until the group is dropped.
+    permits: Vec<Permit>,
     /// When the refusals of limits may be sent.
     held_until: Option<Instant>,
 }
@@ -58,51 +58,81 @@ impl Group {
 }
 
 impl Session {
-    /// Adds a command on keys, unless the client has reached one of its limits.
-    pub(super) fn add(
-        &self,
+    /// Adds a command on keys, if it is admitted. Runs the group when it is full.
+    pub(super) async fn add(
+        &mut self,
         group: &mut Group,
         spoken: &'static Spoken,
-        parsed: Result<KeyCommand, KeyError>,
         words: &[Bytes],
-    ) {
-        let step = match parsed {
+        out: &mut Output,
+    ) -> io::Result<()> {
+        let step = match spoken.parse(&words[1..], random()) {
             Ok(step) => step,
-            Err(error) => return group.answer(error),
+            Err(error) => {
+                group.answer(error);
+                return Ok(());
+            }
+        };
+        // A flush is an entry of its own, so that its line in the audit log has its outcome.
+        let flushes = step.flushes();
+        if flushes {
+            self.run_group(group, out).await?;
+        }
+        let tenant = match &mut group.tenant {
+            Some(tenant) => tenant,
+            unchecked => unchecked.insert(self.authorize().await),
         };
         let deletes = matches!(spoken.name, "del" | "unlink");
-        match self.enter(deletes) {
-            Ok(counted) => group.counted.extend(counted),
+        let counting = if deletes { Counting::AsRevocation } else { Counting::Always };
+        let admitted = match tenant {
+            Ok(tenant) => self.admit(tenant, counting, flushes),
+            Err(error) => Err((error.clone(), None)),
+        };
+        match admitted {
+            Ok(permit) => {
+                group.writes |= spoken.writes;
+                group.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
+                group.answers.push(None);
+                group.names.push(spoken.name);
+                group.steps.push(step);
+                group.permits.push(permit);
+            }
             Err((error, until)) => {
-                group.held_until = group.held_until.max(Some(until));
-                return group.answer(error);
+                group.held_until = group.held_until.max(until);
+                group.answer(error);
             }
         }
-        group.writes |= spoken.writes;
-        group.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
-        group.answers.push(None);
-        group.names.push(spoken.name);
-        group.steps.push(step);
+        if flushes || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
     }
 
-    /// Counts an operation towards the limits of the caller and its tenant.
-    pub(super) fn enter(
+    /// Admits a command of an authorized client. A refusal may name a time before which it is not
+    /// sent.
+    fn admit(
         &self,
-        revokes: bool,
-    ) -> Result<Option<Arc<CountedOperation>>, (KeyError, Instant)> {
-        let (Some(dispatcher), Some(tenant)) = (self.door.dispatcher.get(), self.tenant()) else {
-            return Ok(None);
-        };
-        let entered = dispatcher.enter(&self.caller, tenant.as_str(), revokes);
-        entered.map_err(|held| (error_of(&held.failure), held.until))
+        tenant: &TenantId,
+        counting: Counting,
+        flushes: bool,
+    ) -> Result<Permit, (KeyError, Option<Instant>)> {
+        let admission = &self.door.services().map_err(|error| (error, None))?.admission;
+        let action = Action::method(METHOD).counted(counting);
+        let action = action.audited_as(flushes.then_some("FlushKeys"));
+        let requester = admission.requester(&self.caller);
+        admission.admit(&requester, Some(tenant.as_str()), action).map_err(|denial| match *denial {
+            Denial::Limited(failure, until) => (error_of(&failure), Some(until)),
+            Denial::Forbidden(failure) | Denial::Unavailable(failure) => (error_of(&failure), None),
+        })
     }
 
-    /// The same for a command that runs alone.
-    pub(super) async fn enter_alone(&self) -> Result<Option<Arc<CountedOperation>>, KeyError> {
-        match self.enter(false) {
-            Ok(counted) => Ok(counted),
+    /// The same for a script, a transaction or a scan, each of which counts as one operation.
+    pub(super) async fn admit_alone(
+        &self,
+        tenant: &TenantId,
+        flushes: bool,
+    ) -> Result<Permit, KeyError> {
+        match self.admit(tenant, Counting::Always, flushes) {
+            Ok(permit) => Ok(permit),
             Err((error, until)) => {
-                sleep_until(until).await;
+                OptionFuture::from(until.map(sleep_until)).await;
                 Err(error)
             }
         }
@@ -114,18 +144,17 @@ impl Session {
         group: &mut Group,
         out: &mut Output,
     ) -> io::Result<()> {
-        let Group { answers, mut steps, names, writes, counted, held_until, .. } =
+        let Group { answers, mut steps, names, writes, tenant, permits, held_until, .. } =
             std::mem::take(group);
         let begun = Instant::now();
         if let Some(until) = held_until {
             sleep_until(until).await;
         }
         let mut answers = answers.into_iter().peekable();
-        while !steps.is_empty() {
-            let ran = match self.space().await {
-                Ok(tenant) => self.run_steps(&tenant, &steps, writes).await,
-                Err(error) => Err(error),
-            };
+        while let (Some(Ok(tenant)), Some(permit), false) =
+            (&tenant, permits.first(), steps.is_empty())
+        {
+            let ran = self.run_steps(permit, tenant, &steps, writes).await;
             let ran = match ran {
                 // Not even the first answer fits.
                 Ok(ran) if ran.is_empty() => vec![KeyError::TooMuch.into()],
@@ -148,7 +177,7 @@ impl Session {
         for known in answers.flatten() {
             self.reply(out, known).await?;
         }
-        drop(counted);
+        drop(permits);
         names.into_iter().for_each(|name| self.count(name, begun));
         Ok(())
     }
@@ -171,6 +200,7 @@ impl Session {
     /// Runs the first commands, as many as there is room for their answers.
     async fn run_steps(
         &mut self,
+        permit: &Permit,
         tenant: &TenantId,
         steps: &[KeyCommand],
         writes: bool,
@@ -184,8 +214,8 @@ impl Session {
                 owners: self.door.subjects.of(steps),
             };
             let ran = match writes {
-                true => self.write(tenant, run).await?,
-                false => self.read(tenant, run).await?,
+                true => self.write(permit, tenant, run).await?,
+                false => self.read(permit, tenant, run).await?,
             };
             match ran {
                 Some(ran) => return Ok(ran),
@@ -197,13 +227,14 @@ impl Session {
     /// Reads keys. `None`: a guard failed.
     pub(super) async fn read(
         &self,
+        permit: &Permit,
         tenant: &TenantId,
         run: RunKeys,
     ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
-        let node = &self.door.dispatcher()?.node;
+        let node = &self.door.services()?.node;
         if node.lags() {
             // The state machine answers with newer rows than this node has.
-            return self.write(tenant, run).await;
+            return self.write(permit, tenant, run).await;
         }
         let (keys, space) = (self.key_reader(tenant, "redis").await?, (tenant, run.db));
         let look =
@@ -222,36 +253,22 @@ impl Session {
         tenant: &'a TenantId,
         kind: &'static str,
     ) -> Result<KeyReader<'a>, KeyError> {
-        let dispatcher = self.door.dispatcher()?;
-        let (node, pacer) = (&dispatcher.node, &dispatcher.reader.pacer);
+        let services = self.door.services()?;
+        let (node, pacer) = (&services.node, &services.read_pacer);
         let point = reach(node, Consistency::Linearizable, Instant::now() + PATIENCE).await;
         let now = point.map_err(|failure| error_of(&failure))?.now;
-        let caller = dispatcher.asker(&self.caller).number;
+        let caller = services.admission.requester(&self.caller).number();
         Ok(KeyReader { reads: PacedReads { pacer, node, tenant, caller, kind }, now })
     }
 
     /// Runs commands as one entry. `None`: a guard failed.
     pub(super) async fn write(
         &self,
+        permit: &Permit,
         tenant: &TenantId,
         run: RunKeys,
     ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
-        let dispatcher = self.door.dispatcher()?;
-        let flushes = run.steps.iter().any(KeyCommand::flushes);
-        let caller = dispatcher.asker(&self.caller).number;
-        let ran = propose(&dispatcher.node, tenant, run, caller).await;
-        if flushes {
-            self.note_flush(tenant, matches!(ran, Ok(Some(_))));
-        }
-        ran
-    }
-
-    /// Writes into the audit log that all keys of a database were deleted.
-    pub(super) fn note_flush(&self, tenant: &TenantId, is_done: bool) {
-        let actor = self.door.access.actor(&self.caller);
-        let outcome = if is_done { Outcome::Success } else { Outcome::Unknown };
-        let deed = Deed::new(&actor, "FlushKeys", outcome);
-        self.door.access.audit.note(&Deed { tenant: Some(tenant.as_str()), ..deed });
+        propose(permit, &self.door.services()?.node, tenant, run).await
     }
 }
 
@@ -278,25 +295,20 @@ impl KeyReader<'_> {
 
 /// Proposes a command until it was answered. It takes effect at most once.
 pub(super) async fn propose(
+    permit: &Permit,
     node: &Node,
     tenant: &TenantId,
     run: RunKeys,
-    caller: u64,
 ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
-    let (begun, mut id) = (Instant::now(), [0; 16]);
-    getrandom::fill(&mut id).map_err(|error| KeyError::new(&format!("ERR {error}")))?;
+    let (begun, id) = (Instant::now(), crate::random::random().map_err(|why| error_of(&why))?);
     let (until, operation) = (begun + PATIENCE, Operation::RunKeys(Box::new(run)));
     loop {
         let request = Some(RequestName { id: RequestId(id), age: DurationMs(0) });
         let (tenant_id, operation) = (Some(tenant.clone()), operation.clone());
         let command = Command { tenant: tenant_id, request, operation };
-        let (sender, answer) = oneshot::channel();
-        let sink = Arc::new(Answer { sender: Mutex::new(Some(sender)), caller });
-        node.submit(command, begun, until, 0, sink);
-        let error = match answer.await {
-            Ok(Ok(reply)) => return answers(tenant, reply),
-            Ok(Err(error)) => error,
-            Err(_) => ProposeError::Unknown { why: "the node stopped" },
+        let error = match permit.propose_since(node, command, begun, until).await {
+            Ok(reply) => return answers(tenant, reply),
+            Err(error) => error,
         };
         // There is no leader for a moment, or a new cluster has not agreed on its level yet.
         let soon =
@@ -313,24 +325,5 @@ fn answers(tenant: &TenantId, reply: Reply) -> Result<Option<Vec<KeyAnswer>>, Ke
         Ok(Done::KeysRan(ran)) => Ok(ran.answers),
         Ok(other) => Err(KeyError::new(&format!("ERR the node answered {other:?}"))),
         Err(refusal) => Err(refused::by_state(tenant, &refusal)),
-    }
-}
-
-/// Receives the answer to one command. Callers take turns by their number.
-struct Answer {
-    sender: Mutex<Option<oneshot::Sender<Result<Reply, ProposeError>>>>,
-    caller: u64,
-}
-
-impl ReplySink for Answer {
-    fn reply(&self, _: u64, result: Result<Reply, ProposeError>) {
-        if let Some(sender) = self.sender.lock().take() {
-            // The client may have gone.
-            let _ = sender.send(result);
-        }
-    }
-
-    fn caller(&self) -> u64 {
-        self.caller
     }
 }

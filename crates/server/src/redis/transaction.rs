@@ -14,6 +14,7 @@ use jeton_wire::resp::REQUEST_BYTES_MAX;
 use super::pinned::{Claim, bytes_of, copies};
 use super::scripts::{Item, Script};
 use super::session::{Session, random};
+use crate::admission::Permit;
 
 /// Commands of a transaction.
 const MULTI_COMMANDS_MAX: usize = 10_000;
@@ -158,25 +159,18 @@ impl Session {
             )));
         }
         let guards = watched.keys.into_iter().map(|(_, guard)| guard).collect();
-        // It counts as one operation.
-        let counted = self.enter_alone().await?;
+        let flushes = queue.items.iter().filter_map(Item::step).any(KeyCommand::flushes);
+        let permit = self.admit_alone(tenant, flushes).await?;
         let answers = match queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
-            true => {
-                let flushes = queue.items.iter().filter_map(Item::step).any(KeyCommand::flushes);
-                let ran = self.run_scripts(tenant, queue.items, guards).await;
-                if flushes {
-                    self.note_flush(tenant, matches!(ran, Ok(Some(_))));
-                }
-                ran?
-            }
-            false => self.run_queue(tenant, queue, guards).await?,
+            true => self.run_scripts(&permit, tenant, queue.items, guards).await?,
+            false => self.run_queue(&permit, tenant, queue, guards).await?,
         };
-        drop(counted);
         Ok(answers.map_or(KeyAnswer::NilList, KeyAnswer::List))
     }
 
     async fn run_queue(
         &mut self,
+        permit: &Permit,
         tenant: &TenantId,
         queue: Queue,
         guards: Vec<KeyGuard>,
@@ -186,8 +180,8 @@ impl Session {
         let run = RunKeys { db: self.db, guards, steps, whole: true, owners };
         let writes = queue.items.iter().any(|it| matches!(it, Item::Step { writes: true, .. }));
         let ran = match writes {
-            true => self.write(tenant, run).await?,
-            false => self.read(tenant, run).await?,
+            true => self.write(permit, tenant, run).await?,
+            false => self.read(permit, tenant, run).await?,
         };
         let Some(ran) = ran else { return Ok(None) };
         if ran.len() < count {

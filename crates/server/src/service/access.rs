@@ -9,7 +9,6 @@ use jeton_wire::identity::AskedKey;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, identity as wire, refusal};
 
-use super::maintain::change;
 use super::methods::{Answer, Call, Methods};
 use crate::access::leader;
 use crate::state::look;
@@ -29,13 +28,13 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> Answer<pb::SetIdent
     }
     let keys = before.map(|kept| kept.identity.keys).unwrap_or_default();
     let identity = Identity {
-        keys: merged(&call.dispatcher.node, "identity.keys", &keys, &asked.keys)?,
+        keys: merged(&call.services.node, "identity.keys", &keys, &asked.keys)?,
         certificates: asked.certificates,
         grants: asked.grants,
     };
     let set = SetIdentity { name: asked.name.clone(), identity: Some(identity.clone()), version };
     let set = Operation::SetIdentity(Box::new(set));
-    let version = change(&call.dispatcher, set, call.until).await?;
+    let version = call.change(set).await?;
     let identity = wire::to_pb(&asked.name, &KeptIdentity { identity, version });
     Ok(pb::SetIdentityResponse { identity: Some(identity) })
 }
@@ -45,7 +44,7 @@ async fn remove_identity(
 ) -> Answer<pb::RemoveIdentityResponse> {
     let name = wire::name("name", &call.asked.name)?;
     let set = SetIdentity { name, identity: None, version: call.asked.version };
-    change(&call.dispatcher, Operation::SetIdentity(Box::new(set)), call.until).await?;
+    call.change(Operation::SetIdentity(Box::new(set))).await?;
     Ok(pb::RemoveIdentityResponse {})
 }
 
@@ -61,7 +60,7 @@ async fn list_identities(
 }
 
 async fn who_am_i(call: Call<pb::WhoAmIRequest>) -> Answer<pb::WhoAmIResponse> {
-    Ok(leader::response(call.dispatcher.access.who(&call.caller)?))
+    Ok(leader::response(call.services.access.who(&call.caller)?))
 }
 
 /// The API keys of a changed identity or client: those that are kept, and new ones with the next

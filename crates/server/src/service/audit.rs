@@ -126,7 +126,7 @@ fn send(
 async fn read_audit_log(
     call: Call<pb::ReadAuditLogRequest>,
 ) -> Answer<Parts<pb::ReadAuditLogResponse>> {
-    let audit = &call.dispatcher.access.audit;
+    let audit = &call.services.access.audit;
     let Some((file, key)) = audit.file().map(Path::to_owned).zip(audit.key()) else {
         let words = "this node keeps no audit log: set audit_log";
         return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));

@@ -28,13 +28,13 @@ async fn create_backup(
     call: Call<pb::CreateBackupRequest>,
 ) -> Answer<Parts<pb::CreateBackupResponse>> {
     let deadline = Instant::now() + BARRIER_TIME;
-    let at = catch_up(&call.dispatcher.node, deadline).await?;
-    let backup = call.dispatcher.node.backup(call.asked.encrypt).await;
+    let at = catch_up(&call.services.node, deadline).await?;
+    let backup = call.services.node.backup(call.asked.encrypt).await;
     let backup = backup.map_err(|source| failed(&source))?;
     let (total_bytes, position) = (backup.bytes, backup.header.meta.position.0);
     info!(position, bytes = total_bytes, "sending a backup");
     let pieces = ReceiverStream::new(backup.stream().map_err(|source| failed(&source))?);
-    let (metrics, mut sent_bytes) = (Arc::clone(&call.dispatcher.metrics), 0);
+    let (metrics, mut sent_bytes) = (Arc::clone(&call.services.metrics), 0);
     let parts = pieces.map(move |piece| match piece {
         Ok(data) => {
             sent_bytes += data.len() as u64;

@@ -18,33 +18,37 @@ use tonic::Code;
 use tracing::error;
 
 use super::methods::{Answer, Call, Methods};
-use crate::config::address_problem;
-use crate::dispatcher::Dispatcher;
+use crate::address::address_problem;
 use crate::failures::{of_members, unexecuted};
+use crate::memory;
+use crate::services::Services;
 use crate::state::look;
-use crate::{health, logging, memory};
 
 /// How often a learner that is catching up is checked.
 const PROMOTE_EVERY: Duration = Duration::from_millis(100);
 /// Time that is reserved for the answer if a learner has not caught up by the deadline.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
 
-pub(crate) fn methods(table: Methods) -> Methods {
+/// `recent_log` returns the newest lines of the log of this process.
+pub(crate) fn methods(table: Methods, recent_log: fn() -> String) -> Methods {
     let table = table.method(get_status).method(init_cluster).method(add_member);
     let table = table.method(promote_member).method(remove_member).method(transfer_leader);
-    table.method(set_clock_back).method(checkpoint).method(get_diagnostics)
+    table
+        .method(set_clock_back)
+        .method(checkpoint)
+        .method(move |call| get_diagnostics(call, recent_log))
 }
 
 async fn get_status(call: Call<pb::GetStatusRequest>) -> Answer<pb::GetStatusResponse> {
-    let status = health::look(&call.dispatcher);
-    let clock = look(&call.dispatcher.node, |_, meta| Ok(meta.clock))?;
+    let status = call.services.status();
+    let clock = look(&call.services.node, |_, meta| Ok(meta.clock))?;
     let why_not_ready = status.why_not_ready().map(ToString::to_string);
     let digests = status.digests.iter().map(|(position, digest)| pb::PositionDigest {
         position: position.0,
         digest: digest.to_string(),
     });
     let (base_index, base_bytes) = status.base.unwrap_or_default();
-    let protection = call.dispatcher.metrics.protection.get();
+    let protection = call.services.metrics.protection.get();
     let unprotected = protection.map(|it| it.missing.as_slice()).unwrap_or_default();
     Ok(pb::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&status.cluster.0),
@@ -69,7 +73,7 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> Answer<pb::GetStatusRes
         ready: why_not_ready.is_none(),
         why_not_ready: why_not_ready.unwrap_or_default(),
         version: release::name().to_owned(),
-        started_at_unix_ms: call.dispatcher.metrics.started.0,
+        started_at_unix_ms: call.services.metrics.started.0,
         clock_unix_ms: clock.0,
         clock_skew_ms: status.clock_skew_ms,
         state: pb::NodeState::Running.into(),
@@ -84,13 +88,14 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> Answer<pb::GetStatusRes
 
 async fn get_diagnostics(
     call: Call<pb::GetDiagnosticsRequest>,
+    recent_log: fn() -> String,
 ) -> Answer<pb::GetDiagnosticsResponse> {
-    let metrics = &call.dispatcher.metrics;
+    let metrics = &call.services.metrics;
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
     Ok(pb::GetDiagnosticsResponse {
         settings: metrics.settings.get().cloned().unwrap_or_default(),
-        metrics: metrics.page(&health::look(&call.dispatcher), false),
-        log: logging::newest(),
+        metrics: metrics.page(&call.services.status(), false),
+        log: recent_log(),
         machine: format!(
             "{} {}, {processors} processors, {} MiB of memory for the state by default\n",
             std::env::consts::OS,
@@ -102,8 +107,8 @@ async fn get_diagnostics(
 
 async fn init_cluster(call: Call<pb::InitClusterRequest>) -> Answer<pb::InitClusterResponse> {
     // A running node belongs to a cluster, which it formed or joined at its start.
-    let cluster = call.dispatcher.node.cluster();
-    if call.dispatcher.node.status().members.is_empty() {
+    let cluster = call.services.node.cluster();
+    if call.services.node.status().members.is_empty() {
         let words = format!(
             "this node belongs to cluster {cluster}, which is not formed yet: continue at the node \
              where you started it, or empty this node's data directory and start it again"
@@ -119,7 +124,7 @@ async fn add_member(call: Call<pb::AddMemberRequest>) -> Answer<pb::AddMemberRes
         return Err(Violation::new("peer_address", problem).into());
     }
     let member = Member { peer_addr: call.asked.peer_address.clone(), ..Member::default() };
-    let node = &call.dispatcher.node;
+    let node = &call.services.node;
     let added = match call.asked.voter {
         true => node.add_voter(member, call.until).await,
         false => node.add_learner(member, call.until).await,
@@ -134,7 +139,7 @@ async fn add_member(call: Call<pb::AddMemberRequest>) -> Answer<pb::AddMemberRes
 /// Promotes a learner as soon as it has caught up.
 async fn promote_when_caught_up(call: &Call<impl Asks>, node: u64) -> Result<(), Failure> {
     loop {
-        match call.dispatcher.node.promote(node, call.until).await {
+        match call.services.node.promote(node, call.until).await {
             Ok(()) => return Ok(()),
             Err(MembersError::Lagging { .. } | MembersError::InProgress)
                 if Instant::now() + PROMOTE_EVERY + ANSWER_TIME < call.until =>
@@ -147,13 +152,13 @@ async fn promote_when_caught_up(call: &Call<impl Asks>, node: u64) -> Result<(),
 }
 
 async fn promote_member(call: Call<pb::PromoteMemberRequest>) -> Answer<pb::PromoteMemberResponse> {
-    let (node, member) = (&call.dispatcher.node, named(call.asked.node_id)?);
+    let (node, member) = (&call.services.node, named(call.asked.node_id)?);
     node.promote(member, call.until).await.map_err(of_members)?;
     Ok(pb::PromoteMemberResponse {})
 }
 
 async fn remove_member(call: Call<pb::RemoveMemberRequest>) -> Answer<pb::RemoveMemberResponse> {
-    let (node, member) = (&call.dispatcher.node, named(call.asked.node_id)?);
+    let (node, member) = (&call.services.node, named(call.asked.node_id)?);
     node.remove(member, call.until).await.map_err(of_members)?;
     Ok(pb::RemoveMemberResponse {})
 }
@@ -161,7 +166,7 @@ async fn remove_member(call: Call<pb::RemoveMemberRequest>) -> Answer<pb::Remove
 async fn transfer_leader(
     call: Call<pb::TransferLeaderRequest>,
 ) -> Answer<pb::TransferLeaderResponse> {
-    let node = &call.dispatcher.node;
+    let node = &call.services.node;
     let heir = if call.asked.node_id == 0 { node.heir().await } else { Ok(call.asked.node_id) };
     let leader_id = heir.map_err(of_members)?;
     node.transfer_leader(leader_id, call.until).await.map_err(of_members)?;
@@ -169,14 +174,14 @@ async fn transfer_leader(
 }
 
 async fn set_clock_back(call: Call<pb::SetClockBackRequest>) -> Answer<pb::SetClockBackResponse> {
-    let by = call.dispatcher.node.set_clock_back(call.until).await.map_err(of_members)?;
+    let by = call.services.node.set_clock_back(call.until).await.map_err(of_members)?;
     Ok(pb::SetClockBackResponse { by_ms: by.0 })
 }
 
 /// A checkpoint continues after the deadline, since a retry would start it anew. The deadline is
 /// still required, so that no caller waits for ever.
 async fn checkpoint(call: Call<pb::CheckpointRequest>) -> Answer<pb::CheckpointResponse> {
-    let node = &call.dispatcher.node;
+    let node = &call.services.node;
     let made = if call.asked.base { node.rebase().await } else { node.checkpoint().await };
     made.map_err(|source| {
         error!(error = %source, "the requested checkpoint failed");
@@ -219,9 +224,9 @@ fn problem(problem: &Problem) -> pb::Problem {
 }
 
 /// What this node reports about itself: new columns of `cluster status`. Every node shows them.
-pub(super) fn report(dispatcher: &Dispatcher, status: &Status) -> pb::MemberReport {
+pub(crate) fn report(services: &Services, status: &Status) -> pb::MemberReport {
     let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-    let backup = dispatcher.metrics.backup_ms.load(Ordering::Relaxed);
+    let backup = services.metrics.backup_ms.load(Ordering::Relaxed);
     pb::MemberReport {
         up_ms: Some(status.up.as_millis() as u64),
         cpu_ms: Some(cpu.as_millis() as u64),

@@ -17,23 +17,26 @@ use tonic::codegen::http::uri::PathAndQuery;
 use super::{cluster, logins, unary};
 use crate::access::{Caller, leader};
 use crate::dispatcher::Dispatcher;
-use crate::http::Port;
+use crate::port::Port;
 use crate::reads::relayed;
 use crate::relay;
+use crate::signals::Transmitter;
+use std::sync::Arc;
 
 /// See the module. The references are weak, since the node owns this, and both own the node.
 pub(crate) struct ForOthers {
     pub(crate) dispatcher: Weak<Dispatcher>,
+    pub(crate) transmitter: Weak<Transmitter>,
     pub(crate) port: Weak<OnceLock<Port>>,
 }
 
 impl AnswersOthers for ForOthers {
     fn report(&self, status: &Status) -> Bytes {
-        let dispatcher = self.dispatcher.upgrade();
-        let report = dispatcher.map(|it| {
-            let mut report = cluster::report(&it, status).encode_to_vec();
+        let parts = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
+        let report = parts.map(|(dispatcher, transmitter)| {
+            let mut report = cluster::report(dispatcher.services(), status).encode_to_vec();
             // Protobuf reads both as one message, of which each reader takes its own fields.
-            report.extend(it.refusals.report().encode_to_vec());
+            report.extend(transmitter.report());
             report
         });
         report.unwrap_or_default().into()
@@ -45,14 +48,17 @@ impl AnswersOthers for ForOthers {
             let dispatcher = dispatcher?;
             let mut called = Extensions::new();
             // No identity's limits count the call here. Those of its tenant do.
-            called.insert(Caller::own("", &Caller::default(), false));
+            called.insert(Arc::new(Caller::relay()));
             if let Some((path, message)) = relay::called(&read) {
                 if path == WhoAmIRequest::PATH {
-                    let known = leader::answer(&dispatcher.access, message, deadline).await;
+                    let known =
+                        leader::answer(&dispatcher.services().access, message, deadline).await;
                     return Some(relay::answered(known));
                 }
                 if path == GetLoginHistoryRequest::PATH {
-                    return Some(relay::answered(logins::part(&dispatcher, message).await));
+                    return Some(relay::answered(
+                        logins::part(dispatcher.services(), message).await,
+                    ));
                 }
                 // Called without the audit log, which contains only calls of this node's callers.
                 let service = port?.get()?.grpc.service(path)?.on_behalf_of(&called);

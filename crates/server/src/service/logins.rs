@@ -16,9 +16,9 @@ use prost::Message as _;
 use tokio::time::{Instant, timeout};
 
 use super::methods::{Answer, Call};
-use crate::dispatcher::Dispatcher;
 use crate::failures::unreadable;
 use crate::history::EVENTS_MAX;
+use crate::services::Services;
 use crate::{audit, relay, state};
 
 /// How long the other members may take.
@@ -27,9 +27,9 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(super) async fn get_login_history(
     call: Call<v1::GetLoginHistoryRequest>,
 ) -> Answer<v1::GetLoginHistoryResponse> {
-    let tenant = call.allow(&call.asked.tenant).await?;
+    let tenant = check::tenant(&call.asked.tenant)?;
     let whose = check::required("whose", call.asked.whose.clone())?;
-    let node = &call.dispatcher.node;
+    let node = &call.services.node;
     let now = state::catch_up(node, call.until).await?;
     // A login whose row is gone has no subject any more, by which its history could be found.
     let known = |family: FamilyId| {
@@ -43,7 +43,7 @@ pub(super) async fn get_login_history(
     let subject = match &whose {
         Whose::Reuses(_) => {
             let subject = subject_of(&whose)?;
-            let mut all = of_all(&call.dispatcher, &tenant, subject, call.until).await;
+            let mut all = of_all(&call.services, &tenant, subject, call.until).await;
             all.events.drain(..all.events.len().saturating_sub(EVENTS_MAX));
             return Ok(all);
         }
@@ -56,7 +56,7 @@ pub(super) async fn get_login_history(
         }
     };
     let Some(subject) = subject else { return Ok(v1::GetLoginHistoryResponse::default()) };
-    let mut all = of_all(&call.dispatcher, &tenant, Some(subject), call.until).await;
+    let mut all = of_all(&call.services, &tenant, Some(subject), call.until).await;
     all.events.retain(|event| match &whose {
         Whose::Subject(_) | Whose::Reuses(_) => true,
         Whose::FamilyId(family) => event.family_id == *family,
@@ -89,14 +89,15 @@ fn subject_of(whose: &Whose) -> Result<Option<SubjectId>, Failure> {
 
 /// The events of a subject as exported rows: JSON objects.
 pub(super) async fn exported(
-    dispatcher: &Dispatcher,
+    services: &Services,
     tenant: &TenantId,
     subject: SubjectId,
     until: Instant,
 ) -> impl Iterator<Item = v1::KeptRow> {
-    let all = of_all(dispatcher, tenant, Some(subject), until).await;
+    let all = of_all(services, tenant, Some(subject), until).await;
     all.events.into_iter().filter_map(|event| {
         let mut row = audit::shown("jeton.v1.LoginEvent", &event.encode_to_vec())?;
+        row.as_object_mut()?.remove("familyId");
         row["kind"] = "login_event".into();
         row["family"] = hex::encode(&event.family_id).into();
         Some(v1::KeptRow { json: row.to_string(), payload: Bytes::new() })
@@ -105,7 +106,7 @@ pub(super) async fn exported(
 
 /// Asks all members, and joins their events.
 async fn of_all(
-    dispatcher: &Dispatcher,
+    services: &Services,
     tenant: &TenantId,
     subject: Option<SubjectId>,
     until: Instant,
@@ -118,8 +119,8 @@ async fn of_all(
             None => Whose::Reuses(true),
         }),
     };
-    let own = own(dispatcher, tenant.clone(), subject);
-    let (mut all, others) = join(own, relay::ask_others(&dispatcher.node, &asked, until)).await;
+    let own = own(services, tenant.clone(), subject);
+    let (mut all, others) = join(own, relay::ask_others(&services.node, &asked, until)).await;
     for (node_id, part) in others {
         let part = part.unwrap_or_default();
         all.events.extend(part.events);
@@ -134,19 +135,19 @@ async fn of_all(
 }
 
 /// This node's part of an answer, for the member that asks.
-pub(super) async fn part(dispatcher: &Dispatcher, message: Bytes) -> Result<Bytes, Failure> {
+pub(crate) async fn part(services: &Services, message: Bytes) -> Result<Bytes, Failure> {
     let asked: v1::GetLoginHistoryRequest = decode_message(message)?;
     let subject = subject_of(&check::required("whose", asked.whose)?)?;
-    let part = own(dispatcher, check::tenant(&asked.tenant)?, subject).await;
+    let part = own(services, check::tenant(&asked.tenant)?, subject).await;
     Ok(part.encode_to_vec().into())
 }
 
 async fn own(
-    dispatcher: &Dispatcher,
+    services: &Services,
     tenant: TenantId,
     subject: Option<SubjectId>,
 ) -> v1::GetLoginHistoryResponse {
-    let found = match &dispatcher.history {
+    let found = match &services.history {
         Some(history) => timeout(PATIENCE, history.find((tenant, subject))).await.ok().flatten(),
         None => None,
     };
@@ -157,8 +158,7 @@ async fn own(
         let oldest = found.events.iter().map(|event| event.at_unix_ms).min();
         since_unix_ms = since_unix_ms.max(oldest.unwrap_or(0) + 1);
     }
-    let member =
-        v1::MemberHistory { node_id: dispatcher.node.id(), since_unix_ms, lost: found.lost };
+    let member = v1::MemberHistory { node_id: services.node.id(), since_unix_ms, lost: found.lost };
     let (events, members) = (found.events, vec![member]);
     v1::GetLoginHistoryResponse { events, members, logins: Vec::new() }
 }

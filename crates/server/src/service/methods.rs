@@ -1,5 +1,5 @@
 //! The table of unary and streaming methods that are not operations. It does what all of them need:
-//! limits, deadlines and callers.
+//! sizes, deadlines and admission.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,8 +22,11 @@ use tonic::{Request, Response, Status};
 
 use super::local::{Answering, LocalService};
 use crate::access::{self, CATCH_UP, Caller};
-use crate::dispatcher::Dispatcher;
+use crate::admission::{Action, Permit};
+use crate::services::Services;
 use crate::{deadline, relay, state};
+use futures::future::BoxFuture;
+use jeton_core::command::Operation;
 
 /// Methods that never wait. Their callers need no deadline.
 const AT_ONCE: [&str; 3] =
@@ -38,24 +41,22 @@ pub(crate) type Parts<R> = BoxStream<'static, Result<R, Status>>;
 /// A call of a method.
 pub(crate) struct Call<Q> {
     pub(crate) asked: Q,
-    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) services: Arc<Services>,
     pub(crate) caller: Arc<Caller>,
+    pub(crate) permit: Permit,
     /// When the call must be answered.
     pub(crate) until: Instant,
 }
 
 impl<Q: Asks> Call<Q> {
-    /// Checks the tenant's name, and the caller's permission in this tenant.
-    pub(crate) async fn allow(&self, tenant: &str) -> Result<TenantId, Failure> {
-        let tenant = check::tenant(tenant)?;
-        let access = &self.dispatcher.access;
-        access.allow(Q::PATH, &self.caller, Some(&tenant), self.until).await?;
-        Ok(tenant)
+    /// Changes something that has versions, and returns its new version.
+    pub(crate) async fn change(&self, operation: Operation) -> Result<u64, Failure> {
+        self.permit.change(&self.services.node, operation, self.until).await
     }
 
     /// The leader's answer to a read, if this node can't keep up.
     pub(crate) async fn relayed(&self) -> Option<Answer<Q::Response>> {
-        relay::call(&self.dispatcher.node, &self.asked, self.until).await
+        relay::call(&self.services.node, &self.asked, self.until).await
     }
 
     /// Reads the state after a read barrier.
@@ -63,23 +64,14 @@ impl<Q: Asks> Call<Q> {
         &self,
         look: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
     ) -> Result<T, Failure> {
-        state::catch_up(&self.dispatcher.node, self.until).await?;
-        state::look(&self.dispatcher.node, look)
+        state::catch_up(&self.services.node, self.until).await?;
+        state::look(&self.services.node, look)
     }
-}
-
-/// Checks a caller again when its message has arrived: it may have lost its access meanwhile.
-async fn still_allowed(
-    dispatcher: &Dispatcher,
-    path: &str,
-    caller: &Caller,
-) -> Result<(), Failure> {
-    dispatcher.access.allow(path, caller, None, Instant::now() + CATCH_UP).await
 }
 
 /// See the module.
 pub(crate) struct Methods {
-    dispatcher: Arc<Dispatcher>,
+    services: Arc<Services>,
     limits: Limits,
     by_path: HashMap<&'static str, LocalService>,
 }
@@ -87,33 +79,52 @@ pub(crate) struct Methods {
 impl Methods {
     /// Creates an empty table. `message_bytes_max` limits the size of requests; the default is 4
     /// MiB.
-    pub(crate) fn new(dispatcher: &Arc<Dispatcher>, message_bytes_max: Option<usize>) -> Self {
-        let (dispatcher, limits) = (Arc::clone(dispatcher), Limits { message_bytes_max });
-        Self { dispatcher, limits, by_path: HashMap::new() }
+    pub(crate) fn new(services: &Arc<Services>, message_bytes_max: Option<usize>) -> Self {
+        let (services, limits) = (Arc::clone(services), Limits { message_bytes_max });
+        Self { services, limits, by_path: HashMap::new() }
     }
 
     /// Adds the methods of a service.
-    pub(crate) fn of(self, service: fn(Self) -> Self) -> Self {
+    pub(crate) fn of(self, service: impl FnOnce(Self) -> Self) -> Self {
         service(self)
     }
 
-    /// Adds a unary method.
-    pub(crate) fn method<Q, A>(self, answer: fn(Call<Q>) -> A) -> Self
+    /// Adds a unary method that is about no single tenant, or only for operators.
+    pub(crate) fn method<Q, A>(
+        self,
+        answer: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static,
+    ) -> Self
+    where
+        Q: Asks + Name + Default + 'static,
+        A: Future<Output = Answer<Q::Response>> + Send + 'static,
+    {
+        self.method_in_tenant(|_| None, answer)
+    }
+
+    /// Adds a unary method that needs a permission in the tenant that its request names.
+    pub(crate) fn method_in_tenant<Q, A>(
+        self,
+        tenant: fn(&Q) -> Option<&str>,
+        answer: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static,
+    ) -> Self
     where
         Q: Asks + Name + Default + 'static,
         A: Future<Output = Answer<Q::Response>> + Send + 'static,
     {
         let limits = self.limits;
-        self.add(Q::PATH, move |dispatcher, request| {
+        self.add(Q::PATH, move |services, request| {
+            let answer = answer.clone();
             limits.unary(request, move |request: Request<Q>| async move {
                 let (metadata, extensions, asked) = request.into_parts();
                 let until = match AT_ONCE.contains(&Q::PATH) {
                     true => Instant::now(),
                     false => deadline::of_unary(&metadata, Instant::now())?,
                 };
+                let tenant =
+                    tenant(&asked).map(check::tenant).transpose().map_err(Failure::from)?;
                 let caller = access::caller(&extensions);
-                still_allowed(&dispatcher, Q::PATH, &caller).await?;
-                Ok(Response::new(answer(Call { asked, dispatcher, caller, until }).await?))
+                let permit = admit(&services, &caller, tenant.as_ref(), Q::PATH).await?;
+                Ok(Response::new(answer(Call { asked, services, caller, permit, until }).await?))
             })
         })
     }
@@ -126,13 +137,12 @@ impl Methods {
         A: Future<Output = Answer<Parts<R>>> + Send + 'static,
     {
         let limits = self.limits;
-        self.add(path, move |dispatcher, request| {
+        self.add(path, move |services, request| {
             limits.server_streaming(request, move |request: Request<Q>| async move {
                 let (_, extensions, asked) = request.into_parts();
-                let (caller, mut closing) =
-                    (access::caller(&extensions), dispatcher.closing.clone());
-                still_allowed(&dispatcher, path, &caller).await?;
-                let call = Call { asked, dispatcher, caller, until: Instant::now() };
+                let (caller, mut closing) = (access::caller(&extensions), services.closing.clone());
+                let permit = admit(&services, &caller, None, path).await?;
+                let call = Call { asked, services, caller, permit, until: Instant::now() };
                 let parts = answer(call).await?;
                 Ok(Response::new(parts.take_until(async move {
                     // If the sender is gone, nobody can request the end any more: end, too.
@@ -145,10 +155,10 @@ impl Methods {
     fn add(
         mut self,
         path: &'static str,
-        answer: impl Fn(Arc<Dispatcher>, http::Request<Body>) -> Answering + Send + Sync + 'static,
+        answer: impl Fn(Arc<Services>, http::Request<Body>) -> Answering + Send + Sync + 'static,
     ) -> Self {
-        let dispatcher = Arc::clone(&self.dispatcher);
-        let answer = move |request| answer(Arc::clone(&dispatcher), request);
+        let services = Arc::clone(&self.services);
+        let answer = move |request| answer(Arc::clone(&services), request);
         self.by_path.insert(path, LocalService::from_fn(answer));
         self
     }
@@ -163,4 +173,15 @@ impl Methods {
             });
         names.into_iter().map(|name| (name, all.clone())).collect()
     }
+}
+
+/// Admits a call when its message has arrived: its caller may have lost its access meanwhile.
+pub(crate) fn admit<'a>(
+    services: &'a Services,
+    caller: &'a Arc<Caller>,
+    tenant: Option<&'a TenantId>,
+    path: &'static str,
+) -> BoxFuture<'a, Result<Permit, Failure>> {
+    let (action, until) = (Action::method(path), Instant::now() + CATCH_UP);
+    Box::pin(services.admission.admit_after_catch_up(caller, tenant, action, until))
 }

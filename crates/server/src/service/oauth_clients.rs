@@ -10,7 +10,6 @@ use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, refusal};
 
 use super::access::merged;
-use super::maintain::change;
 use super::methods::{Answer, Call, Methods};
 use crate::state::{catch_up, look};
 
@@ -28,12 +27,12 @@ async fn set_oauth_client(
         return Err(refusal::failure(Refusal::VersionMismatch { version: found }));
     }
     let before = before.map(|kept| kept.client.secrets).unwrap_or_default();
-    let secrets = merged(&call.dispatcher.node, "client.secrets", &before, &secrets)?;
+    let secrets = merged(&call.services.node, "client.secrets", &before, &secrets)?;
     let client = OauthClient { secrets, ..client };
     let (of, named, set) = (tenant.clone(), id.clone(), Some(client.clone()));
     let set = SetOauthClient { tenant: of, id: named, client: set, version };
     let set = Operation::SetOauthClient(Box::new(set));
-    let version = change(&call.dispatcher, set, call.until).await?;
+    let version = call.change(set).await?;
     let client = wire::to_pb(&tenant, &id, &KeptOauthClient { client, version });
     Ok(pb::SetOauthClientResponse { client: Some(client) })
 }
@@ -43,7 +42,7 @@ async fn remove_oauth_client(
 ) -> Answer<pb::RemoveOauthClientResponse> {
     let (tenant, id) = wire::named(&call.asked.tenant, &call.asked.id, "")?;
     let set = SetOauthClient { tenant, id, client: None, version: call.asked.version };
-    change(&call.dispatcher, Operation::SetOauthClient(Box::new(set)), call.until).await?;
+    call.change(Operation::SetOauthClient(Box::new(set))).await?;
     Ok(pb::RemoveOauthClientResponse {})
 }
 
@@ -53,8 +52,8 @@ async fn list_oauth_clients(
     if let Some(answer) = call.relayed().await {
         return answer;
     }
-    catch_up(&call.dispatcher.node, call.until).await?;
-    let all = kept(&call.dispatcher.node, None)?;
+    catch_up(&call.services.node, call.until).await?;
+    let all = kept(&call.services.node, None)?;
     let clients = all.iter().map(|(tenant, id, kept)| wire::to_pb(tenant, id, kept)).collect();
     Ok(pb::ListOauthClientsResponse { clients })
 }

@@ -66,7 +66,7 @@ impl Pipelines {
         }
         let queue = self.dispatcher.queue(self.outstanding_max, request.extensions());
         let (body, room) = (request.into_body(), Arc::clone(&self.room));
-        let incoming = Incoming::new(body, self.message_bytes_max, room, queue.who.asker.number);
+        let incoming = Incoming::new(body, self.message_bytes_max, room, queue.who.number());
         let (outgoing, responses) = mpsc::channel(MESSAGES_WAITING);
         tokio::spawn(read(self.dispatcher.clone(), incoming, queue.clone()));
         tokio::spawn(write(self.dispatcher.clone(), queue, outgoing));
@@ -81,7 +81,7 @@ async fn next_request(incoming: &mut Incoming) -> Result<Option<v1::PipelineRequ
 }
 
 async fn read(dispatcher: Arc<Dispatcher>, mut incoming: Incoming, queue: Arc<ResponseQueue>) {
-    let mut closing = dispatcher.closing.clone();
+    let mut closing = dispatcher.services().closing.clone();
     let end = loop {
         if !queue.room().await {
             break None;
@@ -117,7 +117,7 @@ async fn read(dispatcher: Arc<Dispatcher>, mut incoming: Incoming, queue: Arc<Re
             Err(status) => break Some(status),
         }
     };
-    end.iter().for_each(|status| dispatcher.metrics.over_limit.count_status(status));
+    end.iter().for_each(|status| dispatcher.services().metrics.over_limit.count_status(status));
     queue.close(end);
 }
 

@@ -9,7 +9,6 @@ use jeton_wire::pb::v1;
 use tokio::time::Instant;
 
 use super::methods::{Answer, Call, Methods};
-use crate::failures;
 
 /// Longest wait for all members.
 const WAIT_MAX_MS: u64 = 60_000;
@@ -26,12 +25,9 @@ async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> Answer<v1::WaitForAl
         let problem = format!("is {wait_ms}: give 1 to {WAIT_MAX_MS}");
         return Err(Violation::new("wait_ms", problem).into());
     }
-    if call.dispatcher.is_draining() {
-        return Err(failures::shutting_down().leader(call.dispatcher.leader()));
-    }
     let wanted = Instant::now() + Duration::from_millis(wait_ms);
     let until = call.until.checked_sub(WAY_BACK).map_or(wanted, |latest| wanted.min(latest));
-    let pending = call.dispatcher.node.wait_for_all(Position(position), until).await;
+    let pending = call.services.node.wait_for_all(Position(position), until).await;
     let bounded_reads_safe_after_ms =
         if pending.is_empty() { 0 } else { limits::BOUNDED_AGE_MAX.0 };
     let pending = pending.into_iter();

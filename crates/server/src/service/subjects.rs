@@ -14,14 +14,13 @@ use jeton_core::reply::{Done, Refusal};
 use jeton_core::subject::{self, Place};
 use jeton_core::{read, rows};
 use jeton_wire::pb::v1;
-use jeton_wire::rpc::client::Asks;
 use jeton_wire::{Failure, Violation, refusal, reply};
 use tokio::time::Instant;
 
 use super::logins;
-use super::maintain::maintain;
 use super::methods::{Answer, Call, Methods};
 use crate::state::look;
+use jeton_wire::check;
 
 /// How long one call works.
 const CALL_TIME: Duration = Duration::from_millis(500);
@@ -33,17 +32,19 @@ const PAGE_BYTES: usize = 1 << 20;
 const PLACE_BYTES_MAX: usize = 2_048;
 
 pub(crate) fn methods(table: Methods) -> Methods {
-    table.method(export_subject).method(erase_subject).method(logins::get_login_history)
+    table
+        .method_in_tenant(|it| Some(&it.tenant), export_subject)
+        .method_in_tenant(|it| Some(&it.tenant), erase_subject)
+        .method_in_tenant(|it| Some(&it.tenant), logins::get_login_history)
 }
 
-/// Checks the caller's permission, and returns the subject and where to continue.
-async fn meant(
-    call: &Call<impl Asks>,
+/// Checks a request, and returns its subject and where to continue.
+fn parse_request(
     tenant: &str,
     subject: &str,
     place: &Bytes,
 ) -> Result<(TenantId, SubjectId, Option<Place>), Failure> {
-    let tenant = call.allow(tenant).await?;
+    let tenant = check::tenant(tenant)?;
     let subject = SubjectId::new(subject);
     let subject = subject.map_err(|error| Violation::new("subject", error.to_string()))?;
     let place = (!place.is_empty()).then(|| codec::decode(place, PLACE_BYTES_MAX));
@@ -54,14 +55,14 @@ async fn meant(
 
 async fn export_subject(call: Call<v1::ExportSubjectRequest>) -> Answer<v1::ExportSubjectResponse> {
     let v1::ExportSubjectRequest { tenant, subject, page_token } = &call.asked;
-    let (tenant, subject, mut place) = meant(&call, tenant, subject, page_token).await?;
+    let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
     if call.look(|rows, _| read::tenant(rows, &tenant)).await?.is_none() {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
     let (mut kept, mut bytes) = (Vec::new(), 0);
     let until = call.until.min(Instant::now() + CALL_TIME);
     loop {
-        let (found, next) = look(&call.dispatcher.node, |tables, _| {
+        let (found, next) = look(&call.services.node, |tables, _| {
             let (found, next) =
                 subject::page(tables, &tenant, &subject, place.as_ref(), LOOK_ROWS)?;
             let row = |(key, value): &subject::Row| {
@@ -75,7 +76,7 @@ async fn export_subject(call: Call<v1::ExportSubjectRequest>) -> Answer<v1::Expo
         place = next;
         if place.is_none() || bytes >= PAGE_BYTES || Instant::now() >= until {
             if place.is_none() {
-                let events = logins::exported(&call.dispatcher, &tenant, subject, call.until);
+                let events = logins::exported(&call.services, &tenant, subject, call.until);
                 kept.extend(events.await);
             }
             let next_page_token = token(place.as_ref());
@@ -87,13 +88,13 @@ async fn export_subject(call: Call<v1::ExportSubjectRequest>) -> Answer<v1::Expo
 
 async fn erase_subject(call: Call<v1::EraseSubjectRequest>) -> Answer<v1::EraseSubjectResponse> {
     let v1::EraseSubjectRequest { tenant, subject, page_token } = &call.asked;
-    let (tenant, subject, mut place) = meant(&call, tenant, subject, page_token).await?;
+    let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
     let (begun, mut all) = (Instant::now(), 0);
     loop {
         let (tenant, subject) = (tenant.clone(), subject.clone());
         let step = EraseSubject { tenant, subject, place, rows_max: SWEEP_ROWS_MAX };
         let step = Operation::EraseSubject(Box::new(step));
-        let done = maintain(&call.dispatcher, step, call.until).await?;
+        let done = call.permit.execute_operation(&call.services.node, step, call.until).await?;
         let Done::SubjectErased { next, erased, until: gone_at } = done else {
             return Err(reply::bug("an erasure was answered as something else"));
         };

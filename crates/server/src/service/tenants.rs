@@ -10,38 +10,40 @@ use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::Asks;
 use jeton_wire::{Failure, admin, refusal, reply};
 
-use super::maintain;
 use super::methods::{Answer, Call, Methods};
 use crate::failures;
-use crate::minting::random;
+use crate::random::random;
 use crate::state::{look, reach};
 
 /// Rows of a page if the request contains no size.
 const PAGE_DEFAULT: u32 = 100;
 
 pub(crate) fn methods(table: Methods) -> Methods {
-    let table = table.method(create_tenant).method(set_tenant).method(get_tenant);
+    let table = table
+        .method(create_tenant)
+        .method(set_tenant)
+        .method_in_tenant(|it| Some(&it.tenant), get_tenant);
     let table = table.method(list_tenants).method(rotate_tenant_key).method(mark_key_compromised);
-    table.method(set_record_kind).method(list_record_kinds)
+    table.method(set_record_kind).method_in_tenant(|it| Some(&it.tenant), list_record_kinds)
 }
 
 /// Proposes a command. Refusals become failures, since these responses have no field for them.
 async fn propose(call: &Call<impl Asks>, command: Command) -> Result<(Position, Done), Failure> {
-    let reply = maintain::propose(&call.dispatcher, command, call.until).await?;
+    let reply = call.permit.propose(&call.services.node, command, call.until).await?;
     Ok((reply.position, reply.outcome.map_err(refusal::failure)?))
 }
 
 /// Reads the tenant, at `consistency` or later.
-async fn see(
+async fn read_tenant(
     call: &Call<impl Asks>,
     name: &str,
     consistency: Consistency,
 ) -> Result<TenantView, Failure> {
     let tenant = check::tenant(name)?;
-    reach(&call.dispatcher.node, consistency, call.until).await?;
-    let view = look(&call.dispatcher.node, |rows, _| read::tenant(rows, &tenant))?;
+    reach(&call.services.node, consistency, call.until).await?;
+    let view = look(&call.services.node, |rows, _| read::tenant(rows, &tenant))?;
     let view = view.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
-    Ok(TenantView { logins: call.dispatcher.metrics.logins.of(&view.tenant), ..view })
+    Ok(TenantView { logins: call.services.metrics.logins.of(&view.tenant), ..view })
 }
 
 /// Changes a tenant, and returns it in the state after the change or in a later one.
@@ -51,7 +53,7 @@ async fn change(
     command: Command,
 ) -> Result<Option<pb::Tenant>, Failure> {
     let (position, _) = propose(call, command).await?;
-    let seen = see(call, name, Consistency::AtLeast(position)).await;
+    let seen = read_tenant(call, name, Consistency::AtLeast(position)).await;
     seen.map(|view| Some(admin::tenant(&view))).map_err(|why| failures::unshown(&why))
 }
 
@@ -66,11 +68,10 @@ async fn set_tenant(call: Call<pb::SetTenantRequest>) -> Answer<pb::SetTenantRes
 }
 
 async fn get_tenant(call: Call<pb::GetTenantRequest>) -> Answer<pb::GetTenantResponse> {
-    call.allow(&call.asked.tenant).await?;
     if let Some(answer) = call.relayed().await {
         return answer;
     }
-    let view = see(&call, &call.asked.tenant, Consistency::Linearizable).await?;
+    let view = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?;
     Ok(pb::GetTenantResponse { tenant: Some(admin::tenant(&view)) })
 }
 
@@ -92,7 +93,7 @@ async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> Answer<pb::ListTena
         Some(last) if more => last.tenant.as_str().to_owned(),
         _ => String::new(),
     };
-    let logins = call.dispatcher.metrics.logins.newest();
+    let logins = call.services.metrics.logins.newest();
     for view in &mut views {
         view.logins = logins.as_ref().and_then(|counts| counts.get(&view.tenant).cloned());
     }
@@ -129,12 +130,11 @@ async fn set_record_kind(
 async fn list_record_kinds(
     call: Call<pb::ListRecordKindsRequest>,
 ) -> Answer<pb::ListRecordKindsResponse> {
-    call.allow(&call.asked.tenant).await?;
     if let Some(answer) = call.relayed().await {
         return answer;
     }
-    let tenant = see(&call, &call.asked.tenant, Consistency::Linearizable).await?.tenant;
-    let kinds = look(&call.dispatcher.node, |rows, _| read::record_kinds(rows, &tenant))?;
+    let tenant = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?.tenant;
+    let kinds = look(&call.services.node, |rows, _| read::record_kinds(rows, &tenant))?;
     let kinds = kinds.iter().map(|(kind, settings)| admin::record_kind(kind, settings));
     Ok(pb::ListRecordKindsResponse { kinds: kinds.collect() })
 }

@@ -13,6 +13,7 @@ use jeton_wire::{Failure, reply};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
+use crate::access::Caller;
 use crate::deadline;
 use crate::dispatcher::Dispatcher;
 use crate::response_queue::ResponseQueue;
@@ -28,20 +29,28 @@ pub(crate) async fn call(
     let left = deadline.saturating_duration_since(received).as_millis();
     let left_ms = u64::try_from(left).unwrap_or(u64::MAX).max(1);
     let queue = dispatcher.queue(1, request.extensions());
-    let request = operation::request_from_bytes(kind, request.into_inner())
-        .inspect_err(|failure| dispatcher.metrics.over_limit.count_failure("", failure))?;
+    let request =
+        operation::request_from_bytes(kind, request.into_inner()).inspect_err(|failure| {
+            dispatcher.services().metrics.over_limit.count_failure("", failure)
+        })?;
     Ok(Response::new(one(&dispatcher, kind, request, left_ms, received, &queue).await?))
 }
 
-/// Calls an operation from within this process.
+/// Executes an operation for a caller of another protocol.
 pub(crate) async fn ask<M: Asks>(
     dispatcher: &Arc<Dispatcher>,
-    request: Request<M>,
-) -> Result<M::Response, Status> {
+    caller: &Arc<Caller>,
+    until: Instant,
+    message: M,
+) -> Result<M::Response, Failure> {
     let kind = Kind::at(M::PATH).ok_or_else(|| reply::bug("this is no operation"))?;
-    let request = request.map(|message| message.encode_to_vec().into());
-    let answered = call(Arc::clone(dispatcher), kind, request).await?;
-    Ok(decode_message(answered.into_inner())?)
+    let mut request = Request::new(message.encode_to_vec().into());
+    request.set_timeout(until.saturating_duration_since(Instant::now()));
+    request.extensions_mut().insert(Arc::clone(caller));
+    let answered = async {
+        Ok(decode_message(call(Arc::clone(dispatcher), kind, request).await?.into_inner())?)
+    };
+    answered.await.map_err(|status: Status| Failure::from(&status))
 }
 
 /// Executes one operation, and returns the encoded response.

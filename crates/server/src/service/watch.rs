@@ -26,10 +26,11 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
+use super::methods::admit;
 use crate::access::{self, Caller};
-use crate::dispatcher::Dispatcher;
 use crate::failures::{self, unreadable};
 use crate::feed::{Feed, Next};
+use crate::services::Services;
 use crate::state::{catch_up, look};
 
 /// Messages that wait for the transport.
@@ -49,7 +50,7 @@ pub(crate) const WATCH: &str = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT: &str = "/jeton.v1.WatchService/SnapshotRevocations";
 
 /// See the module.
-pub(crate) struct Watches(pub(crate) Arc<Dispatcher>);
+pub(crate) struct Watches(pub(crate) Arc<Services>);
 
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -63,9 +64,9 @@ impl WatchService for Watches {
         request: Request<Streaming<v1::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let caller = access::caller(request.extensions());
-        let (incoming, dispatcher) = (request.into_inner(), self.0.clone());
+        let (incoming, services) = (request.into_inner(), self.0.clone());
         Ok(Response::new(respond(self.0.closing.clone(), move |out| async move {
-            Watcher::run(dispatcher, caller, incoming, out).await
+            Watcher::run(services, caller, incoming, out).await
         })))
     }
 
@@ -75,11 +76,10 @@ impl WatchService for Watches {
     ) -> Result<Response<Self::SnapshotRevocationsStream>, Status> {
         let tenant = check::tenant(&request.get_ref().tenant).map_err(Failure::from)?;
         let caller = access::caller(request.extensions());
-        let until = Instant::now() + START_TIME;
-        self.0.access.allow(SNAPSHOT, &caller, Some(&tenant), until).await?;
-        let dispatcher = self.0.clone();
+        admit(&self.0, &caller, Some(&tenant), SNAPSHOT).await?;
+        let services = self.0.clone();
         Ok(Response::new(respond(self.0.closing.clone(), move |out| async move {
-            snapshot(&dispatcher, &tenant, &out).await
+            snapshot(&services, &tenant, &out).await
         })))
     }
 }
@@ -134,14 +134,14 @@ impl<T> Out<T> {
     }
 }
 
-fn place(dispatcher: &Dispatcher, position: Position, at: UnixMs) -> v1::FeedPosition {
-    wire::place(&FeedPlace { cluster: dispatcher.node.cluster(), position, at })
+fn place(services: &Services, position: Position, at: UnixMs) -> v1::FeedPosition {
+    wire::place(&FeedPlace { cluster: services.node.cluster(), position, at })
 }
 
 /// Checks after a barrier that the tenant exists.
-async fn known(dispatcher: &Dispatcher, tenant: &TenantId) -> Result<(), Failure> {
-    catch_up(&dispatcher.node, Instant::now() + START_TIME).await?;
-    match look(&dispatcher.node, |tables, _| read::tenant(tables, tenant))? {
+async fn known(services: &Services, tenant: &TenantId) -> Result<(), Failure> {
+    catch_up(&services.node, Instant::now() + START_TIME).await?;
+    match look(&services.node, |tables, _| read::tenant(tables, tenant))? {
         Some(_) => Ok(()),
         None => {
             let words = jeton_wire::refusal::message(&Refusal::TenantUnknown);
@@ -152,17 +152,17 @@ async fn known(dispatcher: &Dispatcher, tenant: &TenantId) -> Result<(), Failure
 
 /// Sends everything that is in force, in parts. The last part contains its position.
 async fn snapshot(
-    dispatcher: &Dispatcher,
+    services: &Services,
     tenant: &TenantId,
     out: &Out<v1::SnapshotRevocationsResponse>,
 ) -> Result<(), Failure> {
-    known(dispatcher, tenant).await?;
-    let cluster = dispatcher.node.cluster();
+    known(services, tenant).await?;
+    let cluster = services.node.cluster();
     let mut snapshot = core_feed::Snapshot::default();
     loop {
         // A caller that reads fast never makes this wait.
         yield_now().await;
-        let ((found, last), position, clock) = look(&dispatcher.node, |tables, meta| {
+        let ((found, last), position, clock) = look(&services.node, |tables, meta| {
             let part = snapshot.part(tables, meta, tenant, ROWS_A_LOOK)?;
             Ok((part, meta.position, meta.clock))
         })?;
@@ -170,7 +170,7 @@ async fn snapshot(
             continue;
         }
         let events = found.iter().map(|entry| wire::event(cluster, entry)).collect();
-        let complete_at = last.then(|| place(dispatcher, position, clock));
+        let complete_at = last.then(|| place(services, position, clock));
         let part = v1::SnapshotRevocationsResponse { events, complete_at };
         out.send(part).await?;
         if last {
@@ -181,7 +181,7 @@ async fn snapshot(
 
 /// One watcher.
 struct Watcher {
-    dispatcher: Arc<Dispatcher>,
+    services: Arc<Services>,
     caller: Arc<Caller>,
     tenant: TenantId,
     feed: Arc<Feed>,
@@ -192,14 +192,14 @@ struct Watcher {
 
 impl Watcher {
     async fn run(
-        dispatcher: Arc<Dispatcher>,
+        services: Arc<Services>,
         caller: Arc<Caller>,
         mut incoming: Streaming<v1::WatchRequest>,
         out: Out<v1::WatchResponse>,
     ) -> Result<(), Failure> {
         let Some(start) = started(&mut incoming).await? else { return Ok(()) };
-        let watching = dispatcher.metrics.watching.clone();
-        let mut watcher = Self::start(dispatcher, caller, &start, out).await?;
+        let watching = services.metrics.watching.clone();
+        let mut watcher = Self::start(services, caller, &start, out).await?;
         let _open = watching.open();
         let ended = watcher.follow(incoming).await;
         if ended.as_ref().is_err_and(|failure| failure.reason == reason::SLOW_CONSUMER) {
@@ -209,24 +209,23 @@ impl Watcher {
     }
 
     async fn start(
-        dispatcher: Arc<Dispatcher>,
+        services: Arc<Services>,
         caller: Arc<Caller>,
         start: &v1::WatchStart,
         out: Out<v1::WatchResponse>,
     ) -> Result<Self, Failure> {
         let tenant = check::tenant(&start.tenant)?;
-        let until = Instant::now() + START_TIME;
-        dispatcher.access.allow(WATCH, &caller, Some(&tenant), until).await?;
+        admit(&services, &caller, Some(&tenant), WATCH).await?;
         let from = start.from.as_ref().map(|from| wire::place_from("start.from", from));
         let from = from.transpose()?;
-        if from.is_some_and(|from| from.cluster != dispatcher.node.cluster()) {
+        if from.is_some_and(|from| from.cluster != services.node.cluster()) {
             let words = "the position is another cluster's: take a snapshot, and watch from its \
                          position";
             return Err(Failure::new(Code::FailedPrecondition, reason::WRONG_CLUSTER, words));
         }
-        known(&dispatcher, &tenant).await?;
-        let feed = dispatcher.feed(&tenant)?;
-        let (position, clock) = look(&dispatcher.node, |_, meta| Ok((meta.position, meta.clock)))?;
+        known(&services, &tenant).await?;
+        let feed = services.feed(&tenant)?;
+        let (position, clock) = look(&services.node, |_, meta| Ok((meta.position, meta.clock)))?;
         let at = from.map_or((position, clock), |from| (from.position, from.at));
         if at.0 > position {
             let problem = "is in the future: this cluster has not reached it";
@@ -235,8 +234,8 @@ impl Watcher {
         if !core_feed::reaches_back_to(at.1, clock) {
             return Err(compacted());
         }
-        let started = place(&dispatcher, at.0, at.1);
-        let watcher = Self { dispatcher, caller, tenant, feed, out, at };
+        let started = place(&services, at.0, at.1);
+        let watcher = Self { services, caller, tenant, feed, out, at };
         watcher.send(v1::watch_response::Response::Started(started)).await?;
         Ok(watcher)
     }
@@ -248,7 +247,7 @@ impl Watcher {
         let mut speaks = true;
         self.catch_up(Position::default()).await?;
         loop {
-            let (dispatcher, gone) = (self.dispatcher.clone(), self.out.0.clone());
+            let (services, gone) = (self.services.clone(), self.out.0.clone());
             tokio::select! {
                 () = gone.closed() => return Ok(()),
                 // The sender exists, since this watcher holds the feed.
@@ -263,7 +262,7 @@ impl Watcher {
                         }
                         probes.push(async move {
                             let until = Instant::now() + PROBE_TIME;
-                            let node = &dispatcher.node;
+                            let node = &services.node;
                             (nonce, node.read_point(Consistency::Linearizable, until).await)
                         });
                     }
@@ -290,7 +289,7 @@ impl Watcher {
         // Without a quorum there is no answer. So the watcher notices that its data gets stale.
         let Ok(point) = point else { return Ok(()) };
         self.catch_up(point.position).await?;
-        let at = place(&self.dispatcher, self.at.0, self.at.1);
+        let at = place(&self.services, self.at.0, self.at.1);
         self.send(v1::watch_response::Response::Echo(v1::WatchEcho { nonce, at: Some(at) })).await
     }
 
@@ -298,15 +297,15 @@ impl Watcher {
     async fn catch_up(&mut self, seen: Position) -> Result<(), Failure> {
         // The caller's permissions may have changed since the stream began.
         self.caller.forget();
-        let access = &self.dispatcher.access;
-        let still = access.admit(WATCH, &self.caller, Some(&self.tenant));
+        let access = &self.services.access;
+        let still = access.check(WATCH, &self.caller, Some(&self.tenant));
         still.map_err(|no| access.refused(WATCH, &self.caller, Some(&self.tenant), no))?;
         loop {
-            let next = self.feed.next(&self.dispatcher.node, self.at.0, self.at.1, seen);
+            let next = self.feed.next(&self.services.node, self.at.0, self.at.1, seen);
             match next.map_err(|error| unreadable(&error))? {
                 Next::Entries(entries) => {
                     for entry in entries {
-                        let event = wire::event(self.dispatcher.node.cluster(), &entry);
+                        let event = wire::event(self.services.node.cluster(), &entry);
                         self.at = (entry.position, entry.at);
                         if event.changes.is_empty() {
                             continue;

@@ -26,10 +26,11 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::warn;
 
+use super::Transmitter;
 use super::outbox::{Item, LookResult, Outbox, Reach};
 use super::report::{Why, refuse};
+use crate::admission::Permit;
 use crate::calling::{Answer, Message};
-use crate::dispatcher::Dispatcher;
 use crate::refusals::Name;
 use crate::state::catch_up;
 
@@ -78,7 +79,7 @@ const NOTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// See the module.
 pub(crate) struct Deliveries {
-    dispatcher: Arc<Dispatcher>,
+    transmitter: Arc<Transmitter>,
     turns: Turns,
 }
 
@@ -233,17 +234,17 @@ impl Standing {
 
 impl Deliveries {
     /// Calls receivers whenever this node leads, until it is dropped.
-    pub(crate) async fn run(dispatcher: Arc<Dispatcher>) {
-        let this = Arc::new(Self { dispatcher, turns: Turns::new() });
+    pub(crate) async fn run(transmitter: Arc<Transmitter>) {
+        let this = Arc::new(Self { transmitter, turns: Turns::new() });
         let mut workers: HashMap<Name, Worker> = HashMap::new();
         loop {
-            let node = &this.dispatcher.node;
+            let node = &this.transmitter.services.node;
             if node.status().leader != Some(node.id()) {
                 workers.clear();
-                this.dispatcher.refusals.tidy(&[], node);
+                this.transmitter.refusals.tidy(&[], node);
             } else if let Ok(wanted) = this.wanted() {
                 workers.retain(|name, worker| wanted.contains(name) && !worker.0.is_finished());
-                this.dispatcher.refusals.tidy(&wanted, node);
+                this.transmitter.refusals.tidy(&wanted, node);
                 for name in wanted {
                     workers.entry(name).or_insert_with_key(|name| {
                         let (this, name) = (Arc::clone(&this), name.clone());
@@ -257,7 +258,7 @@ impl Deliveries {
 
     /// All streams whose receivers want to be called.
     fn wanted(&self) -> Result<Vec<Name>, TablesError> {
-        let node = &self.dispatcher.node;
+        let node = &self.transmitter.services.node;
         let mut wanted = Vec::new();
         for (tenant, _) in node.view(|rows, _| issuer::all(rows))? {
             for (id, kept) in node.view(|rows, _| stream::of_tenant(rows, &tenant))? {
@@ -272,7 +273,7 @@ impl Deliveries {
 
     async fn serve(&self, name: &Name) {
         let (tenant, id, _) = name;
-        let Ok(feed) = self.dispatcher.feed(tenant) else { return };
+        let Ok(feed) = self.transmitter.services.feed(tenant) else { return };
         let (mut wakes, mut pause, mut standing) = (feed.wakes(), PAUSE, Standing::default());
         loop {
             wakes.borrow_and_update();
@@ -286,7 +287,7 @@ impl Deliveries {
                 Some(Pause { why, after }) => {
                     warn!(%tenant, stream = %id, why, "an event could not be delivered to a \
                                                        receiver, and will be resent");
-                    self.dispatcher.metrics.signals.add("failed");
+                    self.transmitter.services.metrics.signals.add("failed");
                     let wanted = after.unwrap_or_default().min(WANTED_PAUSE_MAX);
                     let until = now + pause.max(wanted);
                     pause = (pause * 2).min(PAUSE_MAX);
@@ -295,7 +296,7 @@ impl Deliveries {
                 None if run.received > 0 => continue,
                 None if run.is_quiet => (now + QUIET, false),
                 None => {
-                    let again = self.dispatcher.refusals.of(name, |refused| refused.next());
+                    let again = self.transmitter.refusals.of(name, |refused| refused.next());
                     // An event may also wait for a call about the same user.
                     (again.map_or(now + IDLE, |again| again.max(now + PAUSE)), true)
                 }
@@ -306,15 +307,15 @@ impl Deliveries {
 
     /// Sends the events that are due.
     async fn send_due(&self, name: &Name, standing: &mut Standing) -> Result<Run, String> {
-        let ((tenant, id, version), refusals) = (name, &self.dispatcher.refusals);
-        let node = &self.dispatcher.node;
+        let ((tenant, id, version), refusals) = (name, &self.transmitter.refusals);
+        let node = &self.transmitter.services.node;
         let caught_up = catch_up(node, Instant::now() + NOTED_WITHIN).await;
         let began = caught_up.map_err(|failure| failure.message.into_owned())?;
         let since = Instant::now();
         let now = || began.plus(DurationMs(since.elapsed().as_millis() as u64));
         let postponed = refusals.of(name, |refused| refused.count());
         let reach = Reach { refused: postponed + standing.slow.len(), ..Reach::items(ITEMS) };
-        let outbox = Outbox::look(node, (tenant, id), reach, standing.known.take()).await;
+        let outbox = Outbox::read(node, tenant, id, reach, standing.known.take()).await;
         let mut run = Run::default();
         let Some(outbox) = outbox.map_err(|error| error.to_string())? else { return Ok(run) };
         if outbox.kept.version != *version {
@@ -393,14 +394,15 @@ impl Deliveries {
     async fn note(&self, outbox: &Outbox, standing: &Standing) -> Result<(), String> {
         let (progress, until) =
             (outbox.progress_after(&standing.accepted), Instant::now() + NOTED_WITHIN);
-        let noted = outbox.note(&self.dispatcher, progress, until).await;
+        let (permit, node) = (Permit::of_node(), &self.transmitter.services.node);
+        let noted = outbox.note(&permit, node, progress, until).await;
         noted.map_err(|failure| failure.message.into_owned())
     }
 
     /// Whether an event may be sent now. While a call takes long, other events of the same user
     /// wait for it: an old state of an account must not overtake a newer one.
     fn is_ready(&self, outbox: &Outbox, item: &Item, standing: &Standing) -> bool {
-        let refusals = &self.dispatcher.refusals;
+        let refusals = &self.transmitter.refusals;
         let waits = refusals.of(&outbox.name(), |refused| refused.waits(item.position));
         let user = item.about();
         !standing.accepted.contains(&item.position)
@@ -435,8 +437,8 @@ impl Deliveries {
             }
             Delivery::Poll => return Ok(None),
         };
-        let (dispatcher, url) = (Arc::clone(&self.dispatcher), url.to_owned());
-        let mut call = Box::pin(async move { dispatcher.calling.post(&url, &message).await });
+        let (transmitter, url) = (Arc::clone(&self.transmitter), url.to_owned());
+        let mut call = Box::pin(async move { transmitter.calling.post(&url, &message).await });
         let patience = if standing.slow.is_empty() { SLOW_AFTER } else { SLOW_SOON };
         if let Ok(answered) = timeout(patience, &mut call).await {
             return Ok(Some(answered));
@@ -465,10 +467,10 @@ impl Deliveries {
         fails_alone: bool,
         standing: &mut Standing,
     ) -> Result<bool, Pause> {
-        let (name, refusals) = (outbox.name(), &self.dispatcher.refusals);
+        let (name, refusals) = (outbox.name(), &self.transmitter.refusals);
         let (status, words, after) = match answered {
             Ok(Answer { status, .. }) if status.is_success() => {
-                self.dispatcher.metrics.signals.add("told");
+                self.transmitter.services.metrics.signals.add("told");
                 refusals.of(&name, |refused| {
                     refused.all_wait = false;
                     refused.forget(item.position);
@@ -505,7 +507,7 @@ impl Deliveries {
         }
         let code = status.map_or("unavailable".to_owned(), |status| status.as_str().to_owned());
         let why = Why { code, words, is_refused };
-        if !refuse(&self.dispatcher, outbox, item, now, &why) {
+        if !refuse(&self.transmitter, outbox, item, now, &why) {
             standing.accepted.insert(item.position);
             return Ok(true);
         }

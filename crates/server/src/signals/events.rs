@@ -12,6 +12,10 @@
 //! | something else suspended | `session-revoked` | what was suspended |
 //! | a signal | its own | user, and perhaps a device |
 
+use crate::random::random;
+use jeton_core::command::{Command, Operation, RequestName};
+use jeton_core::ids::{DurationMs, RequestId};
+use jeton_wire::Failure;
 use std::sync::Arc;
 
 use jeton_core::command::{Except, Suspendable};
@@ -403,4 +407,20 @@ fn known<V>(found: Result<V, Error>) -> Result<Option<V>, TablesError> {
         Ok(view) => Ok(Some(view)),
         Err(error) => error.refusal().map(|_| None),
     }
+}
+
+/// The command that sends an event to one receiver, about its own stream.
+pub(crate) fn for_stream(
+    tenant: &TenantId,
+    stream: &StreamId,
+    event: &str,
+    details: &serde_json::Value,
+) -> Result<Command, Failure> {
+    let (event, details) = (event.into(), details.to_string().into());
+    let signal = Signal { subject: None, stream: Some(stream.clone()), event, details };
+    Ok(Command {
+        tenant: Some(tenant.clone()),
+        request: Some(RequestName { id: RequestId(random()?), age: DurationMs(0) }),
+        operation: Operation::SendSignal(Box::new(signal)),
+    })
 }

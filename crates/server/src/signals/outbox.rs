@@ -21,9 +21,8 @@ use tokio::time::Instant;
 
 use super::events::{EventConverter, SecurityEvent, UPDATED, VERIFICATION, as_opaque};
 use super::signing::{self, SigningError};
-use crate::dispatcher::Dispatcher;
+use crate::admission::Permit;
 use crate::refusals::Name;
-use crate::service::maintain::maintain;
 
 /// Feed entries that one look reads. Applying commands waits meanwhile.
 const ENTRIES_A_LOOK: usize = 32;
@@ -125,9 +124,10 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Reads the next events for a stream. `before` is what an earlier look has found. Returns
     /// `None` if there is no such stream, or if the tenant has no issuer.
-    pub(crate) async fn look(
+    pub(crate) async fn read(
         node: &Node,
-        (tenant, id): (&TenantId, &StreamId),
+        tenant: &TenantId,
+        id: &StreamId,
         reach: Reach,
         before: Option<LookResult>,
     ) -> Result<Option<Self>, TablesError> {
@@ -380,7 +380,8 @@ impl Outbox {
     /// Stores the progress in the cluster.
     pub(crate) async fn note(
         &self,
-        dispatcher: &Dispatcher,
+        permit: &Permit,
+        node: &Node,
         progress: Acknowledged,
         until: Instant,
     ) -> Result<(), Failure> {
@@ -394,7 +395,8 @@ impl Outbox {
             id: self.id.clone(),
             acknowledged: progress,
         };
-        maintain(dispatcher, Operation::AcknowledgeEvents(Box::new(note)), until).await.map(drop)
+        let note = Operation::AcknowledgeEvents(Box::new(note));
+        permit.execute_operation(node, note, until).await.map(drop)
     }
 
     /// The `jti` of an event for this receiver: always the same, whichever node sends it and

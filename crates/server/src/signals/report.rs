@@ -5,9 +5,9 @@ use jeton_core::limits::ACKNOWLEDGED_AHEAD_MAX;
 use serde_json::{Value, json};
 use tracing::warn;
 
+use super::Transmitter;
 use super::outbox::{Item, Outbox};
 use crate::audit::{Actor, Deed, Outcome};
-use crate::dispatcher::Dispatcher;
 
 /// The errors that receivers report by name (RFC 8935 §2.4).
 const CODES: [&str; 6] = [
@@ -42,7 +42,7 @@ impl Why {
 /// Postpones an event that a receiver did not accept, and reports that to operators. Returns
 /// whether it is sent again.
 pub(crate) fn refuse(
-    dispatcher: &Dispatcher,
+    transmitter: &Transmitter,
     outbox: &Outbox,
     item: &Item,
     now: UnixMs,
@@ -53,9 +53,9 @@ pub(crate) fn refuse(
     let is_last = outbox.gives_up(item, now) && (why.is_refused || !outbox.is_full());
     // A receiver that polls and refuses everything would gather all events of a day here.
     let is_polled = outbox.kept.stream.delivery.url().is_none();
-    let refused = dispatcher.refusals.of(&name, |refused| refused.count());
+    let refused = transmitter.refusals.of(&name, |refused| refused.count());
     let is_last = is_last || (is_polled && refused >= ACKNOWLEDGED_AHEAD_MAX);
-    let is_new = dispatcher.refusals.of(&name, |refused| {
+    let is_new = transmitter.refusals.of(&name, |refused| {
         let is_new = !refused.has(position);
         refused.is_polled = is_polled;
         refused.fail(outbox.jti(position), item.event(), &why.words, now);
@@ -69,8 +69,8 @@ pub(crate) fn refuse(
     let ((tenant, stream, _), jti, event) = (&name, outbox.jti(position), item.event());
     let words = &*why.words;
     warn!(%tenant, %stream, jti, event, why = words, is_last, "a receiver refused an event");
-    dispatcher.metrics.signals.add("refused");
-    dispatcher.metrics.signals_refused.add(&why.code);
+    transmitter.services.metrics.signals.add("refused");
+    transmitter.services.metrics.signals_refused.add(&why.code);
     if is_new || is_last {
         let owner = Some(&outbox.kept.stream.owner).filter(|owner| !owner.is_empty());
         let actor = Actor { name: owner.cloned(), ..Actor::default() };
@@ -79,7 +79,7 @@ pub(crate) fn refuse(
         let action = if is_last { "GiveUpEvent" } else { "RefuseEvent" };
         let (tenant, request) = (Some(tenant.as_str()), Some(&asked));
         let deed = Deed { tenant, request, ..Deed::new(&actor, action, outcome) };
-        dispatcher.access.audit.note(&deed);
+        transmitter.services.access.audit.note(&deed);
     }
     !is_last
 }

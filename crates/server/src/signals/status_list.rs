@@ -25,8 +25,9 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{signing, unmade};
-use crate::dispatcher::Dispatcher;
+use super::signing;
+use crate::failures::not_created;
+use crate::services::Services;
 use crate::state::{catch_up, look};
 
 /// A list is made at most once within this time.
@@ -88,13 +89,13 @@ impl StatusLists {
     /// A list, at most [`MADE_EVERY`] old. `None` if there is none.
     pub(crate) async fn get(
         &self,
-        dispatcher: &Arc<Dispatcher>,
+        services: &Arc<Services>,
         tenant: &TenantId,
         number: u64,
         until: Instant,
     ) -> Result<Option<Served>, Failure> {
         // Lists that don't exist must take no memory.
-        let places = look(&dispatcher.node, |rows, _| tracked::places(rows, tenant))?;
+        let places = look(&services.node, |rows, _| tracked::places(rows, tenant))?;
         if !places.has_list(number) {
             return Ok(None);
         }
@@ -107,7 +108,7 @@ impl StatusLists {
             false => self.slot(tenant, number),
         };
         let ttl_s = self.ttl_s;
-        let (dispatcher, tenant) = (Arc::clone(dispatcher), tenant.clone());
+        let (services, tenant) = (Arc::clone(services), tenant.clone());
         // In a task of its own, which continues if the caller goes away: other callers may wait for
         // the same list, and its checks are reused.
         let making = tokio::spawn(async move {
@@ -118,17 +119,17 @@ impl StatusLists {
                 return Ok(Some(ready.signed.clone()));
             }
             let made = Instant::now();
-            let now = catch_up(&dispatcher.node, until).await?;
+            let now = catch_up(&services.node, until).await?;
             let before = ready.take().map(|ready| (ready.list, ready.signed));
-            let (node, own) = (dispatcher.node.clone(), tenant.clone());
-            let making = move || make(&node, &own, number, before, (now, ttl_s));
-            let Some((list, signed)) = dispatcher.threads.run(&tenant, making).await?? else {
+            let (node, own) = (services.node.clone(), tenant.clone());
+            let making = move || make(&node, &own, number, before, now, ttl_s);
+            let Some((list, signed)) = services.threads.run(&tenant, making).await?? else {
                 return Ok(None);
             };
             *ready = Some(Ready { made, list, signed: signed.clone() });
             Ok::<_, Failure>(Some(signed))
         });
-        let signed = making.await.map_err(|error| unmade(&error))??;
+        let signed = making.await.map_err(|error| not_created(&error))??;
         drop(one);
         let keep_s = cached_s(ttl_s);
         Ok(signed.map(|Signed { token, gzipped, .. }| Served { token, gzipped, keep_s }))
@@ -161,7 +162,8 @@ fn make(
     tenant: &TenantId,
     number: u64,
     before: Option<(StatusList, Signed)>,
-    (now, ttl_s): (UnixMs, u64),
+    now: UnixMs,
+    ttl_s: u64,
 ) -> Result<Option<(StatusList, Signed)>, Failure> {
     let (kept, places) =
         look(node, |rows, _| Ok((issuer::of(rows, tenant)?, tracked::places(rows, tenant)?)))?;
@@ -187,7 +189,7 @@ fn make(
         "status_list": { "bits": 1, "lst": packed(list.bits()) },
     });
     let token = signing::sign(&kept.issuer, now, "statuslist+jwt", &claims);
-    let token: Bytes = token.map_err(|error| unmade(&error))?.into();
+    let token: Bytes = token.map_err(|error| not_created(&error))?.into();
     let mut gzipped = GzEncoder::new(Vec::new(), Compression::fast());
     // Writing to memory can't fail.
     let _ = gzipped.write_all(&token);

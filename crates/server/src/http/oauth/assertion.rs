@@ -14,12 +14,12 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
+use super::Endpoints;
 use super::claims::Claims;
 use super::revoke::fresh_id;
-use super::{OAuthError, ask_as};
-use crate::access;
-use crate::config::GatewayClient;
-use crate::http::web::Shared;
+use super::{OAuthError, client_caller};
+use crate::http::oauth::settings::GatewayClient;
+use crate::service::unary;
 use crate::state::look;
 use crate::token_keys::Verified;
 
@@ -32,7 +32,7 @@ const LIFE_S_MAX: f64 = 3_600.0;
 
 /// The client that signed an assertion for this path. One that changes something is accepted once.
 pub(super) async fn client(
-    shared: &Arc<Shared>,
+    endpoints: &Arc<Endpoints>,
     tenant: Option<&str>,
     assertion: &str,
     request: &Parts,
@@ -43,21 +43,21 @@ pub(super) async fn client(
     let named = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
     let named = named.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
     let named = named.as_ref().and_then(|claims| claims.get("sub")?.as_str()).unwrap_or_default();
-    let verified = shared.clients.with_keys(tenant, named).find_map(|client| {
-        match shared.clients.keys.verify(&client.keys_name(), assertion) {
+    let verified = endpoints.clients.with_keys(tenant, named).find_map(|client| {
+        match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
             Verified::Signed { claims, .. } => Some((Arc::clone(client), Claims(claims))),
             _ => None,
         }
     });
     let Some((client, claims)) = verified else { return Err(OAuthError::invalid_client()) };
-    let now = shared.clients.now().0 as f64 / 1_000.0;
+    let now = endpoints.clients.now().0 as f64 / 1_000.0;
     let time = |name| claims.seconds(name).ok().flatten();
     let ends = time("exp").filter(|ends| (now - SKEW_S..now + LIFE_S_MAX).contains(ends));
     let begins = time("nbf").or(time("iat")).unwrap_or(now);
     let (Some(ends), true) = (ends, begins < now + SKEW_S) else {
         return Err(OAuthError::assertion("has expired, is not valid yet, or is for over an hour"));
     };
-    if !is_for_here(shared, &client, &claims, request.uri.path())? {
+    if !is_for_here(endpoints, &client, &claims, request.uri.path())? {
         let words = "names another server in aud: it must be the tenant's issuer, or this URL";
         return Err(OAuthError::assertion(words));
     }
@@ -71,9 +71,8 @@ pub(super) async fn client(
             key: Bytes::copy_from_slice(&Sha256::digest(jti)[..16]),
             expires_at_unix_ms: ((ends + SKEW_S) * 1_000.0) as u64,
         };
-        let caller = access::caller(&request.extensions);
-        let who = format!("{}/{}", client.tenant, client.id);
-        let answered = ask_as(shared, &who, &caller, true, until, seen).await?;
+        let caller = client_caller(&client, request, true);
+        let answered = unary::ask(&endpoints.dispatcher, &caller, until, seen).await?;
         if answered.refusal.is_some() {
             return Err(OAuthError::assertion("was used before: sign a new one for each request"));
         }
@@ -84,13 +83,13 @@ pub(super) async fn client(
 /// Whether the assertion names this server. The header `Host` doesn't count: a caller that got an
 /// assertion for another server could choose it.
 fn is_for_here(
-    shared: &Shared,
+    endpoints: &Endpoints,
     client: &GatewayClient,
     claims: &Claims,
     path: &str,
 ) -> Result<bool, OAuthError> {
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
-    let kept = look(&shared.dispatcher.node, |rows, _| issuer::of(rows, &tenant))?;
+    let kept = look(&endpoints.dispatcher.services().node, |rows, _| issuer::of(rows, &tenant))?;
     let Some(kept) = kept else { return Ok(false) };
     let here = [kept.issuer.url.to_string(), format!("{}{path}", kept.issuer.endpoints)];
     let here = here.map(|url| url.trim_end_matches('/').to_owned());

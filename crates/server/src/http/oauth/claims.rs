@@ -3,25 +3,24 @@
 //! A token is valid from `nbf` to `exp`. Both are seconds, possibly with a fraction or as a string.
 //! If they can't be parsed, the token is treated as inactive.
 
+use jeton_core::hex;
 use jeton_core::ids::UnixMs;
-use serde_json::{Map, Value, json};
-
-use super::{ClientRequest, OAuthError};
-use crate::config::{ClientKind, Reach};
-use crate::failures;
+use jeton_core::limits::ID_BYTES_MAX;
+use jeton_wire::pb::v1;
+use serde_json::{Map, Value};
 
 /// The members of the JSON object.
 #[derive(Debug, Clone)]
-pub(super) struct Claims(pub(super) Map<String, Value>);
+pub(crate) struct Claims(pub(crate) Map<String, Value>);
 
 impl Claims {
     /// The claim with this name, if it is a string.
-    pub(super) fn text(&self, name: &str) -> Option<&str> {
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name).and_then(Value::as_str)
     }
 
     /// A time in seconds since 1970. `None` if it is absent, an error if it can't be parsed.
-    pub(super) fn seconds(&self, name: &str) -> Result<Option<f64>, ()> {
+    pub(crate) fn seconds(&self, name: &str) -> Result<Option<f64>, ()> {
         let seconds = match self.0.get(name) {
             None | Some(Value::Null) => return Ok(None),
             Some(Value::Number(number)) => number.as_f64(),
@@ -32,27 +31,16 @@ impl Claims {
     }
 
     /// Whether the claims allow the token's use at this time.
-    pub(super) fn is_current_at(&self, clock: UnixMs) -> bool {
+    pub(crate) fn is_current_at(&self, clock: UnixMs) -> bool {
         let now = clock.0 as f64 / 1_000.0;
         let ends = self.seconds("exp").map(|ends| ends.is_none_or(|ends| now < ends));
         let begins = self.seconds("nbf").map(|begins| begins.is_none_or(|begins| begins <= now));
         ends == Ok(true) && begins == Ok(true)
     }
 
-    /// The same for now, by the cluster's clock.
-    async fn is_current(&self, asked: &ClientRequest) -> Result<bool, OAuthError> {
-        if !["exp", "nbf"].iter().any(|name| self.0.contains_key(*name)) {
-            return Ok(true);
-        }
-        let node = &asked.shared.dispatcher.node;
-        let clock = node.time(asked.deadline).await;
-        let clock = clock.map_err(|error| failures::of_read(&error, failures::leader(node)))?;
-        Ok(self.is_current_at(clock))
-    }
-
     /// Whether they are those of an access token, and not of another token that was signed with the
     /// same key (RFC 9068 §4). `kind` is the header's `typ`.
-    pub(super) fn are_of_access_token(&self, kind: Option<&str>) -> bool {
+    pub(crate) fn are_of_access_token(&self, kind: Option<&str>) -> bool {
         let kind = kind.unwrap_or_default().to_ascii_lowercase();
         match kind.trim_start_matches("application/") {
             "at+jwt" => true,
@@ -61,60 +49,51 @@ impl Claims {
         }
     }
 
+    /// The claims for `CheckAccess`. Values that it would refuse are left out, and match nothing.
+    pub(crate) fn for_check(&self) -> v1::AccessClaims {
+        let id = |text: Option<&str>| {
+            text.filter(|text| text.len() <= ID_BYTES_MAX).unwrap_or_default().to_owned()
+        };
+        let client = id(self.client());
+        let family = self.text("jeton_family").and_then(hex::decode_array::<16>);
+        let issued_s = self.seconds("iat").ok().flatten();
+        v1::AccessClaims {
+            jti: id(self.text("jti").filter(|_| !client.is_empty())),
+            subject: id(self.text("sub")),
+            client,
+            device: String::new(),
+            family_id: family.map(|family| family.to_vec().into()).unwrap_or_default(),
+            position: self.position(),
+            issued_at_unix_ms: issued_s.map(|seconds| (seconds * 1_000.0) as u64),
+            session: id(self.text("sid")),
+        }
+    }
+
+    /// The client to which it was issued. Some servers only write `azp`, the authorized party.
+    pub(crate) fn client(&self) -> Option<&str> {
+        self.text("client_id").or_else(|| self.text("azp"))
+    }
+
+    /// The position in it. It is often written as a string, since JSON can't represent it exactly.
+    pub(crate) fn position(&self) -> Option<u64> {
+        let claim = self.0.get("jpos")?;
+        claim.as_u64().or_else(|| claim.as_str()?.parse().ok())
+    }
+
     /// The values of `aud`.
-    pub(super) fn audiences(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn audiences(&self) -> impl Iterator<Item = &str> {
         let (one, all) = match self.0.get("aud") {
             Some(Value::Array(all)) => (None, &all[..]),
             one => (one, &[][..]),
         };
         one.into_iter().chain(all).filter_map(Value::as_str)
     }
-
-    /// Whether the caller may use the token. A resource server may only use tokens with its name in
-    /// `aud`.
-    fn is_meant_for(&self, asking: &ClientKind) -> bool {
-        let ClientKind::ResourceServer { audience } = asking else { return true };
-        self.audiences().any(|one| one == &**audience)
-    }
-
-    /// Whether the client may see the token, and the token is valid now.
-    pub(super) async fn are_shown(
-        &self,
-        client: &str,
-        asked: &ClientRequest,
-    ) -> Result<bool, OAuthError> {
-        let known = asked.client.introspect == Reach::Any || asked.client.id == client;
-        let visible = known && self.is_meant_for(&asked.client.kind);
-        Ok(visible && self.is_current(asked).await?)
-    }
-
-    /// The response for an active token. Times are whole seconds, rounded so that nobody trusts the
-    /// token for longer. `ends_s` is another end that it has.
-    pub(super) fn shown(self, asked: &ClientRequest, position: u64, ends_s: Option<u64>) -> Value {
-        let whole = |name| self.seconds(name).ok().flatten();
-        let (named_s, begins_s) = (whole("exp").map(|s| s as u64), whole("nbf"));
-        let Self(mut members) = self;
-        members.insert("active".to_owned(), json!(true));
-        if let Some(begins_s) = begins_s {
-            members.insert("nbf".to_owned(), json!(begins_s.ceil() as u64));
-        }
-        if let Some(ends_s) = ends_s.into_iter().chain(named_s).min() {
-            members.insert("exp".to_owned(), json!(ends_s));
-        }
-        // RFC 9449 §6.2: callers with this token must prove that they have the key, whatever type
-        // it names.
-        if members.get("cnf").is_some_and(|cnf| cnf["jkt"].is_string()) {
-            members.insert("token_type".to_owned(), json!("DPoP"));
-        }
-        members.entry("token_type").or_insert_with(|| json!("Bearer"));
-        members.insert("jeton_tenant".to_owned(), json!(asked.tenant.as_str()));
-        members.insert("jeton_position".to_owned(), json!(position.to_string()));
-        Value::Object(members)
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -20,7 +20,8 @@ use zeroize::Zeroizing;
 
 use super::error::OAuthError;
 use super::form::{self, Form};
-use crate::config::{GatewayClient, SecretHash};
+use crate::http::oauth::settings::GatewayClient;
+use crate::http::oauth::settings::SecretHash;
 use crate::token_keys::AllTokenKeys;
 
 /// Longest credentials in a header, before base64.
@@ -208,7 +209,8 @@ mod tests {
     use jeton_raft::SystemClock;
 
     use super::*;
-    use crate::config::{ClientKind, Reach};
+    use jeton_core::oauth_client::OauthKind as ClientKind;
+    use jeton_core::oauth_client::Reach;
 
     fn client(id: &str, tenant: &str, secret: &str) -> GatewayClient {
         GatewayClient {

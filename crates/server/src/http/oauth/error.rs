@@ -78,12 +78,6 @@ impl OAuthError {
     pub(super) fn is_wrong_client(&self) -> bool {
         self.error == "invalid_client"
     }
-
-    /// The client is authenticated, but lacks the permission.
-    pub(super) fn unauthorized(what: &str) -> Self {
-        let words = format!("this client may not {what} tokens");
-        Self::new(StatusCode::BAD_REQUEST, "unauthorized_client", words)
-    }
 }
 
 /// Errors with a fixed text.
@@ -130,6 +124,15 @@ impl From<Failure> for OAuthError {
     /// RFC 7009 §2.2.1: after 503 the client must assume that the token still exists.
     fn from(failure: Failure) -> Self {
         let (status, words) = match failure.code {
+            Code::PermissionDenied => {
+                return Self::new(StatusCode::BAD_REQUEST, "unauthorized_client", failure.message);
+            }
+            Code::Unavailable
+                if [reason::SHUTTING_DOWN, reason::STORAGE_FAILED].contains(&&*failure.reason) =>
+            {
+                let words = "this node is stopping, or can't write to its disk: try another node";
+                (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
+            }
             // The message names the limit. Characters that a description must not contain are
             // removed.
             Code::ResourceExhausted if failure.reason == reason::OVERLOADED => {

@@ -4,11 +4,11 @@
 use zeroize::Zeroizing;
 
 /// Most parameters of a form.
-pub(super) const PARAMETERS_MAX: usize = 32;
+pub(crate) const PARAMETERS_MAX: usize = 32;
 
 /// What is wrong with a form. Contains no data of the form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::http) enum FormError {
+pub(crate) enum FormError {
     /// A `%` without two hexadecimal digits after it, or bytes that are not UTF-8.
     Encoding,
     /// A parameter is present twice.
@@ -19,10 +19,10 @@ pub(in crate::http) enum FormError {
 
 /// Names and values.
 #[derive(Default)]
-pub(in crate::http) struct Form(Vec<(Zeroizing<String>, Zeroizing<String>)>);
+pub(crate) struct Form(Vec<(Zeroizing<String>, Zeroizing<String>)>);
 
 impl Form {
-    pub(in crate::http) fn parse(bytes: &[u8]) -> Result<Self, FormError> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, FormError> {
         let mut parameters: Vec<(Zeroizing<String>, Zeroizing<String>)> = Vec::new();
         for part in bytes.split(|b| *b == b'&').filter(|part| !part.is_empty()) {
             if parameters.len() == PARAMETERS_MAX {
@@ -44,19 +44,19 @@ impl Form {
     }
 
     /// The first parameter that is none of these.
-    pub(in crate::http) fn other_than(&self, known: &[&str]) -> Option<&str> {
+    pub(crate) fn other_than(&self, known: &[&str]) -> Option<&str> {
         self.0.iter().map(|(name, _)| name.as_str()).find(|name| !known.contains(name))
     }
 
     /// A parameter's value. An empty value counts as absent (RFC 6749 §3.1).
-    pub(in crate::http) fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         let found = self.0.iter().find(|(known, _)| known.as_str() == name);
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 }
 
 /// Decodes one name or value.
-pub(super) fn decode(text: &[u8]) -> Option<Zeroizing<String>> {
+pub(crate) fn decode(text: &[u8]) -> Option<Zeroizing<String>> {
     // The result is never longer than the text, so the buffer doesn't grow and leaves no copies
     // behind.
     let mut bytes = Zeroizing::new(Vec::with_capacity(text.len()));

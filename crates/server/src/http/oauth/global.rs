@@ -19,7 +19,6 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use jeton_core::ids::TenantId;
-use jeton_core::oauth_client::OauthKind;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::rpc::client::Asks as _;
@@ -28,16 +27,18 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use tonic::Code;
 
+use super::Endpoints;
 use super::form::Form;
 use super::revoke::fresh_id;
-use super::{OAuthError, ask_as, assertion, authenticate, log_failed_authentication};
+use super::{OAuthError, assertion, authenticate, check_authentication, client_caller};
+use crate::access::ClientRight;
 use crate::access::{self, Caller};
-use crate::config::Reach;
+use crate::admission::Action;
 use crate::failures::unexecuted;
 use crate::http::body::{self, BodyError};
 use crate::http::json;
 use crate::http::problem::Problem;
-use crate::http::web::Shared;
+use crate::service::unary;
 
 /// Largest body, in bytes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
@@ -59,17 +60,17 @@ enum Subject {
 
 /// `POST /t/{tenant}/oauth2/global-token-revocation`.
 pub(super) async fn answer(
-    State(shared): State<Arc<Shared>>,
+    State(endpoints): State<Arc<Endpoints>>,
     Path(tenant): Path<String>,
     request: Request,
 ) -> Response {
-    match revoke(&shared, &tenant, request).await {
+    match revoke(&endpoints, &tenant, request).await {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(problem) => problem.into_response(),
     }
 }
 
-async fn revoke(shared: &Arc<Shared>, tenant: &str, request: Request) -> Result<(), Problem> {
+async fn revoke(endpoints: &Arc<Endpoints>, tenant: &str, request: Request) -> Result<(), Problem> {
     let received = Instant::now();
     let (parts, body) = request.into_parts();
     let until = received + json::deadline(&parts.headers)?;
@@ -77,8 +78,12 @@ async fn revoke(shared: &Arc<Shared>, tenant: &str, request: Request) -> Result<
     if !body::is_of_type(&parts.headers, "application/json") {
         return Err(Problem::unsupported_media_type("application/json"));
     }
-    let caller = access::caller(&parts.extensions);
-    let who = identify(shared, &tenant, &parts, &caller, until).await?;
+    let caller = identify(endpoints, &tenant, &parts, until).await?;
+    // Its operations are admitted one by one, and count then.
+    let action =
+        Action::method(v1::RevokeWhereRequest::PATH).for_clients_with(ClientRight::RevokeAny);
+    let admission = &endpoints.dispatcher.services().admission;
+    admission.admit_after_catch_up(&caller, Some(&tenant), action, until).await?;
     let body = body::read(body, BODY_BYTES_MAX, until).await.map_err(|error| match error {
         BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
         BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
@@ -91,7 +96,7 @@ async fn revoke(shared: &Arc<Shared>, tenant: &str, request: Request) -> Result<
     let (Subject::Opaque { id: subject }
     | Subject::Email { email: subject }
     | Subject::IssSub { sub: subject }) = asked.sub_id;
-    let is_known = is_known(shared, &tenant, &subject, &who, &caller, until).await?;
+    let is_known = is_known(endpoints, &tenant, &subject, &caller, until).await?;
     let revocation = v1::RevokeWhereRequest {
         tenant: tenant.to_string(),
         request: Some(v1::RequestName { id: fresh_id().map_err(failure)?, age_ms: 0 }),
@@ -99,7 +104,7 @@ async fn revoke(shared: &Arc<Shared>, tenant: &str, request: Request) -> Result<
         reason: "global token revocation".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    let answered = ask_as(shared, &who, &caller, true, until, revocation).await?;
+    let answered = unary::ask(&endpoints.dispatcher, &caller, until, revocation).await?;
     if answered.refusal.is_some() || !is_known {
         let words = "this tenant has no session and no token of such a user: sub_id must have the \
                      name that the authorization server gives it";
@@ -108,53 +113,34 @@ async fn revoke(shared: &Arc<Shared>, tenant: &str, request: Request) -> Result<
     Ok(())
 }
 
-/// The name of a caller that may end everything of a user.
+/// The caller: an identity with its API key, or an OAuth client.
 async fn identify(
-    shared: &Arc<Shared>,
+    endpoints: &Arc<Endpoints>,
     tenant: &TenantId,
     parts: &Parts,
-    caller: &Caller,
     until: Instant,
-) -> Result<String, Problem> {
+) -> Result<Arc<Caller>, Problem> {
     let header = parts.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let (scheme, proof) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
     let (proof, named) = (proof.trim(), Some(tenant.as_str()));
     let is_bearer = scheme.eq_ignore_ascii_case("bearer");
     if is_bearer && !proof.contains('.') {
-        let path = v1::RevokeWhereRequest::PATH;
-        shared.dispatcher.access.allow(path, caller, Some(tenant), until).await?;
-        let known = shared.dispatcher.access.who(caller)?;
-        return Ok(known.map_or_else(String::new, |known| known.name.to_string()));
+        return Ok(access::caller(&parts.extensions).at_endpoint(None, true));
     }
     let client = match is_bearer {
-        true => assertion::client(shared, named, proof, parts, true, until).await,
-        false => authenticate(shared, named, parts, &Form::default(), true, until).await,
+        true => assertion::client(endpoints, named, proof, parts, true, until).await,
+        false => authenticate(endpoints, named, parts, &Form::default(), true, until).await,
     };
-    let client = match client {
-        Err(error) if error.is_wrong_client() => {
-            log_failed_authentication(shared, named, parts);
-            shared.dispatcher.access.slow_down(caller).await;
-            return Err(failure(error).into());
-        }
-        client => client.map_err(failure)?,
-    };
-    if client.kind != OauthKind::Public {
-        caller.line.identify();
-    }
-    if client.revoke != Reach::Any {
-        let words = "this client may not revoke the tokens of others: set its revoke to \"any\"";
-        return Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, words).into());
-    }
-    Ok(format!("{}/{}", client.tenant, client.id))
+    let client = check_authentication(endpoints, named, parts, client).await.map_err(failure)?;
+    Ok(client_caller(&client, parts, true))
 }
 
 /// Whether the user has, or had lately, a session or a token.
 async fn is_known(
-    shared: &Arc<Shared>,
+    endpoints: &Arc<Endpoints>,
     tenant: &TenantId,
     subject: &str,
-    who: &str,
-    caller: &Caller,
+    caller: &Arc<Caller>,
     until: Instant,
 ) -> Result<bool, Failure> {
     let (tenant, subject) = (tenant.to_string(), subject.to_owned());
@@ -165,7 +151,7 @@ async fn is_known(
         page_size: 1,
         ..v1::ListFamiliesRequest::default()
     };
-    let families = ask_as(shared, who, caller, true, until, families).await?;
+    let families = unary::ask(&endpoints.dispatcher, caller, until, families).await?;
     use v1::{list_families_response as of_families, list_sessions_response as of_sessions};
     if let Some(of_families::Outcome::Page(page)) = families.outcome
         && !(page.families.is_empty() && page.next_page_token.is_empty())
@@ -179,7 +165,7 @@ async fn is_known(
         page_size: 1,
         ..v1::ListSessionsRequest::default()
     };
-    let sessions = ask_as(shared, who, caller, true, until, sessions).await?;
+    let sessions = unary::ask(&endpoints.dispatcher, caller, until, sessions).await?;
     Ok(match sessions.outcome {
         Some(of_sessions::Outcome::Page(page)) => {
             !(page.sessions.is_empty() && page.next_page_token.is_empty())

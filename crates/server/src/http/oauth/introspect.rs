@@ -17,17 +17,16 @@ use serde_json::{Value, json};
 
 use super::error::{NEVER_KEPT, OAuthError};
 use super::{ClientRequest, reference, signed};
-use crate::config::{ClientKind, Reach};
-use crate::signals::{signing, unmade};
+use crate::failures::not_created;
+use crate::signals::signing;
 use crate::state::{catch_up, look};
+use jeton_core::oauth_client::OauthKind as ClientKind;
+use jeton_core::oauth_client::Reach;
 
 /// The content type of signed answers.
 pub(super) const SIGNED_TYPE: &str = "application/token-introspection+jwt";
 
 pub(super) async fn introspect(asked: &ClientRequest) -> Result<Response, OAuthError> {
-    if asked.client.introspect == Reach::None {
-        return Err(OAuthError::unauthorized("introspect"));
-    }
     let members = members(asked).await?.unwrap_or_else(|| json!({ "active": false }));
     let signed = if asked.wants_signed { sign(asked, &members).await? } else { None };
     let (kind, body) = match signed {
@@ -58,7 +57,7 @@ async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
 
 /// The signed answer (RFC 9701 §5). `None`: the tenant has no issuer.
 async fn sign(asked: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
-    let node = &asked.shared.dispatcher.node;
+    let node = &asked.endpoints.dispatcher.services().node;
     let now = catch_up(node, asked.deadline).await?;
     let kept = look(node, |rows, _| issuer::of(rows, &asked.tenant))?;
     let Some(kept) = kept else { return Ok(None) };
@@ -69,8 +68,8 @@ async fn sign(asked: &ClientRequest, members: &Value) -> Result<Option<String>, 
         "token_introspection": members,
     });
     let sign = move || signing::sign(&kept.issuer, now, "token-introspection+jwt", &claims);
-    let signed = asked.shared.dispatcher.threads.run(&asked.tenant, sign).await?;
-    Ok(Some(signed.map_err(|error| unmade(&error))?))
+    let signed = asked.endpoints.dispatcher.services().threads.run(&asked.tenant, sign).await?;
+    Ok(Some(signed.map_err(|error| not_created(&error))?))
 }
 
 /// The response for a refresh token. `None` if it could not be rotated now.

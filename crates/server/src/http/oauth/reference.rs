@@ -59,7 +59,7 @@ pub(super) async fn find_suspended(
     let kind = kind.and_then(|kind| RecordKind::new(kind).ok());
     let key = token.opaque_digest[..].try_into().ok().map(KeyDigest);
     let Some((kind, key)) = kind.zip(key) else { return Ok(None) };
-    let node = &asked.shared.dispatcher.node;
+    let node = &asked.endpoints.dispatcher.services().node;
     // The leader may have answered the first question, as this node lags. Then it has no newer row.
     let now = node.time(asked.deadline).await;
     let now = now.map_err(|error| failures::of_read(&error, failures::leader(node)))?;

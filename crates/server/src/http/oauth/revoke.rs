@@ -21,13 +21,10 @@ use jeton_wire::pb::v1::refusal::Code;
 use super::error::{NEVER_KEPT, OAuthError};
 use super::signed::{self, Denied};
 use super::{ClientRequest, reference};
-use crate::config::Reach;
-use crate::minting::random;
+use crate::random::random;
+use jeton_core::oauth_client::Reach;
 
 pub(super) async fn revoke(asked: &ClientRequest) -> Result<Response, OAuthError> {
-    if asked.client.revoke == Reach::None {
-        return Err(OAuthError::unauthorized("revoke"));
-    }
     let was_kept = match asked.token()? {
         Some(token) => revoke_kept(asked, token).await?,
         None => false,
@@ -38,7 +35,7 @@ pub(super) async fn revoke(asked: &ClientRequest) -> Result<Response, OAuthError
     // Opaque tokens that are stored here may also be signed, and look like a JWT.
     match signed::revoke(asked).await? {
         Denied::MayLive if !was_kept => Err(OAuthError::signed_token()),
-        Denied::Foreign if !was_kept => Err(OAuthError::issued_to_another()),
+        Denied::Foreign if !was_kept => Err(asked.refuse_foreign_token()),
         _ => Ok(NEVER_KEPT.into_response()),
     }
 }
@@ -52,7 +49,7 @@ async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result
     };
     if let Some(reference) = found {
         if asked.client.revoke == Reach::Own && asked.client.id != reference.client {
-            return Err(OAuthError::issued_to_another());
+            return Err(asked.refuse_foreign_token());
         }
         reference.revoke(asked).await?;
         return Ok(true);
@@ -73,7 +70,7 @@ async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result
     match answered.outcome {
         Some(Outcome::Result(result)) => Ok(result != i32::from(v1::RevocationResult::Unknown)),
         Some(Outcome::Refusal(refusal)) => match refusal.code() {
-            Code::ClientMismatch => Err(OAuthError::issued_to_another()),
+            Code::ClientMismatch => Err(asked.refuse_foreign_token()),
             Code::NotFound | Code::TenantUnknown => Ok(false),
             _ => Err(OAuthError::server()),
         },

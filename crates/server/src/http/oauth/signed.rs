@@ -11,8 +11,6 @@
 //! ID tokens are signed with the same key. So only tokens that are marked as access tokens can be
 //! active: by the type `at+jwt`, or by a `client_id` (RFC 9068).
 
-use jeton_core::hex;
-use jeton_core::limits::ID_BYTES_MAX;
 use jeton_wire::pb::v1;
 use serde_json::Value;
 use tonic::Code;
@@ -21,8 +19,8 @@ use super::ClientRequest;
 use super::claims::Claims;
 use super::error::OAuthError;
 use super::revoke::fresh_id;
-use crate::config::Reach;
 use crate::token_keys::Verified;
+use jeton_core::oauth_client::Reach;
 
 /// The result of a revocation.
 pub(super) enum Denied {
@@ -36,43 +34,10 @@ pub(super) enum Denied {
     Foreign,
 }
 
-impl Claims {
-    /// The client to which it was issued. Some servers only write `azp`, the authorized party.
-    fn client(&self) -> Option<&str> {
-        self.text("client_id").or_else(|| self.text("azp"))
-    }
-
-    /// The position in it. It is often written as a string, since JSON can't represent it exactly.
-    fn position(&self) -> Option<u64> {
-        let claim = self.0.get("jpos")?;
-        claim.as_u64().or_else(|| claim.as_str()?.parse().ok())
-    }
-
-    /// The claims for `CheckAccess`. Values that it would refuse are left out, and match nothing.
-    pub(super) fn for_check(&self) -> v1::AccessClaims {
-        let id = |text: Option<&str>| {
-            text.filter(|text| text.len() <= ID_BYTES_MAX).unwrap_or_default().to_owned()
-        };
-        let client = id(self.client());
-        let family = self.text("jeton_family").and_then(hex::decode_array::<16>);
-        let issued_s = self.seconds("iat").ok().flatten();
-        v1::AccessClaims {
-            jti: id(self.text("jti").filter(|_| !client.is_empty())),
-            subject: id(self.text("sub")),
-            client,
-            device: String::new(),
-            family_id: family.map(|family| family.to_vec().into()).unwrap_or_default(),
-            position: self.position(),
-            issued_at_unix_ms: issued_s.map(|seconds| (seconds * 1_000.0) as u64),
-            session: id(self.text("sid")),
-        }
-    }
-}
-
 /// Denies a signed access token by its `jti`, until it expires.
 pub(super) async fn revoke(asked: &ClientRequest) -> Result<Denied, OAuthError> {
     let Some(token) = asked.signed() else { return Ok(Denied::NotSigned) };
-    let claims = match asked.shared.token_keys.verify(asked.tenant.as_str(), token) {
+    let claims = match asked.endpoints.token_keys.verify(asked.tenant.as_str(), token) {
         Verified::Signed { claims, .. } => Claims(claims),
         Verified::Forged => return Ok(Denied::Dead),
         Verified::Unknown => return Ok(Denied::MayLive),
@@ -106,7 +71,7 @@ pub(super) async fn revoke(asked: &ClientRequest) -> Result<Denied, OAuthError> 
 /// The response for a signed access token. `None` if it is not one, or is not active.
 pub(super) async fn introspected(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
     let Some(token) = asked.signed() else { return Ok(None) };
-    let verified = asked.shared.token_keys.verify(asked.tenant.as_str(), token);
+    let verified = asked.endpoints.token_keys.verify(asked.tenant.as_str(), token);
     let Verified::Signed { kind, claims } = verified else { return Ok(None) };
     let claims = Claims(claims);
     let is_access_token = claims.are_of_access_token(kind.as_deref());

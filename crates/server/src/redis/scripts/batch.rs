@@ -305,7 +305,13 @@ mod tests {
             let (digest, text) = (sha1(text.as_bytes()).into(), text.to_string().into());
             let items = vec![Item::Script(Script { digest, text, ..Script::default() })];
             let (guards, departure) = Default::default();
-            Arc::new(Job { items, guards, departure, caller: 0, until: Instant::now() })
+            Arc::new(Job {
+                items,
+                guards,
+                departure,
+                permit: crate::admission::Permit::of_node(),
+                until: Instant::now(),
+            })
         };
         let jobs: Vec<_> = texts.iter().map(job).collect();
         Batch::run(Draft::new(NoKeys, UnixMs(1), Position::default()), &jobs)

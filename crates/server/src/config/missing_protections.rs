@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use jeton_tls::Mode;
 
-use crate::config::Config;
+use super::Config;
 
 /// Missing protections with these settings: a name for programs, and a description for people.
 pub(crate) fn unprotected(config: &Config) -> Vec<(&'static str, &'static str)> {

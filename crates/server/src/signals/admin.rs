@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::command::{Command, Operation, RequestName, SetIssuer, SetStream, Signal};
-use jeton_core::ids::{DurationMs, RequestId, StreamId, TenantId, UnixMs};
+use jeton_core::command::{Operation, SetIssuer, SetStream};
+use jeton_core::ids::{DurationMs, StreamId, TenantId, UnixMs};
 use jeton_core::issuer::{self, Issuer, KeptIssuer, SigningKey};
 use jeton_core::read;
 use jeton_core::reply::Refusal;
@@ -15,16 +15,16 @@ use jeton_wire::failure::reason;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, Violation, check, refusal, signals as wire};
 use jsonwebtoken::Algorithm;
-use tokio::time::Instant;
 use tonic::Code;
 
-use super::maintain::{carry_out, change, nothing};
-use super::methods::{Answer, Call, Methods};
-use crate::dispatcher::Dispatcher;
+use super::Transmitter;
+use super::receiver_auth::OF_CLIENT;
+use crate::calling::is_open;
+use crate::failures::nothing;
 use crate::failures::{unexecuted, unreadable};
-use crate::http::{OF_CLIENT, is_open};
-use crate::minting::random;
 use crate::refusals::problem_of;
+use crate::service::methods::{Answer, Call, Methods};
+use crate::services::Services;
 use crate::signals::events::{self, UPDATED};
 use crate::signals::outbox::{Outbox, Reach};
 use crate::signals::signing;
@@ -43,9 +43,11 @@ const SHOWN: Reach = Reach { entries: 128, ..Reach::items(1) };
 /// The reason that a receiver gets if an operator has paused, disabled or enabled its stream.
 const BY_OPERATOR: &str = "changed by an operator";
 
-pub(crate) fn methods(table: Methods) -> Methods {
+/// Adds the methods of this service.
+pub(crate) fn methods(table: Methods, transmitter: Arc<Transmitter>) -> Methods {
     let table = table.method(set_issuer).method(remove_issuer).method(list_issuers);
-    table.method(set_stream).method(remove_stream).method(list_streams)
+    let table = table.method(move |call| set_stream(call, Arc::clone(&transmitter)));
+    table.method(remove_stream).method_in_tenant(|it| Some(&it.tenant), list_streams)
 }
 
 async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> Answer<pb::SetIssuerResponse> {
@@ -78,9 +80,9 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> Answer<pb::SetIssuerRes
     keys.retain(|key| key.ends_at.is_none_or(|at| now < at));
     if keys.is_empty() || call.asked.new_key || !call.asked.private_key.is_empty() {
         let signs_from = if keys.is_empty() { now } else { now.plus(ahead) };
-        let mut key =
-            key(&call.dispatcher, &tenant, call.asked.private_key, algorithm, signs_from).await?;
-        if !signing::is_known_to_all(&key.private.0) && !is_upgraded(&call.dispatcher) {
+        let given = call.asked.private_key.clone();
+        let mut key = key(&call.services, &tenant, given, algorithm, signs_from).await?;
+        if !signing::is_known_to_all(&key.private.0) && !is_upgraded(&call.services) {
             let words = "older members can't sign with such a key: upgrade all of them first";
             return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
         }
@@ -114,7 +116,7 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> Answer<pb::SetIssuerRes
     let issuer = Issuer { url, endpoints, keys };
     let set = SetIssuer { tenant: tenant.clone(), issuer: Some(issuer.clone()), version };
     let set = Operation::SetIssuer(Box::new(set));
-    let version = change(&call.dispatcher, set, call.until).await?;
+    let version = call.change(set).await?;
     let issuer = wire::issuer_to_pb(&tenant, &KeptIssuer { issuer, version });
     Ok(pb::SetIssuerResponse { issuer: Some(issuer) })
 }
@@ -124,7 +126,7 @@ async fn remove_issuer(call: Call<pb::RemoveIssuerRequest>) -> Answer<pb::Remove
     let kept = call.look(|rows, _| issuer::of(rows, &tenant)).await?;
     let version = kept.map_or(0, |kept| kept.version);
     let set = Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer: None, version }));
-    change(&call.dispatcher, set, call.until).await?;
+    call.change(set).await?;
     Ok(pb::RemoveIssuerResponse {})
 }
 
@@ -138,36 +140,42 @@ async fn list_issuers(call: Call<pb::ListIssuersRequest>) -> Answer<pb::ListIssu
     Ok(pb::ListIssuersResponse { issuers })
 }
 
-async fn set_stream(call: Call<pb::SetStreamRequest>) -> Answer<pb::SetStreamResponse> {
+async fn set_stream(
+    call: Call<pb::SetStreamRequest>,
+    transmitter: Arc<Transmitter>,
+) -> Answer<pb::SetStreamResponse> {
     let (tenant, id, asked) = wire::stream_asked(call.asked.clone())?;
-    let (dispatcher, until) = (&call.dispatcher, call.until);
+    let (services, until) = (&call.services, call.until);
     let kept = call.look(|rows, _| stream::of(rows, &tenant, &id)).await?;
     let kept = kept.map(|(kept, _)| kept);
     let version = kept.as_ref().map_or(0, |kept| kept.version);
     let before = kept.map(|kept| kept.stream);
     let mut stream = asked.over(before.clone())?;
-    check_stream(dispatcher, &tenant, before.as_ref(), &mut stream)?;
+    check_stream(&transmitter, &tenant, before.as_ref(), &mut stream)?;
     let status = stream.status;
     let is_changed = before.is_some_and(|before| before.status != status);
     let set = SetStream { tenant: tenant.clone(), id: id.clone(), stream: Some(stream), version };
-    change(dispatcher, Operation::SetStream(Box::new(set)), until).await?;
+    call.change(Operation::SetStream(Box::new(set))).await?;
     if is_changed {
         let said = serde_json::json!({ "status": status.name(), "reason": BY_OPERATOR });
-        send(dispatcher, (&tenant, &id), UPDATED, &said, until).await?;
+        call.permit
+            .execute(&services.node, events::for_stream(&tenant, &id, UPDATED, &said)?, until)
+            .await?;
     }
     // The leader has applied it; this node may do so a moment later.
-    catch_up(&dispatcher.node, until).await?;
-    Ok(pb::SetStreamResponse { stream: Some(show(dispatcher, &tenant, &id).await?) })
+    catch_up(&services.node, until).await?;
+    Ok(pb::SetStreamResponse { stream: Some(show(services, &tenant, &id).await?) })
 }
 
 /// Checks whether a stream can work as an operator wants to change it. Replaces short names of
 /// events by their full ones.
 fn check_stream(
-    dispatcher: &Dispatcher,
+    transmitter: &Transmitter,
     tenant: &TenantId,
     before: Option<&Stream>,
     stream: &mut Stream,
 ) -> Result<(), Failure> {
+    let services = &transmitter.services;
     let wrong = |field: &str, problem: &str| Err(Violation::new(field, problem).into());
     if before.is_none_or(|before| before.events != stream.events) {
         stream.events = events::meant(&stream.events)
@@ -184,21 +192,21 @@ fn check_stream(
     {
         return wrong("authorization", "would be sent without TLS: use https");
     }
-    if let Some(why) = stream.delivery.url().and_then(|url| dispatcher.calling.refuses(url)) {
+    if let Some(why) = stream.delivery.url().and_then(|url| transmitter.calling.refuses(url)) {
         return wrong("stream.delivery", &why);
     }
-    if look(&dispatcher.node, |rows, _| issuer::of(rows, tenant))?.is_none() {
+    if look(&services.node, |rows, _| issuer::of(rows, tenant))?.is_none() {
         let problem = "has no issuer that could sign events: create one with `jeton issuer set`";
         return wrong("stream.tenant", problem);
     }
     let is_polled = stream.delivery == Delivery::Poll;
-    if dispatcher.access.is_on() && is_polled && stream.owner.is_empty() {
+    if services.access.is_on() && is_polled && stream.owner.is_empty() {
         let problem = "is missing: name the identity that may poll the stream";
         return wrong("stream.owner", problem);
     }
     let is_new_owner = before.is_none_or(|before| before.owner != stream.owner);
     if is_new_owner && !stream.owner.is_empty() && !stream.owner.starts_with(OF_CLIENT) {
-        let known = look(&dispatcher.node, |rows, _| identity::identities(rows))?;
+        let known = look(&services.node, |rows, _| identity::identities(rows))?;
         if known.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
             return wrong("stream.owner", "is no identity: `jeton access list` shows them");
         }
@@ -211,69 +219,51 @@ async fn remove_stream(call: Call<pb::RemoveStreamRequest>) -> Answer<pb::Remove
     let kept = call.look(|rows, _| stream::of(rows, &tenant, &id)).await?;
     let version = kept.map_or(0, |(kept, _)| kept.version);
     let set = Operation::SetStream(Box::new(SetStream { tenant, id, stream: None, version }));
-    change(&call.dispatcher, set, call.until).await?;
+    call.change(set).await?;
     Ok(pb::RemoveStreamResponse {})
 }
 
 async fn list_streams(call: Call<pb::ListStreamsRequest>) -> Answer<pb::ListStreamsResponse> {
-    let tenant = call.allow(&call.asked.tenant).await?;
+    let tenant = check::tenant(&call.asked.tenant)?;
     if let Some(answer) = call.relayed().await {
         return answer;
     }
     let mut streams = Vec::new();
     for (id, _) in call.look(|rows, _| stream::of_tenant(rows, &tenant)).await? {
-        streams.push(show(&call.dispatcher, &tenant, &id).await?);
+        streams.push(show(&call.services, &tenant, &id).await?);
     }
     Ok(pb::ListStreamsResponse { streams })
 }
 
 async fn show(
-    dispatcher: &Dispatcher,
+    services: &Services,
     tenant: &TenantId,
     id: &StreamId,
 ) -> Result<pb::Stream, Failure> {
-    let found = look(&dispatcher.node, |rows, _| stream::of(rows, tenant, id))?;
+    let found = look(&services.node, |rows, _| stream::of(rows, tenant, id))?;
     let (kept, acknowledged) = found.ok_or_else(|| nothing("there is no such stream"))?;
-    let outbox = Outbox::look(&dispatcher.node, (tenant, id), SHOWN, None).await;
+    let outbox = Outbox::read(&services.node, tenant, id, SHOWN, None).await;
     let behind = outbox.map_err(|error| unreadable(&error))?.and_then(|it| it.behind_since());
-    let problem = problem_of(&dispatcher.node.status(), tenant, id);
+    let problem = problem_of(&services.node.status(), tenant, id);
     Ok(wire::stream_to_pb(tenant, id, &kept, &acknowledged, behind, problem))
 }
 
-/// Sends an event to one receiver, about its own stream.
-pub(crate) async fn send(
-    dispatcher: &Dispatcher,
-    (tenant, stream): (&TenantId, &StreamId),
-    event: &str,
-    said: &serde_json::Value,
-    until: Instant,
-) -> Result<(), Failure> {
-    let (event, details) = (event.into(), said.to_string().into());
-    let signal = Signal { subject: None, stream: Some(stream.clone()), event, details };
-    let command = Command {
-        tenant: Some(tenant.clone()),
-        request: Some(RequestName { id: RequestId(random()?), age: DurationMs(0) }),
-        operation: Operation::SendSignal(Box::new(signal)),
-    };
-    carry_out(dispatcher, command, until).await.map(drop)
-}
-
 /// Whether all members have this node's release.
-fn is_upgraded(dispatcher: &Dispatcher) -> bool {
-    let status = dispatcher.node.status();
+fn is_upgraded(services: &Services) -> bool {
+    let status = services.node.status();
     let mut others = status.members.iter().filter(|member| member.id != status.node);
     others.all(|member| member.health.release == release::name())
 }
 
 /// The given key, or a new one.
 async fn key(
-    dispatcher: &Dispatcher,
+    services: &Services,
     tenant: &TenantId,
     given: Bytes,
     algorithm: Option<Algorithm>,
     signs_from: UnixMs,
 ) -> Result<SigningKey, Failure> {
-    let made = dispatcher.threads.run(tenant, move || {
+    let made = services.threads.run(tenant, move || {
         let private = match given.is_empty() {
             true => signing::draw(algorithm.unwrap_or(Algorithm::RS256)),
             false => signing::from_pem(&String::from_utf8_lossy(&given), algorithm),

@@ -1,0 +1,26 @@
+//! Checks addresses under which others reach a node, as operators type them.
+
+use jeton_core::ip::with_brackets;
+
+/// What is wrong with a `host:port`, and how to write it.
+#[must_use]
+pub fn address_problem(address: &str) -> Option<String> {
+    if let Some(meant) = with_brackets(address) {
+        return Some(format!("is an IPv6 address without brackets: write \"{meant}\""));
+    }
+    let form = || {
+        "is not host:port: write it as in \"node1.example.com:7402\" or \"[2001:db8::1]:7402\""
+            .to_owned()
+    };
+    let Some((host, port)) = address.rsplit_once(':') else { return Some(form()) };
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let odd = |c: char| c.is_whitespace() || c.is_control() || c == '/';
+    if host.is_empty() || address.contains(odd) || (bare.is_none() && host.contains(':')) {
+        return Some(form());
+    }
+    match port.parse::<u16>() {
+        Ok(0) => Some("has port 0, which others can't reach: name the real port".to_owned()),
+        Ok(_) => None,
+        Err(_) => Some(form()),
+    }
+}

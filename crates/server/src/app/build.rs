@@ -1,0 +1,165 @@
+//! Checks the configuration, takes the ports and the data directory, and begins to start the node.
+
+use super::{App, Parts};
+use crate::access::Access;
+use crate::audit::{self, Audit};
+use crate::backups::Backups;
+use crate::certificates::Certificates;
+use crate::config::{self, Config};
+use crate::connections;
+use crate::events::EventLog;
+use crate::history::History;
+use crate::limits::Limits;
+use crate::metrics::{Metrics, Protection};
+use crate::node_events::NodeEvents;
+use crate::spans::SpanExporter;
+use crate::start_error::StartError;
+use crate::token_keys::AllTokenKeys;
+use jeton_raft::{Clock, Incoming, Node, Seams};
+use jeton_storage::disk::Disk;
+use jeton_tls::waiting::{Wait, aside};
+use std::sync::Arc;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+impl App {
+    pub(super) async fn open(
+        seams: Seams,
+        simulated: Option<Incoming>,
+        config: Config,
+    ) -> Result<Self, StartError> {
+        // A simulation has no threads for consensus, and small files.
+        if simulated.is_none() {
+            config.check()?;
+        }
+        let clock = Arc::clone(&seams.clock);
+        let (certificates, token_keys, client_keys) = match simulated {
+            Some(_) => read_keys(&config)?,
+            // On another thread, so that the node can be stopped while a file hangs.
+            None => {
+                let config = config.clone();
+                let read = aside("the start", move || read_keys(&config)).await;
+                read.map_err(jeton_raft::StartError::Thread)??
+            }
+        };
+        let client = |error| StartError::listen(config.client_listen, "client_listen", error);
+        let peer = |error| StartError::listen(config.peer_listen, "peer_listen", error);
+        // A port in use is reported before anything is opened.
+        let (mut client_addr, mut peer_addr) = (config.client_listen, config.peer_listen);
+        let (mut socket, mut peers) = (None, None);
+        if simulated.is_none() {
+            let bound = connections::bind(client_addr).map_err(client)?;
+            client_addr = bound.local_addr().map_err(client)?;
+            socket = Some(bound);
+            let listening = connections::bind(peer_addr).and_then(connections::listen);
+            let listening = listening.map_err(peer)?;
+            peer_addr = listening.local_addr().map_err(peer)?;
+            peers = Some(listening);
+        }
+        let mut node_config = config.node(client_addr, peer_addr);
+        if !config.encryption_keys.is_empty() {
+            node_config.encryption_keys =
+                config::encryption_keys::read(&config.encryption_keys).await?;
+        }
+
+        let metrics = Arc::new(Metrics { started: clock.wall(), ..Metrics::default() });
+        let keys = node_config.encryption_keys.clone();
+        let backups = Backups::new(&config.backups(), &config.data_dir, keys, &metrics);
+        metrics.events.begin(&["integrity", "reuse"]);
+        let log = EventLog(metrics.events.clone());
+        // A simulation has no threads for it.
+        let days = Some(config.login_history_days).filter(|days| *days > 0 && simulated.is_none());
+        let history = days.map(|days| {
+            let (clock, lost) = (Arc::clone(&clock), Arc::clone(&metrics.login_events_lost));
+            Arc::new(History::new(&config.data_dir, days, clock, lost))
+        });
+        let events = Arc::new(NodeEvents { log, history, ..NodeEvents::default() });
+        let seams = Seams {
+            events: Some(events.clone()),
+            peer_listener: peers,
+            tls: certificates.peer(),
+            ..seams
+        };
+        let starting = Node::begin(node_config, seams).await?;
+        // From here on this process owns the data directory.
+        if simulated.is_none() {
+            Backups::tidy_up(&config.data_dir);
+            if config.login_history_days == 0 {
+                History::remove(&config.data_dir);
+            }
+        }
+        let audit = audit_log(&config, starting.disk().as_ref(), &metrics, &clock)?;
+        let (collector, authorities) = (&config.trace_collector, &config.outgoing_tls_authorities);
+        let spans = SpanExporter::new(collector, authorities, Arc::clone(&clock));
+        let operators = config.access_control.then(|| config.access_operators.clone());
+        let access = Access::new(operators, Arc::clone(&clock), audit);
+        let incoming = match (simulated, socket) {
+            (Some(connections), _) => connections::Incoming::Simulated(connections),
+            (None, socket) => {
+                let socket = socket.expect("it was bound above");
+                connections::Incoming::Tcp(connections::listen(socket).map_err(client)?)
+            }
+        };
+        info!(client = %client_addr, peer = %peer_addr, "starting");
+        for impatient in config.impatient_timers() {
+            warn!("{impatient}");
+        }
+        let missing = config::missing_protections::unprotected(&config);
+        for (what, words) in &missing {
+            warn!(what, "not protected: {words}");
+        }
+        let shown = certificates.clone();
+        let served = Box::new(move || shown.served().collect());
+        // Both are set only here.
+        let _ = metrics.protection.set(Protection { missing, served });
+        let _ = metrics.settings.set(config.without_secrets());
+        let (limited, near) = (Arc::clone(&metrics.limited), Arc::clone(&metrics.near_limit));
+        let limits = Arc::new(Limits::new(&config.limits, limited, near));
+        let parts = Parts {
+            config,
+            clock,
+            backups,
+            limits,
+            certificates,
+            token_keys,
+            client_keys,
+            access,
+            metrics,
+            events,
+            spans,
+        };
+        let why_not = watch::Sender::new(Some("this node starts".to_owned()));
+        Ok(Self { parts, starting, incoming, client_addr, why_not })
+    }
+}
+
+/// Reads the certificates, and the public keys of access tokens and of OAuth clients.
+fn read_keys(config: &Config) -> Result<(Certificates, AllTokenKeys, AllTokenKeys), StartError> {
+    let certificates = Certificates::open(config.tls())
+        .map_err(|(key, source)| StartError::Tls { key, source })?;
+    let token_keys = AllTokenKeys::open(&config.access_token_keys)?;
+    let keys: Vec<_> = config.gateway_clients.iter().filter_map(|it| it.token_keys()).collect();
+    Ok((certificates, token_keys, AllTokenKeys::open(&keys)?))
+}
+
+fn audit_log(
+    config: &Config,
+    data_disk: &dyn Disk,
+    metrics: &Metrics,
+    clock: &Arc<dyn Clock>,
+) -> Result<Arc<Audit>, StartError> {
+    let (file, clock) = (&config.audit_log, Arc::clone(clock));
+    if file.as_os_str().is_empty() {
+        return Ok(Audit::off(clock));
+    }
+    let required = config.audit_log_required;
+    let limits = audit::Limits {
+        file_bytes: config.audit_log_bytes,
+        files: config.audit_log_files,
+        encrypt: config.audit_log_encrypted,
+    };
+    let counted = Arc::clone(&metrics.audit);
+    let _wait = Wait::for_file(file);
+    Audit::open(file, data_disk, &config.data_dir, limits, required, counted, clock)
+        .map_err(|source| StartError::Audit { file: file.clone(), source })
+}

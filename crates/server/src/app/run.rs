@@ -1,0 +1,315 @@
+//! Starts the node, serves until it is stopped or fails, and drains.
+
+use super::{App, Parts, RunError, routes};
+use crate::admission::Admission;
+use crate::budget::Account;
+use crate::calling::Calling;
+use crate::config::Config;
+use crate::connection_limit::{ConnectionLimit, ConnectionSizes};
+use crate::connections::{self, ClientPort};
+use crate::dispatcher::Dispatcher;
+use crate::gate::Gate;
+use crate::health::HealthChecks;
+use crate::http::Clients;
+use crate::http::oauth::Endpoints;
+use crate::login_counts::LoginCounts;
+use crate::port::Port;
+use crate::port::http_server::serve;
+use crate::proxies::Proxies;
+use crate::redis::{self, Door};
+use crate::service::for_others::ForOthers;
+use crate::service::local::LocalService;
+use crate::services::Services;
+use crate::signals::Transmitter;
+use crate::signals::delivery::Deliveries;
+use crate::start_error::StartError;
+use crate::threads::Threads;
+use crate::{descriptors, health, memory, service};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use jeton_raft::bootstrap::Lobby;
+use jeton_raft::{Health as NodeHealth, Node};
+use jeton_storage::disk::Disk;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::OnceLock;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::{HealthReporter, HealthService};
+use tracing::{error, info, warn};
+
+/// Bytes that all callers may send together before they have identified themselves.
+const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
+/// How long connections may take to close after all calls have ended.
+const CLOSE_TIME: Duration = Duration::from_secs(2);
+/// How often a starting node checks what it waits for. Faster starts log nothing about it.
+const WAITING_LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often a draining server checks whether it is done.
+const DRAIN_LOOK_EVERY: Duration = Duration::from_millis(10);
+
+impl App {
+    pub(super) async fn serve(self, mut stop: BoxFuture<'_, ()>) -> Result<(), RunError> {
+        let Self { starting, incoming, why_not, parts, .. } = self;
+        let Parts { config, metrics, access, certificates, .. } = &parts;
+        let (close, closing) = watch::channel(false);
+        let reporter = HealthReporter::new();
+        let health_service = HealthService::from_health_reporter(reporter.clone());
+        let health_service = HealthServer::new(HealthChecks(health_service));
+        health::report(&reporter, false).await;
+        let (lobby, disk) = (starting.lobby(), Arc::clone(starting.disk()));
+        let gate = Gate {
+            health: LocalService::named(health_service.clone()).1,
+            waiting: service::waiting::service(starting.lobby(), metrics.started),
+            lobby: starting.lobby(),
+            access: Arc::clone(access),
+            proxies: Proxies::new(&config.trusted_proxies),
+            open: Arc::default(),
+        };
+        let open = Arc::clone(&gate.open);
+        let limit = Arc::new(connection_limit(config));
+        // Set only here.
+        let _ = metrics.limit.set(Arc::clone(&limit));
+        let account = Arc::clone(&limit.node);
+        let connections = match incoming {
+            connections::Incoming::Tcp(listener) => {
+                let proxies = Proxies::new(&config.trusted_proxies);
+                let port = ClientPort { listener, limit, tls: certificates.client(), proxies };
+                connections::accept(port).left_stream()
+            }
+            connections::Incoming::Simulated(connections) => {
+                connections::accept_simulated(connections, limit).right_stream()
+            }
+        };
+        let (lobby_of_door, access_of_door) = (starting.lobby(), Arc::clone(access));
+        let door =
+            Door::new(lobby_of_door, access_of_door, closing.clone(), &config.redis_subjects);
+        let connections = redis::divert(connections, Arc::clone(&door));
+        certificates.follow();
+        parts.token_keys.follow();
+        parts.client_keys.follow();
+        let serving =
+            serve(config.calls_per_connection_max, connections, gate.service(), closing.clone());
+        let mut serving = tokio::spawn(serving);
+        let node = tokio::select! {
+            biased;
+            () = &mut stop => {
+                info!("the node was asked to stop before it had started");
+                close_port(&close, &mut serving).await;
+                return Ok(());
+            }
+            node = starting.started() => node.map_err(StartError::from)?,
+            served = &mut serving => return Err(port_closed(served)),
+            never = log_why_it_waits(&lobby, &why_not) => match never {},
+        };
+        info!(node = node.id(), cluster = %node.cluster(), "started");
+        let (drain_time, events) =
+            (Duration::from_millis(config.drain_ms), Arc::clone(&parts.events));
+        let services = parts.services(node, account, closing);
+        let mut tasks = JoinSet::new();
+        // Before the first call that the audit log must contain.
+        tasks.spawn(Arc::clone(&access.audit).follow(services.node.clone()));
+        let transmitter = parts.open_port(&services, &open, health_service);
+        door.open(Arc::clone(&services));
+        let mut healthy = services.node.health();
+        tasks.spawn(health::follow(
+            Arc::clone(&services),
+            Arc::clone(&transmitter),
+            reporter.clone(),
+            why_not,
+        ));
+        parts.start_tasks(&mut tasks, &services, transmitter, disk);
+
+        let failed = tokio::select! {
+            biased;
+            () = &mut stop => None,
+            served = &mut serving => Some(port_closed(served)),
+            why = failed(&mut healthy) => {
+                error!(%why, "the node failed: this server stops");
+                Some(RunError::Node { why })
+            }
+        };
+        tasks.abort_all();
+        health::report(&reporter, false).await;
+        if let Some(error) = failed {
+            services.node.shutdown().await;
+            return Err(error);
+        }
+        info!("stopping: new requests are refused");
+        services.admission.drain();
+        events.lock_waiters.close();
+        let left = drained(&services, drain_time).await;
+        if left > 0 {
+            warn!(left, "some requests did not finish in time: their outcome is unknown");
+        }
+        close_port(&close, &mut serving).await;
+        services.access.audit.report_last_line(&services.node, 0).await;
+        if let Some(history) = &services.history
+            && timeout(CLOSE_TIME, history.close()).await.is_err()
+        {
+            warn!("the newest events are missing in the history of logins");
+        }
+        services.node.shutdown().await;
+        info!("stopped");
+        Ok(())
+    }
+}
+
+impl Parts {
+    /// What the started node offers to all protocols.
+    fn services(
+        &self,
+        node: Node,
+        account: Arc<Account>,
+        closing: watch::Receiver<bool>,
+    ) -> Arc<Services> {
+        self.access.open(node.clone());
+        let access = Arc::clone(&self.access);
+        Arc::new(Services {
+            admission: Admission::new(node.clone(), Arc::clone(&access), Arc::clone(&self.limits)),
+            node,
+            access,
+            metrics: Arc::clone(&self.metrics),
+            account,
+            read_pacer: Arc::default(),
+            feeds: Arc::clone(&self.events.feeds),
+            history: self.events.history.clone(),
+            threads: Threads::default(),
+            closing,
+        })
+    }
+
+    /// From now on the port answers gRPC and HTTP, and the node answers calls that others relay.
+    fn open_port(
+        &self,
+        services: &Arc<Services>,
+        port: &Arc<OnceLock<Port>>,
+        health: HealthServer<HealthChecks>,
+    ) -> Arc<Transmitter> {
+        let (config, lock_waiters) = (&self.config, Arc::clone(&self.events.lock_waiters));
+        let dispatcher = Dispatcher::new(Arc::clone(services), lock_waiters, self.spans.clone());
+        let calling = Calling::new(&config.receiver_hosts, &config.outgoing_tls_authorities);
+        let (token_keys, ttl) =
+            (self.token_keys.clone(), Duration::from_secs(config.status_list_ttl_s));
+        let transmitter =
+            Transmitter::new(Arc::clone(&dispatcher), token_keys.clone(), calling, ttl);
+        services.node.answer_others(Box::new(ForOthers {
+            dispatcher: Arc::downgrade(&dispatcher),
+            transmitter: Arc::downgrade(&transmitter),
+            port: Arc::downgrade(port),
+        }));
+        let clients = Clients::new(
+            config.gateway_clients.clone(),
+            self.client_keys.clone(),
+            Arc::clone(&self.clock),
+        );
+        let endpoints = Endpoints { dispatcher: Arc::clone(&dispatcher), clients, token_keys };
+        // Set only here.
+        let _ = port.set(routes::open(config, &dispatcher, endpoints, &transmitter, health));
+        transmitter
+    }
+
+    /// Starts what runs beside the calls.
+    fn start_tasks(
+        self,
+        tasks: &mut JoinSet<()>,
+        services: &Arc<Services>,
+        transmitter: Arc<Transmitter>,
+        disk: Arc<dyn Disk>,
+    ) {
+        let node = &services.node;
+        tasks.spawn(Arc::clone(&self.events.lock_waiters).run(node.clone()));
+        tasks.spawn(Deliveries::run(transmitter));
+        tasks.spawn(LoginCounts::run(node.clone(), Arc::clone(&self.metrics.logins)));
+        if let Some(spans) = self.spans {
+            tasks.spawn(spans.run(node.clone()));
+        }
+        if let Some(history) = &services.history {
+            history.start(disk, node);
+        }
+        if let Some(backups) = self.backups {
+            tasks.spawn(backups.run(Arc::clone(services)));
+        }
+    }
+}
+
+/// The configured number of connections, or fewer if this process may not open enough files.
+fn connection_limit(config: &Config) -> ConnectionLimit {
+    let (wanted, files) = (config.connections_max, descriptors::raise());
+    let connections_max = descriptors::connections(wanted, files);
+    if connections_max < wanted {
+        warn!(
+            connections_max,
+            "fewer than {wanted} clients can connect, because this process may open only {files} \
+             files: raise its hard limit (ulimit -Hn, LimitNOFILE)"
+        );
+    }
+    ConnectionLimit::new(&ConnectionSizes {
+        connections_max,
+        excess_max: descriptors::excess(files),
+        // Without access control, a first request of the largest size must fit.
+        unidentified_bytes_max: config
+            .message_bytes_max
+            .saturating_mul(2)
+            .max(UNIDENTIFIED_BYTES_MAX),
+        unread_bytes_max: memory::for_state() / 4,
+    })
+}
+
+/// Logs what a node waits for that does not start at once, and logs it again when that changes.
+async fn log_why_it_waits(lobby: &Lobby, why_not: &watch::Sender<Option<String>>) -> Infallible {
+    let mut logged = String::new();
+    loop {
+        sleep(WAITING_LOOK_EVERY).await;
+        let why = lobby.why();
+        if why != logged {
+            info!(%why, "this node is not ready yet");
+            why_not.send_replace(Some(why.clone()));
+            logged = why;
+        }
+    }
+}
+
+type Served = Result<Result<(), tonic::transport::Error>, tokio::task::JoinError>;
+
+fn port_closed(served: Served) -> RunError {
+    match served {
+        Ok(Err(error)) => RunError::Serve(error),
+        Ok(Ok(())) | Err(_) => RunError::Node { why: "the client port closed".into() },
+    }
+}
+
+/// Closes all connections, which ends the server.
+async fn close_port(
+    close: &watch::Sender<bool>,
+    serving: &mut JoinHandle<Result<(), tonic::transport::Error>>,
+) {
+    close.send_replace(true);
+    if timeout(CLOSE_TIME, &mut *serving).await.is_err() {
+        serving.abort();
+    }
+}
+
+/// Waits until the node has failed.
+async fn failed(health: &mut watch::Receiver<NodeHealth>) -> Arc<str> {
+    let failed = health.wait_for(|health| matches!(health, NodeHealth::Failed(_))).await;
+    match failed.map(|health| health.clone()) {
+        Ok(NodeHealth::Failed(why)) => why,
+        // The node is gone without a reason. This does not happen, since `run` holds the node.
+        _ => std::future::pending().await,
+    }
+}
+
+/// Waits until nothing is outstanding or the time is up. Returns how many operations are left.
+async fn drained(services: &Services, time: Duration) -> usize {
+    let until = Instant::now() + time;
+    loop {
+        let left = services.outstanding();
+        if left == 0 || Instant::now() >= until {
+            return left;
+        }
+        tokio::time::sleep(DRAIN_LOOK_EVERY).await;
+    }
+}

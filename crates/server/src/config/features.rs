@@ -1,0 +1,76 @@
+//! The settings as each feature takes them. No feature knows the whole [`Config`].
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use jeton_raft::NodeConfig;
+use jeton_tls::Files;
+
+use super::{Config, cluster_id};
+use crate::backups::BackupSettings;
+use crate::certificates::TlsSettings;
+use crate::memory;
+
+impl Config {
+    pub(crate) fn backups(&self) -> BackupSettings {
+        BackupSettings {
+            to: self.backup_to.clone(),
+            every_s: self.backup_every_s,
+            keep: self.backup_keep,
+            passphrase_file: self.backup_passphrase_file.clone(),
+            s3_region: self.backup_s3_region.clone(),
+            s3_endpoint: self.backup_s3_endpoint.clone(),
+            authorities: self.outgoing_tls_authorities.clone(),
+        }
+    }
+
+    pub(crate) fn tls(&self) -> TlsSettings {
+        let files = |paths: [&PathBuf; 3]| {
+            let [certificate, key, authorities] = paths.map(PathBuf::clone);
+            Files { certificate, key, authorities }
+        };
+        let clients =
+            [&self.client_tls_certificate, &self.client_tls_key, &self.client_tls_authorities];
+        let peers = [&self.peer_tls_certificate, &self.peer_tls_key, &self.peer_tls_authorities];
+        TlsSettings {
+            oldest: self.tls_oldest,
+            client_mode: self.client_tls,
+            client_files: files(clients),
+            peer_mode: self.peer_tls,
+            peer_files: files(peers),
+        }
+    }
+
+    /// The settings of consensus, for a node whose ports are bound to these addresses.
+    pub(crate) fn node(&self, client_addr: SocketAddr, peer_addr: SocketAddr) -> NodeConfig {
+        let named = |advertised: &str, listened: SocketAddr| {
+            if advertised.is_empty() { listened.to_string() } else { advertised.to_owned() }
+        };
+        let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let mut node = NodeConfig::new(self.data_dir.clone(), self.peer_listen);
+        node.peer_addr = named(&self.peer_advertise, peer_addr);
+        node.client_addr = named(&self.client_advertise, client_addr);
+        node.bootstrap_expect = self.bootstrap_expect;
+        node.join = self.join.clone();
+        let others = self.other_clusters.iter();
+        node.other_clusters = others.filter_map(|id| cluster_id(id)).collect();
+        node.skip_commands = self.skip_commands.iter().filter_map(|id| id.parse().ok()).collect();
+        node.timers = self.timers();
+        node.clock_skew_max = Duration::from_millis(self.clock_skew_max_ms);
+        node.state_memory_bytes = match self.state_memory_bytes {
+            0 => memory::for_state(),
+            chosen => bytes(chosen),
+        };
+        node.checkpoint_bytes = bytes(self.checkpoint_bytes);
+        node.overlay_bytes_max = bytes(self.overlay_bytes_max);
+        node.base_bytes_min = self.base_bytes_min;
+        node.segment_bytes = self.log_segment_bytes;
+        node.digest_every = Duration::from_millis(self.digest_every_ms);
+        node.sweep_every = Duration::from_millis(self.sweep_every_ms);
+        node.revocation_step_rows = self.revocation_step_rows;
+        node.runtime_threads = self.consensus_threads;
+        node.keeps_times = !self.trace_collector.is_empty();
+        node
+    }
+}

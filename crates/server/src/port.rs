@@ -1,0 +1,102 @@
+//! The client port, which all protocols share.
+//!
+//! ```text
+//!  connection ─▶ first byte ─┬─ `*` ─▶ the Redis protocol
+//!                            └─ else ─▶ http_server ─▶ gate ─▶ Port ─┬─ application/grpc… ─▶ gRPC
+//!                                                                    └─ else ─▶ JSON, OAuth, …
+//! ```
+
+pub(crate) mod http_server;
+
+use crate::http::{Web, events, json, probes, services};
+use crate::routes::Routes;
+use crate::service::local::Answering;
+use crate::service::reflection::REFLECTION;
+use crate::{deadline, failures};
+use axum::response::IntoResponse;
+use jeton_raft::bootstrap::Lobby;
+use jeton_wire::Failure;
+use jeton_wire::decode::DEADLINE_MS_MAX;
+use std::borrow::Cow;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{self, Request, Response};
+
+/// Content types of gRPC calls begin with this.
+const GRPC: &[u8] = b"application/grpc";
+
+/// Everything that the client port serves.
+#[derive(Clone)]
+pub(crate) struct Port {
+    pub(crate) grpc: Routes,
+    pub(crate) web: Web,
+}
+
+impl Port {
+    /// Answers a request with a failure, and counts it like any answer.
+    pub(crate) fn refuse(&self, request: &Request<Body>, failure: Failure) -> Response<Body> {
+        let answer = refuse(request, failure);
+        if !is_grpc(request) {
+            self.web.count(&answer);
+        }
+        answer
+    }
+
+    /// Answers a request whose caller was checked.
+    pub(crate) fn answer(&self, request: Request<Body>) -> Answering {
+        match is_grpc(&request) {
+            true => self.grpc.answer(request),
+            false => self.web.answer(request),
+        }
+    }
+}
+
+/// Whether this is a gRPC call.
+pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(http::header::CONTENT_TYPE);
+    content_type.is_some_and(|text| text.as_bytes().starts_with(GRPC))
+}
+
+/// The HTTP response of a node that has not started.
+pub(crate) fn before_start<B>(lobby: &Lobby, request: &Request<B>) -> Response<Body> {
+    let response = match request.uri().path() {
+        "/livez" => "ok\n".into_response(),
+        "/readyz" => probes::not_ready(&lobby.why()),
+        _ => events::trouble(request, failures::not_started(lobby)),
+    };
+    response.map(Body::new)
+}
+
+/// Answers a request with a failure, in the format of the request.
+pub(crate) fn refuse(request: &Request<Body>, failure: Failure) -> Response<Body> {
+    match is_grpc(request) {
+        true => Status::from(failure).into_http(),
+        false => events::trouble(request, failure).map(Body::new),
+    }
+}
+
+/// The deadline of a request, by gRPC or HTTP.
+pub(crate) fn deadline(request: &Request<Body>) -> Instant {
+    let headers = request.headers();
+    match is_grpc(request) {
+        true => deadline::within(headers, Duration::from_millis(DEADLINE_MS_MAX)),
+        false => {
+            // A malformed deadline is refused later.
+            let usual = Duration::from_millis(json::DEADLINE_MS_DEFAULT);
+            Instant::now() + json::deadline(headers).unwrap_or(usual)
+        }
+    }
+}
+
+/// The gRPC name of the method that a request calls. `None`: it is not a method of the API. Its
+/// handler then checks the caller, if necessary.
+pub(crate) fn method(request: &Request<Body>) -> Option<Cow<'_, str>> {
+    let path = request.uri().path();
+    match is_grpc(request) {
+        true => (!path.starts_with(REFLECTION)).then_some(path.into()),
+        false if path == events::PATH => Some(events::method(request).into()),
+        false => services::method_at(path).map(Cow::Owned),
+    }
+}

@@ -1,0 +1,75 @@
+//! Serves HTTP/1 and HTTP/2 on the connections of the client port.
+
+use crate::redis::HttpConnection;
+use crate::service::local::LocalService;
+use futures::{Stream, StreamExt as _, stream};
+use jeton_wire::decode::DEADLINE_MS_MAX;
+use std::io;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tonic::transport::Server;
+use tonic::transport::server::Connected as _;
+
+/// Interval of the HTTP/2 pings that detect connections whose peer is gone.
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
+/// An unanswered ping ends the connection after this time.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// HTTP/2 flow control window of a stream.
+const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+/// HTTP/2 flow control window of a connection.
+const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// Limit for the headers of a call, in bytes.
+const HEADER_BYTES_MAX: u32 = 16 * 1024;
+/// Streams that a peer may reset before they were accepted (rapid reset, CVE-2023-44487).
+const PENDING_RESETS_MAX: usize = 64;
+
+/// Serves gRPC and HTTP. Each connection has a server of its own: only a server that stops says
+/// goodbye (`GOAWAY`), and a connection that fails its probation needs that, too.
+pub(crate) async fn serve(
+    calls_per_connection_max: u32,
+    incoming: impl Stream<Item = io::Result<HttpConnection>> + Send + 'static,
+    gate: LocalService,
+    mut closing: watch::Receiver<bool>,
+) -> Result<(), tonic::transport::Error> {
+    let server = Server::builder()
+        .accept_http1(true)
+        .max_concurrent_streams(calls_per_connection_max)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
+        // Calls have their own deadlines. This one ends calls whose body never arrives.
+        .timeout(Duration::from_millis(DEADLINE_MS_MAX));
+    let (mut incoming, mut servers) = (Box::pin(incoming), JoinSet::new());
+    loop {
+        let connection = tokio::select! {
+            biased;
+            // If the sender is gone, nobody can request a stop any more: stop, too.
+            _ = closing.wait_for(|closing| *closing) => break,
+            Some(served) = servers.join_next() => {
+                served.unwrap_or(Ok(()))?;
+                continue;
+            }
+            connection = incoming.next() => connection,
+        };
+        let Some(connection) = connection else { break };
+        let Ok(connection) = connection else { continue };
+        let (admission, mut closing) = (connection.connect_info(), closing.clone());
+        let leaves = async move {
+            tokio::select! {
+                biased;
+                _ = closing.wait_for(|closing| *closing) => {}
+                () = admission.probation().asked_to_leave() => {}
+            }
+        };
+        let one = stream::iter([io::Result::Ok(connection)]).chain(stream::pending());
+        servers.spawn(server.clone().serve_with_incoming_shutdown(gate.clone(), one, leaves));
+    }
+    // This closes the port.
+    drop(incoming);
+    while servers.join_next().await.is_some() {}
+    Ok(())
+}
