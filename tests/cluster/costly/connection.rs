@@ -41,6 +41,11 @@ impl Outcome {
         Self::Refused(format!("{} {limit}", code.trim_start_matches("CODE_")))
     }
 
+    /// Whether the tenant's pace has refused it. That depends on how fast the machine is.
+    pub fn is_paced(&self) -> bool {
+        matches!(self, Self::Refused(why) if why.contains("too many costly") || why.starts_with("TRYAGAIN"))
+    }
+
     pub fn of_failure(failure: &Failure) -> Self {
         Self::of_reason(&failure.reason, &failure.message)
     }

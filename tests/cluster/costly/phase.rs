@@ -82,8 +82,17 @@ impl<'a> Setup<'a> {
         let mut connection = self.connection(self.database);
         let end = Instant::now() + self.target.options.patience;
         for request in requests {
-            let is_late = Instant::now() > end;
-            match if is_late { Outcome::Late } else { connection.send(&request).await } {
+            let outcome = loop {
+                if Instant::now() > end {
+                    break Outcome::Late;
+                }
+                match connection.send(&request).await {
+                    // The tenant still pays for the requests before.
+                    outcome if outcome.is_paced() => sleep(AFTER_REFUSAL).await,
+                    outcome => break outcome,
+                }
+            };
+            match outcome {
                 Outcome::Answered => {}
                 Outcome::Lost(why) => bail!("{why}"),
                 other => self.target.report.borrow_mut().note_unstored(self.kind.name, other),

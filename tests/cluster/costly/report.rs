@@ -45,6 +45,8 @@ struct Tally {
     sent: usize,
     answered: usize,
     late: usize,
+    /// Refusals that a faster machine may not have had.
+    paced: usize,
     refused: BTreeMap<String, usize>,
     lost: BTreeMap<String, usize>,
     /// Requests that should have stored what the kind needs.
@@ -102,7 +104,10 @@ impl Report {
         match outcome {
             Outcome::Answered => tally.answered += 1,
             Outcome::Late => tally.late += 1,
-            Outcome::Refused(why) => count(&mut tally.refused, why),
+            Outcome::Refused(why) => {
+                tally.paced += usize::from(outcome.is_paced());
+                count(&mut tally.refused, why);
+            }
             Outcome::Lost(why) => count(&mut tally.lost, why),
         }
     }
@@ -172,8 +177,9 @@ impl Report {
 
     /// Kinds that test nothing, because the nodes refuse their setup or even their least request.
     pub fn ineffective_kinds(&self) -> Vec<String> {
-        let is_ineffective =
-            |tally: &Tally| tally.answered + tally.late == 0 || !tally.unstored.is_empty();
+        let is_ineffective = |tally: &Tally| {
+            tally.answered + tally.late + tally.paced == 0 || !tally.unstored.is_empty()
+        };
         let kinds = self.kinds.iter().filter(|(_, tally)| is_ineffective(tally));
         kinds.map(|(kind, _)| format!("{kind}: the nodes refuse what they should accept")).collect()
     }
