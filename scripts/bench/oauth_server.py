@@ -1,6 +1,6 @@
 """An authorization server on Authlib and Flask that keeps its refresh tokens in Jeton.
 
-For scripts/bench-oauth: one client, refresh tokens only, access tokens signed with RS256. A refresh
+For scripts/bench/oauth: one client, refresh tokens only, access tokens signed with RS256. A refresh
 costs two calls: the rotation, and a look at whose family it is.
 """
 

@@ -1,104 +1,105 @@
-"""Three nodes on ports of their own, ended with the test, and callers of them over HTTP."""
+"""Starts three nodes on this machine, and stops them when the script is done."""
 
-import base64
-import http.client
 import json
 import os
-import signal
 import subprocess
-import sys
 import time
+import urllib.request
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any, Self
 
-from peers.sandbox import free_ports
+from .ports import free_ports
 
-START_SECONDS = 60
-Answer = tuple[int, dict[str, object]]
-NO_ANSWER = (OSError, http.client.HTTPException)
-
-
-class Caller:
-    """Calls a node over one connection, which is made anew when it was lost."""
-
-    def __init__(self, port: int) -> None:
-        self.port = port
-        self.http: http.client.HTTPConnection | None = None
-
-    def call(self, method: str, body: dict[str, object], timeout: float = 5.0) -> Answer:
-        """The answer's status and body."""
-        if self.http is None:
-            self.http = http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout)
-        deadline = str(int(timeout * 1_000))
-        headers = {"Content-Type": "application/json", "Jeton-Deadline-Ms": deadline}
-        try:
-            self.http.request("POST", method, json.dumps(body), headers)
-            answer = self.http.getresponse()
-            return answer.status, json.loads(answer.read() or b"{}")
-        except NO_ANSWER:
-            self.close()
-            raise
-
-    def put(self, number: int, timeout: float = 5.0) -> bool:
-        """Writes a record; whether that was acknowledged."""
-        asked = record(number) | {"value": "AAAA", "lifetimeMs": "86400000"}
-        try:
-            return self.call("/v1/RecordService/PutRecord", asked, timeout)[0] == 200
-        except NO_ANSWER:
-            return False
-
-    def close(self) -> None:
-        """Ends the connection."""
-        if self.http is not None:
-            self.http.close()
-        self.http = None
+PATIENCE_S = 60
 
 
-def record(number: int) -> dict[str, object]:
-    """Names a record."""
-    key = base64.b64encode(number.to_bytes(16, "big")).decode()
-    return {"tenant": "soak", "kind": "soak", "key": key}
+def server_commands(
+    program: str | Path, directory: Path, clients: Sequence[str], peers: Sequence[str]
+) -> list[list[str]]:
+    """Returns the command lines of nodes that form a new cluster at these addresses."""
+    return [
+        [
+            str(program),
+            "server",
+            f"--data-dir={directory / f'node-{number}'}",
+            f"--client-listen={client}",
+            f"--peer-listen={peer}",
+            f"--bootstrap-expect={len(peers)}",
+            f"--join={','.join(peers)}",
+        ]
+        for number, (client, peer) in enumerate(zip(clients, peers, strict=True), 1)
+    ]
+
+
+def call(address: str, path: str, message: dict[str, Any] | None = None) -> Any:
+    """Sends a message to a node and returns its response. Without a message, it returns a page."""
+    body = None if message is None else json.dumps(message).encode()
+    headers = {"Content-Type": "application/json"}
+    request = urllib.request.Request(f"http://{address}/{path}", body, headers)
+    with urllib.request.urlopen(request, timeout=PATIENCE_S) as response:
+        content = response.read()
+    return content if message is None else json.loads(content)
 
 
 class Cluster:
-    """Three nodes, each started by the words of `under`: `nice -n 5`, for example."""
+    """Three nodes of the binary that JETON names. They serve inside a `with` block."""
 
-    def __init__(self, directory: Path, under: Sequence[str] = ()) -> None:
-        ports = free_ports(6)
-        self.clients, peers = ports[:3], ports[3:]
-        join = ",".join(f"127.0.0.1:{port}" for port in peers)
-        self.nodes = []
-        for place, (client, peer) in enumerate(zip(self.clients, peers, strict=True)):
-            words = [*under, os.environ.get("JETON", "jeton"), "server", "--join", join]
-            words += ["--bootstrap-expect", "3", "--data-dir", str(directory / str(place))]
-            words += ["--client-listen", f"127.0.0.1:{client}"]
-            words += ["--peer-listen", f"127.0.0.1:{peer}", "--log-segment-bytes", str(4 << 20)]
-            log = (directory / f"{place}.log").open("wb")
-            self.nodes.append(subprocess.Popen(words, stderr=log))
+    def __init__(
+        self,
+        directory: Path,
+        tenant: str,
+        *,
+        flags: Sequence[str] = (),
+        wrapper: Sequence[str] = (),
+        hosts: Sequence[str] = (),
+    ) -> None:
+        """`wrapper` is a command that starts each node, such as `nice -n 5`. With `hosts`, each
+        node has its own address, and all have the same ports."""
+        if hosts:
+            addresses = [f"{host}:{port}" for port in free_ports(2, hosts) for host in hosts]
+        else:
+            addresses = [f"127.0.0.1:{port}" for port in free_ports(6)]
+        self.clients, peers = addresses[:3], addresses[3:]
+        self.nodes: list[subprocess.Popen[bytes]] = []
+        commands = server_commands(os.environ.get("JETON", "jeton"), directory, self.clients, peers)
+        self._commands = [[*wrapper, *command, *flags] for command in commands]
+        self._logs = [directory / f"node-{number}.log" for number in (1, 2, 3)]
+        self._tenant = tenant
 
-    def begin(self) -> None:
-        """Waits until it takes writes, and makes the tenant."""
-        until = time.monotonic() + START_SECONDS
-        while time.monotonic() < until:
-            try:
-                made = Caller(self.clients[0]).call(
-                    "/admin/v1/TenantService/CreateTenant", {"tenant": "soak"}
-                )
-                if made[0] == 200:
-                    return
-            except OSError:
-                pass
-            time.sleep(0.1)
-        sys.exit("the cluster did not start")
+    def __enter__(self) -> Self:
+        try:
+            for command, log in zip(self._commands, self._logs, strict=True):
+                with log.open("wb") as file:
+                    self.nodes.append(subprocess.Popen(command, stderr=file))
+            for client in self.clients:
+                self._call_when_ready(client, "readyz")
+            tenant = {"tenant": self._tenant}
+            self._call_when_ready(self.clients[0], "admin/v1/TenantService/CreateTenant", tenant)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for node in self.nodes:
+            node.terminate()
+        for node in self.nodes:
+            node.wait(PATIENCE_S)
 
     def ended(self) -> list[int]:
-        """The nodes whose process is gone."""
-        return [place + 1 for place, node in enumerate(self.nodes) if node.poll() is not None]
+        """Returns the numbers of the nodes whose process has ended, counted from 1."""
+        return [number for number, node in enumerate(self.nodes, 1) if node.poll() is not None]
 
-    def end(self) -> None:
-        """Stops the nodes."""
-        for node in self.nodes:
-            if node.poll() is None:
-                node.send_signal(signal.SIGTERM)
-        for node in self.nodes:
-            node.wait(60)
+    def _call_when_ready(
+        self, address: str, path: str, message: dict[str, Any] | None = None
+    ) -> None:
+        deadline = time.monotonic() + PATIENCE_S
+        while time.monotonic() < deadline and not self.ended():
+            try:
+                call(address, path, message)
+                return
+            except OSError:
+                time.sleep(0.1)
+        logs = "\n".join(f"{log.name}:\n{log.read_text()[-2000:]}" for log in self._logs)
+        raise SystemExit(f"the cluster did not start\n{logs}")

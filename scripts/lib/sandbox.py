@@ -2,11 +2,9 @@
 
 import os
 import pwd
-import random
 import secrets
 import shlex
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -18,8 +16,6 @@ from . import guard
 
 # Sends its id to the guard before it becomes the program, so that there is no moment between.
 BECOME = 'echo "$$ $0" >&0 && exec "$@" </dev/null'
-# Below those that the kernel gives to outgoing connections.
-PORTS = range(20_000, 32_000)
 
 
 class Failed(Exception):
@@ -63,7 +59,7 @@ class Sandbox:
 
     def __init__(self, parent: Path, user: str | None = None) -> None:
         """The directory, and whatever is started, belong to that user, if one is given."""
-        self.path = parent / f"bench-peers-{secrets.token_hex(6)}"
+        self.path = parent / f"jeton-bench-{secrets.token_hex(6)}"
         self._user = user
         self._started: list[subprocess.Popen[bytes]] = []
 
@@ -116,19 +112,3 @@ class Sandbox:
     def run(self, *command: str | Path | int, env: Mapping[str, str] | None = None) -> str:
         """Runs a program to its end and returns its standard output."""
         return self.start(*command, env=env).succeeded()
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports of loopback that nobody listens at."""
-    free: list[int] = []
-    for port in random.sample(PORTS, len(PORTS)):
-        with socket.socket() as tried:
-            tried.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                tried.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        free.append(port)
-        if len(free) == count:
-            return free
-    raise Failed(f"fewer than {count} ports of {PORTS} are free")

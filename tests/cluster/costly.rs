@@ -7,7 +7,7 @@
 //!
 //! One tenant sends the most expensive legal requests, one kind or a mix in each phase, to nodes
 //! under a memory cap. Another tenant, the bystander, logs users out meanwhile.
-//! `scripts/soak-costly` runs this for 20 minutes, and a slice of it is a test.
+//! `scripts/soak/costly` runs this for 20 minutes, and a slice of it is a test.
 
 mod api;
 mod bystander;
@@ -106,7 +106,7 @@ async fn each_kind_of_costly_request_is_answered_or_refused_and_ends_no_node() -
 }
 
 #[tokio::test]
-#[ignore = "takes 20 minutes and an optimized binary: run scripts/soak-costly"]
+#[ignore = "takes 20 minutes and an optimized binary: run scripts/soak/costly"]
 async fn soak() -> Result<()> {
     let options = options()?;
     let report = run::run(&options).await?;

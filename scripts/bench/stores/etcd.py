@@ -5,8 +5,10 @@ import json
 from pathlib import Path
 from typing import Any
 
+from lib.ports import free_ports
+from lib.sandbox import Process
+
 from .peer import Load, Peer
-from .sandbox import Process, free_ports
 
 
 class Etcd(Peer):

@@ -4,8 +4,9 @@ import json
 import subprocess
 from pathlib import Path
 
+from lib.sandbox import Sandbox
+
 from .measurement import Plan, Sample
-from .sandbox import Sandbox
 
 NAME = "jeton"
 

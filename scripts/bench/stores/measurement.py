@@ -4,7 +4,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from . import cpu
+from lib import cpu
 
 
 @dataclass(frozen=True)

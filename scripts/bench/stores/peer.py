@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar
 
+from lib.sandbox import Failed, Process, Sandbox
+
 from .measurement import Moment, Plan, Sample, sample
-from .sandbox import Failed, Process, Sandbox
 
 READY_WITHIN_S = 30.0
 # How load programs end when the store refuses an operation.

@@ -4,8 +4,10 @@ import secrets
 import signal
 from pathlib import Path
 
+from lib.ports import free_ports
+from lib.sandbox import Failed, Process
+
 from .peer import Load, Peer
-from .sandbox import Failed, Process, free_ports
 
 SCRIPTS = Path(__file__).parent / "load"
 STANDBYS = ("standby1", "standby2")

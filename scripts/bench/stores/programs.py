@@ -5,7 +5,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from .sandbox import Failed
+from lib.sandbox import Failed
 
 SOURCES = Path(__file__).parent / "load"
 # A file that each package brings, to see whether it is there.

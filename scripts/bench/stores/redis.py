@@ -3,8 +3,10 @@
 import re
 from pathlib import Path
 
+from lib.ports import free_ports
+from lib.sandbox import Process
+
 from .peer import Load, Peer
-from .sandbox import Process, free_ports
 
 FILL = """
 for key = ARGV[1], ARGV[2] - 1 do

@@ -1,4 +1,4 @@
-// What a user does in the console, in a real browser. Run by scripts/try-console.
+// What a user does in the console, in a real browser. Run by tests/interop/console/check.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -14,7 +14,7 @@ import { chromium } from "playwright-core";
 
 const TIMEOUT_MS = 30_000;
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core"), "utf8");
-const folder = mkdtempSync(join(tmpdir(), "try-console-"));
+const folder = mkdtempSync(join(tmpdir(), "jeton-console-"));
 let node;
 process.on("exit", () => {
   node?.kill("SIGKILL");

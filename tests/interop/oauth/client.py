@@ -1,6 +1,6 @@
 """What an authorization server's or resource server's OAuth library does with a node.
 
-Run by scripts/try-oauth. Authlib speaks RFC 7009 and RFC 7662 here, unchanged.
+Run by tests/interop/oauth/check. Authlib speaks RFC 7009 and RFC 7662 here, unchanged.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Makes a key that access tokens are signed with, and the set that an authorization server publishes of it.
 
-oauth-keys.py DIRECTORY      writes private.json and public.json there
+keys.py DIRECTORY      writes private.json and public.json there
 """
 
 import json

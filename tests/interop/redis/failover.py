@@ -1,4 +1,4 @@
-"""Kills the leader of three nodes while libraries for Redis use them: try-redis-cluster.py PROGRAM_FOR_NODE_JS
+"""Kills the leader of three nodes while libraries for Redis use them: failover.py PROGRAM_FOR_NODE_JS
 
 Afterwards every acknowledged session must be there. A lock must never have had two holders, and a one-time value two
 winners: both claim files of a common directory, which must not exist yet.
@@ -6,18 +6,15 @@ winners: both claim files of a common directory, which must not exist yet.
 
 import asyncio
 import contextlib
-import json
 import logging
 import os
 import random
-import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-import urllib.request
 from collections.abc import Callable
 from importlib.metadata import version
 from pathlib import Path
@@ -31,6 +28,10 @@ from django.conf import settings
 from flask_session import Session
 from key_value.aio.stores.redis import RedisStore
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "scripts"))
+
+from lib.cluster import Cluster, call
+
 HOST = "jeton.test"
 ADDRESSES = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
 ROUNDS = int(os.environ.get("ROUNDS", "30"))
@@ -38,69 +39,12 @@ CODES = 500
 PATIENCE = 300.0
 
 
-class Cluster:
-    """Three nodes at different addresses, with the same port for clients."""
-
-    def __init__(self, directory: Path) -> None:
-        self.port, peer = free_port(), free_port()
-        join = ",".join(f"{address}:{peer}" for address in ADDRESSES)
-        self.nodes = []
-        for address in ADDRESSES:
-            words = [os.environ["JETON"], "server", "--join", join, "--bootstrap-expect", "3"]
-            words += [
-                "--client-listen",
-                f"{address}:{self.port}",
-                "--peer-listen",
-                f"{address}:{peer}",
-            ]
-            words += ["--data-dir", str(directory / address)]
-            log = (directory / f"{address}.log").open("wb")
-            self.nodes.append(subprocess.Popen(words, stderr=log))
-
-    def call(self, method: str, **fields: str) -> dict[str, object]:
-        url, body = (
-            f"http://{ADDRESSES[0]}:{self.port}/admin/v1/{method}",
-            json.dumps(fields).encode(),
-        )
-        request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
-        with urllib.request.urlopen(request, timeout=10) as answer:
-            return json.load(answer)
-
-    def is_ready(self) -> bool:
-        """Creates the tenant, as soon as there is a leader."""
-        try:
-            self.call("TenantService/CreateTenant", tenant="default")
-            return True
-        except OSError:
-            return False
-
-    def kill_leader(self) -> str:
-        """Ends its process without warning."""
-        members = self.call("ClusterService/GetStatus")["members"]
-        leader = next(member for member in members if member.get("leader"))
-        address = leader["clientAddress"].rsplit(":", 1)[0]
-        self.nodes[ADDRESSES.index(address)].send_signal(signal.SIGKILL)
-        return address
-
-    def end(self) -> None:
-        for node in self.nodes:
-            node.kill()
-            node.wait()
-
-
-def free_port() -> int:
-    """A port that is free at all addresses."""
-    while True:
-        port, sockets = random.randrange(25_000, 26_000), [socket.socket() for _ in ADDRESSES]
-        try:
-            for address, it in zip(ADDRESSES, sockets, strict=True):
-                it.bind((address, port))
-            return port
-        except OSError:
-            continue
-        finally:
-            for it in sockets:
-                it.close()
+def kill_leader(cluster: Cluster) -> str:
+    """Ends the leader's process without warning, and returns its address."""
+    members = call(cluster.clients[0], "admin/v1/ClusterService/GetStatus", {})["members"]
+    address = next(member["clientAddress"] for member in members if member.get("leader"))
+    cluster.nodes[cluster.clients.index(address)].kill()
+    return address
 
 
 def resolve_like_dns() -> None:
@@ -138,7 +82,7 @@ class Worker(threading.Thread):
             except FileExistsError as error:
                 self.problems.append(f"{self.name}: two have {error.filename}")
                 return
-            except Exception:  # Each library has its own. The outcome is unknown.
+            except Exception:  # noqa: BLE001 (Each library has its own. The outcome is unknown.)
                 self.failed += 1
                 time.sleep(0.01)
                 continue
@@ -256,14 +200,12 @@ def wait_until(what: str, is_so: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
-def main(program: str, directory: Path) -> None:
-    cluster, common = Cluster(directory), directory / "common"
+def main(program: str, cluster: Cluster, common: Path) -> None:
     common.mkdir()
     node_js = None
     try:
         resolve_like_dns()
-        url = f"redis://{HOST}:{cluster.port}"
-        wait_until("the cluster", cluster.is_ready)
+        url = f"redis://{HOST}:{cluster.clients[0].split(':')[1]}"
         codes = {f"code:{number}": "once" for number in range(CODES)}
         redis.Redis.from_url(url).mset(codes)
         words = ["node", program, url, str(common), str(ROUNDS), *ADDRESSES]
@@ -273,7 +215,7 @@ def main(program: str, directory: Path) -> None:
             worker.start()
         wait_until("Node.js", (common / "warm").exists)
         wait_until("Python", lambda: all(len(it.acknowledged) >= ROUNDS for it in all_workers))
-        print(f"killed {cluster.kill_leader()}, the leader", flush=True)
+        print(f"killed {kill_leader(cluster)}, the leader", flush=True)
         (common / "killed").touch()
         Worker.killed.set()
         wait_until("Python's libraries", lambda: not any(it.is_alive() for it in all_workers))
@@ -282,7 +224,6 @@ def main(program: str, directory: Path) -> None:
         if node_js.wait(PATIENCE) != 0:
             Worker.problems.append("Node.js: see above")
     finally:
-        cluster.end()
         if node_js is not None:
             node_js.kill()
     names = ["redis", "Flask-Session", "Django", "py-key-value-aio"]
@@ -290,5 +231,8 @@ def main(program: str, directory: Path) -> None:
     sys.exit("\n".join(Worker.problems) or 0)
 
 
-with tempfile.TemporaryDirectory() as directory:
-    main(sys.argv[1], Path(directory))
+with (
+    tempfile.TemporaryDirectory() as directory,
+    Cluster(Path(directory), "default", hosts=ADDRESSES) as cluster,
+):
+    main(sys.argv[1], cluster, Path(directory) / "common")

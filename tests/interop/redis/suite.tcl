@@ -1,4 +1,4 @@
-# Loaded into the tests of Redis by scripts/redis-suite. It answers commands about how Redis keeps values in
+# Loaded into the tests of Redis by tests/interop/redis/suite. It answers commands about how Redis keeps values in
 # memory, which Jeton doesn't have. So tests that only prepare or compare encodings by them still run.
 
 rename ::redis::__dispatch__ ::redis::send_to_node

@@ -1,6 +1,6 @@
 // What relying parties and resource servers do with what a node sends to them, by libraries of others.
 //
-// Run by scripts/try-signals. The issuer is an OpenID provider that uses a node: it has the
+// Run by tests/interop/signals/check. The issuer is an OpenID provider that uses a node: it has the
 // discovery document, and the node signs in its name.
 
 import assert from "node:assert/strict";
@@ -23,7 +23,7 @@ const SESSION_REVOKED = "https://schemas.openid.net/secevent/caep/event-type/ses
 const LOGOUT = "http://schemas.openid.net/event/backchannel-logout";
 const TIMEOUT_MS = 30_000;
 
-const folder = mkdtempSync(join(tmpdir(), "try-signals-"));
+const folder = mkdtempSync(join(tmpdir(), "jeton-signals-"));
 const authority = join(folder, "pki");
 execFileSync(process.env.JETON, ["pki", "authority", authority], { stdio: "ignore" });
 
