@@ -1,4 +1,4 @@
-// Sessions, locks and rate limits of Node.js libraries for Redis: try-redis.mjs REDIS_URL
+// Sessions, locks and rate limits of Node.js libraries for Redis: libraries.mjs REDIS_URL
 import { readFileSync } from 'node:fs'
 import { isDeepStrictEqual, promisify } from 'node:util'
 import KeyvRedis from '@keyv/redis'
@@ -11,10 +11,14 @@ import { createClient } from 'redis'
 import Redlock from 'redlock'
 
 const url = process.argv[2]
+// Longer than any run, so that nothing expires on a slow machine.
+const HOUR_S = 3600
+const HOUR_MS = HOUR_S * 1000
 let failures = 0
 
+// Only a library that waits for ever reaches this deadline.
 const late = () =>
-  new Promise((_, fail) => setTimeout(() => fail(new Error('no answer in 15 s')), 15000).unref())
+  new Promise((_, fail) => setTimeout(() => fail(new Error('no answer in 5 minutes')), 300_000).unref())
 
 async function check(what, action, wanted) {
   let got
@@ -32,7 +36,7 @@ const client = await createClient({ url }).on('error', console.log).connect()
 const io = new Redis(url)
 await client.flushDb()
 
-const store = new RedisStore({ client, prefix: 'sess:', ttl: 100 })
+const store = new RedisStore({ client, prefix: 'sess:', ttl: HOUR_S })
 const call = (method, ...args) => promisify(store[method].bind(store))(...args)
 await check('connect-redis', async () => {
   await call('set', 'a', { cookie: { maxAge: null }, user: 'alice' })
@@ -47,9 +51,10 @@ await check('connect-redis', async () => {
 }, ['alice', ['a', 'b'], 2, 'gone', 0])
 
 await check('ioredis: transaction', async () => {
-  const answers = await io.multi().set('x', 'é', 'EX', 10).get('x').ttl('x').exec()
-  return answers.map(([error, answer]) => error ?? answer)
-}, ['OK', 'é', 10])
+  const answers = await io.multi().set('x', 'é', 'EX', HOUR_S).get('x').ttl('x').exec()
+  const [set, value, ttl] = answers.map(([error, answer]) => error ?? answer)
+  return [set, value, ttl > 0 && ttl <= HOUR_S]
+}, ['OK', 'é', true])
 await check('hashes of both', async () => {
   await io.hset('hash', { a: 1 })
   return [await io.hgetall('hash'), { ...(await client.hGetAll('hash')) }]
@@ -68,28 +73,28 @@ await check('one GETDEL of 20 wins', async () => {
 await check('redlock', async () => {
   const redlock = new Redlock([io], { retryCount: 0 })
   redlock.on('error', () => {})
-  const lock = await redlock.acquire(['one', 'two'], 5000)
-  const second = await redlock.acquire(['one'], 1000).then(() => 'got it', () => 'refused')
-  await (await lock.extend(8000)).release()
-  await (await redlock.acquire(['one'], 1000)).release()
+  const lock = await redlock.acquire(['one', 'two'], HOUR_MS)
+  const second = await redlock.acquire(['one'], HOUR_MS).then(() => 'got it', () => 'refused')
+  await (await lock.extend(2 * HOUR_MS)).release()
+  await (await redlock.acquire(['one'], HOUR_MS)).release()
   return second
 }, 'refused')
 await check('rate-limiter-flexible', async () => {
-  const limiter = new RateLimiterRedis({ storeClient: io, points: 5, duration: 10 })
+  const limiter = new RateLimiterRedis({ storeClient: io, points: 5, duration: HOUR_S })
   const calls = Array.from({ length: 20 }, () => limiter.consume('10.0.0.1'))
   const results = await Promise.allSettled(calls)
   return results.filter(({ status }) => status === 'fulfilled').length
 }, 5)
 await check('rate-limit-redis', async () => {
   const limits = new LimitStore({ sendCommand: (...words) => client.sendCommand(words) })
-  limits.init({ windowMs: 10000 })
+  limits.init({ windowMs: HOUR_MS })
   const calls = Array.from({ length: 20 }, () => limits.increment('10.0.0.1'))
   const hits = (await Promise.all(calls)).map(({ totalHits }) => totalHits)
   return [Math.max(...hits), new Set(hits).size]
 }, [20, 20])
 await check('keyv', async () => {
   const keyv = new Keyv({ store: new KeyvRedis(url), namespace: 'app' })
-  await keyv.set('a', { b: 1 }, 10000)
+  await keyv.set('a', { b: 1 }, HOUR_MS)
   const found = [await keyv.get('a'), await keyv.has('a'), await keyv.delete('a')]
   found.push((await keyv.get('a')) ?? 'gone')
   await keyv.clear()

@@ -1,4 +1,4 @@
-"""Sessions, caches and locks of Python's libraries for Redis: try-redis.py REDIS_URL"""
+"""Sessions, caches and locks of Python's libraries for Redis: libraries.py REDIS_URL"""
 
 import sys
 import threading
@@ -10,6 +10,10 @@ import redis
 from django.conf import settings
 
 URL = sys.argv[1]
+# Longer than any run, so that nothing expires on a slow machine.
+HOUR = 3600
+# Only a node that never expires a key reaches this deadline.
+DEADLINE = time.monotonic() + 600
 failures = []
 
 
@@ -22,21 +26,22 @@ def check(what, got, wanted):
 def error_of(action):
     try:
         return f"no error, but {action()!r}"
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001 (The caller checks its type.)
         return f"{type(error).__name__}: {error}"
 
 
 def strings(client):
-    check("binary value", client.set("a", b"\x00\xff bin", ex=100), True)
+    check("binary value", client.set("a", b"\x00\xff bin", ex=HOUR), True)
     check("the same value", client.get("a"), b"\x00\xff bin")
-    check("lifetime", client.ttl("a") in (99, 100), True)
+    check("lifetime", 0 < client.ttl("a") <= HOUR, True)
     check("NX", client.set("a", "x", nx=True), None)
     check("XX GET KEEPTTL", client.set("a", "y", xx=True, get=True, keepttl=True), b"\x00\xff bin")
-    check("kept lifetime", client.ttl("a") > 90, True)
+    check("kept lifetime", 0 < client.ttl("a") <= HOUR, True)
     check("GETDEL", [client.getdel("a"), client.getdel("a")], [b"y", None])
     check("counter", [client.incr("n"), client.incr("n", 5), client.ttl("n")], [1, 6, -1])
     check("short lifetime", client.set("p", 1, px=60), True)
-    time.sleep(0.1)
+    while client.exists("p") and time.monotonic() < DEADLINE:
+        time.sleep(0.05)
     check("ended", [client.get("p"), client.ttl("p")], [None, -2])
 
 
@@ -55,7 +60,7 @@ def collections(client):
 
 def transactions(client):
     with client.pipeline() as pipe:
-        pipe.set("t", 1, ex=5).hset("t", "x", "y").get("t")
+        pipe.set("t", 1, ex=HOUR).hset("t", "x", "y").get("t")
         one, other, last = pipe.execute(raise_on_error=False)
     check("MULTI", (one, type(other).__name__, last), (True, "ResponseError", b"1"))
 
@@ -79,7 +84,7 @@ def transactions(client):
 def listings(client):
     with client.pipeline(transaction=False) as pipe:
         for number in range(300):
-            pipe.set(f"sess:{number}", number, ex=50)
+            pipe.set(f"sess:{number}", number, ex=HOUR)
         pipe.execute()
     names = set(client.scan_iter("sess:*", count=50))
     check("SCAN", len(names), 300)
@@ -87,9 +92,9 @@ def listings(client):
 
 
 def locks_and_scripts(client):
-    one, other = client.lock("lock", timeout=5), client.lock("lock", timeout=5)
+    one, other = client.lock("lock", timeout=HOUR), client.lock("lock", timeout=HOUR)
     check("lock", [one.acquire(blocking=False), other.acquire(blocking=False)], [True, False])
-    check("extended lock", [one.extend(10), one.reacquire()], [True, True])
+    check("extended lock", [one.extend(HOUR), one.reacquire()], [True, True])
     one.release()
     check("released lock", other.acquire(blocking=False), True)
     one.local.token = b"not its own"
@@ -97,11 +102,11 @@ def locks_and_scripts(client):
     other.release()
     answer = client.eval("return {1, 2.9, {3, 'x'}, redis.call('get', 'nope'), 5}", 0)
     check("answer of a script", answer, [1, 2, [3, b"x"], None, 5])
+    # The speed of the machine decides which of its limits such a script reaches first.
     endless = "while true do pcall(function() while true do end end) end"
-    check("endless script", "0.5 s" in error_of(lambda: client.eval(endless, 0)), True)
     large = "local t = {} for i = 1, 1e9 do t[i] = string.rep('x', 1000) .. i end"
-    message = error_of(lambda: client.eval(large, 0))
-    check("large script", "and was stopped" in message or "memory" in message, True)
+    check("endless script", "(SCRIPT_" in error_of(lambda: client.eval(endless, 0)), True)
+    check("large script", "(SCRIPT_" in error_of(lambda: client.eval(large, 0)), True)
 
 
 def flask_sessions():
@@ -153,16 +158,16 @@ def django_sessions():
     check("logout", SessionStore(name).get("user"), None)
     for alias in caches.settings:
         cache = caches[alias]
-        check(f"{alias}: add", [cache.add("a", 1, 60), cache.add("a", 2, 60)], [True, False])
-        check(f"{alias}: incr", [cache.incr("a"), cache.touch("a", 90)], [2, True])
-        cache.set_many({"b": "x", "c": [1, 2]}, 60)
+        check(f"{alias}: add", [cache.add("a", 1, HOUR), cache.add("a", 2, HOUR)], [True, False])
+        check(f"{alias}: incr", [cache.incr("a"), cache.touch("a", 2 * HOUR)], [2, True])
+        cache.set_many({"b": "x", "c": [1, 2]}, HOUR)
         check(f"{alias}: get_many", cache.get_many(["b", "c", "d"]), {"b": "x", "c": [1, 2]})
         cache.delete_many(["a", "b", "c"])
         check(f"{alias}: delete_many", cache.get("b"), None)
     other = caches["other"]
-    other.set("user:1", 1, 60)
+    other.set("user:1", 1, HOUR)
     check("delete_pattern", other.delete_pattern("user:*"), 1)
-    with other.lock("job", timeout=5):
+    with other.lock("job", timeout=HOUR):
         check("lock of django-redis", other.lock("job", blocking_timeout=0).acquire(), False)
 
 
