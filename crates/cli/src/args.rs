@@ -4,15 +4,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-
 use jeton_core::release;
 
-use crate::output::Format;
-use crate::{
-    access, audit, backup, bench, chaos, check, cluster, completions, config, demo, dev, duration,
-    exit, family, health, inspect, issuer, lock, oauth_client, pki, record, recover, redis,
-    revocation, revoke, server, session, stream, subject, suspend, tenant, token, watch, why,
+use crate::admin::{access, audit, cluster, health, issuer, oauth_client, pki, stream, tenant};
+use crate::completions;
+use crate::data::{
+    check, family, import_redis, lock, record, revocation, revoke, session, subject, suspend,
+    token, watch, why,
 };
+use crate::lab::{bench, chaos, demo};
+use crate::node::{backup, config, dev, inspect, recover, server};
+use crate::output::{Format, duration, exit};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -85,7 +87,7 @@ pub enum Command {
     /// Manage one-time and keyed records: codes, device codes, consents, proofs that are used once.
     Record(InTenant<record::RecordCommand>),
     /// Import sessions and other keys from a running Redis. For refresh tokens, see `token import`.
-    Import(InTenant<redis::ImportCommand>),
+    Import(InTenant<import_redis::ImportCommand>),
     /// Revoke everything that matches, in one step.
     Revoke(revoke::RevokeArgs),
     /// Show the state of a revocation.

@@ -4,8 +4,8 @@ use clap::{Args, CommandFactory as _};
 use clap_complete::Shell;
 
 use crate::args::Cli;
-use crate::exit::Exit;
 use crate::output;
+use crate::output::exit::Exit;
 
 const EXAMPLES: &str = "\
 Examples:

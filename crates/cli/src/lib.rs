@@ -14,71 +14,27 @@ macro_rules! with {
     }};
 }
 
-mod access;
+mod admin;
 mod args;
-mod audit;
-mod backup;
-mod bench;
-mod chaos;
-mod check;
-mod cluster;
-mod complaint;
 mod completions;
-mod config;
-mod connect;
-mod data_owner;
-mod demo;
-mod dev;
-mod disk_keys;
-mod duration;
-mod exit;
-mod family;
-mod harmless;
-mod health;
-mod import;
-mod inspect;
-mod issuer;
-mod key_options;
-mod listing;
-mod lock;
-mod moment;
-mod oauth_client;
-mod opaque;
+mod data;
+mod input;
+mod lab;
+mod node;
 mod output;
-mod piped;
-mod pki;
-mod record;
-mod recover;
-mod redis;
-mod refused;
-mod revocation;
-mod revoke;
-mod server;
-mod session;
-mod settings;
-mod signals;
-mod stopped;
-mod stream;
-mod subject;
-mod suspend;
-mod tenant;
-mod token;
-mod variables;
-mod watch;
-mod why;
-mod words;
+pub mod runtime;
 
 use std::process::ExitCode;
 
+use admin::cluster::Verdict;
 use clap::{CommandFactory as _, FromArgMatches as _};
+use input::argv::Words;
+use jeton_core::release;
 
 use args::{Cli, Command};
-use cluster::Verdict;
-use complaint::{complain, complain_of_words, naming_tenant};
-use exit::Exit;
-use jeton_core::release;
+use output::errors::{complain, complain_of_words, naming_tenant};
+use output::exit::Exit;
 use output::{Format, say};
-use words::Words;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -86,7 +42,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     release::built_from(env!("JETON_COMMIT"));
-    if let Some(exit) = lock::guard::play_if_asked() {
+    if let Some(exit) = data::lock::guard::play_if_asked() {
         return exit;
     }
     jeton_server::waiting::print_with(say);
@@ -99,11 +55,11 @@ pub fn main() -> ExitCode {
         _ => Format::Table,
     };
     // Otherwise a typing mistake would be reported as a cluster that is down.
-    let mistaken = |exit: ExitCode| match cluster::is_asked_for(std::env::args_os()) {
+    let mistaken = |exit: ExitCode| match admin::cluster::is_asked_for(std::env::args_os()) {
         true => Exit::Monitoring(Verdict::Unknown).into(),
         false => exit,
     };
-    if let Err(error) = variables::check(&root, &words) {
+    if let Err(error) = input::environment::check(&root, &words) {
         return mistaken(complain(&error, format));
     }
     let matches = words.parser(Cli::command()).try_get_matches_from(&words.words);
@@ -113,7 +69,7 @@ pub fn main() -> ExitCode {
         Err(error) if error.use_stderr() => return mistaken(complain_of_words(&error, format)),
         Err(error) => return complain_of_words(&error, format),
     };
-    variables::doubt(&words, format);
+    input::environment::doubt(&words, format);
     // Consensus and the log have threads of their own. More threads than cores wake each other for
     // nothing.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1);
@@ -134,39 +90,39 @@ pub fn main() -> ExitCode {
 async fn run(cli: Cli) -> anyhow::Result<Exit> {
     let format = cli.output;
     match cli.command {
-        Command::Server(args) => server::run(*args).await,
-        Command::Dev(args) => dev::run(args).await,
-        Command::Demo(args) => demo::run(args, format).await,
-        Command::Chaos(args) => chaos::run(args, format).await,
-        Command::Cluster(args) => cluster::run(args, format).await,
-        Command::Health(args) => health::run(args, format).await,
-        Command::Tenant(args) => tenant::run(args, format).await,
-        Command::Access(args) => access::run(args, format).await,
-        Command::Subject(args) => subject::run(args, format).await,
-        Command::OauthClient(args) => oauth_client::run(args, format).await,
-        Command::Issuer(args) => issuer::run(args, format).await,
-        Command::Stream(args) => stream::run(args, format).await,
-        Command::Audit(args) => audit::run(args, format).await,
-        Command::Pki(args) => pki::run(&args, format),
-        Command::Token(args) => token::run(args, format).await,
-        Command::Family(args) => family::run(args, format).await,
-        Command::Import(args) => redis::run(args, format).await,
-        Command::Record(args) => record::run(args, format).await,
-        Command::Revoke(args) => revoke::run(args, format).await,
-        Command::Revocation(args) => revocation::run(args, format).await,
-        Command::Why(args) => why::run(args, format).await,
-        Command::Check(args) => check::run(args, format).await,
-        Command::Session(args) => session::run(args, format).await,
-        Command::Suspend(args) => suspend::suspend(args, format).await,
-        Command::Resume(args) => suspend::resume(args, format).await,
-        Command::Reauthenticate(args) => suspend::reauthenticate(args, format).await,
-        Command::Lock(args) => lock::run(args, format).await,
-        Command::Watch(args) => watch::run(args, format).await,
-        Command::Backup(args) => backup::run(args, format).await,
-        Command::Recover(args) => recover::run(&args, format),
-        Command::Inspect(args) => inspect::run(&args, format),
-        Command::Bench(args) => bench::run(args, format).await,
-        Command::Config(args) => config::run(&args, format),
+        Command::Server(args) => node::server::run(*args).await,
+        Command::Dev(args) => node::dev::run(args).await,
+        Command::Demo(args) => lab::demo::run(args, format).await,
+        Command::Chaos(args) => lab::chaos::run(args, format).await,
+        Command::Cluster(args) => admin::cluster::run(args, format).await,
+        Command::Health(args) => admin::health::run(args, format).await,
+        Command::Tenant(args) => admin::tenant::run(args, format).await,
+        Command::Access(args) => admin::access::run(args, format).await,
+        Command::Subject(args) => data::subject::run(args, format).await,
+        Command::OauthClient(args) => admin::oauth_client::run(args, format).await,
+        Command::Issuer(args) => admin::issuer::run(args, format).await,
+        Command::Stream(args) => admin::stream::run(args, format).await,
+        Command::Audit(args) => admin::audit::run(args, format).await,
+        Command::Pki(args) => admin::pki::run(&args, format),
+        Command::Token(args) => data::token::run(args, format).await,
+        Command::Family(args) => data::family::run(args, format).await,
+        Command::Import(args) => data::import_redis::run(args, format).await,
+        Command::Record(args) => data::record::run(args, format).await,
+        Command::Revoke(args) => data::revoke::run(args, format).await,
+        Command::Revocation(args) => data::revocation::run(args, format).await,
+        Command::Why(args) => data::why::run(args, format).await,
+        Command::Check(args) => data::check::run(args, format).await,
+        Command::Session(args) => data::session::run(args, format).await,
+        Command::Suspend(args) => data::suspend::suspend(args, format).await,
+        Command::Resume(args) => data::suspend::resume(args, format).await,
+        Command::Reauthenticate(args) => data::suspend::reauthenticate(args, format).await,
+        Command::Lock(args) => data::lock::run(args, format).await,
+        Command::Watch(args) => data::watch::run(args, format).await,
+        Command::Backup(args) => node::backup::run(args, format).await,
+        Command::Recover(args) => node::recover::run(&args, format),
+        Command::Inspect(args) => node::inspect::run(&args, format),
+        Command::Bench(args) => lab::bench::run(args, format).await,
+        Command::Config(args) => node::config::run(&args, format),
         Command::Completions(args) => completions::run(&args),
     }
 }

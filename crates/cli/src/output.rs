@@ -3,7 +3,13 @@
 //! Results go to standard output, and everything else (progress, logs, errors) to standard error.
 //! Positions are strings in JSON, since not every reader can represent them as numbers.
 
-mod answer;
+pub(crate) mod duration;
+pub(crate) mod errors;
+pub(crate) mod escape;
+pub(crate) mod exit;
+mod printout;
+pub(crate) mod refusal;
+pub(crate) mod time;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
@@ -11,8 +17,7 @@ use std::os::fd::AsFd as _;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
-use crate::harmless;
-pub use answer::{Answer, Json, or_dash};
+pub use printout::{Answer, Json, or_dash};
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -39,7 +44,7 @@ impl Format {
     pub fn text(self, answer: &Answer) -> anyhow::Result<String> {
         Ok(match self {
             Self::Table => answer.render(),
-            Self::Json => harmless::json(&serde_json::to_string(answer)?).into_owned() + "\n",
+            Self::Json => escape::json(&serde_json::to_string(answer)?).into_owned() + "\n",
         })
     }
 }
@@ -69,7 +74,7 @@ pub async fn reader_gone() {
 
 /// Writes a line to standard error. It is no error if the terminal has gone.
 pub fn say(line: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", harmless::lines(line));
+    let _ = writeln!(io::stderr().lock(), "{}", escape::lines(line));
 }
 
 /// Writes a progress message, but only if standard error is a terminal.

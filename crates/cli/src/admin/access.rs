@@ -1,0 +1,246 @@
+//! `jeton access`: identities that may call, and their permissions.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use jeton_client::admin::{Admin, Identity};
+use jeton_client::{ApiKey, Grant, OsEntropy, Role, TenantId};
+
+use crate::admin::key_options::{self, KeyOptions, kept_in};
+use crate::args::OfCluster;
+use crate::input::connect;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format, say};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton access grant web auth-server --tenant acme --certificate web.example.com
+  jeton access key add web --to web.key              for a caller without a certificate
+  jeton access key add web --others-end-in 1d        a newer one, while the old one is replaced
+  jeton access grant prometheus --certificate monitor.example.com   reads status, metrics
+  jeton access who                                   your identity and its roles
+
+Roles:
+  auth-server       tokens, sessions, records and locks of a tenant
+  resource-server   check access tokens, and watch revocations
+  auditor           read lists, counts and revocations
+  support           find users and end their logins
+  backup            create backups
+  operator          members, tenants, settings and identities; no tokens
+
+Nodes check roles if their setting access_control is true.";
+
+/// Works with identities.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum AccessCommand {
+    /// List all identities.
+    List,
+    /// Show the identity as which the cluster recognises you.
+    Who,
+    /// Grant a role to an identity, or add certificates. Creates the identity if it doesn't exist.
+    Grant {
+        /// The identity's name: 1 to 256 bytes.
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// The role to grant. Without one, the identity can read the cluster's status and metrics.
+        #[arg(value_name = "ROLE", value_parser = role)]
+        role: Option<Role>,
+        /// The tenant that the role applies to. Default: all tenants.
+        #[arg(long, value_name = "TENANT", requires = "role")]
+        tenant: Option<String>,
+        /// A DNS name or URI in the identity's certificate; may be repeated.
+        #[arg(long = "certificate", value_name = "NAME")]
+        certificates: Vec<String>,
+    },
+    /// Withdraw a role from an identity.
+    Withdraw {
+        /// The identity's name.
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// The role to withdraw.
+        #[arg(value_name = "ROLE", value_parser = role)]
+        role: Role,
+        /// The tenant that the role was granted for. Default: the role for all tenants.
+        #[arg(long, value_name = "TENANT")]
+        tenant: Option<String>,
+    },
+    /// Remove an identity with its roles, certificates and keys.
+    Remove {
+        /// The identity's name.
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Manage API keys, for identities without a certificate.
+    Key {
+        /// The subcommand.
+        #[command(subcommand)]
+        command: KeyCommand,
+    },
+}
+
+/// Works with API keys.
+#[derive(Debug, Subcommand)]
+pub enum KeyCommand {
+    /// Create a key and print it. It is shown only once: the cluster stores a hash. Creates the
+    /// identity if it doesn't exist.
+    Add {
+        /// The identity's name.
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// How to create the key.
+        #[command(flatten)]
+        options: KeyOptions,
+    },
+    /// Revoke a key at once.
+    End {
+        /// The identity's name.
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// The key's number, as `access list` shows it.
+        #[arg(value_name = "NUMBER")]
+        number: u32,
+    },
+}
+
+fn role(text: &str) -> Result<Role, String> {
+    let found = Role::ALL.into_iter().find(|role| role.name() == text.replace('_', "-"));
+    let names: Vec<&str> = Role::ALL.iter().map(|role| role.name()).collect();
+    found.ok_or_else(|| format!("roles are {}", names.join(", ")))
+}
+
+/// Runs the command.
+pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Result<Exit> {
+    let admin = connect::client(&args.connection).await?.admin();
+    let timeout = args.connection.timeout;
+    match args.command {
+        AccessCommand::List => {
+            let identities = admin.identities(timeout).await?;
+            let headings = ["NAME", "ROLES", "CERTIFICATES", "KEYS"];
+            let identities = identities.into_iter().map(answer);
+            format.print(&Answer::listing("identities", headings, identities))?;
+        }
+        AccessCommand::Who => {
+            let caller = admin.who_am_i(timeout).await?;
+            let everybody = || "access control is off: every caller may do everything".to_owned();
+            let answer = Answer::default()
+                .json("name", caller.name.clone())
+                .row("you are", caller.name.unwrap_or_else(everybody))
+                .fact("roles", roles(&caller.grants));
+            format.print(&answer)?;
+        }
+        AccessCommand::Grant { name, role, tenant, certificates } => {
+            let mut identity = find(&admin, &name, timeout).await?;
+            if let Some(role) = role {
+                identity.grant(role, tenant_of(tenant)?);
+            }
+            for certificate in certificates {
+                if !identity.certificates.contains(&certificate) {
+                    identity.certificates.push(certificate);
+                }
+            }
+            let set = admin.set_identity(&identity, None, timeout).await?;
+            let provable = !set.certificates.is_empty() || !set.keys.is_empty();
+            format.print(&answer(set))?;
+            if !provable {
+                say(&format!(
+                    "{name} can't authenticate yet: set its --certificate, or create a key with \
+                     `jeton access key add {name}`"
+                ));
+            }
+        }
+        AccessCommand::Withdraw { name, role, tenant } => {
+            let mut identity = known(&admin, &name, timeout).await?;
+            let grant = Grant { role, tenant: tenant_of(tenant)? };
+            if !identity.grants.contains(&grant) {
+                let has = roles(&identity.grants).join(", ");
+                return Err(Usage::error(format!("{name} has no such role; it has: {has}")));
+            }
+            identity.grants.retain(|known| *known != grant);
+            format.print(&answer(admin.set_identity(&identity, None, timeout).await?))?;
+        }
+        AccessCommand::Remove { name } => {
+            let identity = known(&admin, &name, timeout).await?;
+            admin.remove_identity(&identity, timeout).await?;
+            format.print(&Answer::result("REMOVED").fact("name", name))?;
+        }
+        AccessCommand::Key { command } => return key(&admin, command, timeout, format).await,
+    }
+    Ok(Exit::Ok)
+}
+
+async fn key(
+    admin: &Admin,
+    command: KeyCommand,
+    timeout: Duration,
+    format: Format,
+) -> anyhow::Result<Exit> {
+    match command {
+        KeyCommand::Add { name, options } => {
+            let mut identity = find(admin, &name, timeout).await?;
+            let is_new = identity.version == 0;
+            let ends_at = options.make_room(&mut identity.keys);
+            let key = ApiKey::random(&OsEntropy)?;
+            let set = admin.set_identity(&identity, Some((&key, ends_at)), timeout);
+            let set = kept_in(options.to.as_deref(), key.reveal(), set).await?;
+            let (owner, file) = (Answer::default().fact("name", &*name), options.to.as_deref());
+            let shown = file.is_none().then(|| key.reveal());
+            format.print(&key_options::made(owner, &set.keys, "key", shown, file))?;
+            if is_new {
+                say(&format!(
+                    "{name} is a new identity: without a role, it can only read the cluster's \
+                     status and metrics, and use streams that it owns (`jeton stream set … \
+                     --owner {name}`)"
+                ));
+            }
+        }
+        KeyCommand::End { name, number } => {
+            let mut identity = known(admin, &name, timeout).await?;
+            if identity.keys.iter().all(|key| key.number != number) {
+                return Err(Usage::error(format!("{name} has no key {number}")));
+            }
+            identity.keys.retain(|key| key.number != number);
+            format.print(&answer(admin.set_identity(&identity, None, timeout).await?))?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn tenant_of(tenant: Option<String>) -> anyhow::Result<Option<TenantId>> {
+    let tenant = tenant.map(|name| TenantId::new(&name));
+    tenant.transpose().map_err(|error| Usage::error(error.to_string()))
+}
+
+/// Returns the identity with this name, or a new one.
+async fn find(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Identity> {
+    let all = admin.identities(timeout).await?;
+    Ok(all.into_iter().find(|known| known.name == name).unwrap_or_else(|| Identity::new(name)))
+}
+
+async fn known(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Identity> {
+    let identity = find(admin, name, timeout).await?;
+    if identity.version == 0 {
+        let words =
+            format!("there is no identity {name}: `jeton access grant {name} ROLE` creates it");
+        return Err(Usage::error(words));
+    }
+    Ok(identity)
+}
+
+fn roles(grants: &[Grant]) -> Vec<String> {
+    let role = |grant: &Grant| match &grant.tenant {
+        Some(tenant) => format!("{} in {tenant}", grant.role.name()),
+        None => grant.role.name().to_owned(),
+    };
+    grants.iter().map(role).collect()
+}
+
+fn answer(identity: Identity) -> Answer {
+    Answer::default()
+        .fact("name", identity.name)
+        .fact("roles", roles(&identity.grants))
+        .fact("certificates", identity.certificates)
+        .json("keys", key_options::list(&identity.keys))
+        .row("keys", key_options::in_words(&identity.keys))
+        .json("version", identity.version)
+}

@@ -1,0 +1,270 @@
+//! `jeton audit`: searches the nodes' audit logs, and checks whether they were changed.
+
+mod source;
+mod tampering;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Subcommand;
+use jeton_client::UnixMs;
+use jeton_client::admin::{Admin, AuditChain, AuditLine};
+use jeton_core::audit::ChainId;
+use serde_json::Value;
+use tampering::{Fault, Line, judge};
+use tokio::time::{Instant, sleep};
+
+use crate::args::{Connection, OfCluster};
+use crate::input::connect;
+use crate::output::exit::Exit;
+use crate::output::{Answer, Format, escape, say, time, write};
+use source::{ParsedLine, Source};
+
+/// How long the cluster may take to learn of a new log. Nodes report their logs once a second.
+const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+/// How often the command polls meanwhile.
+const POLL_EVERY: Duration = Duration::from_millis(200);
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton audit verify                          the logs of all members
+  jeton audit verify /var/log/jeton/audit.jsonl*
+  jeton audit search --who ops --since 2027-01-15T08:00:00Z
+  jeton audit search --action SetTenant --tenant acme -o json
+
+Without files, the logs of all members are read. For a removed node, name its files.
+What the lines mean: docs/reference/audit.md.";
+
+/// Works with audit logs.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum AuditCommand {
+    /// Check whether audit logs are unchanged, and print which lines were changed, inserted or
+    /// removed. The cluster checks them against its own records, which also cover removed nodes.
+    Verify {
+        /// The files of a log, including rotated ones, in any order. Default: the logs of all
+        /// members.
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// Allow missing lines at the beginning of a log, because old files were removed.
+        #[arg(long)]
+        older_are_gone: bool,
+    },
+    /// Print lines. Those of one log keep their order.
+    Search {
+        /// The files of a log. Default: the logs of all members.
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// Only lines of this identity.
+        #[arg(long, value_name = "NAME")]
+        who: Option<String>,
+        /// Only lines of this method, for example SetTenant.
+        #[arg(long, value_name = "METHOD")]
+        action: Option<String>,
+        /// Only lines about this tenant.
+        #[arg(long, value_name = "TENANT")]
+        tenant: Option<String>,
+        /// Only lines with this outcome: success, failure or unknown.
+        #[arg(long, value_name = "OUTCOME")]
+        outcome: Option<String>,
+        /// Only lines from this time on.
+        #[arg(long, value_name = "TIME", value_parser = time::parse)]
+        since: Option<UnixMs>,
+        /// Only lines before this time.
+        #[arg(long, value_name = "TIME", value_parser = time::parse)]
+        until: Option<UnixMs>,
+    },
+}
+
+/// Runs the command.
+pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Result<Exit> {
+    match args.command {
+        AuditCommand::Verify { files, older_are_gone } => {
+            let admin = connect::client(&args.connection).await?.admin();
+            let all = files.is_empty();
+            let sources = source::of(&args.connection, &admin, files).await?;
+            let (answer, exit) =
+                verify(&admin, &args.connection, sources, all, older_are_gone).await?;
+            format.print(&answer)?;
+            Ok(exit)
+        }
+        AuditCommand::Search { files, who, action, tenant, outcome, since, until } => {
+            let sources = match files.is_empty() {
+                false => files.into_iter().map(Source::File).collect(),
+                true => {
+                    let admin = connect::client(&args.connection).await?.admin();
+                    source::of(&args.connection, &admin, files).await?
+                }
+            };
+            let asked = [
+                ("user.name", who),
+                ("event.action", action),
+                ("jeton.tenant", tenant),
+                ("event.outcome", outcome),
+            ];
+            let fits = |line: &Value| {
+                let is = |(name, want): &(&str, Option<String>)| {
+                    want.as_ref().is_none_or(|want| line[name].as_str() == Some(want))
+                };
+                let at = line["@timestamp"].as_str().and_then(|at| time::parse(at).ok());
+                let begun = since.is_none_or(|since| at.is_some_and(|at| at >= since));
+                let over = until.is_some_and(|until| at.is_none_or(|at| at >= until));
+                asked.iter().all(is) && begun && !over
+            };
+            let (mut reads, mut exit) = (true, Exit::Ok);
+            for source in sources {
+                let read = source.lines(&args.connection, |_, line| {
+                    if let Ok(value) = serde_json::from_slice::<Value>(line)
+                        && reads
+                        && fits(&value)
+                    {
+                        reads = show(&value, line, format)?;
+                    }
+                    Ok(())
+                });
+                match (read.await, &source) {
+                    (Err(error), Source::Member(..)) => {
+                        say(&format!("not checked: {source}: {error:#}"));
+                        exit = Exit::Failed;
+                    }
+                    (read, _) => read?,
+                }
+            }
+            Ok(exit)
+        }
+    }
+}
+
+/// Prints a line. Returns whether the output still has a reader.
+fn show(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool> {
+    if format == Format::Json {
+        return write(&format!("{}\n", escape::json(&String::from_utf8_lossy(line))));
+    }
+    let text = |name: &str| value[name].as_str().unwrap_or("–").to_owned();
+    let mut cells: Vec<String> =
+        ["@timestamp", "user.name", "source.ip", "event.action", "event.outcome"].map(text).into();
+    for name in ["jeton.tenant", "event.code"] {
+        cells.extend(value[name].as_str().map(str::to_owned));
+    }
+    if !value["jeton.request"].is_null() {
+        cells.push(value["jeton.request"].to_string());
+    }
+    format.print_next(&Answer::default().cells(cells))
+}
+
+/// Checks logs against the cluster's records: those of `sources`, or all that exist if `all` is
+/// set.
+async fn verify(
+    admin: &Admin,
+    connection: &Connection,
+    sources: Vec<Source>,
+    all: bool,
+    older_are_gone: bool,
+) -> anyhow::Result<(Answer, Exit)> {
+    // Ask first, so that lines that are written while the logs are read don't count as missing.
+    let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
+    let (mut names, mut lines, mut said) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut unseen, mut members) = (Vec::new(), Vec::new());
+    for source in sources {
+        let (file, begin) = (names.len(), lines.len());
+        names.push(source.to_string());
+        let read = source.lines(connection, |number, line| {
+            let found = ParsedLine::of(line);
+            lines.push(Line {
+                file,
+                number,
+                chain: found.as_ref().map(|it| it.line.chain),
+                sequence: found.as_ref().and_then(|it| it.sequence),
+                code: found.as_ref().map(|it| it.line.code),
+                after: found.as_ref().and_then(|it| it.after),
+                removed: found.as_ref().and_then(|it| it.removed),
+                genuine: false,
+            });
+            said.extend(found.map(|it| (lines.len() - 1, it.line)));
+            Ok(())
+        });
+        match (read.await, source) {
+            (Ok(()), Source::Member(node, _)) => members.push(node),
+            (Err(error), Source::Member(..)) => {
+                lines.truncate(begin);
+                said.retain(|(at, _)| *at < begin);
+                unseen.push(format!("{}: {error:#}", names[file]));
+            }
+            (read, Source::File(_)) => read?,
+        }
+    }
+    wait_for_chains(&said, &mut chains, admin, connection).await?;
+    for part in said.chunks(Admin::AUDIT_LINES_MAX) {
+        let asked: Vec<AuditLine> = part.iter().map(|(_, line)| *line).collect();
+        let genuine = admin.check_audit_lines(&asked, connection.timeout).await?.0;
+        part.iter().zip(genuine).for_each(|((at, _), genuine)| lines[*at].genuine = genuine);
+    }
+    // Logs of unreachable members may be given as files. If a node replaced another one, its log
+    // file begins with the log of that node.
+    let is_there = |chain: &AuditChain| {
+        all && members.contains(&chain.node)
+            || lines.iter().any(|line| line.chain == Some(chain.chain))
+    };
+    let looked_at: Vec<AuditChain> = chains.into_iter().filter(is_there).collect();
+    let faults = judge(&lines, &looked_at, older_are_gone);
+    let (result, exit) = match (faults.is_empty(), unseen.is_empty()) {
+        (false, _) => ("BROKEN", Exit::Refused),
+        (true, false) => ("INCOMPLETE", Exit::Failed),
+        (true, true) => ("INTACT", Exit::Ok),
+    };
+    let log = |log: &AuditChain| {
+        let known = format!("the cluster has recorded {} lines", log.sequence);
+        Answer::default()
+            .rows([(format!("node {}", log.node), known)])
+            .json("chain", log.chain.to_string())
+            .json("node_id", log.node)
+            .json("known_lines", log.sequence)
+    };
+    let answer = Answer::result(result)
+        .fact("lines", lines.len())
+        .parts("logs", looked_at.iter().map(log))
+        .parts("faults", faults.iter().map(|it| fault_answer(it, &names)))
+        .notes(unseen.iter().map(|log| format!("not checked: {log}")))
+        .json("unseen", unseen);
+    Ok((answer, exit))
+}
+
+/// Formats a change: its place, if it has one, and the numbers of the lines concerned.
+fn fault_answer(fault: &Fault, names: &[String]) -> Answer {
+    let (place, numbers) = (fault.place(), fault.numbers());
+    let at = place.map(|(file, line)| format!("{}:{line}: ", names[file])).unwrap_or_default();
+    Answer::default()
+        .note(format!("{at}{fault}"))
+        .json("fault", fault.name())
+        .json_if("file", place.map(|(file, _)| names[file].as_str()))
+        .json_if("line", place.map(|(_, line)| line))
+        .json_if("first", numbers.map(|(first, _)| first))
+        .json_if("last", numbers.map(|(_, last)| last))
+        .json("what", fault.to_string())
+}
+
+/// Waits until the cluster knows all chains of these lines, since it learns of a log only after the
+/// log's first lines were written. Gives up when it is clear that no node writes one of them.
+async fn wait_for_chains(
+    said: &[(usize, AuditLine)],
+    chains: &mut Vec<AuditChain>,
+    admin: &Admin,
+    connection: &Connection,
+) -> anyhow::Result<()> {
+    let named: BTreeSet<ChainId> = said.iter().map(|(_, line)| line.chain).collect();
+    let until = Instant::now() + KNOWN_WITHIN;
+    while named.iter().any(|named| chains.iter().all(|known| known.chain != *named))
+        && Instant::now() < until
+    {
+        sleep(POLL_EVERY).await;
+        for chain in admin.check_audit_lines(&[], connection.timeout).await?.1 {
+            if chains.iter().all(|known| known.chain != chain.chain) {
+                // The cluster knew none of its lines when the log was read, so none can be missing
+                // at its end.
+                chains.push(AuditChain { sequence: 0, ..chain });
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! Reads lines of audit logs from files or from the members.
+
+use std::fmt;
+use std::fs::OpenOptions;
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use jeton_client::admin::{Admin, AuditLine};
+use jeton_core::audit::ChainId;
+use jeton_core::hex;
+use jeton_core::ids::Mac;
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+
+use crate::args::Connection;
+use crate::input::connect;
+use crate::output::exit::Usage;
+
+/// The text before a line's code.
+const CODE: &[u8] = b",\"jeton.code\":\"";
+/// The beginning of an encrypted line.
+const SEALED: &[u8] = b"{\"jeton.sealed\":";
+/// The first bytes of compressed files: gzip, zstd.
+const COMPRESSED: [&[u8]; 2] = [&[0x1f, 0x8b], &[0x28, 0xb5, 0x2f, 0xfd]];
+/// The byte-order mark that some editors write.
+const MARK: &[u8] = &[0xef, 0xbb, 0xbf];
+
+/// An audit log, or a part of one.
+pub enum Source {
+    File(PathBuf),
+    /// The log of a member, with its node id and client address.
+    Member(u64, String),
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(file) => file.display().fmt(f),
+            Self::Member(node, address) => write!(f, "node {node} at {address}"),
+        }
+    }
+}
+
+/// Returns the files, or all members if there are none.
+pub async fn of(
+    connection: &Connection,
+    admin: &Admin,
+    files: Vec<PathBuf>,
+) -> anyhow::Result<Vec<Source>> {
+    if !files.is_empty() {
+        return Ok(files.into_iter().map(Source::File).collect());
+    }
+    let members = admin.status(connection.timeout).await?.members;
+    anyhow::ensure!(!members.is_empty(), "the node has just started, and knows no members yet");
+    Ok(members.into_iter().map(|it| Source::Member(it.node_id, it.client_address)).collect())
+}
+
+impl Source {
+    /// Calls back with each line, without its end, and its number, starting at 1.
+    pub async fn lines(
+        &self,
+        connection: &Connection,
+        mut each: impl FnMut(u64, &[u8]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut number = 0;
+        let mut take = |line: &[u8]| {
+            number += 1;
+            let line = line.strip_suffix(b"\r").unwrap_or(line);
+            let line = if number == 1 { line.strip_prefix(MARK).unwrap_or(line) } else { line };
+            if number == 1 && COMPRESSED.iter().any(|magic| line.starts_with(magic)) {
+                let words = format!("{self} is compressed: unpack it first");
+                return Err(Usage::error(words));
+            }
+            if line.starts_with(SEALED) && matches!(self, Self::File(_)) {
+                let words = format!("{self} is encrypted: leave it out to ask its node");
+                return Err(Usage::error(words));
+            }
+            if line.is_empty() { Ok(()) } else { each(number, line) }
+        };
+        match self {
+            Self::File(file) => {
+                let opened = OpenOptions::new().read(true).open(file);
+                let mut reader =
+                    BufReader::new(opened.with_context(|| file.display().to_string())?);
+                let mut line = Vec::new();
+                while reader.read_until(b'\n', &mut line)? > 0 {
+                    take(line.strip_suffix(b"\n").unwrap_or(&line))?;
+                    line.clear();
+                }
+            }
+            Self::Member(_, address) => {
+                let connection =
+                    Connection { endpoints: vec![address.clone()], ..connection.clone() };
+                let admin = connect::client(&connection).await?.admin();
+                let mut parts = admin.audit_log(connection.timeout).await?;
+                let mut rest: Vec<u8> = Vec::new();
+                while let Some(part) = parts.next().await? {
+                    rest.extend_from_slice(&part);
+                    let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+                    for line in rest[..whole].split_inclusive(|byte| *byte == b'\n') {
+                        take(line.strip_suffix(b"\n").unwrap_or(line))?;
+                    }
+                    rest.drain(..whole);
+                }
+                if !rest.is_empty() {
+                    take(&rest)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The parts of a line that the check needs.
+pub struct ParsedLine {
+    pub line: AuditLine,
+    pub sequence: Option<u64>,
+    /// The code of the line before.
+    pub after: Option<Mac>,
+    /// The lines up to this one were removed because of their age.
+    pub removed: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct Ends {
+    #[serde(rename = "event.sequence")]
+    sequence: Option<u64>,
+    #[serde(rename = "jeton.chain")]
+    chain: String,
+    #[serde(rename = "jeton.after")]
+    after: Option<String>,
+    #[serde(rename = "event.action")]
+    action: Option<String>,
+    #[serde(rename = "event.outcome")]
+    outcome: Option<String>,
+    #[serde(rename = "jeton.count")]
+    count: Option<u64>,
+}
+
+impl ParsedLine {
+    /// Parses a line. Returns `None` if no node can have written it.
+    pub fn of(line: &[u8]) -> Option<Self> {
+        let at = line.windows(CODE.len()).rposition(|part| part == CODE)?;
+        let code = line[at + CODE.len()..].strip_suffix(b"\"}")?;
+        let code = hex::decode_array(std::str::from_utf8(code).ok()?).map(Mac)?;
+        let ends: Ends = serde_json::from_slice(line).ok()?;
+        let chain = hex::decode_array(&ends.chain).map(ChainId)?;
+        let line = AuditLine { chain, sha256: Sha256::digest(&line[..at]).into(), code };
+        let after = ends.after.and_then(|after| hex::decode_array(&after)).map(Mac);
+        // Nodes refuse calls with this method name, so only they write such successful lines.
+        let removes = ends.action.as_deref() == Some("RemoveAuditLines")
+            && ends.outcome.as_deref() == Some("success");
+        let removed = ends.count.filter(|last| removes && Some(*last) < ends.sequence);
+        Some(Self { line, sequence: ends.sequence, after, removed })
+    }
+}

@@ -1,0 +1,159 @@
+//! `jeton cluster`: shows the cluster and changes its members.
+
+mod bundle;
+mod check;
+mod manual;
+mod status;
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+use crate::args::OfCluster;
+use crate::input::connect;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format};
+pub use check::{Verdict, is_asked_for};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton cluster status
+  jeton cluster status -o json | jq .leader_id
+  jeton cluster check --endpoint 10.0.0.1:7401,10.0.0.2:7401,10.0.0.3:7401
+  jeton cluster bundle --to problem            for a report to the maintainers
+  jeton cluster add 10.0.0.4:7402 --voter     a running, empty node; promoted when caught up
+  jeton cluster transfer-leader 2
+  jeton cluster remove 4                      for good: its id is never used again
+
+The endpoint can be any node: the command finds the leader, which changes the members.
+
+To form a new cluster, start every node with the same --bootstrap-expect and --join. Or start them
+with --bootstrap-expect 0, and send this to exactly one of them:
+  jeton cluster init --members 10.0.0.1:7402,10.0.0.2:7402,10.0.0.3:7402";
+
+/// Works with the cluster.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum ClusterCommand {
+    /// Form a new cluster from running, empty nodes with --bootstrap-expect 0. Send this to one
+    /// node; it returns when the cluster runs. Can be repeated: with the same members it continues,
+    /// and an existing cluster stays as it is.
+    Init {
+        /// Peer addresses of all first members, including the node's own. Default: those of its
+        /// --join, or the node alone.
+        #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
+        members: Vec<String>,
+    },
+    /// Show the cluster's status as the node at the endpoint sees it.
+    Status,
+    /// Print in one line what is wrong and what to do, for monitoring. Exit code 0 for OK, 1 for a
+    /// warning, 2 if the cluster doesn't serve or rejects writes, 3 if that can't be found out.
+    /// Asks all endpoints, each for at most 5 s.
+    Check,
+    /// Collect what helps to find the cause of a problem: status, settings, metrics, and newest
+    /// warnings of all nodes. Without secrets and names of users, but with names of hosts. Needs
+    /// the role operator.
+    Bundle {
+        /// The directory to create.
+        #[arg(long, value_name = "DIR")]
+        to: PathBuf,
+    },
+    /// Add a running, empty node as a learner.
+    Add {
+        /// The node's peer address, as the other nodes reach it.
+        #[arg(value_name = "HOST:PORT")]
+        peer_address: String,
+        /// Promote it to a voter when it has caught up.
+        #[arg(long)]
+        voter: bool,
+    },
+    /// Promote a learner to a voter.
+    Promote {
+        /// The node's id, as `cluster status` shows it.
+        #[arg(value_name = "NODE")]
+        node: u64,
+    },
+    /// Remove a member permanently: its id is never used again.
+    Remove {
+        /// The node's id, as `cluster status` shows it.
+        #[arg(value_name = "NODE")]
+        node: u64,
+    },
+    /// Transfer leadership to another voter.
+    TransferLeader {
+        /// The voter's node id. Default: the most advanced voter.
+        #[arg(value_name = "NODE")]
+        node: Option<u64>,
+    },
+    /// Write a checkpoint on the node at the endpoint now.
+    Checkpoint {
+        /// Also write a base file, and purge the log up to it.
+        #[arg(long)]
+        base: bool,
+    },
+    /// Revert the last jump of the cluster's clock. For hosts that had wrong clocks when the
+    /// cluster started after a stop. Log-ins that seem to have expired are valid again, all of them
+    /// if you do this within ten minutes. If the hosts' clocks are corrected by then, this happens
+    /// automatically.
+    SetClockBack,
+}
+
+/// Runs the command.
+pub async fn run(args: OfCluster<ClusterCommand>, format: Format) -> anyhow::Result<Exit> {
+    if matches!(args.command, ClusterCommand::Init { .. }) && args.connection.endpoints.len() > 1 {
+        return Err(Usage::error(
+            "cluster init takes one endpoint, that of the first node: with another one, a repeated \
+             call could form a second cluster",
+        ));
+    }
+    if matches!(args.command, ClusterCommand::Check) {
+        return check::run(&args.connection, format).await;
+    }
+    if let ClusterCommand::Bundle { to } = &args.command {
+        return bundle::run(&args.connection, to, format).await;
+    }
+    let admin = connect::client(&args.connection).await?.admin();
+    let timeout = args.connection.timeout;
+    let done = match args.command {
+        ClusterCommand::Status => status::answer(admin.status(timeout).await?),
+        ClusterCommand::Check | ClusterCommand::Bundle { .. } => {
+            unreachable!("they ask each node by itself")
+        }
+        ClusterCommand::Init { members } => {
+            let made = admin.init(&members, timeout).await?;
+            let result = if made.created { "CREATED" } else { "EXISTS" };
+            Answer::result(result).fact("cluster", made.cluster.to_string())
+        }
+        ClusterCommand::Add { peer_address, voter } => {
+            let node = admin.add_member(&peer_address, voter, timeout).await?;
+            Answer::result("ADDED").labelled("node_id", "node", node)
+        }
+        ClusterCommand::Promote { node } => {
+            admin.promote_member(node, timeout).await?;
+            Answer::result("PROMOTED").labelled("node_id", "node", node)
+        }
+        ClusterCommand::Remove { node } => {
+            admin.remove_member(node, timeout).await?;
+            Answer::result("REMOVED").labelled("node_id", "node", node)
+        }
+        ClusterCommand::TransferLeader { node } => {
+            let leader = admin.transfer_leader(node, timeout).await?;
+            Answer::result("TRANSFERRED").labelled("leader_id", "leader", leader)
+        }
+        ClusterCommand::Checkpoint { base } => {
+            let written = admin.checkpoint(base, timeout).await?;
+            Answer::result("WRITTEN")
+                .labelled("checkpoint_index", "checkpoint at index", written.index)
+                .json_if("base_index", written.base_index)
+                .rows(written.base_index.map(|index| ("base at index", index.to_string())))
+        }
+        ClusterCommand::SetClockBack => {
+            let by_ms = admin.set_clock_back(timeout).await?.0;
+            Answer::result("SET_BACK")
+                .json("by_ms", by_ms)
+                .row("by", format!("{} s", by_ms / 1_000))
+        }
+    };
+    format.print(&done)?;
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,290 @@
+//! `jeton cluster check`: one line and an exit code, for monitoring.
+//!
+//! The nodes detect the problems. This command only asks several nodes, and decides whose answer
+//! counts: that of a node that serves, preferably the leader.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use futures::future::join_all;
+use jeton_client::admin::{ClusterStatus, Member};
+
+use super::status::ProblemReport;
+use crate::args::Connection;
+use crate::input::connect;
+use crate::output::exit::Exit;
+use crate::output::{Answer, Format, Json};
+
+/// Time limit for each node: most monitoring systems give up after ten seconds.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The result for monitoring. The codes are those of Nagios plugins, which other systems use, too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// There is no problem.
+    Ok = 0,
+    /// Everything works, but the next fault may end that.
+    Warning = 1,
+    /// The nodes don't serve, or the cluster rejects writes.
+    Critical = 2,
+    /// The state could not be determined.
+    Unknown = 3,
+}
+
+impl Verdict {
+    /// Returns the result's name, for people and in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "OK",
+            Self::Warning => "WARNING",
+            Self::Critical => "CRITICAL",
+            Self::Unknown => "UNKNOWN",
+        }
+    }
+}
+
+/// Returns whether an invalid command line was meant to be a check. It then gets another exit code,
+/// since otherwise a typing mistake would be reported as a cluster that is down.
+pub fn is_asked_for(args: impl IntoIterator<Item = OsString>) -> bool {
+    let mut args = args.into_iter().skip_while(|arg| arg != "cluster");
+    args.any(|arg| arg == "check")
+}
+
+/// Asks all endpoints, and prints the result.
+pub async fn run(connection: &Connection, format: Format) -> anyhow::Result<Exit> {
+    let (verdict, answer) = look(connection).await;
+    format.print(&answer)?;
+    Ok(Exit::Monitoring(verdict))
+}
+
+/// Asks all endpoints.
+pub async fn look(connection: &Connection) -> (Verdict, Answer) {
+    let asked = connection.endpoints.iter().map(|endpoint| ask(connection, endpoint));
+    let (verdict, problems, words) = judge(join_all(asked).await);
+    let said: Vec<String> = problems.iter().map(ProblemReport::sentence).collect();
+    let summary = if said.is_empty() { words } else { said.join("; ") };
+    let answer = Answer::default()
+        .json("result", verdict.name())
+        .json("exit_code", verdict as u8)
+        .note(format!("{}: {summary}", verdict.name()))
+        .json("summary", summary)
+        .json("problems", problems.into_iter().map(ProblemReport::answer).collect::<Json>());
+    (verdict, answer)
+}
+
+/// An endpoint with its node's status, or the reason why there is none.
+type EndpointStatus = (String, Result<ClusterStatus, NoStatus>);
+
+/// Why a node's status is not known.
+struct NoStatus {
+    why: String,
+    /// The node answered, and denies the status to this caller.
+    denied: bool,
+}
+
+async fn ask(connection: &Connection, endpoint: &str) -> EndpointStatus {
+    let timeout = connection.timeout.min(WAIT_MAX);
+    let endpoints = vec![endpoint.to_owned()];
+    let alone = Connection { endpoints, timeout, ..connection.clone() };
+    let status = async {
+        let client = connect::client(&alone).await?;
+        anyhow::Ok(client.admin().status(timeout).await?)
+    };
+    let said = match tokio::time::timeout(timeout, status).await {
+        Ok(said) => said.map_err(|error| {
+            let denied = matches!(error.downcast_ref(), Some(jeton_client::Error::Denied { .. }));
+            NoStatus { why: format!("{error:#}"), denied }
+        }),
+        Err(_) => {
+            let why = format!("no answer within {} s", timeout.as_secs_f32());
+            Err(NoStatus { why, denied: false })
+        }
+    };
+    (endpoint.to_owned(), said)
+}
+
+/// Returns the worst result and the problems, with a sentence for when there are none.
+fn judge(answers: Vec<EndpointStatus>) -> (Verdict, Vec<ProblemReport>, String) {
+    let (mut there, mut absent) = (Vec::new(), Vec::new());
+    for (endpoint, said) in answers {
+        match said {
+            Ok(status) => there.push((endpoint, status)),
+            Err(why) => absent.push((endpoint, why)),
+        }
+    }
+    // Of the nodes that serve, the leader knows most. Of the others, it is the one with the latest
+    // term.
+    there.sort_by_key(|(_, status)| {
+        let leads = status.leader_id == Some(status.node_id);
+        let knows = status.leader_id.is_some();
+        std::cmp::Reverse((status.not_ready.is_none(), leads, knows, status.term))
+    });
+    let mut there = there.into_iter();
+    let Some((endpoint, best)) = there.next() else {
+        // The nodes run. How they are, this caller can't find out.
+        let verdict = match absent.iter().any(|(_, no)| no.denied) {
+            true => Verdict::Unknown,
+            false => Verdict::Critical,
+        };
+        let silent = absent.into_iter().map(|(endpoint, no)| no_answer("CRITICAL", &endpoint, no));
+        return (verdict, silent.collect(), String::new());
+    };
+    let serves = best.not_ready.is_none();
+    let known_silent = |endpoint: &String| {
+        let mut silent = best.members.iter().filter(|member| member.silent.is_some());
+        silent.any(|member| member.client_address == *endpoint)
+    };
+    let mut others = Vec::new();
+    for (other, status) in there {
+        if status.cluster != best.cluster && status.cluster.is_some() {
+            return (Verdict::Unknown, vec![two_clusters(&endpoint, &other)], String::new());
+        }
+        // A node that serves knows the worst problem of the cluster. This one is worse off, or
+        // stopping.
+        if let (true, Some(why)) = (serves, status.not_ready) {
+            let own = status.problems.into_iter().next().map(ProblemReport::from);
+            others.push(does_not_serve("WARNING", &other, own.unwrap_or_else(|| starts(why))));
+        }
+    }
+    let unheard: Vec<_> = absent.iter().map(|(endpoint, _)| endpoint.clone()).collect();
+    let absent = absent.into_iter().filter(|(endpoint, _)| !known_silent(endpoint));
+    others.extend(absent.map(|(endpoint, no)| no_answer("WARNING", &endpoint, no)));
+    let leader = best.leader_id.unwrap_or_default();
+    let fine = format!("{} members, led by node {leader}", best.members.len());
+    let mut problems = Vec::new();
+    let mut own: Vec<_> = best.problems.into_iter().map(ProblemReport::from).collect();
+    let follows = |it: &ProblemReport| LEADERLESS.contains(&&*it.kind);
+    let lost = own.first().filter(|it| !serves && follows(it));
+    if let Some(lost) = lost.and_then(|_| lost_majority(&endpoint, &best.members, &unheard)) {
+        // The others follow from it, and their advice needs a majority.
+        own.retain(|it| !follows(it) && it.kind != "member_silent");
+        problems.push(lost);
+    } else if let Some(why) = best.not_ready {
+        let worst = if own.is_empty() { starts(why) } else { own.remove(0) };
+        problems.push(does_not_serve("CRITICAL", &endpoint, worst));
+    } else if best.leader_id.is_none() {
+        problems.push(leaderless());
+    }
+    problems.extend(own.into_iter().chain(others));
+    let verdict = match problems.iter().any(|problem| problem.severity == "CRITICAL") {
+        true => Verdict::Critical,
+        false if problems.is_empty() => Verdict::Ok,
+        false => Verdict::Warning,
+    };
+    (verdict, problems, fine)
+}
+
+/// The problem of a node that hasn't started yet: it waits for its cluster or recovers, and reports
+/// no problems itself.
+fn starts(why: String) -> ProblemReport {
+    ProblemReport {
+        severity: "CRITICAL",
+        kind: "not_started".to_owned(),
+        what: why,
+        advice:
+            "run the command that this names; if it names none, wait until the node has started"
+                .to_owned(),
+        node_id: None,
+    }
+}
+
+/// The problem when the leader is lost, and the node that serves still waits for the next one.
+fn leaderless() -> ProblemReport {
+    ProblemReport {
+        severity: "WARNING",
+        kind: "no_leader".to_owned(),
+        what: "no node leads at the moment".to_owned(),
+        advice: "look again in a few seconds: the nodes elect a leader by themselves".to_owned(),
+        node_id: None,
+    }
+}
+
+/// What a node reports of itself if it knows no leader that a majority follows.
+const LEADERLESS: [&str; 4] = ["leader_silent", "leader_alone", "no_leader", "no_majority"];
+
+/// The problem of a node that reaches no majority, with the members that are silent. It can't know
+/// whether they are down. `unheard` are the endpoints that didn't answer this command, either.
+fn lost_majority(endpoint: &str, members: &[Member], unheard: &[String]) -> Option<ProblemReport> {
+    let voters = members.iter().filter(|member| member.voter);
+    let silent: Vec<_> = voters.clone().filter(|member| member.silent.is_some()).collect();
+    let voters = voters.count();
+    if voters == 0 || silent.len() * 2 < voters {
+        return None;
+    }
+    let advice = match silent.iter().all(|it| unheard.contains(&it.client_address)) {
+        true => {
+            "start them, and check the network between the nodes; if the disks of a majority are \
+             lost for good, use jeton recover"
+        }
+        false => "check the network to them, and ask them, too: they may work without this node",
+    };
+    let named = silent.iter().map(|it| format!("node {} at {}", it.node_id, it.client_address));
+    let named = named.collect::<Vec<_>>().join(", ");
+    Some(ProblemReport {
+        severity: "CRITICAL",
+        kind: "no_majority".to_owned(),
+        what: format!(
+            "{endpoint} reaches no majority: {} of {voters} voters are silent ({named})",
+            silent.len()
+        ),
+        advice: advice.to_owned(),
+        node_id: None,
+    })
+}
+
+fn two_clusters(one: &str, other: &str) -> ProblemReport {
+    ProblemReport {
+        severity: "WARNING",
+        kind: "other_cluster".to_owned(),
+        what: format!("{one} and {other} belong to different clusters"),
+        advice: "correct the endpoints, or if these should be one cluster, choose one".to_owned(),
+        node_id: None,
+    }
+}
+
+/// The problem that a node reports about itself.
+fn does_not_serve(severity: &'static str, endpoint: &str, problem: ProblemReport) -> ProblemReport {
+    let what = format!("{endpoint} is not ready: {}", problem.what);
+    ProblemReport { severity, what, ..problem }
+}
+
+fn no_answer(severity: &'static str, endpoint: &str, no: NoStatus) -> ProblemReport {
+    let NoStatus { why, denied } = no;
+    let (what, advice) = match denied {
+        true => ("denies its status", "call with the API key or certificate of a known identity"),
+        false => {
+            ("does not answer", "start the node, or check the network to it and your TLS settings")
+        }
+    };
+    ProblemReport {
+        severity,
+        kind: "no_answer".to_owned(),
+        what: format!("{endpoint} {what} ({why})"),
+        advice: advice.to_owned(),
+        node_id: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_that_deny_their_status_are_not_called_down() {
+        let asked = |denied| {
+            let no = NoStatus { why: "why".to_owned(), denied };
+            let (verdict, problems, _) = judge(vec![("a:1".to_owned(), Err(no))]);
+            (verdict as u8, problems[0].what.clone())
+        };
+        assert_eq!(asked(false), (2, "a:1 does not answer (why)".to_owned()));
+        assert_eq!(asked(true), (3, "a:1 denies its status (why)".to_owned()));
+    }
+
+    #[test]
+    fn a_check_is_known_by_its_words() {
+        let asked = |line: &str| is_asked_for(line.split(' ').map(OsString::from));
+        assert!(asked("jeton cluster check --no-such-flag"));
+        assert!(asked("jeton -o json cluster --endpoint a:1 check --timeout x"));
+        assert!(!asked("jeton check --no-such-flag") && !asked("jeton cluster status -x"));
+    }
+}

@@ -1,0 +1,59 @@
+//! Finds the part of the manual that explains a problem and its remedy.
+
+/// Lists all problems. A newer node may report some that this release doesn't know.
+const ALL: &str = "docs/reference/health.md#problems";
+
+/// Returns the page for a kind of problem.
+pub fn page(kind: &str) -> &'static str {
+    match kind {
+        "no_leader" | "no_majority" | "leader_alone" => "docs/operations.md#a-lost-majority",
+        "no_answer" => "docs/operators.md#at-3-am",
+        "not_started" => "docs/operations.md#three-nodes",
+        "stopping" => "docs/operations.md#stop-a-node",
+        "failed" | "fenced" | "leader_silent" | "member_silent" => {
+            "docs/operations.md#replace-a-node"
+        }
+        "removed" | "host_stalls" | "few_voters" => "docs/operations.md#add-or-remove-a-node",
+        "behind" | "writes_refused" | "disk_full" | "disk_low" => "docs/operations.md#full-disks",
+        "member_behind" => "docs/operations.md#slow-disks",
+        "certificate_ended" | "certificate_ends" | "certificate_address" => {
+            "docs/operations.md#renew-certificates"
+        }
+        "older_cluster" | "other_cluster" => "docs/operations.md#two-clusters-where-one-should-be",
+        "catching_up" => "docs/reference/health.md#readiness",
+        "connections_exhausted" => "docs/reference/health.md#a-node-full-of-clients",
+        "clock_skewed" | "member_clock" | "clocks_apart" => {
+            "docs/reference/clocks.md#correct-a-hosts-clock"
+        }
+        "backup_failed" => "docs/reference/backup.md#automatic-backups",
+        "receiver_fails" => "docs/reference/signals.md#delivery",
+        "clock_jumped" => "docs/reference/clocks.md#after-a-full-stop",
+        _ => ALL,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The list in the manual has a row for each problem, which a test of `jeton-raft` ensures.
+    #[test]
+    fn each_problem_has_the_page_that_the_list_of_problems_links_to() {
+        let list = include_str!("../../../../../docs/reference/health.md");
+        let rows = list.lines().filter(|line| line.contains("| critical |"));
+        let rows = rows.chain(list.lines().filter(|line| line.contains("| warning |")));
+        let mut checked = 0;
+        for row in rows {
+            let kind = row.split('`').nth(1).expect("a row begins with the problem's name");
+            let (file, heading) = page(kind).split_once('#').expect("a page and its heading");
+            let link = match file.rsplit_once('/').expect("a file of the manual") {
+                (_, "health.md") => format!("](#{heading})"),
+                ("docs", name) => format!("](../{name}#{heading})"),
+                (_, name) => format!("]({name}#{heading})"),
+            };
+            assert!(page(kind) != ALL && row.contains(&link), "{kind}: {link} is not in {row}");
+            checked += 1;
+        }
+        assert!(checked > 20, "only {checked} problems: has the list changed?");
+    }
+}

@@ -1,0 +1,235 @@
+//! `jeton cluster status`: shows the cluster as one node sees it.
+
+use std::time::Duration;
+
+use jeton_client::admin::{ClusterStatus, Member, MemberReport, NodeState, Problem};
+use jeton_core::roughly::roughly;
+
+use super::manual::page;
+use crate::output::{Answer, Json, or_dash};
+
+/// A problem of the cluster or a node.
+pub struct ProblemReport {
+    pub severity: &'static str,
+    pub kind: String,
+    pub what: String,
+    pub advice: String,
+    pub node_id: Option<u64>,
+}
+
+impl From<Problem> for ProblemReport {
+    fn from(problem: Problem) -> Self {
+        let severity = if problem.critical { "CRITICAL" } else { "WARNING" };
+        let Problem { kind, what, advice, node_id, .. } = problem;
+        Self { severity, kind, what, advice, node_id }
+    }
+}
+
+impl ProblemReport {
+    /// Returns what is wrong, what to do, and where the manual explains it.
+    pub fn sentence(&self) -> String {
+        let page = page(&self.kind);
+        match self.advice.as_str() {
+            "" => format!("{} (see {page})", self.what),
+            advice => format!("{}: {advice} (see {page})", self.what),
+        }
+    }
+
+    /// Formats the problem for programs.
+    pub fn answer(self) -> Answer {
+        Answer::default()
+            .json("severity", self.severity)
+            .json("page", page(&self.kind))
+            .json("kind", self.kind)
+            .json("what", self.what)
+            .json("advice", self.advice)
+            .json("node_id", self.node_id)
+    }
+}
+
+/// Formats the cluster's status.
+pub fn answer(status: ClusterStatus) -> Answer {
+    let why_not_ready = status.not_ready.clone();
+    let (state, answer) = match status.state {
+        NodeState::Starting | NodeState::Waiting => {
+            let state = if status.state == NodeState::Starting { "STARTING" } else { "WAITING" };
+            let why = why_not_ready.clone().unwrap_or_default();
+            (state, Answer::default().row("state", state).row("why", why))
+        }
+        _ => ("RUNNING", in_words(&status)),
+    };
+    let problems = status.problems.into_iter().map(|it| ProblemReport::from(it).answer());
+    let members = status.members.iter().map(|member| {
+        Answer::default()
+            .json("node_id", member.node_id)
+            .json("role", role(member))
+            .json("peer_address", &*member.peer_address)
+            .json("client_address", &*member.client_address)
+            .json("lag_entries", member.lag_entries)
+            .json("clock_skew_ms", member.clock_skew_ms)
+            .json("level", member.level)
+            .json("reachable", member.reachable)
+            .json("silent_ms", member.silent.map(|silent| silent.as_millis() as u64))
+            .json("disk_full", member.disk_full)
+            .json("name", member.name.as_deref())
+            .json("version", member.version.as_deref())
+            .json("up_ms", member.report.up_ms)
+            .json("cpu_ms", member.report.cpu_ms)
+            .json("encrypted", member.report.encrypted)
+            .json("files_to_replace", member.report.files_to_replace)
+            .json("disk_free_bytes", member.report.disk_free_bytes)
+            .json("backup_at_unix_ms", member.report.backup_at_unix_ms)
+    });
+    let digests = status.digests.into_iter().map(|(position, digest)| {
+        Answer::default().json("position", position.to_string()).json("digest", digest)
+    });
+    answer
+        .json("cluster", status.cluster.map(|cluster| cluster.to_string()))
+        .json("node_id", status.node_id)
+        .json("leader_id", status.leader_id)
+        .json("term", status.term)
+        .json("state", state)
+        .json("ready", why_not_ready.is_none())
+        .json("why_not_ready", why_not_ready)
+        .json("problems", problems.collect::<Json>())
+        .json("missing_members", status.missing_members)
+        .json("position", status.position.to_string())
+        .json("last_log_index", status.last_log_index)
+        .json("applied_index", status.applied_index)
+        .json("checkpoint_index", status.checkpoint_index)
+        .json("base_index", status.base_index)
+        .json("log_syncs", status.log_syncs)
+        .json("log_entries", status.log_entries)
+        .json("commands_applied", status.commands_applied)
+        .json("version", status.version)
+        .json("started_at_unix_ms", status.started_at.0)
+        .json("clock_unix_ms", status.clock.0)
+        .json("clock_ahead_ms", status.clock_ahead_ms)
+        .json("clock_jump_ms", status.clock_jump.0)
+        .json("level", status.level)
+        .json("unprotected", status.unprotected)
+        .json("members", members.collect::<Json>())
+        .json("digests", digests.collect::<Json>())
+}
+
+fn role(member: &Member) -> &'static str {
+    match (member.leader, member.voter) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "learner",
+    }
+}
+
+/// Returns the names in the members' certificates, if any member has presented one.
+fn names(members: &[Member]) -> Option<String> {
+    if members.iter().all(|member| member.name.is_none()) {
+        return None;
+    }
+    let name = |member: &Member| {
+        let name = member.name.as_deref().unwrap_or("no certificate yet");
+        format!("{} {name}", member.node_id)
+    };
+    let names: Vec<String> = members.iter().map(name).collect();
+    Some(format!("Certificates: {}", names.join(", ")))
+}
+
+/// Returns the members that prevent the next level. Only the leader knows the levels of all.
+fn level_waits(status: &ClusterStatus) -> Option<String> {
+    let next = status.members.iter().filter_map(|member| member.level).max()?;
+    if status.leader_id != Some(status.node_id) || next <= status.level {
+        return None;
+    }
+    let behind = status.members.iter().filter(|member| member.level < Some(next));
+    let behind: Vec<_> = behind.map(|member| member.node_id.to_string()).collect();
+    Some(match behind.is_empty() {
+        true => format!("Level {next} comes into force in a moment"),
+        false => format!("Level {next} waits for newer releases on: {}", behind.join(", ")),
+    })
+}
+
+/// Returns a member's state, as far as the answering node knows.
+fn member_state(status: &ClusterStatus, member: &Member) -> String {
+    if let Some(silent) = member.silent {
+        return format!("unreachable for {}", roughly(silent));
+    }
+    let here = member.node_id == status.node_id;
+    let wrong = status.problems.iter().find(|problem| match problem.node_id {
+        None => here && problem.critical,
+        node => node == Some(member.node_id),
+    });
+    match (wrong, member.reachable) {
+        (Some(problem), _) => problem.kind.replace('_', " "),
+        (None, Some(true)) => "ok".to_owned(),
+        (None, Some(false)) => "unreachable".to_owned(),
+        (None, None) => "–".to_owned(),
+    }
+}
+
+/// Returns whether a member's files are encrypted, and how many are still to be replaced.
+fn encryption(report: &MemberReport) -> Option<String> {
+    let encrypted = if report.encrypted? { "yes" } else { "no" };
+    Some(match report.files_to_replace {
+        None | Some(0) => encrypted.to_owned(),
+        Some(files) => format!("{encrypted}, {files} old files left"),
+    })
+}
+
+/// Begins a sentence with a capital letter.
+fn capitalized(words: &str) -> String {
+    let mut letters = words.chars();
+    letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
+}
+
+/// Formats a running cluster for people: a row for each member, and everything else of interest.
+fn in_words(status: &ClusterStatus) -> Answer {
+    let headings = [
+        "NODE",
+        "ROLE",
+        "STATE",
+        "CLIENTS",
+        "PEERS",
+        "BEHIND",
+        "CLOCK",
+        "LEVEL",
+        "VERSION",
+        "UP",
+        "ENCRYPTED",
+    ];
+    let answer = status.members.iter().fold(Answer::under(headings), |answer, member| {
+        let here = if member.node_id == status.node_id { "*" } else { "" };
+        answer.cells([
+            format!("{}{here}", member.node_id),
+            role(member).to_owned(),
+            member_state(status, member),
+            member.client_address.clone(),
+            member.peer_address.clone(),
+            or_dash(member.lag_entries),
+            or_dash(member.clock_skew_ms.map(|ms| format!("{ms:+} ms"))),
+            or_dash(member.level),
+            or_dash(member.version.as_ref()),
+            or_dash(member.report.up_ms.map(|ms| roughly(Duration::from_millis(ms)))),
+            or_dash(encryption(&member.report)),
+        ])
+    });
+    let (own, others): (Vec<_>, Vec<_>) =
+        status.problems.iter().partition(|it| Some(&it.what) == status.not_ready.as_ref());
+    let sentence = |problem: &Problem| ProblemReport::from(problem.clone()).sentence();
+    let not_ready = own.first().map(|it| sentence(it)).or_else(|| status.not_ready.clone());
+    answer
+        .note(format!(
+            "\ncluster {}, term {}; * answered: applied {} of {}, position {}, version {}; \
+             level {} in force",
+            or_dash(status.cluster.as_ref()),
+            status.term,
+            status.applied_index,
+            status.last_log_index,
+            status.position,
+            status.version,
+            status.level,
+        ))
+        .notes(level_waits(status))
+        .notes(not_ready.map(|why| format!("Not ready: {why}")))
+        .notes(others.into_iter().map(|it| capitalized(&sentence(it))))
+        .notes(names(&status.members))
+        .notes(status.unprotected.iter().map(|words| format!("Not protected: {words}")))
+}

@@ -1,0 +1,141 @@
+//! `jeton issuer`: manages issuers, which sign status lists, events and logout tokens for a tenant.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jeton_client::admin::{Issuer, IssuerChange};
+
+use crate::args::OfCluster;
+use crate::input::connect;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format, Json, duration, time};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton issuer set --tenant acme https://id.example
+  jeton issuer set --tenant acme https://id.example --endpoints https://signals.example
+  jeton issuer set --tenant acme https://id.example --key id.pem --key-id 2027
+                                                      with an existing key
+  jeton issuer new-key --tenant acme                  it signs in an hour
+  jeton issuer new-key --tenant acme --algorithm ES256
+  jeton issuer list";
+
+/// Works with issuers.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum IssuerCommand {
+    /// List the issuers of all tenants.
+    List,
+    /// Set the issuer that signs for a tenant. A new issuer gets its first key.
+    Set {
+        /// The `iss` of everything that the issuer signs, for example `https://id.example`.
+        #[arg(value_name = "URL")]
+        url: String,
+        /// The tenant.
+        #[arg(long, value_name = "TENANT")]
+        tenant: String,
+        /// The URL under which others reach the HTTP port of the nodes, if it differs.
+        #[arg(long = "endpoints", value_name = "URL")]
+        reached_at: Option<String>,
+        /// The key that signs.
+        #[command(flatten)]
+        key: KeyArgs,
+    },
+    /// Replace the signing key. The old one is published for another day.
+    NewKey {
+        /// The tenant.
+        #[arg(long, value_name = "TENANT")]
+        tenant: String,
+        /// The new key.
+        #[command(flatten)]
+        key: KeyArgs,
+        /// How long to publish the key before it signs.
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "1h")]
+        publish_ahead: Duration,
+    },
+    /// Remove a tenant's issuer and its keys, so that nobody signs for the tenant any more.
+    Remove {
+        /// The tenant.
+        #[arg(long, value_name = "TENANT")]
+        tenant: String,
+    },
+}
+
+/// A new key.
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    /// Sign with this key (PEM: RSA, P-256, P-384 or Ed25519), instead of a generated one.
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// The `kid` of that key, if others use it with one. Default: its thumbprint.
+    #[arg(long, value_name = "KID", requires = "key")]
+    key_id: Option<String>,
+    /// RS256, PS256, ES256, ES384 or EdDSA. Default: what the key is for, else RS256.
+    #[arg(long, value_name = "NAME", default_value = "")]
+    algorithm: String,
+}
+
+/// Runs the command.
+pub async fn run(args: OfCluster<IssuerCommand>, format: Format) -> anyhow::Result<Exit> {
+    let admin = connect::client(&args.connection).await?.admin();
+    let timeout = args.connection.timeout;
+    match args.command {
+        IssuerCommand::List => {
+            let issuers = admin.issuers(timeout).await?.into_iter().map(answer);
+            let headings = ["TENANT", "ISSUER", "ENDPOINTS", "KEYS"];
+            format.print(&Answer::listing("issuers", headings, issuers))?;
+        }
+        IssuerCommand::Set { url, tenant, reached_at, key } => {
+            let change = IssuerChange::new().url(&url);
+            let change = change.endpoints(&reached_at.unwrap_or_default());
+            let change = with_key(change, key)?;
+            format.print(&answer(admin.set_issuer(&tenant, &change, timeout).await?))?;
+        }
+        IssuerCommand::NewKey { tenant, key, publish_ahead } => {
+            let change = IssuerChange::new().new_key(Some(publish_ahead));
+            let change = with_key(change, key)?;
+            format.print(&answer(admin.set_issuer(&tenant, &change, timeout).await?))?;
+        }
+        IssuerCommand::Remove { tenant } => {
+            admin.remove_issuer(&tenant, timeout).await?;
+            format.print(&Answer::result("REMOVED").fact("tenant", tenant))?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn with_key(change: IssuerChange, new: KeyArgs) -> anyhow::Result<IssuerChange> {
+    let KeyArgs { key, key_id: id, algorithm } = new;
+    let change = change.algorithm(&algorithm);
+    let Some(file) = key else { return Ok(change) };
+    let unreadable = |error| Usage::error(format!("cannot read {}: {error}", file.display()));
+    let pem = std::fs::read_to_string(&file).map_err(unreadable)?;
+    Ok(change.private_key(&pem).key_id(&id.unwrap_or_default()))
+}
+
+fn answer(issuer: Issuer) -> Answer {
+    let now = time::now().0;
+    let in_words = issuer.keys.iter().map(|key| match (key.signs_from.0, key.ends_at) {
+        (from, _) if from > now => {
+            format!("{} (signs in {})", key.id, duration::about(from - now))
+        }
+        (_, Some(at)) if at.0 > now => {
+            format!("{} (ends in {})", key.id, duration::about(at.0 - now))
+        }
+        _ => key.id.clone(),
+    });
+    let in_words = in_words.collect::<Vec<_>>().join(", ");
+    let keys = issuer.keys.into_iter().map(|key| {
+        Answer::default()
+            .json("id", key.id)
+            .json("signs_from_unix_ms", key.signs_from.0)
+            .json_if("ends_at_unix_ms", key.ends_at.map(|at| at.0))
+    });
+    Answer::default()
+        .fact("tenant", issuer.tenant)
+        .labelled("url", "issuer", issuer.url)
+        .fact("endpoints", issuer.endpoints)
+        .json("keys", keys.collect::<Json>())
+        .row("keys", in_words)
+}

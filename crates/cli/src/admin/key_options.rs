@@ -1,0 +1,104 @@
+//! Options for new keys and secrets: when they expire, and where they are written.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use jeton_client::UnixMs;
+use jeton_client::admin::HeldKey;
+
+use crate::output::time::now;
+use crate::output::{Answer, Json, duration};
+
+/// The options for a new key.
+#[derive(Debug, Args)]
+pub struct KeyOptions {
+    /// The lifetime of the new key or secret. Default: unlimited.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    lifetime: Option<Duration>,
+    /// Let the existing ones expire after this time, which leaves time to replace them.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    others_end_in: Option<Duration>,
+    /// Write it to this file, readable by its owner only, instead of standard output.
+    #[arg(long, value_name = "FILE")]
+    pub to: Option<PathBuf>,
+}
+
+impl KeyOptions {
+    /// Sets when the other keys expire, and removes expired ones. Returns when the new key expires.
+    pub fn make_room(&self, keys: &mut Vec<HeldKey>) -> Option<UnixMs> {
+        let now = now();
+        if let Some(others_end_in) = self.others_end_in {
+            let end = later(now, others_end_in);
+            for key in &mut *keys {
+                key.ends_at = Some(key.ends_at.map_or(end, |at| at.min(end)));
+            }
+        }
+        // Expired keys would only take up space.
+        keys.retain(|key| key.ends_at.is_none_or(|at| at > now));
+        self.lifetime.map(|lifetime| later(now, lifetime))
+    }
+}
+
+/// Writes a key to the file first, and then sends it to the cluster: a key that only the cluster
+/// has would be useless. Deletes the file if the cluster rejects the key.
+pub async fn kept_in<T, E>(
+    file: Option<&Path>,
+    text: &str,
+    taken: impl Future<Output = Result<T, E>>,
+) -> anyhow::Result<T>
+where
+    anyhow::Error: From<E>,
+{
+    if let Some(path) = file {
+        let advice = "choose another file, or remove it";
+        jeton_pki::write(path, &format!("{text}\n"), false, advice)?;
+    }
+    let taken = taken.await;
+    if let (Err(_), Some(path)) = (&taken, file) {
+        jeton_pki::remove(path);
+    }
+    Ok(taken?)
+}
+
+/// Adds the new key or secret, the last of `keys`, to the answer about its owner: its text, only
+/// this once, or the file that it was written to.
+pub fn made(
+    owner: Answer,
+    keys: &[HeldKey],
+    what: &'static str,
+    text: Option<&str>,
+    file: Option<&Path>,
+) -> Answer {
+    owner
+        .fact("number", keys.last().map_or(0, |key| key.number))
+        .fact_if(what, text)
+        .fact_if("file", file.map(|file| file.display().to_string()))
+        .notes(text.map(|_| "\nIt is not shown again."))
+}
+
+/// Formats a list of keys, without the keys themselves.
+pub fn list(keys: &[HeldKey]) -> Json {
+    let key = |key: &HeldKey| {
+        Answer::default()
+            .json("number", key.number)
+            .json("made_at_unix_ms", key.made_at.0)
+            .json("ends_at_unix_ms", key.ends_at.map(|at| at.0))
+    };
+    keys.iter().map(key).collect()
+}
+
+/// Formats the keys' numbers and expiries for people.
+pub fn in_words(keys: &[HeldKey]) -> String {
+    let now = now().0;
+    let key = |key: &HeldKey| match key.ends_at {
+        None => key.number.to_string(),
+        Some(at) if at.0 <= now => format!("{} (ended)", key.number),
+        Some(at) => format!("{} (ends in {})", key.number, duration::about(at.0 - now)),
+    };
+    keys.iter().map(key).collect::<Vec<_>>().join(", ")
+}
+
+fn later(now: UnixMs, by: Duration) -> UnixMs {
+    UnixMs(now.0.saturating_add(by.as_millis() as u64))
+}

@@ -1,0 +1,257 @@
+//! `jeton oauth-client`: clients of the OAuth endpoints, and their secrets.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jeton_client::admin::{Admin, OauthClient};
+use jeton_client::{KeyHash, OauthKind, OauthReach, OauthSecret, OsEntropy};
+use jeton_core::hex;
+
+use crate::admin::key_options::{self, KeyOptions, kept_in};
+use crate::args::OfCluster;
+use crate::input::connect;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format, say};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton oauth-client set web --tenant acme --revoke own --introspect own
+  jeton oauth-client secret add web --tenant acme --to web.secret
+  jeton oauth-client secret add web --tenant acme --others-end-in 1d    replace the old one
+  jeton oauth-client set app --tenant acme --public
+  jeton oauth-client set api --tenant acme --audience https://api --access-token-kind at
+  jeton oauth-client list
+
+`list` doesn't show the clients in a node's setting gateway_clients: only that node knows them.";
+
+/// Works with OAuth clients.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum OauthClientCommand {
+    /// List all clients that the cluster stores.
+    List,
+    /// Create a client, or change the settings that are given here.
+    Set {
+        /// The client.
+        #[command(flatten)]
+        named: Named,
+        /// The client can't keep a secret, like an app. It may revoke its own tokens.
+        #[arg(long, conflicts_with_all = ["audience", "confidential"])]
+        public: bool,
+        /// The client has a secret, and may ask about all types of tokens. The default for new
+        /// clients.
+        #[arg(long, conflicts_with = "audience")]
+        confidential: bool,
+        /// The client is a resource server, and its access tokens name this in `aud`. It gets no
+        /// answers about others.
+        #[arg(long, value_name = "AUDIENCE", value_parser = trimmed)]
+        audience: Option<String>,
+        /// Which tokens the client may revoke: own, any or none. Default for a new client: own.
+        #[arg(long, value_name = "WHOSE", value_parser = reach)]
+        revoke: Option<OauthReach>,
+        /// Which tokens the client may introspect: own, any or none.
+        #[arg(long, value_name = "WHOSE", value_parser = reach)]
+        introspect: Option<OauthReach>,
+        /// The kind of records that contains the tenant's reference access tokens.
+        #[arg(long, value_name = "KIND")]
+        access_token_kind: Option<String>,
+    },
+    /// Remove a client.
+    Remove {
+        /// The client.
+        #[command(flatten)]
+        named: Named,
+    },
+    /// Manage a client's secrets.
+    Secret {
+        /// The subcommand.
+        #[command(subcommand)]
+        command: SecretCommand,
+    },
+}
+
+/// Works with secrets.
+#[derive(Debug, Subcommand)]
+pub enum SecretCommand {
+    /// Create a secret and print it. It is shown only once: the cluster stores a hash.
+    Add {
+        /// The client.
+        #[command(flatten)]
+        named: Named,
+        /// How to create the secret.
+        #[command(flatten)]
+        options: KeyOptions,
+        /// Add a secret that the client already has, by the SHA-256 of its text: 64 hexadecimal
+        /// digits, as in gateway_clients.
+        #[arg(long, value_name = "DIGITS", value_parser = sha256, conflicts_with = "to")]
+        sha256: Option<KeyHash>,
+    },
+    /// Revoke a secret at once.
+    End {
+        /// The client.
+        #[command(flatten)]
+        named: Named,
+        /// The secret's number, as `oauth-client list` shows it.
+        #[arg(value_name = "NUMBER")]
+        number: u32,
+    },
+}
+
+/// A client.
+#[derive(Debug, Args)]
+pub struct Named {
+    /// The client's client_id.
+    #[arg(value_name = "CLIENT", value_parser = trimmed)]
+    id: String,
+    /// The tenant whose tokens the client may use.
+    #[arg(long, value_name = "TENANT")]
+    tenant: String,
+}
+
+/// Removes the white space that pasting left around a text.
+#[allow(clippy::unnecessary_wraps, reason = "a parser of clap")]
+fn trimmed(text: &str) -> Result<String, String> {
+    Ok(text.trim().to_owned())
+}
+
+fn reach(text: &str) -> Result<OauthReach, String> {
+    OauthReach::named(text).ok_or_else(|| "write own, any or none".to_owned())
+}
+
+fn sha256(text: &str) -> Result<KeyHash, String> {
+    let hash = hex::decode_array(text.trim()).map(KeyHash);
+    hash.ok_or_else(|| "a SHA-256 has 64 hexadecimal digits".to_owned())
+}
+
+/// Runs the command.
+pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> anyhow::Result<Exit> {
+    let admin = connect::client(&args.connection).await?.admin();
+    let timeout = args.connection.timeout;
+    match args.command {
+        OauthClientCommand::List => {
+            let clients = admin.oauth_clients(timeout).await?;
+            let headings = ["CLIENT", "TENANT", "KIND", "REVOKES", "INTROSPECTS", "SECRETS"];
+            let clients = clients.into_iter().map(answer);
+            format.print(&Answer::listing("clients", headings, clients))?;
+        }
+        OauthClientCommand::Set {
+            named,
+            public,
+            confidential,
+            audience,
+            revoke,
+            introspect,
+            access_token_kind,
+        } => {
+            let mut client = find(&admin, &named, timeout).await?;
+            if public {
+                (client.kind, client.revoke) = (OauthKind::Public, OauthReach::Own);
+                client.introspect = OauthReach::None;
+            }
+            if confidential {
+                client.kind = OauthKind::Confidential;
+            }
+            if let Some(audience) = audience {
+                client.kind = OauthKind::ResourceServer { audience: audience.into() };
+                client.introspect = OauthReach::Any;
+            }
+            let new = client.version == 0 && client.kind == OauthKind::Confidential;
+            if new {
+                client.revoke = OauthReach::Own;
+            }
+            client.revoke = revoke.unwrap_or(client.revoke);
+            client.introspect = introspect.unwrap_or(client.introspect);
+            client.access_token_kind = access_token_kind.or(client.access_token_kind);
+            let set = admin.set_oauth_client(&client, None, timeout).await?;
+            let provable = set.kind == OauthKind::Public || !set.secrets.is_empty();
+            format.print(&answer(set))?;
+            if !provable {
+                let Named { id, tenant } = named;
+                say(&format!(
+                    "{id} can't authenticate yet: create a secret with `jeton oauth-client secret \
+                     add {id} --tenant {tenant}`"
+                ));
+            }
+        }
+        OauthClientCommand::Remove { named } => {
+            let client = known(&admin, &named, timeout).await?;
+            admin.remove_oauth_client(&client, timeout).await?;
+            let removed = Answer::result("REMOVED").fact("client", named.id);
+            format.print(&removed.fact("tenant", named.tenant))?;
+        }
+        OauthClientCommand::Secret { command } => secret(&admin, command, timeout, format).await?,
+    }
+    Ok(Exit::Ok)
+}
+
+async fn secret(
+    admin: &Admin,
+    command: SecretCommand,
+    timeout: Duration,
+    format: Format,
+) -> anyhow::Result<()> {
+    match command {
+        SecretCommand::Add { named, options, sha256 } => {
+            let mut client = known(admin, &named, timeout).await?;
+            let ends_at = options.make_room(&mut client.secrets);
+            let secret = OauthSecret::random(&OsEntropy)?;
+            let hash = sha256.unwrap_or_else(|| secret.hash());
+            let set = admin.set_oauth_client(&client, Some((hash, ends_at)), timeout);
+            let set = kept_in(options.to.as_deref(), secret.reveal(), set).await?;
+            let (owner, file) = (Answer::default().fact("client", named.id), options.to.as_deref());
+            let shown = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
+            format.print(&key_options::made(owner, &set.secrets, "secret", shown, file))
+        }
+        SecretCommand::End { named, number } => {
+            let mut client = known(admin, &named, timeout).await?;
+            if client.secrets.iter().all(|secret| secret.number != number) {
+                return Err(Usage::error(format!("{} has no secret {number}", named.id)));
+            }
+            client.secrets.retain(|secret| secret.number != number);
+            format.print(&answer(admin.set_oauth_client(&client, None, timeout).await?))
+        }
+    }
+}
+
+/// Returns the client with this name, or a new one.
+async fn find(admin: &Admin, named: &Named, timeout: Duration) -> anyhow::Result<OauthClient> {
+    let all = admin.oauth_clients(timeout).await?;
+    let known = all.into_iter().find(|it| it.id == named.id && it.tenant == named.tenant);
+    Ok(known.unwrap_or_else(|| OauthClient::new(&named.tenant, &named.id)))
+}
+
+async fn known(admin: &Admin, named: &Named, timeout: Duration) -> anyhow::Result<OauthClient> {
+    let client = find(admin, named, timeout).await?;
+    if client.version == 0 {
+        let Named { id, tenant } = named;
+        let words = format!(
+            "the tenant {tenant} has no client {id}: `jeton oauth-client set {id} --tenant \
+             {tenant}` creates it"
+        );
+        return Err(Usage::error(words));
+    }
+    Ok(client)
+}
+
+fn answer(client: OauthClient) -> Answer {
+    let (kind, audience) = match client.kind {
+        OauthKind::Confidential => ("confidential", None),
+        OauthKind::Public => ("public", None),
+        OauthKind::ResourceServer { audience } => ("resource_server", Some(audience.to_string())),
+    };
+    let of = audience.as_ref().map(|audience| format!(" of {audience}")).unwrap_or_default();
+    let access_tokens = client.access_token_kind.clone().map(|kind| ("access tokens", kind));
+    Answer::default()
+        .fact("client", client.id)
+        .fact("tenant", client.tenant)
+        .json("kind", kind)
+        .row("kind", format!("{kind}{of}"))
+        .json_if("audience", audience)
+        .labelled("revoke", "revokes", client.revoke.name())
+        .labelled("introspect", "introspects", client.introspect.name())
+        .json_if("access_token_kind", client.access_token_kind)
+        .json("secrets", key_options::list(&client.secrets))
+        .row("secrets", key_options::in_words(&client.secrets))
+        .rows(access_tokens)
+        .json("version", client.version)
+}

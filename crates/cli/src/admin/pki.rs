@@ -1,0 +1,168 @@
+//! `jeton pki`: certificates, for operators without a certificate authority.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jeton_pki::{AUTHORITY, AUTHORITY_KEY, Authority, Purpose};
+
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format, duration};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton pki authority pki                             pki/ca.pem and pki/ca-key.pem
+  jeton pki node node1.example.com 10.0.0.1 --to node1
+  jeton pki client web.example.com --to web
+  jeton pki node --renew --to node1                   for the same names, with a new key
+  jeton pki revoke web/cert.pem                       for example after a theft
+
+Each directory gets cert.pem, key.pem and ca.pem. Keep ca-key.pem off the nodes: with it,
+anyone can impersonate them.";
+
+/// File name of a certificate in its directory.
+const CERTIFICATE: &str = "cert.pem";
+/// File name of its private key.
+const KEY: &str = "key.pem";
+
+/// See [`crate::args::Command::Pki`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct PkiArgs {
+    /// The command.
+    #[command(subcommand)]
+    pub command: PkiCommand,
+}
+
+/// What to create or revoke.
+#[derive(Debug, Subcommand)]
+pub enum PkiCommand {
+    /// Create a certificate authority: its certificate, which all nodes and clients need, and its
+    /// key.
+    Authority {
+        /// The directory for both files.
+        #[arg(value_name = "DIR", default_value = "pki")]
+        dir: PathBuf,
+        /// The authority's name.
+        #[arg(long, value_name = "TEXT", default_value = "Jeton")]
+        name: String,
+        /// The lifetime of the authority's certificate.
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+        #[arg(default_value = "3650d")]
+        lifetime: Duration,
+    },
+    /// Create a certificate for a node, which uses it as a server and to call other nodes.
+    Node(Issue),
+    /// Create a certificate for a client.
+    Client(Issue),
+    /// Revoke certificates before they expire.
+    Revoke {
+        /// The certificate files.
+        #[arg(value_name = "FILE", required = true)]
+        certificates: Vec<PathBuf>,
+        /// The directory of the certificate authority.
+        #[arg(long, value_name = "DIR", default_value = "pki")]
+        authority: PathBuf,
+    },
+}
+
+/// The options for a new certificate.
+#[derive(Debug, Args)]
+pub struct Issue {
+    /// The certificate's names: DNS names, IP addresses, URIs. Its first DNS name or URI identifies
+    /// it.
+    #[arg(value_name = "NAME", required_unless_present = "renew", conflicts_with = "renew")]
+    pub names: Vec<String>,
+    /// The directory of the certificate authority.
+    #[arg(long, value_name = "DIR", default_value = "pki")]
+    pub authority: PathBuf,
+    /// The directory for the new files.
+    #[arg(long, value_name = "DIR")]
+    pub to: PathBuf,
+    /// The lifetime of the certificate.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "365d")]
+    pub lifetime: Duration,
+    /// Replace the existing certificate by one for the same names.
+    #[arg(long)]
+    pub renew: bool,
+}
+
+/// Runs the command.
+pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
+    let made = match &args.command {
+        PkiCommand::Revoke { certificates, authority } => {
+            let authorities = jeton_pki::revoke(authority, certificates)?;
+            Answer::default()
+                .fact("authorities", shown(&authorities))
+                .note("Add its content to ca.pem on all nodes: they read it within half a minute")
+        }
+        PkiCommand::Authority { dir, name, lifetime } => {
+            let (_, issued) = Authority::new(name, *lifetime)?;
+            let advice = "an authority exists there; to create another, name another directory";
+            let (certificate, key) = (dir.join(AUTHORITY), dir.join(AUTHORITY_KEY));
+            jeton_pki::write(&key, &issued.key, false, advice)?;
+            jeton_pki::write(&certificate, &issued.certificate, false, advice)?;
+            answer(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
+        }
+        PkiCommand::Node(issue) => issue.make(Purpose::Node)?,
+        PkiCommand::Client(issue) => issue.make(Purpose::Client)?,
+    };
+    format.print(&made)?;
+    Ok(Exit::Ok)
+}
+
+impl Issue {
+    fn make(&self, purpose: Purpose) -> anyhow::Result<Answer> {
+        let authority = Authority::read(&self.authority)?;
+        let at = |name: &str| self.to.join(name);
+        let names = match self.renew {
+            true => jeton_pki::names_in(&at(CERTIFICATE))?,
+            false => self.names.clone(),
+        };
+        if names.is_empty() {
+            let path = at(CERTIFICATE);
+            return Err(Usage::error(format!(
+                "the certificate in {} has no names to copy",
+                path.display()
+            )));
+        }
+        let issued = authority.issue(purpose, &names, self.lifetime)?;
+        let advice = "add --renew to replace it, or name another directory";
+        self.write(&at(KEY), &issued.key, advice)?;
+        self.write(&at(CERTIFICATE), &issued.certificate, advice)?;
+        // Append the authority: it may be new, and nodes may have to trust the old one for a while.
+        let authorities = at(AUTHORITY);
+        let known = std::fs::read_to_string(&authorities).unwrap_or_default();
+        if !known.contains(authority.certificate().trim()) {
+            let both = format!("{}{known}", authority.certificate());
+            jeton_pki::write(&authorities, &both, true, advice)?;
+        }
+        let (certificate, key, ends_at) = (at(CERTIFICATE), at(KEY), issued.ends_at_unix_ms);
+        Ok(answer(names, &certificate, &key, Some(&authorities), ends_at))
+    }
+
+    fn write(&self, path: &Path, text: &str, advice: &'static str) -> anyhow::Result<()> {
+        Ok(jeton_pki::write(path, text, self.renew, advice)?)
+    }
+}
+
+fn shown(path: &Path) -> String {
+    path.display().to_string()
+}
+
+/// Formats what was created, and where it is.
+fn answer(
+    names: Vec<String>,
+    certificate: &Path,
+    key: &Path,
+    authorities: Option<&Path>,
+    ends_at_unix_ms: u64,
+) -> Answer {
+    Answer::default()
+        .fact("names", names)
+        .fact("certificate", shown(certificate))
+        .fact("key", shown(key))
+        .fact_if("authorities", authorities.map(shown))
+        .moment("ends_at_unix_ms", "ends at", ends_at_unix_ms)
+        .ordered(["names", "certificate", "key", "ends at"])
+}

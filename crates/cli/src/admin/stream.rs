@@ -1,0 +1,252 @@
+//! `jeton stream`: receivers of a tenant's revocation events, and how far delivery is.
+
+use clap::{Args, Subcommand, ValueEnum};
+use jeton_client::StreamStatus;
+use jeton_client::admin::{Delivery, Stream};
+
+use crate::args::InTenant;
+use crate::input::connect;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format, duration, or_dash, time};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton stream list --tenant acme
+  jeton stream retry siem --tenant acme           after its receiver was corrected
+  jeton stream set web --tenant acme --logout https://web.example/logout
+  jeton stream set siem --tenant acme --push https://siem.example/events --events session-revoked
+  jeton stream send credential-change --tenant acme --subject alice \\
+      --details '{\"credential_type\":\"password\",\"change_type\":\"update\"}'
+  jeton stream remove siem --tenant acme
+
+Receivers of OpenID Shared Signals create their streams themselves. The nodes call only hosts in
+their setting receiver_hosts.";
+
+/// Works with streams.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum StreamCommand {
+    /// List the streams, and how far each receiver is.
+    List,
+    /// Create or change a stream.
+    Set {
+        /// The stream's name; for logouts, the OAuth client's name.
+        #[arg(value_name = "STREAM")]
+        id: String,
+        /// How the receiver gets its events.
+        #[command(flatten)]
+        how: How,
+        /// The `aud` of the stream's tokens. Default: unchanged, or the stream's name for a new
+        /// stream.
+        #[arg(long, value_name = "AUDIENCE", default_value = "")]
+        audience: String,
+        /// The types of events to deliver, for example session-revoked, or `all`. May be repeated.
+        /// Default: unchanged, or all for a new stream.
+        #[arg(long, value_name = "EVENT", value_delimiter = ',')]
+        events: Vec<String>,
+        /// Whether the stream delivers events. Default: unchanged, or enabled for a new stream.
+        #[arg(long, value_enum)]
+        status: Option<DeliveryStatus>,
+        /// The identity that may poll and change the stream. Default: unchanged.
+        #[arg(long, value_name = "IDENTITY", default_value = "")]
+        owner: String,
+        /// The client knows users by pairwise subjects, so logouts name only the session.
+        /// Default: unchanged.
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+        pairwise: Option<bool>,
+        /// Events name users and tokens only as `opaque`, for receivers that can't read `iss_sub`.
+        /// Default: unchanged.
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+        opaque_subjects: Option<bool>,
+        /// The environment variable with the value of the Authorization header for the receiver.
+        #[arg(long, value_name = "VARIABLE", requires = "push")]
+        authorization_from: Option<String>,
+    },
+    /// Send all refused events again at once. Otherwise this happens within an hour.
+    Retry {
+        /// The stream's name.
+        #[arg(value_name = "STREAM")]
+        id: String,
+    },
+    /// Remove a stream.
+    Remove {
+        /// The stream's name.
+        #[arg(value_name = "STREAM")]
+        id: String,
+    },
+    /// Send another event than a revocation to all receivers.
+    Send {
+        /// credential-change, token-claims-change, assurance-level-change, device-compliance-change
+        /// or risk-level-change (OpenID CAEP).
+        #[arg(value_name = "EVENT")]
+        event: String,
+        /// The subject of the event.
+        #[arg(long, value_name = "ID")]
+        subject: String,
+        /// The fields of the event, as CAEP defines them: a JSON object.
+        #[arg(long, value_name = "JSON", default_value = "{}")]
+        details: String,
+    },
+}
+
+/// How a receiver gets its events. Required for a new stream.
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+pub struct How {
+    /// The receiver polls (RFC 8936).
+    #[arg(long)]
+    poll: bool,
+    /// The cluster calls this URL (RFC 8935).
+    #[arg(long, value_name = "URL")]
+    push: Option<String>,
+    /// The cluster calls this URL when a session ends (OpenID Connect Back-Channel Logout).
+    #[arg(long, value_name = "URL")]
+    logout: Option<String>,
+}
+
+/// Whether a stream delivers events.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum DeliveryStatus {
+    /// As soon as something happens.
+    Enabled,
+    /// Later. The stream's place is kept for a day.
+    Paused,
+    /// Not at all.
+    Disabled,
+}
+
+/// Runs the command.
+pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Result<Exit> {
+    let client = connect::client(&args.connection).await?;
+    let (admin, tenant, timeout) = (client.admin(), args.tenant.tenant, args.connection.timeout);
+    match args.command {
+        StreamCommand::List => {
+            let streams = admin.streams(&tenant, timeout).await?;
+            let headings = ["STREAM", "DELIVERY", "STATUS", "ACKNOWLEDGED", "OWNER", "PROBLEM"];
+            format.print(&Answer::listing("streams", headings, streams.into_iter().map(answer)))?;
+        }
+        StreamCommand::Set {
+            id,
+            how,
+            audience,
+            events,
+            status,
+            owner,
+            pairwise,
+            opaque_subjects,
+            authorization_from,
+        } => {
+            let delivery = match (how.poll, how.push, how.logout) {
+                (true, ..) => Some(Delivery::Poll),
+                (_, Some(url), _) => Some(Delivery::Push(url)),
+                (.., Some(url)) => Some(Delivery::Logout(url)),
+                _ => None,
+            };
+            let before = admin.streams(&tenant, timeout).await?;
+            let before = before.into_iter().find(|stream| stream.id == id);
+            let mut stream = match (before, delivery) {
+                (Some(mut before), delivery) => {
+                    before.delivery = delivery.unwrap_or(before.delivery);
+                    before
+                }
+                (None, Some(delivery)) => Stream::new(&tenant, &id, delivery),
+                (None, None) => {
+                    let words = format!(
+                        "there is no stream {id} yet: choose how it receives events, with --poll, \
+                         --push or --logout"
+                    );
+                    return Err(Usage::error(words));
+                }
+            };
+            (stream.audience, stream.events, stream.owner) = (audience, events, owner);
+            (stream.pairwise, stream.opaque_subjects) = (pairwise, opaque_subjects);
+            stream.status = match status {
+                Some(DeliveryStatus::Enabled) => StreamStatus::Enabled,
+                Some(DeliveryStatus::Paused) => StreamStatus::Paused,
+                Some(DeliveryStatus::Disabled) => StreamStatus::Disabled,
+                None => stream.status,
+            };
+            let shown = authorization_from.map(|name| {
+                let unset = |_| {
+                    Usage::error(format!("the environment variable {name} is not set, or not text"))
+                };
+                std::env::var(&name).map_err(unset)
+            });
+            let shown = shown.transpose()?.unwrap_or_default();
+            format.print(&answer(admin.set_stream(&stream, &shown, timeout).await?))?;
+        }
+        StreamCommand::Retry { id } => {
+            let known = admin.streams(&tenant, timeout).await?;
+            if known.iter().all(|stream| stream.id != id) {
+                return Err(Usage::error(format!("there is no stream {id}")));
+            }
+            format.print(&answer(admin.retry_stream(&tenant, &id, timeout).await?))?;
+        }
+        StreamCommand::Remove { id } => {
+            admin.remove_stream(&tenant, &id, timeout).await?;
+            format.print(&Answer::result("REMOVED").fact("stream", id).fact("tenant", tenant))?;
+        }
+        StreamCommand::Send { event, subject, details } => {
+            let tenant = client.tenant(&tenant)?;
+            let position = tenant.send_signal(&*subject, &event, &details, timeout).await?;
+            format.print(&Answer::result("SENT").fact("position", position.to_string()))?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn answer(stream: Stream) -> Answer {
+    let (delivery, url) = match stream.delivery {
+        Delivery::Push(url) => ("push", Some(url)),
+        Delivery::Logout(url) => ("logout", Some(url)),
+        _ => ("poll", None),
+    };
+    let to = url.as_ref().map(|url| format!(" {url}")).unwrap_or_default();
+    // When the oldest event happened that the receiver has yet to acknowledge.
+    let behind_since = stream.behind_since.map(|at| at.0);
+    let acknowledged = match behind_since {
+        None => "all".to_owned(),
+        Some(since) => {
+            let ago = time::now().0.saturating_sub(since);
+            format!("nothing of the last {}", duration::about(ago))
+        }
+    };
+    let owner = Some(&stream.owner).filter(|owner| !owner.is_empty());
+    let problem = stream.problem.as_ref().map(|problem| {
+        let refused = match (problem.all_wait, problem.refused) {
+            (true, _) => "gets no events".to_owned(),
+            (false, 1) => "refuses an event".to_owned(),
+            (false, count) => format!("refuses {count} events"),
+        };
+        let ago = duration::about(time::now().0.saturating_sub(problem.at.0));
+        format!("{refused}; {} {ago} ago: {}", problem.event, problem.reason)
+    });
+    let failed = stream.problem.map(|problem| {
+        Answer::default()
+            .json("refused", problem.refused)
+            .json("all_wait", problem.all_wait)
+            .json("jti", problem.jti)
+            .json("event", problem.event)
+            .json("reason", problem.reason)
+            .json("at_unix_ms", problem.at.0)
+    });
+    Answer::default()
+        .fact("stream", stream.id)
+        .json("tenant", stream.tenant)
+        .json("delivery", delivery)
+        .row("delivery", format!("{delivery}{to}"))
+        .json_if("url", url)
+        .json("audience", stream.audience)
+        .fact("status", stream.status.name())
+        .json("events", stream.events)
+        .row("acknowledged", acknowledged)
+        .row("owner", or_dash(owner))
+        .json("owner", stream.owner)
+        .json_if("pairwise", stream.pairwise)
+        .json_if("opaque_subjects", stream.opaque_subjects)
+        .json("heard_position", stream.heard.to_string())
+        .json("heard_at_unix_ms", stream.heard_at.0)
+        .json_if("behind_since_unix_ms", behind_since)
+        .row("problem", or_dash(problem))
+        .json_if("problem", failed)
+}

@@ -1,0 +1,223 @@
+//! `jeton tenant`: tenants, their settings and keys.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jeton_client::admin::{Admin, SettingsChange};
+use jeton_client::{ActiveLogins, Kid, TenantView};
+
+use crate::args::OfCluster;
+use crate::input::connect;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format, Json, duration};
+
+const PAGE_ROWS: u32 = 500;
+/// Clients that people see with their logins: those with the most.
+const CLIENTS_SHOWN: usize = 10;
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton tenant create acme --grace 10s
+  jeton tenant set acme --rotations-per-s 0      no limit on rotations of one family
+  jeton tenant rotate-key acme
+  jeton tenant list -o json";
+
+/// Works with tenants.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum TenantCommand {
+    /// Create a tenant with its first key.
+    Create {
+        /// The tenant's name: 1 to 256 bytes.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+        /// Settings that differ from the defaults.
+        #[command(flatten)]
+        settings: SettingsFlags,
+    },
+    /// Show one tenant, without its keys.
+    Get {
+        /// The tenant's name.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+    },
+    /// List all tenants, in order of names.
+    List,
+    /// Change a tenant's settings. Settings that aren't named stay as they are.
+    Set {
+        /// The tenant's name.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+        /// Change the settings only if they are still at this version.
+        #[arg(long, value_name = "VERSION")]
+        if_version: Option<u64>,
+        /// The settings to change.
+        #[command(flatten)]
+        settings: SettingsFlags,
+    },
+    /// Create a new key for new tokens. Tokens under old keys stay valid.
+    RotateKey {
+        /// The tenant's name.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+    },
+    /// Mark a key as compromised: a replay of a token under it is reported, but revokes nothing.
+    CompromiseKey {
+        /// The tenant's name.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+        /// The key's number.
+        #[arg(value_name = "KID")]
+        kid: u16,
+    },
+}
+
+/// The limits and defaults of a tenant.
+#[derive(Debug, Default, Args)]
+pub struct SettingsFlags {
+    /// How long a spent token is still answered with its successor, for families without a grace of
+    /// their own. Default 30s, at most 1h.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub grace: Option<Duration>,
+    /// Longest absolute lifetime of a family. Default and most 400d.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub lifetime_max: Option<Duration>,
+    /// When a family ends if it isn't rotated before, unless it has its own value. Default 30d.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub idle: Option<Duration>,
+    /// Longest access token that this tenant issues. Default 24h, at most 30d.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub access_ttl_max: Option<Duration>,
+    /// How many rotations of one family are allowed at once. Default 16.
+    #[arg(long, value_name = "COUNT")]
+    pub rotation_burst: Option<u32>,
+    /// How many rotations of one family per second are allowed permanently. Default 1; 0: no limit.
+    #[arg(long, value_name = "COUNT")]
+    pub rotations_per_s: Option<u32>,
+    /// Shadow mode: reuse is reported, but revokes nothing. Default false.
+    #[arg(long, value_name = "BOOL")]
+    pub shadow: Option<bool>,
+    /// Soft quota: with more rows of families than this, new families are flagged, but not
+    /// rejected. Default 0: none.
+    #[arg(long, value_name = "COUNT")]
+    pub families_max_soft: Option<u64>,
+    /// How many generations behind its newest token a new family of opaque tokens remembers.
+    /// Default 4096; 16 to 65536.
+    #[arg(long, value_name = "COUNT")]
+    pub ancestors_max: Option<u32>,
+}
+
+impl SettingsFlags {
+    fn change(&self) -> SettingsChange {
+        with!(
+            SettingsChange::new(),
+            grace_default = self.grace,
+            family_lifetime_max = self.lifetime_max,
+            idle_default = self.idle,
+            access_ttl_max = self.access_ttl_max,
+            rotation_burst = self.rotation_burst,
+            rotations_per_s = self.rotations_per_s,
+            shadow = self.shadow,
+            families_max_soft = self.families_max_soft,
+            ancestors_max = self.ancestors_max
+        )
+    }
+}
+
+/// Runs the command.
+pub async fn run(args: OfCluster<TenantCommand>, format: Format) -> anyhow::Result<Exit> {
+    let admin = connect::client(&args.connection).await?.admin();
+    let timeout = args.connection.timeout;
+    let view = match args.command {
+        TenantCommand::List => {
+            format.print(&list(&admin, timeout).await?)?;
+            return Ok(Exit::Ok);
+        }
+        TenantCommand::Create { tenant, settings } => {
+            admin.create_tenant(&tenant, settings.change(), timeout).await?
+        }
+        TenantCommand::Get { tenant } => admin.get_tenant(&tenant, timeout).await?,
+        TenantCommand::Set { tenant, if_version, settings } => {
+            let change = settings.change();
+            if change == SettingsChange::new() {
+                return Err(Usage::error("nothing to change: name at least one setting"));
+            }
+            admin.set_tenant(&tenant, if_version, change, timeout).await?
+        }
+        TenantCommand::RotateKey { tenant } => {
+            let kid = admin.rotate_tenant_key(&tenant, timeout).await?;
+            format.print(&key_answer("ROTATED", tenant, kid))?;
+            return Ok(Exit::Ok);
+        }
+        TenantCommand::CompromiseKey { tenant, kid } => {
+            admin.mark_key_compromised(&tenant, Kid(kid), timeout).await?;
+            format.print(&key_answer("MARKED", tenant, Kid(kid)))?;
+            return Ok(Exit::Ok);
+        }
+    };
+    format.print(&answer(view))?;
+    Ok(Exit::Ok)
+}
+
+async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Answer> {
+    let mut tenants = Vec::new();
+    let mut next: Option<String> = None;
+    loop {
+        let page = admin.list_tenants(PAGE_ROWS, next.as_deref(), timeout).await?;
+        tenants.extend(page.tenants.into_iter().map(answer));
+        next = page.next;
+        if next.is_none() {
+            let headings =
+                ["TENANT", "LOGINS", "SESSIONS", "KEY", "GRACE", "IDLE", "ROTATIONS", "SHADOW"];
+            return Ok(Answer::listing("tenants", headings, tenants));
+        }
+    }
+}
+
+fn key_answer(result: &'static str, tenant: String, kid: Kid) -> Answer {
+    Answer::result(result).fact("tenant", tenant).labelled("kid", "key", kid.0)
+}
+
+/// Formats a tenant.
+fn answer(view: TenantView) -> Answer {
+    let settings = view.settings;
+    let compromised: Vec<u16> = view.compromised.iter().map(|kid| kid.0).collect();
+    let limit = match settings.rotations_per_s {
+        0 => "no limit".to_owned(),
+        rate => format!("{rate}/s, burst {}", settings.rotation_burst),
+    };
+    Answer::default()
+        .fact("tenant", view.tenant.to_string())
+        .fact("version", view.version)
+        .labelled("kid", "key", view.kid.0)
+        .json("compromised_kids", compromised)
+        .duration("grace_default_ms", "grace", settings.grace_default.0)
+        .duration("family_lifetime_max_ms", "lifetime, most", settings.family_lifetime_max.0)
+        .duration("idle_default_ms", "idle lifetime", settings.idle_default.0)
+        .duration("access_ttl_max_ms", "access token, most", settings.access_ttl_max.0)
+        .json("rotation_burst", settings.rotation_burst)
+        .json("rotations_per_s", settings.rotations_per_s)
+        .row("rotations of a family", limit)
+        .labelled("shadow", "shadow mode", settings.shadow)
+        .labelled("families_max_soft", "families, soft quota", settings.families_max_soft)
+        .labelled("ancestors_max", "opaque ancestors", settings.ancestors_max)
+        .json("created_at_unix_ms", view.created_at.0)
+        .part("logins", view.logins.map(logins))
+}
+
+/// Formats what is active in a tenant.
+fn logins(logins: ActiveLogins) -> Answer {
+    let clients = logins.clients.iter();
+    let largest = clients.clone().take(CLIENTS_SHOWN);
+    let largest: Vec<_> = largest.map(|(client, count)| format!("{client} {count}")).collect();
+    let clients = clients.map(|(client, families)| {
+        Answer::default().json("client", client.as_str()).json("families", *families)
+    });
+    Answer::default()
+        .labelled("families", "logins", logins.families)
+        .fact("sessions", logins.sessions)
+        .json("clients", clients.collect::<Json>())
+        .rows((!largest.is_empty()).then(|| ("logins of clients", largest.join(", "))))
+        .json("position", logins.position.to_string())
+        .json("at_unix_ms", logins.at.0)
+}

@@ -1,0 +1,150 @@
+//! `jeton check`: checks whether an access token may still be used.
+
+use std::time::Duration;
+
+use clap::Args;
+use jeton_client::{Access, Basis, Claims, Consistency, FamilyId, Position, UnixMs};
+
+use crate::args::{Connection, TenantFlag};
+use crate::data::family::family_id;
+use crate::input::connect;
+use crate::output::exit::Exit;
+use crate::output::refusal::cause;
+use crate::output::{Answer, Format, duration, time};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton check --tenant acme --jti 7f3a --client web
+  jeton check --tenant acme --subject alice --client web --position 8192
+  jeton check --tenant acme --family 00112233445566778899aabbccddeeff
+  jeton check --tenant acme --subject alice --client web --issued-at 1800000000
+
+Exit code 0 if it is active, 1 if it is denied. Signature and expiry are not checked.";
+
+/// See [`crate::args::Command::Check`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct CheckArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// The tenant.
+    #[command(flatten)]
+    pub tenant: TenantFlag,
+    /// Accept an answer that is up to this old, at most 1m. Default: the answer reflects everything
+    /// that was acknowledged before.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub max_age: Option<Duration>,
+    /// The access token's claims.
+    #[command(flatten)]
+    pub claims: ClaimArgs,
+}
+
+/// The access token's claims. Give as many as you can.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub struct ClaimArgs {
+    /// The token's `jti` claim. Needs `--client`.
+    #[arg(long, requires = "client")]
+    pub jti: Option<String>,
+    /// The token's `sub` claim.
+    #[arg(long, value_name = "ID")]
+    pub subject: Option<String>,
+    /// The token's `client_id` claim.
+    #[arg(long, value_name = "ID")]
+    pub client: Option<String>,
+    /// The device that the token was issued to.
+    #[arg(long, value_name = "ID")]
+    pub device: Option<String>,
+    /// The token's `sid` claim: the session that it was issued in.
+    #[arg(long, value_name = "ID")]
+    pub session: Option<String>,
+    /// The token's family: 32 hexadecimal digits.
+    #[arg(long, value_name = "FAMILY", value_parser = family_id)]
+    pub family: Option<FamilyId>,
+    /// The token's `jpos` claim: position of the reply that it was made from.
+    #[arg(long)]
+    pub position: Option<u64>,
+    /// The token's `iat` claim: Unix seconds, milliseconds, or RFC 3339.
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub issued_at: Option<UnixMs>,
+}
+
+impl ClaimArgs {
+    fn as_claims(&self) -> Claims<'_> {
+        Claims {
+            jti: self.jti.as_deref(),
+            subject: self.subject.as_deref(),
+            client: self.client.as_deref(),
+            device: self.device.as_deref(),
+            session: self.session.as_deref(),
+            family: self.family,
+            position: self.position.map(Position),
+            issued_at: self.issued_at,
+        }
+    }
+}
+
+/// Runs the command.
+pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
+    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let consistency = args.max_age.map_or(Consistency::Linearizable, Consistency::Bounded);
+    let claims = [args.claims.as_claims()];
+    let read = tenant.check_access(&claims, consistency, args.connection.timeout).await?;
+    let access = read.value.first().copied().unwrap_or(Access::Active);
+    format.print(&answer(access, read.position))?;
+    Ok(if access == Access::Active { Exit::Ok } else { Exit::Refused })
+}
+
+/// Formats the answer for an access token, as of a position.
+fn answer(access: Access, position: Position) -> Answer {
+    let answer = match access {
+        Access::Denied(denied) => {
+            let (basis, cause, at) = (basis(denied.basis), cause(denied.cause), denied.position);
+            Answer::result("DENIED")
+                .json("basis", basis)
+                .json("cause", cause)
+                .json("revoked_position", at.to_string())
+                .json("revoked_at_unix_ms", denied.at.0)
+                .note(format!("Denied by {basis}: revoked ({cause}) at position {at}."))
+        }
+        _ => Answer::result("ACTIVE"),
+    };
+    answer.labelled("position", "as of position", position.to_string())
+}
+
+/// Returns a basis's name in the API.
+fn basis(basis: Basis) -> &'static str {
+    match basis {
+        Basis::Jti => "JTI",
+        Basis::Suspension => "SUSPENSION",
+        Basis::Session => "SESSION",
+        Basis::Family => "FAMILY",
+        Basis::Position => "POSITION",
+        Basis::IssuedAt => "IAT",
+        _ => "OTHER",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_client::{Denied, RevocationCause};
+
+    use super::*;
+
+    #[test]
+    fn a_denial_names_its_basis_and_its_position_as_a_string() {
+        let denied = Denied {
+            basis: Basis::IssuedAt,
+            cause: RevocationCause::Cutoff,
+            position: Position(1 << 60),
+            at: UnixMs(5),
+        };
+        let json = serde_json::to_value(answer(Access::Denied(denied), Position(9))).unwrap();
+        assert_eq!(json["result"], "DENIED");
+        assert_eq!((&json["basis"], &json["cause"]), (&"IAT".into(), &"CUTOFF".into()));
+        assert_eq!(json["revoked_position"], "1152921504606846976");
+        let json = serde_json::to_value(answer(Access::Active, Position(9))).unwrap();
+        assert_eq!((json["result"].as_str(), json.get("basis")), (Some("ACTIVE"), None));
+    }
+}

@@ -1,0 +1,245 @@
+//! Families on the command line: the flags that create one, and `jeton family`, which shows one.
+//! Never prints a secret, digest or seal.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use clap::{Args, Subcommand};
+use jeton_client::{
+    CapPolicy, CapScope, Consistency, Consumption, FamilyCap, FamilyId, FamilyView, NewFamily,
+};
+use jeton_core::hex;
+use serde_json::Value;
+
+use crate::args::InTenant;
+use crate::data::record::pair;
+use crate::input::connect;
+use crate::input::secret_args::KeyArg;
+use crate::output::exit::Exit;
+use crate::output::refusal::refused;
+use crate::output::{Answer, Format, duration, or_dash};
+
+/// Works with a family.
+#[derive(Debug, Subcommand)]
+pub enum FamilyCommand {
+    /// Show a family, whether it is active, revoked or expired.
+    Get {
+        /// The family's id: 32 hexadecimal digits, as printed when it was created.
+        #[arg(value_name = "FAMILY", value_parser = family_id)]
+        family: FamilyId,
+    },
+}
+
+/// The flags of `jeton token create`.
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    /// The user that gives the authorization (`sub`).
+    #[arg(long, value_name = "ID")]
+    pub subject: String,
+    /// The OAuth client that the token is for (`client_id`).
+    #[arg(long, value_name = "ID")]
+    pub client: String,
+    /// The device that the token is for.
+    #[arg(long, value_name = "ID")]
+    pub device: Option<String>,
+    /// How long a spent token is still answered with its successor. Default: the tenant's.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub grace: Option<std::time::Duration>,
+    /// After that time, still answer the last spent token until its successor is first used. For
+    /// apps that may be killed before they receive an answer. Bind such families to a key.
+    #[arg(long)]
+    pub grace_until_used: bool,
+    /// When the family ends at the latest. Default: the tenant's maximum.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub lifetime: Option<std::time::Duration>,
+    /// When the family ends if it isn't rotated before. Default: the tenant's.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub idle: Option<std::time::Duration>,
+    /// The session to bind the family to; the family ends with it at the latest. Default: none.
+    #[arg(long, value_name = "SID")]
+    pub session: Option<String>,
+    /// The grant that the family belongs to, a name of your own. `jeton revoke --grant` revokes it.
+    #[arg(long, value_name = "NAME")]
+    pub grant: Option<String>,
+    /// The family that the token is exchanged for. The new family ends with it at the latest.
+    #[arg(long, value_name = "FAMILY", value_parser = family_id)]
+    pub parent: Option<FamilyId>,
+    /// The address that the request came from, for `jeton revoke --ip`.
+    #[arg(long, value_name = "ADDRESS")]
+    pub ip: Option<String>,
+    /// The attribute `region`, for `jeton revoke --region`.
+    #[arg(long, value_name = "REGION")]
+    pub region: Option<String>,
+    /// An attribute of your own; may be repeated, up to 16 times.
+    #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = pair)]
+    pub attributes: Vec<(String, String)>,
+    /// Use opaque tokens, which an authorization server mints. This command does it in its place.
+    #[arg(long)]
+    pub opaque: bool,
+    /// Limit the active families of the subject (or of subject and client) to this number: 1 to
+    /// 256.
+    #[arg(long, value_name = "COUNT")]
+    pub cap: Option<u32>,
+    /// Which families the cap counts.
+    #[arg(long, value_enum, value_name = "SCOPE", default_value_t, requires = "cap")]
+    pub cap_scope: CapScopeFlag,
+    /// What happens at the cap.
+    #[arg(long, value_enum, value_name = "POLICY", default_value_t, requires = "cap")]
+    pub cap_policy: CapPolicyFlag,
+    /// The code to exchange for the family; both happen in the same command, or neither does. Give
+    /// the code's text, `hex:` and its digest, or `-` to read it from standard input.
+    #[arg(long, value_name = "KEY", value_parser = KeyArg::parse)]
+    pub code: Option<KeyArg>,
+    /// The kind of records that contains the codes.
+    #[arg(long, value_name = "KIND", default_value = "code", requires = "code")]
+    pub code_kind: String,
+    /// A precondition of the code; may be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair, requires = "code")]
+    pub code_if: Vec<(String, String)>,
+    /// If the code was used before, revoke the family that was made from it.
+    #[arg(long, requires = "code")]
+    pub revoke_on_replay: bool,
+}
+
+/// Which families a cap counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+pub enum CapScopeFlag {
+    /// All families of the subject.
+    #[default]
+    Subject,
+    /// Families of the subject with the same client.
+    SubjectClient,
+}
+
+/// What happens at a cap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+pub enum CapPolicyFlag {
+    /// Revoke the oldest families.
+    #[default]
+    EvictOldest,
+    /// Reject the new family.
+    Deny,
+}
+
+impl CreateArgs {
+    /// The family to create.
+    pub fn family(&self) -> anyhow::Result<NewFamily> {
+        let mut new = with!(
+            NewFamily::new(&self.subject, &self.client),
+            device = &self.device,
+            grace = self.grace,
+            lifetime = self.lifetime,
+            session = &self.session,
+            grant = &self.grant,
+            parent = self.parent,
+            idle = self.idle,
+            cap = self.cap(),
+            code = self.consumption()?,
+            ip = &self.ip
+        );
+        if self.grace_until_used {
+            new = new.grace_until_used();
+        }
+        if let Some(region) = &self.region {
+            new = new.attribute("region", region);
+        }
+        Ok(self.attributes.iter().fold(new, |new, (name, value)| new.attribute(name, value)))
+    }
+
+    fn consumption(&self) -> anyhow::Result<Option<Consumption>> {
+        let Some(code) = &self.code else { return Ok(None) };
+        let mut code = Consumption::new(&self.code_kind, code.digest()?);
+        for (name, value) in &self.code_if {
+            code = code.precondition(name, value);
+        }
+        Ok(Some(if self.revoke_on_replay { code.revoke_on_replay() } else { code }))
+    }
+
+    fn cap(&self) -> Option<FamilyCap> {
+        let scope = match self.cap_scope {
+            CapScopeFlag::Subject => CapScope::Subject,
+            CapScopeFlag::SubjectClient => CapScope::SubjectClient,
+        };
+        let policy = match self.cap_policy {
+            CapPolicyFlag::EvictOldest => CapPolicy::EvictOldest,
+            CapPolicyFlag::Deny => CapPolicy::Deny,
+        };
+        Some(FamilyCap { max: self.cap?, scope, policy })
+    }
+}
+
+/// Parses a family's id: 32 hexadecimal digits.
+pub fn family_id(text: &str) -> Result<FamilyId, String> {
+    let bytes = hex::decode_array(text);
+    bytes.map(FamilyId).ok_or_else(|| "a family's id has 32 hexadecimal digits".to_owned())
+}
+
+/// Runs the command.
+pub async fn run(args: InTenant<FamilyCommand>, format: Format) -> anyhow::Result<Exit> {
+    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let FamilyCommand::Get { family } = args.command;
+    let timeout = args.connection.timeout;
+    let read = tenant.get_family(family, Consistency::Linearizable, timeout).await?;
+    format.print(&answer(read.value))?;
+    Ok(Exit::Ok)
+}
+
+/// Formats a family.
+pub fn answer(view: FamilyView) -> Answer {
+    let grace = duration::show(view.grace.0);
+    let until_used = if view.grace_until_used { ", and until the successor is used" } else { "" };
+    let why = view.dead.as_ref().map(jeton_wire::refusal::message);
+    Answer::default()
+        .fact("family", view.family.to_string())
+        .fact("subject", view.subject.to_string())
+        .fact("client", view.client.to_string())
+        .fact("device", view.device.map(|device| device.to_string()))
+        .fact("session", view.session.map(|session| session.to_string()))
+        .fact("grant", view.grant.map(|grant| grant.to_string()))
+        .fact("parent", view.parent.map(|parent| parent.to_string()))
+        .fact("state", if view.dead.is_some() { "DEAD" } else { "ACTIVE" })
+        .json("opaque", view.opaque)
+        .row("tokens", if view.opaque { "opaque" } else { "native" })
+        .part("dead", view.dead.map(|dead| refused(dead).for_programs()))
+        .notes(why.map(|why| format!("Dead: {why}.")))
+        .fact("generation", view.generation.0)
+        .json("version", view.version)
+        .labelled("created_position", "created at position", view.created.to_string())
+        .json("created_at_unix_ms", view.created_at.0)
+        .json("origin_position", view.origin.to_string())
+        .json("rotated_at_unix_ms", view.rotated_at.0)
+        .json("expires_at_unix_ms", view.expires_at.0)
+        .json("idle_expires_at_unix_ms", view.idle_expires_at.0)
+        .json("grace_ms", view.grace.0)
+        .row("grace", format!("{grace}{until_used}"))
+        .json("grace_until_used", view.grace_until_used)
+        .json("jkt", view.binding.jkt.as_deref())
+        .json("x5t_s256", view.binding.x5t_s256.as_deref())
+        .json("ip", view.ip.as_deref())
+        .and(attributes(&view.attributes))
+        .json("payload_bytes", view.payload.len())
+        .ordered(["family", "state", "tokens"])
+}
+
+/// Formats the attributes of a family or a session.
+pub fn attributes(pairs: &[(Arc<str>, Arc<str>)]) -> Answer {
+    let sorted: BTreeMap<&str, &str> = pairs.iter().map(|(name, it)| (&**name, &**it)).collect();
+    let shown: Vec<String> = sorted.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    Answer::default()
+        .json("attributes", sorted.into_iter().collect::<Value>())
+        .row("attributes", or_dash((!shown.is_empty()).then(|| shown.join(", "))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_read_as_they_are_printed() {
+        let text = "00112233445566778899aabbccddeeff";
+        assert_eq!(family_id(text).unwrap().to_string(), text);
+        for wrong in ["", "0011", "+0112233445566778899aabbccddeeff", "g".repeat(32).as_str()] {
+            assert!(family_id(wrong).is_err(), "{wrong}");
+        }
+    }
+}

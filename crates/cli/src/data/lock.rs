@@ -1,0 +1,243 @@
+//! `jeton lock`: locks that expire by themselves, for scripts and operators.
+
+pub mod guard;
+mod tree;
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jeton_client::{
+    Acquisition, Consistency, Fence, HolderId, Lease, LeaseName, LockName, LockView, NewLease,
+    Tenant,
+};
+use jeton_core::reply::Refusal;
+use tokio::time::{Instant, timeout};
+
+use crate::args::InTenant;
+use crate::input::connect;
+use crate::input::environment::{FENCE, LOCK};
+use crate::output::exit::{Exit, Usage};
+use crate::output::refusal::refused;
+use crate::output::{Answer, Format, duration, say};
+use crate::runtime::unix_signals::Signals;
+use guard::{GuardedCommand, code_of, time_to_end};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton lock run nightly -- ./reindex.sh             only one of all hosts runs it
+  jeton lock run nightly --wait 5m -- ./reindex.sh   … after the other host has finished
+  jeton lock acquire deploy --holder $USER --ttl 10m
+  jeton lock renew deploy --holder $USER --fence 4096
+  jeton lock release deploy --holder $USER --fence 4096
+  jeton lock status deploy
+
+A lock is a lease: it ends when it is not renewed for its ttl. Every grant has a larger fence than
+all before it: the resource that the lock protects should refuse smaller ones.";
+
+/// Works with locks.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum LockCommand {
+    /// Acquire a lock for the duration of its ttl. It is not renewed automatically.
+    Acquire(AskArgs),
+    /// Renew a lease for another ttl, counted from now.
+    Renew(HeldArgs),
+    /// Release a lock.
+    Release(HeldArgs),
+    /// Show a lock's holder, and how many callers wait for it.
+    Status {
+        /// The lock.
+        #[arg(value_name = "LOCK")]
+        lock: String,
+    },
+    /// Run a command while holding a lock. The command gets the fence in JETON_FENCE, and its exit
+    /// code is returned. If the lease is lost, the command gets SIGTERM, and later SIGKILL. The
+    /// command and everything that it has started always end together with this program.
+    Run(RunArgs),
+}
+
+/// The options for acquiring a lock.
+#[derive(Debug, Args)]
+pub struct AskArgs {
+    /// The lock's name: 1 to 256 bytes.
+    #[arg(value_name = "LOCK")]
+    pub lock: String,
+    /// The holder's name, which `lock status` shows. Default: random.
+    #[arg(long, value_name = "NAME")]
+    pub holder: Option<String>,
+    /// How long the lease lasts if it isn't renewed: 100ms to 1h.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "15s")]
+    pub ttl: Duration,
+    /// How long to wait while another holder has the lock: at most 10m.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "0s")]
+    pub wait: Duration,
+}
+
+/// A lease, named by its lock, holder and fence.
+#[derive(Debug, Args)]
+pub struct HeldArgs {
+    /// The lock.
+    #[arg(value_name = "LOCK")]
+    pub lock: String,
+    /// The holder's name, as `lock acquire` printed it.
+    #[arg(long, value_name = "NAME")]
+    pub holder: String,
+    /// The fence, as `lock acquire` printed it.
+    #[arg(long, value_name = "NUMBER")]
+    pub fence: u64,
+}
+
+/// See [`LockCommand::Run`].
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    /// The options for acquiring the lock.
+    #[command(flatten)]
+    pub ask: AskArgs,
+    /// How long the command has between SIGTERM and SIGKILL. If the lease can't be renewed: at most
+    /// a third of its duration, before it ends.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "5s")]
+    pub kill_after: Duration,
+    /// The command and its arguments, after `--`.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
+}
+
+/// Runs the command.
+pub async fn run(args: InTenant<LockCommand>, format: Format) -> anyhow::Result<Exit> {
+    let timeout = args.connection.timeout;
+    let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
+    match &args.command {
+        LockCommand::Acquire(asked) => {
+            let tenant = tenant().await?;
+            match ask(&tenant, asked, timeout).await? {
+                Acquisition::Granted(lease) => {
+                    let LeaseName { lock, holder, fence } = lease.into_name();
+                    let ttl_ms = duration::millis(asked.ttl);
+                    let granted = Answer::result("GRANTED")
+                        .fact("lock", lock.as_str())
+                        .fact("holder", holder.as_str())
+                        .fact("fence", fence.to_string())
+                        .duration("ttl_ms", "ttl", ttl_ms);
+                    format.print(&granted)?;
+                    Ok(Exit::Ok)
+                }
+                Acquisition::Held { holder, remaining } => refuse(held(holder, remaining), format),
+            }
+        }
+        LockCommand::Renew(name) => {
+            let name = name.lease()?;
+            match tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
+                true => format.print(&Answer::result("RENEWED")).map(|()| Exit::Ok),
+                false => refuse(Refusal::Lost, format),
+            }
+        }
+        LockCommand::Release(name) => {
+            let name = name.lease()?;
+            match tenant().await?.release_lease(name, timeout).await? {
+                true => format.print(&Answer::result("RELEASED")).map(|()| Exit::Ok),
+                false => refuse(Refusal::Lost, format),
+            }
+        }
+        LockCommand::Status { lock } => {
+            let consistency = Consistency::Linearizable;
+            let seen = tenant().await?.get_lock(lock, consistency, timeout).await?;
+            format.print(&status_answer(seen.value))?;
+            Ok(Exit::Ok)
+        }
+        LockCommand::Run(run) => {
+            let tenant = tenant().await?;
+            match ask(&tenant, &run.ask, timeout).await? {
+                Acquisition::Granted(lease) => run_holding(run, lease, timeout, format).await,
+                Acquisition::Held { holder, remaining } => {
+                    let why = jeton_wire::refusal::message(&held(holder, remaining));
+                    say(&format!("error: the command was not run: {why}"));
+                    Ok(Exit::Refused)
+                }
+            }
+        }
+    }
+}
+
+async fn ask(tenant: &Tenant, ask: &AskArgs, timeout: Duration) -> anyhow::Result<Acquisition> {
+    let new = NewLease::new(&ask.lock).ttl(ask.ttl).wait(ask.wait);
+    Ok(tenant.acquire(with!(new, holder = &ask.holder), timeout).await?)
+}
+
+fn held(holder: HolderId, remaining: Duration) -> Refusal {
+    let remaining = duration::millis(remaining);
+    Refusal::Held { holder, remaining: jeton_core::ids::DurationMs(remaining) }
+}
+
+fn refuse(refusal: Refusal, format: Format) -> anyhow::Result<Exit> {
+    format.print(&refused(refusal))?;
+    Ok(Exit::Refused)
+}
+
+impl HeldArgs {
+    fn lease(&self) -> anyhow::Result<LeaseName> {
+        let lock = LockName::new(&self.lock).map_err(|error| Usage::error(error.to_string()))?;
+        let holder =
+            HolderId::new(&self.holder).map_err(|error| Usage::error(error.to_string()))?;
+        Ok(LeaseName { lock, holder, fence: Fence(self.fence) })
+    }
+}
+
+/// Runs the user's command, and ends this process with the same exit code.
+async fn run_holding(
+    run: &RunArgs,
+    lease: Lease,
+    timeout: Duration,
+    format: Format,
+) -> anyhow::Result<Exit> {
+    let mut signals = Signals::ending()?;
+    let variables = [(FENCE, lease.fence().to_string()), (LOCK, run.ask.lock.clone())];
+    let (kill_after, ttl) = (run.kill_after, run.ask.ttl);
+    let mut command = GuardedCommand::start(&run.command, variables, kill_after, ttl, format)?;
+    let mut lost = false;
+    let ended = loop {
+        tokio::select! {
+            biased;
+            ended = command.wait() => break ended?,
+            () = is_ending(&lease, time_to_end(kill_after, ttl)), if !lost => {
+                say("error: the lease was lost, or can't be renewed: the command is stopped");
+                lost = true;
+                command.end();
+            }
+            signal = signals.next() => match signal {
+                // A terminal sends this signal to the command itself.
+                "SIGINT" => {}
+                // The command gets the signal and decides what to do.
+                _ => command.terminate(),
+            },
+        }
+    };
+    if lease.is_held()
+        && let Err(error) = lease.release(timeout).await
+    {
+        say(&format!("warning: the lock was not released, and will expire: {error}"));
+    }
+    // This process has nothing left to do, so it ends with the command's exit code.
+    std::process::exit(code_of(ended))
+}
+
+/// Waits until the lease is lost, or has only `left` before its end. A renewal comes earlier.
+async fn is_ending(lease: &Lease, left: Duration) {
+    while let Some(rest) = lease.until().checked_duration_since(Instant::now() + left) {
+        if rest.is_zero() || timeout(rest, lease.lost()).await.is_ok() {
+            return;
+        }
+    }
+}
+
+fn status_answer(LockView { held, waiters }: LockView) -> Answer {
+    let held = held.as_ref();
+    Answer::default()
+        .fact("state", if held.is_some() { "HELD" } else { "FREE" })
+        .fact("holder", held.map(|held| held.holder.to_string()))
+        // A string, since not every JSON reader can represent the number.
+        .fact("fence", held.map(|held| held.fence.to_string()))
+        .duration("ttl_ms", "ttl", held.map(|held| held.ttl.0))
+        .duration("remaining_ms", "left", held.map(|held| held.remaining.0))
+        .labelled("waiters", "waiting", waiters)
+}

@@ -1,0 +1,270 @@
+//! Makes sure that the command of `jeton lock run` ends when `jeton` ends, for whatever reason.
+//!
+//! ```text
+//! jeton lock run …      holds the lock
+//! └── guard             the same program: ends the command if the holder is gone
+//!     └── command       and everything that it starts
+//! ```
+//!
+//! A holder that is killed can't stop the command, and its lease ends soon. The system then sends
+//! SIGTERM to the guard. The guard has a part of the lease's time to end the command and everything
+//! that it has started. If the guard is killed, too, the system kills the command. The holder
+//! controls the guard by signals: SIGTERM is passed on to the command, and SIGUSR1 means that the
+//! command must end in time.
+
+use std::ffi::OsString;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{ExitCode, ExitStatus};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use rustix::process::{Pid, Signal, getppid, kill_process};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::tree;
+use crate::output::Format;
+use crate::output::errors::complain;
+use crate::output::exit::Exit;
+use crate::runtime::unix_signals::Signals;
+
+/// The first word in the command line of a guard, and of a process that is about to become the
+/// command. No real command has these names.
+const GUARD: &str = "=guard";
+const BEGIN: &str = "=begin";
+/// How long killed processes may take to disappear, and how often this is checked.
+const GONE_WITHIN: Duration = Duration::from_secs(2);
+const GONE_POLL: Duration = Duration::from_millis(5);
+
+/// Returns a command for this very program, even if its file was replaced.
+fn this_program() -> Result<Command> {
+    let mut program = if cfg!(target_os = "linux") {
+        Command::new("/proc/self/exe")
+    } else {
+        Command::new(std::env::current_exe().context("can't find this program")?)
+    };
+    program.arg0("jeton");
+    Ok(program)
+}
+
+/// How long a command has to end if its lock can't be kept. It must end before the lease does, and
+/// a part of the lease may have passed.
+pub fn time_to_end(kill_after: Duration, ttl: Duration) -> Duration {
+    kill_after.min(ttl / 3)
+}
+
+/// A command and its guard.
+pub struct GuardedCommand(Child);
+
+impl GuardedCommand {
+    /// Starts a command. The main thread must call this: the system acts when the thread that
+    /// started the child ends, not only when the process does.
+    pub fn start(
+        command: &[OsString],
+        variables: [(&str, String); 2],
+        kill_after: Duration,
+        ttl: Duration,
+        format: Format,
+    ) -> Result<Self> {
+        set_subreaper();
+        let guard = this_program()?
+            .arg(GUARD)
+            .arg(std::process::id().to_string())
+            .arg(kill_after.as_millis().to_string())
+            .arg(time_to_end(kill_after, ttl).as_millis().to_string())
+            .arg(if format == Format::Json { "json" } else { "table" })
+            .args(command)
+            .envs(variables)
+            .kill_on_drop(true)
+            .spawn();
+        Ok(Self(guard.context("can't start a guard for the command")?))
+    }
+
+    /// Waits until the command has ended, and returns its status.
+    pub async fn wait(&mut self) -> Result<ExitStatus> {
+        let ended = self.0.wait().await?;
+        if ended.signal().is_some() {
+            // The guard itself was killed. The system has killed the command, and the processes
+            // that the command started are now children of this process.
+            gone_below(std::process::id()).await;
+        }
+        Ok(ended)
+    }
+
+    /// Passes SIGTERM on to the command, which decides what to do.
+    pub fn terminate(&self) {
+        self.signal(Signal::TERM);
+    }
+
+    /// Ends the command with SIGTERM, and with SIGKILL if that doesn't help in time.
+    pub fn end(&self) {
+        self.signal(Signal::USR1);
+    }
+
+    fn signal(&self, signal: Signal) {
+        // The guard may have ended just now.
+        if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            let _ = kill_process(pid, signal);
+        }
+    }
+}
+
+/// Returns the exit code as shells report it: the code, or 128 plus the signal's number.
+pub fn code_of(ended: ExitStatus) -> i32 {
+    ended.code().unwrap_or_else(|| 128 + ended.signal().unwrap_or_default())
+}
+
+/// Kills all processes below `root` until none is left.
+async fn gone_below(root: u32) {
+    let until = Instant::now() + GONE_WITHIN;
+    while tree::signal_below(root, Signal::KILL) > 0 && Instant::now() < until {
+        sleep_until(Instant::now() + GONE_POLL).await;
+    }
+}
+
+/// Makes orphaned processes children of this one, so that it can find them.
+fn set_subreaper() {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+}
+
+/// Asks the system to send a signal when the parent ends. Returns whether `parent` still exists.
+fn tie_to(parent: i32, signal: Signal) -> bool {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_parent_process_death_signal(Some(signal));
+    #[cfg(not(target_os = "linux"))]
+    let _ = signal;
+    getppid().map(Pid::as_raw_nonzero).is_some_and(|it| it.get() == parent)
+}
+
+/// Runs the guard, or becomes the command, if this process was started for that.
+pub fn play_if_asked() -> Option<ExitCode> {
+    let mut words = std::env::args_os().skip(1);
+    let role = words.next()?;
+    let words: Vec<OsString> = words.collect();
+    if role == GUARD {
+        return Some(guard(&words));
+    }
+    (role == BEGIN).then(|| begin(&words))
+}
+
+fn number<T: std::str::FromStr>(words: &[OsString], place: usize) -> Option<T> {
+    words.get(place)?.to_str()?.parse().ok()
+}
+
+/// Replaces this process by the command.
+fn begin(words: &[OsString]) -> ExitCode {
+    let (Some(guard), Some(format)) = (number(words, 0), words.get(1)) else {
+        return Exit::Usage.into();
+    };
+    let Some((program, arguments)) = words.get(2..).and_then(|command| command.split_first())
+    else {
+        return Exit::Usage.into();
+    };
+    if !tie_to(guard, Signal::KILL) {
+        return Exit::Failed.into();
+    }
+    let failed = std::process::Command::new(program).args(arguments).exec();
+    let failed = anyhow::Error::new(failed);
+    let format = if format == "json" { Format::Json } else { Format::Table };
+    complain(&failed.context(format!("can't run {}", program.to_string_lossy())), format)
+}
+
+fn guard(words: &[OsString]) -> ExitCode {
+    let times = number(words, 1).zip(number(words, 2)).map(|(kill_after, left)| Times {
+        kill_after: Duration::from_millis(kill_after),
+        without_holder: Duration::from_millis(left),
+    });
+    let (Some(holder), Some(times)) = (number(words, 0), times) else { return Exit::Usage.into() };
+    // A single thread, the main one: see `GuardedCommand::start`.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let watched = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
+        runtime.block_on(watch(holder, &times, words.get(3..).unwrap_or_default()))
+    });
+    match watched {
+        Ok(code) => u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from),
+        Err(error) => complain(&error, Format::Table),
+    }
+}
+
+struct Times {
+    /// Time between SIGTERM and SIGKILL while the holder exists.
+    kill_after: Duration,
+    /// The same after the holder has gone, or if it can't keep the lock.
+    without_holder: Duration,
+}
+
+async fn watch(holder: i32, times: &Times, command: &[OsString]) -> Result<i32> {
+    let mut signals = Signals::ending()?;
+    let mut children = signal(SignalKind::child())?;
+    set_subreaper();
+    if !tie_to(holder, Signal::TERM) {
+        return Ok(i32::from(Exit::Failed.code()));
+    }
+    let this = std::process::id();
+    let mut child = this_program()?
+        .arg(BEGIN)
+        .arg(this.to_string())
+        .args(command)
+        .kill_on_drop(true)
+        .spawn()
+        .context("can't start the command")?;
+    let (mut terminated, mut kill_at) = (false, None);
+    let ended = loop {
+        let late = async {
+            match kill_at {
+                Some(at) => sleep_until(at).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = child.wait() => break ended?,
+            signal = signals.next() => {
+                let alone = getppid().map(|it| it.as_raw_nonzero().get()) != Some(holder);
+                let within = match signal {
+                    "SIGTERM" if alone => Some(times.without_holder),
+                    "SIGTERM" => None,
+                    "SIGUSR1" => Some(times.without_holder),
+                    // The terminal has sent this signal to the command itself.
+                    _ => continue,
+                };
+                terminated = true;
+                tree::signal_below(this, Signal::TERM);
+                kill_at = within.map(|within| Instant::now() + within).or(kill_at);
+            }
+            () = late => {
+                kill_at = None;
+                gone_below(this).await;
+            }
+            _ = children.recv() => tree::reap_orphans(child.id()),
+        }
+    };
+    if terminated {
+        // Processes that the command started and left behind must not outlive the lock.
+        let left =
+            kill_at.map_or(times.kill_after, |at| at.saturating_duration_since(Instant::now()));
+        let quiet = async {
+            while tree::signal_below(this, Signal::TERM) > 0 {
+                sleep_until(Instant::now() + GONE_POLL * 10).await;
+            }
+        };
+        if timeout(left, quiet).await.is_err() {
+            gone_below(this).await;
+        }
+    }
+    Ok(code_of(ended))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_that_was_killed_ends_as_shells_say_it() {
+        assert_eq!(code_of(ExitStatus::from_raw(7 << 8)), 7);
+        assert_eq!(code_of(ExitStatus::from_raw(0)), 0);
+        assert_eq!(code_of(ExitStatus::from_raw(15)), 143);
+    }
+}

@@ -1,0 +1,504 @@
+//! `jeton record`: one-time and keyed records.
+
+use std::io::Read as _;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jeton_client::{
+    Collected, Consistency, Consumption, Error, FamilyId, NewRecord, Position, RecordName,
+    RecordUpdate, Seen, Tenant, UnixMs, Updated,
+};
+use jeton_wire::operation::Kind;
+use jeton_wire::refusal::message_of;
+
+use crate::args::InTenant;
+use crate::data::family::family_id;
+use crate::input::connect;
+use crate::input::secret_args::KeyArg;
+use crate::output::errors::ReplacementMessage;
+use crate::output::exit::{Exit, Usage};
+use crate::output::refusal::refused;
+use crate::output::{Answer, Format, duration, time};
+
+mod kind;
+mod report;
+mod transact;
+
+use report::text_of;
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton record put code SplxlOBeZQ --value grant --lifetime 1m --if client=web
+  jeton record consume code SplxlOBeZQ --if client=web
+  jeton record put consent alice/web --value scopes --index alice
+  jeton record update consent alice/web --value 'more scopes'
+  jeton record find consent alice
+  jeton record delete --all-of alice consent
+  jeton record seen-once dpop --issuer web --id 7f3c --expires-at 1893456000
+  jeton record transact exchange.json
+  jeton record kind set device --misses 5 --misses-per-tenant 100 --window 10m
+
+Keys go to the cluster as digests: the first 16 bytes of their SHA-256. Write `hex:` and 32
+hexadecimal digits for a digest that was made elsewhere, with a pepper for example.";
+
+/// Works with records.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum RecordCommand {
+    /// Create or replace a record.
+    Put(Box<PutArgs>),
+    /// Change the named parts of a record. Everything else stays as it is.
+    Update(UpdateArgs),
+    /// Show a record.
+    Get(GetArgs),
+    /// List the records that have an index key.
+    Find(FindArgs),
+    /// Look up a record in a kind that counts misses.
+    LookUp(LookUpArgs),
+    /// Delete a record, or all that have an index key.
+    Delete(DeleteArgs),
+    /// Consume a record and print its value. Only one caller ever gets it.
+    Consume(ConsumeArgs),
+    /// Check whether a proof is presented for the first time.
+    SeenOnce(SeenArgs),
+    /// Delete records that were kept after they expired.
+    CollectExpired {
+        /// The kind of the records.
+        #[arg(value_name = "KIND")]
+        kind: String,
+        /// Only records that expired before this time: Unix seconds, milliseconds, or RFC 3339.
+        /// Default: now.
+        #[arg(long, value_name = "TIME", value_parser = time::parse)]
+        before: Option<UnixMs>,
+    },
+    /// Run several operations together, all of them or none: on records, families and sessions.
+    Transact(transact::TransactArgs),
+    /// Configure kinds of records.
+    #[command(subcommand)]
+    Kind(kind::KindCommand),
+}
+
+/// A record, named by its kind and key.
+#[derive(Debug, Args)]
+pub struct OneArgs {
+    /// The record's kind.
+    #[arg(value_name = "KIND")]
+    pub kind: String,
+    /// The record's key, `hex:` and the key's digest, or `-` to read the key from standard input.
+    #[arg(value_name = "KEY", value_parser = KeyArg::parse)]
+    pub key: KeyArg,
+}
+
+/// See [`RecordCommand::Get`].
+#[derive(Debug, Args)]
+pub struct GetArgs {
+    /// The record.
+    #[command(flatten)]
+    pub one: OneArgs,
+    /// Treat the key as an index key, and show the newest record that has it.
+    #[arg(long)]
+    pub index: bool,
+}
+
+/// See [`RecordCommand::Update`].
+#[derive(Debug, Args)]
+pub struct UpdateArgs {
+    /// The record.
+    #[command(flatten)]
+    pub one: OneArgs,
+    /// The new value, or `-` to read it from standard input; at most 256 KiB.
+    #[arg(long, value_name = "TEXT")]
+    pub value: Option<String>,
+    /// The new lifetime, counted from now; at most 400d.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub lifetime: Option<Duration>,
+    /// When the record expires, instead of `--lifetime`: Unix seconds, milliseconds, or RFC 3339.
+    #[arg(long, value_name = "TIME", value_parser = time::parse, conflicts_with = "lifetime")]
+    pub expires_at: Option<UnixMs>,
+    /// An index key; replaces all that the record has. May be repeated, at most 8 times.
+    #[arg(long, value_name = "INDEX_KEY", value_parser = KeyArg::parse)]
+    pub index: Vec<KeyArg>,
+    /// Change the record only if it is still at this version.
+    #[arg(long, value_name = "VERSION")]
+    pub if_version: Option<u64>,
+    /// Change the record only if it was created at this position, as `record get` shows it.
+    /// Protects a later record under the same key.
+    #[arg(long, value_name = "POSITION")]
+    pub if_created: Option<u64>,
+}
+
+/// See [`RecordCommand::Put`].
+#[derive(Debug, Args)]
+pub struct PutArgs {
+    /// The record.
+    #[command(flatten)]
+    pub one: OneArgs,
+    /// The value, or `-` to read it from standard input; at most 256 KiB.
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    pub value: String,
+    /// The record's lifetime, at most 400d. Default: unlimited, which only records without roots
+    /// may have.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub lifetime: Option<Duration>,
+    /// Fail if the record exists already.
+    #[arg(long, conflicts_with = "if_version")]
+    pub create_only: bool,
+    /// Replace the record only if it is still at this version.
+    #[arg(long, value_name = "VERSION")]
+    pub if_version: Option<u64>,
+    /// Replace the record only if it was created at this position, as `record get` shows it.
+    /// Protects a later record under the same key.
+    #[arg(long, value_name = "POSITION", conflicts_with = "create_only")]
+    pub if_created: Option<u64>,
+    /// An additional key to find the record by; may be repeated, at most 8 times.
+    #[arg(long = "index", value_name = "KEY", value_parser = KeyArg::parse)]
+    pub index: Vec<KeyArg>,
+    /// The record's user. The record ends when everything of this user is revoked.
+    #[arg(long, value_name = "ID")]
+    pub subject: Option<String>,
+    /// The record's OAuth client. The record ends when everything of this client is revoked.
+    #[arg(long, value_name = "ID")]
+    pub client: Option<String>,
+    /// The record's session. The record ends with it.
+    #[arg(long, value_name = "ID")]
+    pub session: Option<String>,
+    /// The record's device. The record ends when everything on this device is revoked.
+    #[arg(long, value_name = "ID")]
+    pub device: Option<String>,
+    /// The record's grant, a name of your own. The record ends when the grant is revoked.
+    #[arg(long, value_name = "NAME")]
+    pub grant: Option<String>,
+    /// When the record expires, instead of `--lifetime`: Unix seconds, milliseconds, or RFC 3339.
+    #[arg(long, value_name = "TIME", value_parser = time::parse, conflicts_with = "lifetime")]
+    pub expires_at: Option<UnixMs>,
+    /// End the record earlier if it is neither read nor updated for this long.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub idle: Option<Duration>,
+    /// The record that this one is made from, for example a code. Revocations since that record was
+    /// made apply to the new one, too, and the new one takes over its grant.
+    #[arg(long, value_names = ["KIND", "KEY"], num_args = 2)]
+    pub made_from: Vec<String>,
+    /// The family that the record is about.
+    #[arg(long, value_name = "FAMILY", value_parser = family_id)]
+    pub family: Option<FamilyId>,
+    /// A precondition that the consumer must present; may be repeated, at most 8 times.
+    #[arg(long = "if", value_name = "NAME=VALUE", value_parser = pair)]
+    pub preconditions: Vec<(String, String)>,
+}
+
+/// See [`RecordCommand::Find`].
+#[derive(Debug, Args)]
+pub struct FindArgs {
+    /// The kind of the records.
+    #[arg(value_name = "KIND")]
+    pub kind: String,
+    /// The index key, `hex:` and its digest, or `-` to read it from standard input.
+    #[arg(value_name = "INDEX_KEY", value_parser = KeyArg::parse)]
+    pub index: KeyArg,
+    /// Records per page: 1 to 1,000.
+    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    pub page_size: u32,
+    /// The page token that the last page printed.
+    #[arg(long, value_name = "TOKEN")]
+    pub page: Option<String>,
+}
+
+/// See [`RecordCommand::LookUp`].
+#[derive(Debug, Args)]
+pub struct LookUpArgs {
+    /// The record.
+    #[command(flatten)]
+    pub one: OneArgs,
+    /// Treat the key as an index key.
+    #[arg(long)]
+    pub index: bool,
+    /// The session or address that asks, whose misses are counted.
+    #[arg(long, value_name = "WHO")]
+    pub guesser: String,
+}
+
+/// See [`RecordCommand::Delete`].
+#[derive(Debug, Args)]
+pub struct DeleteArgs {
+    /// The record's kind.
+    #[arg(value_name = "KIND")]
+    pub kind: String,
+    /// The record's key, `hex:` and the key's digest, or `-` to read the key from standard input.
+    #[arg(value_name = "KEY", value_parser = KeyArg::parse, required_unless_present = "all_of")]
+    pub key: Option<KeyArg>,
+    /// Delete the record only if it is still at this version.
+    #[arg(long, value_name = "VERSION")]
+    pub if_version: Option<u64>,
+    /// Delete the record only if it was created at this position, as `record get` shows it.
+    /// Protects a later record under the same key.
+    #[arg(long, value_name = "POSITION", conflicts_with = "if_version")]
+    pub if_created: Option<u64>,
+    /// Delete all records that have this index key, at once.
+    #[arg(long, value_name = "INDEX_KEY", value_parser = KeyArg::parse)]
+    #[arg(conflicts_with_all = ["key", "if_version", "if_created"])]
+    pub all_of: Option<KeyArg>,
+}
+
+/// See [`RecordCommand::Consume`].
+#[derive(Debug, Args)]
+pub struct ConsumeArgs {
+    /// The record.
+    #[command(flatten)]
+    pub one: OneArgs,
+    /// A precondition of the record; may be repeated.
+    #[arg(long = "if", value_name = "NAME=VALUE", value_parser = pair)]
+    pub preconditions: Vec<(String, String)>,
+    /// The family that will be made from the record.
+    #[arg(long, value_name = "FAMILY", value_parser = family_id)]
+    pub family: Option<FamilyId>,
+    /// If the record was consumed before, revoke what was made from it.
+    #[arg(long)]
+    pub revoke_on_replay: bool,
+    /// Keep the value readable after the record was consumed.
+    #[arg(long)]
+    pub keep_value: bool,
+    /// The session or address that asks, in kinds that count misses.
+    #[arg(long, value_name = "WHO")]
+    pub guesser: Option<String>,
+}
+
+/// See [`RecordCommand::SeenOnce`].
+#[derive(Debug, Args)]
+pub struct SeenArgs {
+    /// The kind of proof.
+    #[arg(value_name = "KIND")]
+    pub kind: String,
+    /// The issuer of the proof (`iss`).
+    #[arg(long, value_name = "ID")]
+    pub issuer: String,
+    /// The proof's id (`jti`).
+    #[arg(long, value_name = "ID")]
+    pub id: String,
+    /// When the proof expires (`exp`): Unix seconds, milliseconds, or RFC 3339.
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub expires_at: UnixMs,
+}
+
+/// Parses NAME=VALUE.
+pub fn pair(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Runs the command. Describes refusals in terms of records.
+pub async fn run(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
+    carry_out(args, format).await.map_err(|error| {
+        let words = match error.downcast_ref::<Error>() {
+            Some(Error::Refused(refusal)) => message_of(Kind::GetRecord, refusal),
+            _ => None,
+        };
+        match words {
+            Some(words) => error.context(ReplacementMessage(words.into())),
+            None => error,
+        }
+    })
+}
+
+async fn carry_out(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
+    let client = connect::client(&args.connection).await?;
+    let timeout = args.connection.timeout;
+    if let RecordCommand::Kind(command) = args.command {
+        return kind::run(&client.admin(), &args.tenant.tenant, command, timeout, format).await;
+    }
+    let tenant = client.tenant(&args.tenant.tenant)?;
+    match args.command {
+        RecordCommand::Put(put) => {
+            format.print(&put_answer(tenant.put_record(new_record(&put)?, timeout).await?))?;
+        }
+        RecordCommand::Update(update) => {
+            format.print(&put_answer(tenant.update_record(change(&update)?, timeout).await?))?;
+        }
+        RecordCommand::Get(GetArgs { one: OneArgs { kind, key }, index }) => {
+            let (key, how) = (key.digest()?, Consistency::Linearizable);
+            let read = match index {
+                false => tenant.get_record(&kind, key, how, timeout).await?,
+                true => tenant.newest_record(&kind, key, how, timeout).await?,
+            };
+            format.print(&report::record(read.value))?;
+        }
+        RecordCommand::Find(find) => {
+            let FindArgs { kind, index, page_size, page } = find;
+            let index = index.digest()?;
+            let found =
+                tenant.find_records(&kind, index, page.as_deref(), page_size, timeout).await?;
+            format.print(&report::page(found.value))?;
+        }
+        RecordCommand::LookUp(LookUpArgs { one, index, guesser }) => {
+            let key = one.key.digest()?;
+            let by = if index { RecordName::Index(key) } else { RecordName::Key(key) };
+            let found = tenant.look_up_record(&one.kind, by, guesser, timeout).await?;
+            format.print(&report::record(found))?;
+        }
+        RecordCommand::Delete(delete) => {
+            format.print(&run_delete(&tenant, delete, timeout).await?)?;
+        }
+        RecordCommand::Consume(consume) => {
+            return run_consume(&tenant, consume, timeout, format).await;
+        }
+        RecordCommand::SeenOnce(seen) => {
+            let SeenArgs { kind, issuer, id, expires_at } = seen;
+            let seen = tenant.seen_once(&kind, &issuer, id, expires_at, timeout).await?;
+            let (result, exit) = match seen {
+                Seen::Fresh => ("FRESH", Exit::Ok),
+                Seen::Replay => ("REPLAY", Exit::Refused),
+                Seen::Expired => ("EXPIRED", Exit::Refused),
+            };
+            format.print(&Answer::result(result))?;
+            return Ok(exit);
+        }
+        RecordCommand::CollectExpired { kind, before } => {
+            let Collected { count, more } = tenant.collect_expired(&kind, before, timeout).await?;
+            let late = "The timeout passed before all records were deleted: run it again.";
+            let answer = Answer::default()
+                .json("result", "COLLECTED")
+                .labelled("count", "collected", count)
+                .json("more", more);
+            format.print(&answer.notes(more.then_some(late)))?;
+        }
+        RecordCommand::Transact(args) => {
+            return transact::run(&tenant, args, timeout, format).await;
+        }
+        RecordCommand::Kind(_) => {
+            return Err(Usage::error("`jeton record kind` was handled above"));
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn put_answer(put: Updated) -> Answer {
+    Answer::result("PUT").fact("version", put.version).fact("position", put.position.to_string())
+}
+
+/// Returns a value as it was given, or from standard input. Then no key may come from there.
+fn value_of(text: &str, key: &KeyArg, index: &[KeyArg]) -> anyhow::Result<Vec<u8>> {
+    if text != "-" {
+        return Ok(text.as_bytes().to_vec());
+    }
+    if *key == KeyArg::Piped || index.contains(&KeyArg::Piped) {
+        return Err(Usage::error("key and value can't both come from standard input"));
+    }
+    let mut value = Vec::new();
+    std::io::stdin().read_to_end(&mut value)?;
+    Ok(value)
+}
+
+fn change(args: &UpdateArgs) -> anyhow::Result<RecordUpdate> {
+    let OneArgs { kind, key } = &args.one;
+    let value = args.value.as_ref().map(|text| value_of(text, key, &args.index)).transpose()?;
+    let mut change = with!(
+        RecordUpdate::new(kind, key.digest()?),
+        value = value,
+        lifetime = args.lifetime,
+        expires_at = args.expires_at,
+        at_version = args.if_version,
+        created_at = args.if_created.map(Position)
+    );
+    if !args.index.is_empty() {
+        let keys = args.index.iter().map(KeyArg::digest).collect::<Result<Vec<_>, _>>()?;
+        change = change.index_keys(keys);
+    }
+    Ok(change)
+}
+
+fn new_record(args: &PutArgs) -> anyhow::Result<NewRecord> {
+    let value = value_of(&args.value, &args.one.key, &args.index)?;
+    let mut new = with!(
+        NewRecord::new(&args.one.kind, args.one.key.digest()?).value(value),
+        expires_at = args.expires_at,
+        idle = args.idle,
+        lifetime = args.lifetime,
+        at_version = args.if_version,
+        created_at = args.if_created.map(Position),
+        grant = &args.grant,
+        subject = &args.subject,
+        client = &args.client,
+        session = &args.session,
+        device = &args.device,
+        family = args.family
+    );
+    if let [kind, key] = &args.made_from[..] {
+        new = new.made_from(kind, KeyArg::parse(key).map_err(Usage::error)?.digest()?);
+    }
+    if args.create_only {
+        new = new.create_only();
+    }
+    for key in &args.index {
+        new = new.index_key(key.digest()?);
+    }
+    Ok(args.preconditions.iter().fold(new, |new, (name, value)| new.precondition(name, value)))
+}
+
+async fn run_delete(
+    tenant: &Tenant,
+    args: DeleteArgs,
+    timeout: Duration,
+) -> anyhow::Result<Answer> {
+    if let Some(index) = args.all_of {
+        let position = tenant.delete_records(&args.kind, index.digest()?, timeout).await?;
+        return Ok(Answer::result("DELETED").json("position", position.to_string()).note(format!(
+            "All records with this index key that were written before position {position} are \
+             deleted."
+        )));
+    }
+    let Some(key) = args.key else { return Err(Usage::error("name a key")) };
+    let key = key.digest()?;
+    if let Some(position) = args.if_created {
+        tenant.delete_record_created_at(&args.kind, key, Position(position), timeout).await?;
+        return Ok(Answer::result("DELETED"));
+    }
+    let existed = tenant.delete_record(&args.kind, key, args.if_version, timeout).await?;
+    Ok(Answer::result(if existed { "DELETED" } else { "UNKNOWN" }))
+}
+
+async fn run_consume(
+    tenant: &Tenant,
+    args: ConsumeArgs,
+    timeout: Duration,
+    format: Format,
+) -> anyhow::Result<Exit> {
+    let mut consumption = with!(
+        Consumption::new(&args.one.kind, args.one.key.digest()?),
+        family = args.family,
+        guesser = args.guesser
+    );
+    for (name, value) in &args.preconditions {
+        consumption = consumption.precondition(name, value);
+    }
+    if args.revoke_on_replay {
+        consumption = consumption.revoke_on_replay();
+    }
+    if args.keep_value {
+        consumption = consumption.keep_value();
+    }
+    match tenant.consume(consumption, timeout).await? {
+        jeton_client::Consumed::First { record, position } => {
+            let answer = Answer::result("FIRST")
+                .fact("value", text_of(&record.value))
+                .json("created_at_unix_ms", record.created_at.0)
+                .fact("origin", record.origin.to_string())
+                .fact("position", position.to_string());
+            format.print(&answer)?;
+            Ok(Exit::Ok)
+        }
+        jeton_client::Consumed::Refused(refusal) => {
+            format.print(&refused(refusal))?;
+            Ok(Exit::Refused)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attributes_are_split_at_the_first_sign() {
+        assert_eq!(pair("a=b=c").unwrap(), ("a".to_owned(), "b=c".to_owned()));
+        assert!(pair("ab").is_err());
+    }
+}

@@ -1,0 +1,78 @@
+//! `jeton record kind`: configures kinds of records.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jeton_client::admin::Admin;
+use jeton_client::{AttemptLimits, OnExpiry, RecordKind, RecordKindSettings};
+
+use crate::output::exit::Exit;
+use crate::output::{Answer, Format, duration};
+
+/// Works with kinds of records.
+#[derive(Debug, Subcommand)]
+pub enum KindCommand {
+    /// Replace all settings of a kind. Settings that aren't named get their defaults.
+    Set(SetArgs),
+    /// List the kinds that were configured.
+    List,
+}
+
+/// See [`KindCommand::Set`].
+#[derive(Debug, Args)]
+pub struct SetArgs {
+    /// The kind to configure.
+    #[arg(value_name = "KIND")]
+    pub kind: String,
+    /// Keep expired records readable, marked as expired, until they are collected. Default: hidden.
+    #[arg(long)]
+    pub keep_expired: bool,
+    /// How many failed look-ups one guesser may make in a window. Default: not counted.
+    #[arg(long, value_name = "COUNT", requires = "misses_per_tenant")]
+    pub misses: Option<u32>,
+    /// How many failed look-ups all guessers together may make in a window.
+    #[arg(long, value_name = "COUNT", requires = "misses")]
+    pub misses_per_tenant: Option<u32>,
+    /// The length of a window: 1s to 24h.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "10m")]
+    pub window: Duration,
+}
+
+/// Runs the command.
+pub async fn run(
+    admin: &Admin,
+    tenant: &str,
+    command: KindCommand,
+    timeout: Duration,
+    format: Format,
+) -> anyhow::Result<Exit> {
+    if let KindCommand::Set(set) = command {
+        let window = duration::millis(set.window);
+        let limits = set.misses.zip(set.misses_per_tenant);
+        let attempts = limits.map(|(misses_per_guesser, misses_per_tenant)| AttemptLimits {
+            misses_per_guesser,
+            misses_per_tenant,
+            window: jeton_core::ids::DurationMs(window),
+        });
+        let on_expiry = if set.keep_expired { OnExpiry::Keep } else { OnExpiry::Hide };
+        let settings = RecordKindSettings { on_expiry, attempts };
+        admin.set_record_kind(tenant, &set.kind, settings, timeout).await?;
+    }
+    let kinds = admin.record_kinds(tenant, timeout).await?;
+    let headings = ["KIND", "EXPIRED", "MISSES", "PER TENANT", "WINDOW"];
+    let kinds = kinds.iter().map(|(kind, settings)| answer(kind, settings));
+    format.print(&Answer::listing("kinds", headings, kinds))?;
+    Ok(Exit::Ok)
+}
+
+fn answer(kind: &RecordKind, settings: &RecordKindSettings) -> Answer {
+    let kept = settings.on_expiry == OnExpiry::Keep;
+    let attempts = settings.attempts.as_ref();
+    Answer::default()
+        .fact("kind", kind.as_str())
+        .json("keep_expired", kept)
+        .row("expired", if kept { "kept" } else { "hidden" })
+        .labelled("misses_per_guesser", "misses", attempts.map(|it| it.misses_per_guesser))
+        .labelled("misses_per_tenant", "per tenant", attempts.map(|it| it.misses_per_tenant))
+        .duration("window_ms", "window", attempts.map(|it| it.window.0))
+}

@@ -1,0 +1,247 @@
+//! `jeton revoke`: revokes everything that matches, in one step.
+
+use clap::Args;
+use jeton_client::admin::Pending;
+use jeton_client::{
+    Cut, Except, FamilyId, MatchCount, Position, Revocation, Revoked, RevokedMatching, UnixMs,
+};
+
+use crate::args::{Connection, TenantFlag};
+use crate::data::family::family_id;
+use crate::input::connect;
+use crate::output::exit::Exit;
+use crate::output::{Answer, Format, duration, time};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton revoke --tenant acme --subject alice              log alice out everywhere
+  jeton revoke --tenant acme --subject alice --device tv  … on that device
+  jeton revoke --tenant acme --client web --reason leak   everything of a client
+  jeton revoke --tenant acme --tenant-wide                everything of the tenant
+  jeton revoke --tenant acme --ip 10.0.0.0/8 --dry-run    only count what matches
+  jeton revoke --tenant acme --region eu --created-before 1800000000 --wait-all
+  jeton revoke --tenant acme --subject alice --except-session 7d1f
+  jeton revoke --tenant acme --grant consent-17           everything that belongs to a grant
+  jeton revoke --tenant acme --jti 7f3a --client web      one access token
+
+All criteria must match. Every node refuses what was made before the printed position.
+--region, --ip, --attribute and --created-before revoke the families and sessions that match there,
+and what is bound to those sessions. A sweep marks them later: see jeton revocation show.";
+
+/// See [`crate::args::Command::Revoke`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct RevokeArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// The tenant.
+    #[command(flatten)]
+    pub tenant: TenantFlag,
+    /// The reason, which events and refusals contain; at most 256 bytes.
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+    /// The access token's `exp` claim: Unix seconds, milliseconds, or RFC 3339. Default: that of
+    /// the longest access token that the tenant could issue now.
+    #[arg(long, value_name = "TIME", value_parser = time::parse, requires = "jti")]
+    pub expires_at: Option<UnixMs>,
+    /// What to revoke.
+    #[command(flatten)]
+    pub what: What,
+    /// Spare this family, if it is active: 32 hexadecimal digits. May be repeated.
+    #[arg(long, value_name = "FAMILY", value_parser = family_id)]
+    #[arg(conflicts_with_all = ["family", "jti"])]
+    pub except_family: Vec<FamilyId>,
+    /// Spare this session, if it is active, and everything bound to it. May be repeated.
+    #[arg(long, value_name = "SID", conflicts_with_all = ["family", "jti"])]
+    pub except_session: Vec<String>,
+    /// Revoke nothing, and print how much matches.
+    #[arg(long, conflicts_with_all = ["family", "jti", "wait_all"])]
+    pub dry_run: bool,
+    /// Wait until every member has applied the revocation, up to the timeout; else print which have
+    /// not.
+    #[arg(long)]
+    pub wait_all: bool,
+}
+
+/// What to revoke. If there are several criteria, all must match.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub struct What {
+    /// Everything of this subject.
+    #[arg(long, value_name = "ID")]
+    pub subject: Option<String>,
+    /// Everything of this OAuth client.
+    #[arg(long, value_name = "ID")]
+    pub client: Option<String>,
+    /// Everything on this device.
+    #[arg(long, value_name = "ID")]
+    pub device: Option<String>,
+    /// This session, and everything bound to it.
+    #[arg(long, value_name = "SID")]
+    pub session: Option<String>,
+    /// Everything that has this value of the attribute `region`.
+    #[arg(long, value_name = "REGION")]
+    pub region: Option<String>,
+    /// Everything last seen at these addresses: 10.0.0.0/8, 2001:db8::/32, or a single address.
+    #[arg(long, value_name = "RANGE")]
+    pub ip: Option<String>,
+    /// Everything that has this attribute. May be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
+    pub attribute: Vec<(String, String)>,
+    /// Everything created before this time: Unix seconds, milliseconds, or RFC 3339.
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub created_before: Option<UnixMs>,
+    /// One family: 32 hexadecimal digits.
+    #[arg(long, value_name = "FAMILY", value_parser = family_id)]
+    #[arg(conflicts_with_all = ["subject", "client", "device", "session"])]
+    #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before"])]
+    pub family: Option<FamilyId>,
+    /// One access token, by its `jti`. Needs `--client`.
+    #[arg(long, value_name = "JTI", requires = "client")]
+    #[arg(conflicts_with_all = ["subject", "device", "session", "family"])]
+    #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before"])]
+    pub jti: Option<String>,
+    /// Everything that belongs to this grant.
+    #[arg(long, value_name = "NAME")]
+    #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
+    #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before"])]
+    pub grant: Option<String>,
+    /// Everything of the tenant.
+    #[arg(long)]
+    #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
+    #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before", "grant"])]
+    pub tenant_wide: bool,
+}
+
+fn attribute(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("write it as name=value")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Runs the command.
+pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
+    let client = connect::client(&args.connection).await?;
+    let tenant = client.tenant(&args.tenant.tenant)?;
+    let timeout = args.connection.timeout;
+    let (mut answer, position, note) = if let Some(family) = args.what.family {
+        outcome(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
+    } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
+        outcome(tenant.revoke_access_token(jti, client, args.expires_at, timeout).await?)
+    } else if args.dry_run {
+        let found = tenant.count_matching(&cut(&args), timeout).await?;
+        format
+            .print(&Answer::result("DRY_RUN").and(matched(found)).note("Nothing was revoked."))?;
+        return Ok(Exit::Ok);
+    } else {
+        let revoked = tenant.revoke_matching(cut(&args), timeout).await?;
+        let RevokedMatching { revocation, predicate, kept: except, matched: found } = revoked;
+        let answer = Answer::result("REVOKED")
+            .fact("position", revocation.to_string())
+            // If so, a sweep will mark everything that matched.
+            .json("predicate", predicate)
+            .and(found.map(matched).unwrap_or_default())
+            .and(kept(&except));
+        (answer, revocation, DEAD)
+    };
+    if args.wait_all {
+        answer = answer.and(everywhere(client.admin().wait_for_all(position, timeout).await?));
+    }
+    format.print(&answer.note(note))?;
+    Ok(Exit::Ok)
+}
+
+fn cut(args: &RevokeArgs) -> Cut {
+    let what = &args.what;
+    let mut cut = with!(
+        what.grant.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_grant),
+        subject = &what.subject,
+        client = &what.client,
+        device = &what.device,
+        session = &what.session,
+        region = &what.region,
+        ip = &what.ip,
+        created_before = what.created_before,
+        reason = &args.reason
+    );
+    for (name, value) in &what.attribute {
+        cut = cut.attribute(name, value);
+    }
+    for family in &args.except_family {
+        cut = cut.except_family(*family);
+    }
+    for session in &args.except_session {
+        cut = cut.except_session(session);
+    }
+    cut
+}
+
+const DEAD: &str = "Revoked on every node, from this position on.";
+
+/// Formats the revocation of one thing.
+pub fn answer(revoked: Revoked) -> Answer {
+    let (answer, _, note) = outcome(revoked);
+    answer.note(note)
+}
+
+/// The same, with the position and without the note.
+fn outcome(revoked: Revoked) -> (Answer, Position, &'static str) {
+    let (result, note) = match revoked.outcome {
+        Revocation::Revoked => ("REVOKED", DEAD),
+        Revocation::Already => ("ALREADY", "It was no longer active."),
+        Revocation::Unknown => {
+            ("UNKNOWN", "Nothing to revoke: no such token or family is known, or it has expired.")
+        }
+    };
+    let position = revoked.position;
+    (Answer::result(result).fact("position", position.to_string()), position, note)
+}
+
+/// Formats how much matches.
+fn matched(MatchCount { families, sessions, exact }: MatchCount) -> Answer {
+    let in_words = match exact {
+        true => format!("{families} families, {sessions} sessions"),
+        false => format!("about {families} families, at least {sessions} sessions"),
+    };
+    let counts = Answer::default()
+        .row("matched", in_words)
+        .json("families", families)
+        .json("sessions", sessions)
+        .json("exact", exact);
+    Answer::default().part("matched", counts)
+}
+
+/// Formats the exceptions.
+pub fn kept(Except { families, sessions }: &Except) -> Answer {
+    let families: Vec<String> = families.iter().map(ToString::to_string).collect();
+    let sessions: Vec<String> = sessions.iter().map(ToString::to_string).collect();
+    Answer::default()
+        .rows(families.iter().map(|family| ("kept family", family.clone())))
+        .rows(sessions.iter().map(|session| ("kept session", session.clone())))
+        .json("kept_families", families)
+        .json("kept_sessions", sessions)
+}
+
+/// Formats whether every member has applied the revocation. Lists those that have not confirmed it,
+/// with their client addresses.
+fn everywhere(pending: Option<Pending>) -> Answer {
+    let (nodes, safe_after) =
+        pending.map(|it| (it.nodes, it.bounded_reads_safe_after)).unwrap_or_default();
+    let safe_ms = duration::millis(safe_after);
+    let nodes: Vec<_> = nodes.iter().map(|(node, at)| format!("{node} at {at}")).collect();
+    let note = match nodes.is_empty() {
+        true => "Every member has applied it.".to_owned(),
+        false => format!(
+            "Not every member confirmed in time that it has applied the revocation. Bounded reads \
+             show it on every node {} from now on.",
+            duration::show(safe_ms)
+        ),
+    };
+    let everywhere = Answer::default()
+        .json("all", nodes.is_empty())
+        .rows(nodes.iter().map(|node| ("pending", node.clone())))
+        .json("pending", nodes)
+        .json("bounded_reads_safe_after_ms", safe_ms)
+        .note(note);
+    Answer::default().part("everywhere", everywhere)
+}

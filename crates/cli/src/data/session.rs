@@ -1,0 +1,292 @@
+//! `jeton session`: single sign-on sessions, and what is bound to them.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jeton_client::{
+    ClientId, Consistency, NewSession, Position, Proof, Revocation, SessionChange, SessionEnded,
+    SessionView, Sessions, Tenant,
+};
+
+use crate::args::InTenant;
+use crate::data::family::attributes;
+use crate::data::record::pair;
+use crate::input::connect;
+use crate::output::exit::Exit;
+use crate::output::refusal::refused;
+use crate::output::{Answer, Format, duration, or_dash};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton session create --tenant acme --subject alice 08a5019c-17e1
+  jeton token create --tenant acme --subject alice --client web --session 08a5019c-17e1
+  jeton session touch --tenant acme 08a5019c-17e1
+  jeton session list --tenant acme alice
+  jeton session end --tenant acme 08a5019c-17e1 --reason logout";
+
+/// Works with sessions.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum SessionCommand {
+    /// Create a session.
+    Create(CreateArgs),
+    /// Report that a session is in use, which restarts its idle lifetime, and change its data.
+    Touch(TouchArgs),
+    /// End a session and everything bound to it, and print which clients to notify.
+    End {
+        /// The session's `sid`.
+        #[arg(value_name = "SID")]
+        session: String,
+        /// The reason, which events and refusals contain; at most 256 bytes.
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Show a session, whether it is active or has ended.
+    Get {
+        /// The session's `sid`.
+        #[arg(value_name = "SID")]
+        session: String,
+    },
+    /// Show a subject's sessions.
+    List(ListArgs),
+}
+
+/// See [`SessionCommand::Create`].
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    /// The session's `sid`: your choice, but not guessable and never used before.
+    #[arg(value_name = "SID")]
+    pub session: String,
+    /// The user who signed in.
+    #[arg(long, value_name = "ID")]
+    pub subject: String,
+    /// The device that the user signed in on.
+    #[arg(long, value_name = "ID")]
+    pub device: Option<String>,
+    /// The attribute `ip`, an address, for `jeton revoke --ip`.
+    #[arg(long, value_name = "ADDRESS")]
+    pub ip: Option<String>,
+    /// The attribute `region`, for `jeton revoke --region`.
+    #[arg(long, value_name = "REGION")]
+    pub region: Option<String>,
+    /// An attribute of your own; may be repeated, up to 16 times.
+    #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = pair)]
+    pub attributes: Vec<(String, String)>,
+    /// When the session ends at the latest. Default and most: the tenant's maximum.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub lifetime: Option<Duration>,
+    /// When the session ends if nobody touches it before. Default: the tenant's.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub idle: Option<Duration>,
+    /// The position that was read when the user's credentials were checked.
+    #[arg(long, value_name = "POSITION")]
+    pub authenticated_at: Option<u64>,
+    /// How the user signed in.
+    #[command(flatten)]
+    pub proof: ProofArgs,
+}
+
+/// How a user signed in.
+#[derive(Debug, Args)]
+pub struct ProofArgs {
+    /// A method by which the user signed in (`amr`), for example `pwd` or `otp`; may be repeated.
+    #[arg(long, value_name = "METHOD")]
+    pub amr: Vec<String>,
+    /// The class of the sign-in (`acr`).
+    #[arg(long, value_name = "CLASS")]
+    pub acr: Option<String>,
+}
+
+impl ProofArgs {
+    fn proof(&self) -> Option<Proof> {
+        let methods: Vec<_> = self.amr.iter().map(|method| method.as_str().into()).collect();
+        let context = self.acr.as_deref().map(Into::into);
+        let named = !methods.is_empty() || context.is_some();
+        named.then_some(Proof { methods, context, at: None })
+    }
+}
+
+/// See [`SessionCommand::Touch`].
+#[derive(Debug, Args)]
+pub struct TouchArgs {
+    /// The session's `sid`.
+    #[arg(value_name = "SID")]
+    pub session: String,
+    /// Change the session only if it is still at this version.
+    #[arg(long, value_name = "VERSION")]
+    pub at_version: Option<u64>,
+    /// An attribute; replaces all that the session has. May be repeated.
+    #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(requires = "at_version")]
+    pub attributes: Vec<(String, String)>,
+    /// A client that got no refresh token, to be notified when the session ends, too.
+    #[arg(long, value_name = "ID")]
+    pub client: Option<String>,
+    /// How the user has signed in now; replaces the earlier values.
+    #[command(flatten)]
+    pub proof: ProofArgs,
+}
+
+/// See [`SessionCommand::List`].
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// The user whose sessions are shown.
+    #[arg(value_name = "SUBJECT")]
+    pub subject: String,
+    /// Include ended and expired sessions, for the 24 hours in which answers name their cause.
+    #[arg(long)]
+    pub ended: bool,
+    /// The most sessions to show, 1 to 1,000.
+    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub limit: u32,
+    /// The page token that the last listing of the same subject printed.
+    #[arg(long, value_name = "TOKEN")]
+    pub page: Option<String>,
+}
+
+/// Runs the command.
+pub async fn run(args: InTenant<SessionCommand>, format: Format) -> anyhow::Result<Exit> {
+    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let timeout = args.connection.timeout;
+    match args.command {
+        SessionCommand::Create(args) => {
+            let made = tenant.create_session(new(&args), timeout).await?;
+            let created = Answer::default()
+                .fact("session", args.session)
+                .fact("position", made.position.to_string())
+                .moment("expires_at_unix_ms", "ends at", made.expires_at.0)
+                .moment("idle_expires_at_unix_ms", "idle until", made.idle_expires_at.0);
+            format.print(&created)?;
+        }
+        SessionCommand::Touch(args) => {
+            let mut change = match args.at_version {
+                Some(version) => SessionChange::at_version(version),
+                None => SessionChange::none(),
+            };
+            if !args.attributes.is_empty() {
+                let pairs = args.attributes.iter();
+                change = change.attributes(pairs.map(|(n, v)| (n.as_str(), v.as_str())));
+            }
+            let client = args.client.as_deref().map(ClientId::new).transpose()?;
+            change = with!(change, client = client, proof = args.proof.proof());
+            let used = tenant.touch_session(&args.session, change, timeout).await?;
+            let touched = Answer::default()
+                .fact("version", used.version)
+                .fact("position", used.position.to_string())
+                .moment("idle_expires_at_unix_ms", "idle until", used.idle_expires_at.0);
+            format.print(&touched)?;
+        }
+        SessionCommand::End { session, reason } => {
+            let done = tenant.end_session(&session, reason.as_deref(), timeout).await?;
+            format.print(&ended(&tenant, &session, done, timeout).await?)?;
+        }
+        SessionCommand::Get { session } => {
+            let read = tenant.get_session(&session, Consistency::Linearizable, timeout).await?;
+            format.print(&answer(read.value))?;
+        }
+        SessionCommand::List(args) => list(&tenant, &args, timeout, format).await?,
+    }
+    Ok(Exit::Ok)
+}
+
+fn new(args: &CreateArgs) -> NewSession {
+    let mut new = with!(
+        NewSession::new(&args.session, &args.subject),
+        device = &args.device,
+        lifetime = args.lifetime,
+        idle = args.idle,
+        authenticated_at = args.authenticated_at.map(Position),
+        proof = args.proof.proof()
+    );
+    for (name, value) in [("ip", &args.ip), ("region", &args.region)] {
+        if let Some(value) = value {
+            new = new.attribute(name, value);
+        }
+    }
+    args.attributes.iter().fold(new, |new, (name, value)| new.attribute(name, value))
+}
+
+/// Formats the end of a session, with all clients to notify. Asks for those that the first answer
+/// had no room for.
+async fn ended(
+    tenant: &Tenant,
+    session: &str,
+    ended: SessionEnded,
+    timeout: Duration,
+) -> anyhow::Result<Answer> {
+    let mut clients = ended.clients;
+    let mut next = ended.next;
+    while let Some(behind) = next {
+        let page = tenant.list_session_clients(session, Some(&behind), timeout).await?.value;
+        clients.extend(page.rows);
+        next = page.next;
+    }
+    let (result, note) = match ended.outcome {
+        Revocation::Revoked => {
+            ("ENDED", "It and all that is bound to it have ended on every node.")
+        }
+        Revocation::Already => ("ALREADY", "It had ended before."),
+        Revocation::Unknown => ("UNKNOWN", "Nothing to end: no such session is known."),
+    };
+    let notify: Vec<String> = clients.iter().map(ToString::to_string).collect();
+    Ok(Answer::result(result)
+        .fact("position", ended.position.to_string())
+        .row("notify", or_dash((!notify.is_empty()).then(|| notify.join(", "))))
+        .json("notify", notify)
+        .note(note))
+}
+
+async fn list(
+    tenant: &Tenant,
+    args: &ListArgs,
+    timeout: Duration,
+    format: Format,
+) -> anyhow::Result<()> {
+    let (mut listed, mut next) = (Vec::new(), args.page.clone());
+    loop {
+        let left = args.limit - u32::try_from(listed.len()).unwrap_or(args.limit);
+        let mut asked = Sessions::of_subject(&args.subject).page_size(left);
+        if args.ended {
+            asked = asked.include_ended();
+        }
+        let read = tenant.list_sessions(&asked, next.as_deref(), timeout).await?;
+        listed.extend(read.value.rows.into_iter().map(answer));
+        next = read.value.next;
+        if next.is_none() || listed.len() >= args.limit as usize {
+            let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
+            let page = Answer::listing("sessions", headings, listed);
+            return format.print(&page.next_page(next, read.position));
+        }
+    }
+}
+
+/// Formats a session.
+fn answer(view: SessionView) -> Answer {
+    let proof = view.proof.unwrap_or_default();
+    let methods: Vec<String> = proof.methods.iter().map(|method| method.to_string()).collect();
+    let why = view.dead.as_ref().map(jeton_wire::refusal::message);
+    let authenticated_at = view.authenticated_at.to_string();
+    Answer::default()
+        .fact("session", view.session.to_string())
+        .fact("subject", view.subject.to_string())
+        .fact("device", view.device.map(|device| device.to_string()))
+        .fact("state", if view.dead.is_some() { "DEAD" } else { "ACTIVE" })
+        .part("dead", view.dead.map(|dead| refused(dead).for_programs()))
+        .notes(why.map(|why| format!("Dead: {why}.")))
+        .fact("version", view.version)
+        .fact("clients", view.clients)
+        .json("created_position", view.created.to_string())
+        .json("created_at_unix_ms", view.created_at.0)
+        .fact("authenticated_at_position", authenticated_at)
+        .json("touched_at_unix_ms", view.touched_at.0)
+        .json("expires_at_unix_ms", view.expires_at.0)
+        .json("idle_expires_at_unix_ms", view.idle_expires_at.0)
+        .row("signed in by", or_dash((!methods.is_empty()).then(|| methods.join(", "))))
+        .and(attributes(&view.attributes))
+        .json("payload_bytes", view.payload.len())
+        .json("amr", methods)
+        .json("acr", proof.context.map(|context| context.to_string()))
+        .json("auth_time_unix_ms", proof.at.map(|at| at.0))
+        .ordered(["session", "state"])
+}

@@ -1,0 +1,94 @@
+//! `jeton subject`: exports and erases the personal data of a user.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::{Args, Subcommand};
+use serde_json::Value;
+
+use crate::args::OfCluster;
+use crate::input::connect;
+use crate::output::exit::Exit;
+use crate::output::{Answer, Format, duration, say, time, write};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton subject export alice --tenant acme > alice.jsonl
+  jeton subject erase alice --tenant acme
+
+Payloads and values are in the field payload_base64, as the authorization server sent them.
+What remains after `erase`, and for how long: docs/reference/personal-data.md.";
+
+/// Works with a user's personal data.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum SubjectCommand {
+    /// Print all personal data of a user, one JSON object per line.
+    Export {
+        /// The user.
+        #[command(flatten)]
+        named: Named,
+    },
+    /// Revoke everything that a user has, and delete the personal data. This can't be undone.
+    Erase {
+        /// The user.
+        #[command(flatten)]
+        named: Named,
+    },
+}
+
+/// A user, named by tenant and subject.
+#[derive(Debug, Args)]
+pub struct Named {
+    /// The user's `sub`, as the authorization server uses it.
+    #[arg(value_name = "SUBJECT")]
+    subject: String,
+    /// The user's tenant.
+    #[arg(long, value_name = "TENANT")]
+    tenant: String,
+}
+
+/// Runs the command.
+pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Result<Exit> {
+    let admin = connect::client(&args.connection).await?.admin();
+    let timeout = args.connection.timeout;
+    match args.command {
+        SubjectCommand::Export { named: Named { subject, tenant } } => {
+            let (mut last, mut rows) = (None, 0);
+            loop {
+                let page = admin.export_subject(&tenant, &subject, last.as_ref(), timeout).await?;
+                for row in &page.rows {
+                    let mut line: Value = serde_json::from_str(&row.json)?;
+                    if !row.payload.is_empty() {
+                        line["payload_base64"] = STANDARD.encode(&row.payload).into();
+                    }
+                    if !write(&format!("{line}\n"))? {
+                        return Ok(Exit::Ok);
+                    }
+                }
+                rows += page.rows.len();
+                if page.is_last() {
+                    break;
+                }
+                last = Some(page);
+            }
+            say(&format!("{rows} rows are about {subject}"));
+        }
+        SubjectCommand::Erase { named: Named { subject, tenant } } => {
+            let erased = admin.erase_subject(&tenant, &subject, timeout).await?;
+            let gone_at = erased.gone_at.0;
+            let hours = gone_at.saturating_sub(time::now().0).div_ceil(3_600_000);
+            let answer = Answer::result("ERASED")
+                .fact("subject", subject)
+                .fact("tenant", tenant)
+                .fact("rows", erased.rows)
+                .json("gone_at_unix_ms", gone_at)
+                .note(format!(
+                    "\nThe revocation itself is kept for another {}, so that access tokens issued \
+                     before it are refused.",
+                    duration::show(hours * 3_600_000)
+                ));
+            format.print(&answer)?;
+        }
+    }
+    Ok(Exit::Ok)
+}

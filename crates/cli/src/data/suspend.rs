@@ -1,0 +1,141 @@
+//! `jeton suspend`, `jeton resume` and `jeton reauthenticate`: suspends users, clients, families or
+//! tenants, and requires users to log in again.
+
+use clap::Args;
+use jeton_client::{ClientId, FamilyId, Held, SubjectId, Suspendable};
+
+use crate::args::{Connection, TenantFlag};
+use crate::data::family::family_id;
+use crate::input::connect;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton suspend --tenant acme --subject alice --reason fraud
+  jeton resume --tenant acme --subject alice
+  jeton suspend --tenant acme --tenant-wide
+
+During a suspension, all tokens and sessions that belong to it answer REVOKED, with the cause
+SUSPENSION. Lifetimes continue, and what is revoked meanwhile stays revoked.";
+
+/// See [`crate::args::Command::Suspend`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct SuspendArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// The tenant.
+    #[command(flatten)]
+    pub tenant: TenantFlag,
+    /// The reason, which events and refusals contain; at most 256 bytes.
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+    /// What to suspend.
+    #[command(flatten)]
+    pub what: What,
+}
+
+/// See [`crate::args::Command::Resume`].
+#[derive(Debug, Args)]
+pub struct ResumeArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// The tenant.
+    #[command(flatten)]
+    pub tenant: TenantFlag,
+    /// The suspension to end.
+    #[command(flatten)]
+    pub what: What,
+}
+
+/// The root of a suspension.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct What {
+    /// Everything of this subject, including its sessions.
+    #[arg(long, value_name = "ID")]
+    pub subject: Option<String>,
+    /// Everything that was granted to this OAuth client.
+    #[arg(long, value_name = "ID")]
+    pub client: Option<String>,
+    /// One family: 32 hexadecimal digits.
+    #[arg(long, value_name = "FAMILY", value_parser = family_id)]
+    pub family: Option<FamilyId>,
+    /// Everything of the tenant.
+    #[arg(long)]
+    pub tenant_wide: bool,
+}
+
+/// See [`crate::args::Command::Reauthenticate`].
+#[derive(Debug, Args)]
+pub struct ReauthenticateArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// The tenant.
+    #[command(flatten)]
+    pub tenant: TenantFlag,
+    /// The user who must log in again.
+    #[arg(value_name = "SUBJECT")]
+    pub subject: String,
+    /// The reason, which events and refusals contain; at most 256 bytes.
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+}
+
+impl What {
+    fn root(self) -> anyhow::Result<Suspendable> {
+        let wrong = |error| Usage::error(format!("{error}"));
+        Ok(match self {
+            Self { subject: Some(subject), .. } => {
+                Suspendable::Subject(SubjectId::new(&subject).map_err(wrong)?)
+            }
+            Self { client: Some(client), .. } => {
+                Suspendable::Client(ClientId::new(&client).map_err(wrong)?)
+            }
+            Self { family: Some(family), .. } => Suspendable::Family(family),
+            Self { .. } => Suspendable::Tenant,
+        })
+    }
+}
+
+/// Runs `jeton suspend`.
+pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> {
+    let what = args.what.root()?;
+    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let held = tenant.suspend(what, args.reason.as_deref(), args.connection.timeout).await?;
+    format.print(&answer("SUSPENDED", &held))?;
+    Ok(Exit::Ok)
+}
+
+/// Runs `jeton resume`.
+pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
+    let what = args.what.root()?;
+    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let held = tenant.resume(what, args.connection.timeout).await?;
+    format.print(&answer("RESUMED", &held))?;
+    Ok(Exit::Ok)
+}
+
+/// Runs `jeton reauthenticate`.
+pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow::Result<Exit> {
+    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let (reason, timeout) = (args.reason.as_deref(), args.connection.timeout);
+    let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
+    format.print(&answer("REQUIRED", &Held { already: false, position }))?;
+    Ok(Exit::Ok)
+}
+
+fn answer(result: &'static str, held: &Held) -> Answer {
+    Answer::result(result)
+        .json("already", held.already)
+        .fact("position", held.position.to_string())
+        .note(match (result, held.already) {
+            ("REQUIRED", _) => "Sessions and tokens from earlier logins are revoked.",
+            (_, true) => "That was already the case: nothing has changed.",
+            (_, false) => "In force on every node, from this position on.",
+        })
+}

@@ -1,0 +1,191 @@
+//! `jeton token`: create, rotate, check and revoke refresh tokens.
+//!
+//! These commands exist to print tokens. They print them to standard output only.
+
+pub(crate) mod import;
+pub(crate) mod list;
+pub(crate) mod opaque;
+
+use clap::{Args, Subcommand};
+use jeton_client::{Check, Generation, Issued, Position, RotateContext, Rotation, Validation};
+
+use crate::args::InTenant;
+use crate::data::family::{self, CreateArgs};
+use crate::data::revoke;
+use crate::data::token::import::ImportArgs;
+use crate::data::token::list::{FilterArgs, ListArgs};
+use crate::data::token::opaque::TokenArgument;
+use crate::input::connect;
+use crate::output::exit::Exit;
+use crate::output::refusal::refused;
+use crate::output::{Answer, Format};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton token create --subject alice --client web --grace 10s
+  jeton token create --subject alice --client web --ip 10.1.2.3 --region eu
+  jeton token rotate --client web jrt_…
+  jeton token create --subject alice --client web --code Spl… --code-if client_id=web
+  jeton token create --subject alice --client web -o json | jq -r .token | \\
+    jeton token rotate --client web -";
+
+/// Works with tokens.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum TokenCommand {
+    /// Create a family and print its first refresh token.
+    Create(CreateArgs),
+    /// Exchange a refresh token for its successor, and print the successor.
+    ///
+    /// A token that is presented again within its grace gets the identical successor. After the
+    /// grace, reuse counts as theft, and the whole family is revoked.
+    Rotate(RotateArgs),
+    /// Check whether a token is the current one of an active family. Changes nothing.
+    Validate(ValidateArgs),
+    /// List families, oldest first: by subject, client or device, filtered by attributes.
+    List(ListArgs),
+    /// Count the families that `list` would show: exact up to 10,000.
+    Count(FilterArgs),
+    /// Import refresh tokens from another store, so that nobody has to log in again.
+    Import(ImportArgs),
+    /// Revoke the whole family of a token (RFC 7009). Any genuine token of the family will do.
+    Revoke(PresentedArgs),
+}
+
+/// See [`TokenCommand::Rotate`].
+#[derive(Debug, Args)]
+pub struct RotateArgs {
+    /// The token, and the client that presents it.
+    #[command(flatten)]
+    pub presented: PresentedArgs,
+    /// For opaque tokens: if another caller rotates first, accept the successor that this command
+    /// mints as well.
+    #[arg(long)]
+    pub adopt: bool,
+    /// The address that the token is presented from. It becomes the family's last known address.
+    #[arg(long, value_name = "ADDRESS")]
+    pub ip: Option<String>,
+    /// The device that presents the token. Only for events: it has no influence on the answer.
+    #[arg(long, value_name = "ID")]
+    pub device: Option<String>,
+}
+
+/// A token and the client that presents it.
+#[derive(Debug, Args)]
+pub struct PresentedArgs {
+    /// The OAuth client that presents the token.
+    #[arg(long, value_name = "ID")]
+    pub client: String,
+    /// The token, or `-` to read it from standard input.
+    #[arg(value_name = "TOKEN")]
+    pub token: String,
+}
+
+/// See [`TokenCommand::Validate`].
+#[derive(Debug, Args)]
+pub struct ValidateArgs {
+    /// Accept the token only if it belongs to this client.
+    #[arg(long, value_name = "ID")]
+    pub client: Option<String>,
+    /// The token, or `-` to read it from standard input.
+    #[arg(value_name = "TOKEN")]
+    pub token: String,
+}
+
+/// Runs the command. It parses a token before it connects: that error needs no cluster.
+pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result<Exit> {
+    let timeout = args.connection.timeout;
+    let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
+    match args.command {
+        TokenCommand::Create(create) => {
+            let (new, tenant) = (create.family()?, tenant().await?);
+            if create.opaque {
+                return opaque::create(&tenant, new, timeout, format).await;
+            }
+            format.print(&native("CREATED", &tenant.create_family(new, timeout).await?))?;
+            Ok(Exit::Ok)
+        }
+        TokenCommand::Rotate(rotate) => {
+            let context = RotateContext::new(&rotate.presented.client);
+            let mut context = with!(context, ip = &rotate.ip, device = &rotate.device);
+            if rotate.adopt {
+                context = context.adopt();
+            }
+            let (answer, exit) = match TokenArgument::read(&rotate.presented.token)? {
+                TokenArgument::Native(token) => {
+                    rotated(tenant().await?.rotate(&token, context, timeout).await?)
+                }
+                TokenArgument::Opaque(token) => {
+                    opaque::rotate(&tenant().await?, &token, context, timeout).await?
+                }
+            };
+            format.print(&answer)?;
+            Ok(exit)
+        }
+        TokenCommand::Validate(validate) => {
+            let token = TokenArgument::read(&validate.token)?;
+            let check = with!(Check::new(), client = &validate.client);
+            let (answer, exit) = match token.validate(&tenant().await?, check, timeout).await? {
+                Validation::Active(read) => {
+                    let active = Answer::default()
+                        .json("result", "ACTIVE")
+                        .json("position", read.position.to_string());
+                    (active.and(family::answer(read.value)), Exit::Ok)
+                }
+                Validation::Refused(refusal) => (refused(refusal), Exit::Refused),
+            };
+            format.print(&answer)?;
+            Ok(exit)
+        }
+        TokenCommand::Import(import) => {
+            let client = async || connect::client(&args.connection).await;
+            import::run(&import, client, &args.tenant.tenant, timeout, format).await
+        }
+        TokenCommand::List(list) => list::list(&list, tenant, timeout, format).await,
+        TokenCommand::Count(filter) => list::count(&filter, tenant, timeout, format).await,
+        TokenCommand::Revoke(revoke) => {
+            let token = TokenArgument::read(&revoke.token)?;
+            let revoked = token.revoke(&tenant().await?, &revoke.client, timeout).await?;
+            format.print(&revoke::answer(revoked))?;
+            Ok(Exit::Ok)
+        }
+    }
+}
+
+fn rotated(rotation: Rotation) -> (Answer, Exit) {
+    match rotation {
+        Rotation::Rotated(it) => (native("ROTATED", &it), Exit::Ok),
+        Rotation::Replayed(it) => (native("REPLAYED", &it), Exit::Ok),
+        Rotation::Superseded { head, position } => (superseded(head, position), Exit::Refused),
+        Rotation::Refused(refusal) => (refused(refusal), Exit::Refused),
+    }
+}
+
+fn native(result: &'static str, it: &Issued) -> Answer {
+    issued(result, it.token.expose().expose(), it)
+}
+
+/// Builds the answer with an issued token. Only here does a token leave as text, as requested.
+pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Answer {
+    let evicted: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
+    let over = "The tenant keeps more families than its soft quota.";
+    Answer::result(result)
+        .fact("token", token)
+        .fact("family", issued.family.to_string())
+        .fact("generation", issued.generation.0)
+        .fact("position", issued.position.to_string())
+        .json("expires_at_unix_ms", issued.expires_at.0)
+        .json("idle_expires_at_unix_ms", issued.idle_expires_at.0)
+        .notes(evicted.iter().map(|family| format!("Revoked to make room: {family}")))
+        .json_if("evicted", (!evicted.is_empty()).then_some(evicted))
+        .json_if("over_soft_quota", issued.over_soft_quota.then_some(true))
+        .notes(issued.over_soft_quota.then_some(over))
+}
+
+/// Builds the answer for a token whose sibling, of generation `head`, is newer.
+pub fn superseded(head: Generation, position: Position) -> Answer {
+    Answer::result("SUPERSEDED")
+        .labelled("head_generation", "head", head.0)
+        .json("position", position.to_string())
+        .note("Another caller has a newer token of this login: use that one.")
+}

@@ -1,0 +1,135 @@
+//! `jeton token list` and `count`: lists and counts families. Never prints a secret, digest or
+//! payload.
+
+use clap::Args;
+use jeton_client::{Families, FamilyCount, FamilyPage, FamilyView, Read, Tenant};
+
+use crate::data::family;
+use crate::data::record::pair;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format, duration};
+
+/// Which families to select. If there are several criteria, all must match.
+#[derive(Debug, Args)]
+pub struct FilterArgs {
+    /// Only families of this subject.
+    #[arg(long, value_name = "ID")]
+    pub subject: Option<String>,
+    /// Only families of this client.
+    #[arg(long, value_name = "ID")]
+    pub client: Option<String>,
+    /// Only families on this device.
+    #[arg(long, value_name = "ID")]
+    pub device: Option<String>,
+    /// Only families that are bound to this session.
+    #[arg(long, value_name = "ID")]
+    pub session: Option<String>,
+    /// Only families that belong to this grant.
+    #[arg(long, value_name = "NAME")]
+    pub grant: Option<String>,
+    /// Only families with this attribute; may be repeated.
+    #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = pair)]
+    pub attributes: Vec<(String, String)>,
+    /// Include revoked, expired and suspended families, for the 24 hours in which answers name
+    /// their cause.
+    #[arg(long)]
+    pub dead: bool,
+}
+
+/// See [`crate::data::token::TokenCommand::List`].
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Which families.
+    #[command(flatten)]
+    pub filter: FilterArgs,
+    /// The most families to show, 1 to 1,000.
+    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub limit: u32,
+    /// The page token that the last listing with the same filter printed.
+    #[arg(long, value_name = "TOKEN")]
+    pub page: Option<String>,
+}
+
+impl FilterArgs {
+    fn families(&self) -> anyhow::Result<Families> {
+        let mut families = match (&self.subject, &self.client, &self.device, &self.session) {
+            (Some(subject), ..) => Families::of_subject(subject),
+            (None, Some(client), ..) => Families::of_client(client),
+            (None, None, Some(device), _) => Families::on_device(device),
+            (None, None, None, Some(session)) => Families::of_session(session),
+            (None, None, None, None) => match &self.grant {
+                Some(grant) => Families::of_grant(grant),
+                None => {
+                    let problem = "name a subject, client, device, session or grant";
+                    return Err(Usage::error(problem));
+                }
+            },
+        };
+        families = with!(
+            families,
+            grant = &self.grant,
+            session = &self.session,
+            client = &self.client,
+            device = &self.device
+        );
+        if self.dead {
+            families = families.include_dead();
+        }
+        let pairs = self.attributes.iter();
+        Ok(pairs.fold(families, |families, (name, value)| families.attribute(name, value)))
+    }
+}
+
+/// Prints one page. Requests more by itself if the cluster returned a short page.
+pub async fn list(
+    args: &ListArgs,
+    tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
+    timeout: std::time::Duration,
+    format: Format,
+) -> anyhow::Result<Exit> {
+    let wanted = args.limit;
+    let families = args.filter.families()?;
+    let tenant = tenant().await?;
+    let (mut listed, mut next) = (Vec::new(), args.page.clone());
+    loop {
+        let left = wanted - u32::try_from(listed.len()).unwrap_or(wanted);
+        let asked = families.clone().page_size(left);
+        let read = tenant.list_families(&asked, next.as_deref(), timeout).await?;
+        let Read { value: FamilyPage { families, next: behind }, position, .. } = read;
+        listed.extend(families.into_iter().map(answer));
+        next = behind;
+        if next.is_none() || listed.len() >= wanted as usize {
+            let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
+            let page = Answer::listing("families", headings, listed);
+            format.print(&page.next_page(next, position))?;
+            return Ok(Exit::Ok);
+        }
+    }
+}
+
+/// Formats a family, with the time after its last rotation at which it ends.
+fn answer(view: FamilyView) -> Answer {
+    let idle_ms = view.idle_expires_at.0.saturating_sub(view.rotated_at.0);
+    family::answer(view).row("idle", duration::show(idle_ms))
+}
+
+/// Prints the number of families.
+pub async fn count(
+    args: &FilterArgs,
+    tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
+    timeout: std::time::Duration,
+    format: Format,
+) -> anyhow::Result<Exit> {
+    let families = args.families()?;
+    let read = tenant().await?.count_families(&families, timeout).await?;
+    let FamilyCount { families, at_least } = read.value;
+    let least = if at_least { "at least " } else { "" };
+    let answer = Answer::default()
+        .json("families", families)
+        .row("families", format!("{least}{families}"))
+        .json("at_least", at_least)
+        .json("position", read.position.to_string());
+    format.print(&answer)?;
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,154 @@
+//! `jeton watch`: prints revocations as they happen.
+
+use std::time::Duration;
+
+use clap::Args;
+use jeton_client::{Begin, Change, FeedEntry, Notice, Suspendable};
+use jeton_server::config::{Config, LogFormat};
+
+use crate::args::{Connection, TenantFlag};
+use crate::input::connect;
+use crate::output::exit::Exit;
+use crate::output::refusal::cause;
+use crate::output::{Answer, Format, reader_gone};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton watch --tenant acme                 a line for each revocation from now on
+  jeton watch --tenant acme --snapshot      all that is in force first
+  jeton watch --tenant acme -o json         one JSON object a line
+
+If a node fails, it continues at another one, and repeats nothing. It ends when you stop it, when
+its output is closed, or after --events changes.";
+
+/// See [`crate::args::Command::Watch`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct WatchArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// The tenant.
+    #[command(flatten)]
+    pub tenant: TenantFlag,
+    /// Begin with all revocations in force, instead of the next one.
+    #[arg(long)]
+    pub snapshot: bool,
+    /// Stop after this many changes.
+    #[arg(long, value_name = "COUNT")]
+    pub events: Option<u64>,
+}
+
+/// Runs the command.
+pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
+    // The watcher never gives up, but logs why no node can be watched.
+    let mut config = Config::default();
+    config.log_filter = "jeton_client=warn".to_owned();
+    config.log_format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
+    jeton_server::logging::init(&config)?;
+    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let begin = if args.snapshot { Begin::Snapshot } else { Begin::Now };
+    let (probe_every, silence_max) = (Duration::from_millis(500), Duration::from_secs(2));
+    let mut watcher = tenant.watch(begin, probe_every, silence_max);
+    let mut left = args.events.unwrap_or(u64::MAX);
+    let mut gone = std::pin::pin!(reader_gone());
+    while left > 0 {
+        let notice = tokio::select! {
+            notice = watcher.next() => notice,
+            () = &mut gone => break,
+        };
+        let entries = match notice {
+            Notice::Snapshot { entries, .. } => entries,
+            Notice::Changed(entry) => vec![entry],
+            Notice::Fresh { .. } => continue,
+        };
+        for line in entries.iter().flat_map(lines) {
+            if left == 0 {
+                break;
+            }
+            left = if format.print_next(&line)? { left - 1 } else { 0 };
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn lines(entry: &FeedEntry) -> Vec<Answer> {
+    entry.changes.iter().map(|change| line(entry, change)).collect()
+}
+
+/// Formats a change.
+fn line(entry: &FeedEntry, change: &Change) -> Answer {
+    // The families and sessions that the revocation spares.
+    let mut except: Vec<String> = Vec::new();
+    let (event, named) = match change {
+        Change::FamilyRevoked { family, cause: by } => {
+            let named = vec![("family", family.to_string()), ("cause", cause(*by).to_owned())];
+            ("FAMILY_REVOKED", named)
+        }
+        Change::SessionEnded { session } => {
+            ("SESSION_ENDED", vec![("session", session.to_string())])
+        }
+        Change::Cutoff { subject, client, device, session, except: left_alone } => {
+            except.extend(left_alone.families.iter().map(ToString::to_string));
+            except.extend(left_alone.sessions.iter().map(ToString::to_string));
+            let named = [
+                ("subject", subject.as_ref().map(ToString::to_string)),
+                ("client", client.as_ref().map(ToString::to_string)),
+                ("device", device.as_ref().map(ToString::to_string)),
+                ("session", session.as_ref().map(ToString::to_string)),
+            ];
+            ("CUTOFF", named.into_iter().filter_map(|(name, id)| Some((name, id?))).collect())
+        }
+        Change::Reauthentication { subject } => {
+            ("REAUTHENTICATION", vec![("subject", subject.to_string())])
+        }
+        Change::AccessTokenRevoked { jti, client } => {
+            ("ACCESS_TOKEN_REVOKED", vec![("client", client.to_string()), ("jti", jti.to_string())])
+        }
+        Change::Suspended { what } => ("SUSPENDED", root(what)),
+        Change::Resumed { what } => ("RESUMED", root(what)),
+        _ => ("OTHER", Vec::new()),
+    };
+    let mut what: Vec<String> = named.iter().map(|(name, it)| format!("{name}={it}")).collect();
+    what.extend(except.iter().map(|name| format!("except={name}")));
+    let position = entry.position.to_string();
+    let answer = Answer::default()
+        .cells([position.clone(), event.to_owned(), what.join(" ")])
+        .json("position", position)
+        .json("at_unix_ms", entry.at.0)
+        .json("event", event);
+    let answer = named.into_iter().fold(answer, |answer, (name, it)| answer.json(name, it));
+    answer.json_if("except", (!except.is_empty()).then_some(except))
+}
+
+/// Returns the names of a root. The whole tenant has none.
+fn root(what: &Suspendable) -> Vec<(&'static str, String)> {
+    match what {
+        Suspendable::Subject(subject) => vec![("subject", subject.to_string())],
+        Suspendable::Client(client) => vec![("client", client.to_string())],
+        Suspendable::Family(family) => vec![("family", family.to_string())],
+        Suspendable::Tenant => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_client::{Position, SubjectId, UnixMs};
+
+    use super::*;
+
+    #[test]
+    fn a_change_is_one_line_and_its_position_a_string() {
+        let subject = SubjectId::new("alice").ok();
+        let except = jeton_client::Except::default();
+        let cut = Change::Cutoff { subject, client: None, device: None, session: None, except };
+        let (position, at) = (Position(1 << 60), UnixMs(5));
+        let entry = FeedEntry { position, at, until: UnixMs(9), changes: vec![cut] };
+        let line = lines(&entry).remove(0);
+        let json = serde_json::to_value(&line).unwrap();
+        assert_eq!(json["position"], "1152921504606846976");
+        assert_eq!((&json["event"], &json["subject"]), (&"CUTOFF".into(), &"alice".into()));
+        assert!(json.get("client").is_none());
+        assert_eq!(line.render(), "1152921504606846976  CUTOFF  subject=alice\n");
+    }
+}

@@ -1,0 +1,326 @@
+//! `jeton why`: explains why a user was logged out, from what the cluster still knows, and from the
+//! nodes' history of logins: when and from where they were used.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use jeton_client::admin::{LoginHistory, WhoseLogins};
+use jeton_client::{
+    Consistency, Error, Families, FamilyId, FamilyView, LoginEvent, LoginEventKind, Refusal, Reuse,
+    RevocationCause, RevokedBy, Tenant,
+};
+
+use crate::args::{Connection, TenantFlag};
+use crate::data::family::family_id;
+use crate::data::token::opaque::TokenArgument;
+use crate::input::connect;
+use crate::output::exit::Exit;
+use crate::output::refusal::{self, refused};
+use crate::output::{Answer, Format, duration, time};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton why jrt_…                    why is this refresh token refused?
+  jeton why --subject alice          what happened to the logins of this user?
+  jeton why --session 08a5019c-17e1
+
+Nodes keep the history of logins for login_history_days.";
+
+/// See [`crate::args::Command::Why`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct WhyArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// The tenant.
+    #[command(flatten)]
+    pub tenant: TenantFlag,
+    /// Whose login.
+    #[command(flatten)]
+    pub whose: Whose,
+}
+
+/// The login to explain.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct Whose {
+    /// Any token of the login, the newest or an old one, or `-` to read it from standard input.
+    #[arg(value_name = "TOKEN")]
+    pub token: Option<String>,
+    /// The family of its tokens: 32 hexadecimal digits.
+    #[arg(long, value_name = "FAMILY", value_parser = family_id)]
+    pub family: Option<FamilyId>,
+    /// All logins of this user.
+    #[arg(long, value_name = "ID")]
+    pub subject: Option<String>,
+    /// All logins of this session.
+    #[arg(long, value_name = "SID")]
+    pub session: Option<String>,
+}
+
+/// Runs the command.
+pub async fn run(args: WhyArgs, format: Format) -> anyhow::Result<Exit> {
+    let timeout = args.connection.timeout;
+    let client = connect::client(&args.connection).await?;
+    let tenant = client.tenant(&args.tenant.tenant)?;
+    let (known, whose) = known(&tenant, args.whose, timeout).await?;
+    let history = client.admin().login_history(tenant.id().as_str(), &whose, timeout).await;
+    // Older releases have none, and a caller may lack the permission.
+    let trouble = history.as_ref().err().map(|error| format!("There is no history: {error}."));
+    let history = history.unwrap_or_default();
+    let logins = match known {
+        Err(error) if history.events.is_empty() => return Err(error.into()),
+        known => known.unwrap_or_default(),
+    };
+    format.print(&explained(logins, &history, trouble))?;
+    Ok(Exit::Ok)
+}
+
+/// The logins that the cluster lists, and whose history to ask for. It lists them until 24 hours
+/// after their end.
+async fn known(
+    tenant: &Tenant,
+    whose: Whose,
+    timeout: Duration,
+) -> anyhow::Result<(Result<Vec<FamilyView>, Error>, WhoseLogins)> {
+    if let Some(token) = whose.token {
+        let token = TokenArgument::read(&token)?;
+        let known = token.family(tenant, timeout).await;
+        let family = match (&known, &token) {
+            (Ok(login), _) => login.family,
+            (Err(_), TokenArgument::Native(token)) => token.family(),
+            // Only the cluster can find the login of such a token.
+            (Err(_), TokenArgument::Opaque(_)) => FamilyId([0; 16]),
+        };
+        return Ok((known.map(|login| vec![login]), WhoseLogins::Family(family)));
+    }
+    if let Some(family) = whose.family {
+        let known = tenant.get_family(family, Consistency::Linearizable, timeout).await;
+        return Ok((known.map(|login| vec![login.value]), WhoseLogins::Family(family)));
+    }
+    let (families, whose) = match (whose.subject, whose.session) {
+        (Some(subject), _) => (Families::of_subject(&subject), WhoseLogins::Subject(subject)),
+        (None, session) => {
+            let session = session.unwrap_or_default();
+            (Families::of_session(&session), WhoseLogins::Session(session))
+        }
+    };
+    Ok((Ok(all(tenant, families, timeout).await?), whose))
+}
+
+/// Joins what the cluster knows of logins with their history.
+fn explained(
+    mut logins: Vec<FamilyView>,
+    history: &LoginHistory,
+    trouble: Option<String>,
+) -> Answer {
+    for login in &history.logins {
+        if logins.iter().all(|known| known.family != login.family) {
+            logins.push(login.clone());
+        }
+    }
+    logins.sort_by_key(|login| login.created);
+    let mut events = BTreeMap::<_, Vec<_>>::new();
+    for event in &history.events {
+        events.entry(event.family).or_default().push(event);
+    }
+    let mut explained = Vec::new();
+    for login in &logins {
+        let events = events.remove(&login.family).unwrap_or_default();
+        let dead = login.dead.clone().map(|dead| refused(dead).for_programs());
+        let facts = Answer::default()
+            .json("family", login.family.to_string())
+            .json("client", login.client.to_string())
+            .json("active", login.dead.is_none())
+            .part("dead", dead);
+        explained.push((facts, story(login, &events), events));
+    }
+    // Only the history knows these any more.
+    for (family, events) in events {
+        let facts = Answer::default()
+            .json("family", family.to_string())
+            .json("client", events[0].client.to_string())
+            .json("active", false);
+        explained.push((facts, forgotten(&events), events));
+    }
+    let begun = logins.iter().map(|login| login.created_at).min();
+    let is_partial = begun.is_some_and(|at| !history.members.iter().any(|it| it.knows_all(at)));
+    let partial =
+        "No node has the whole history of this, so events may be missing here.".to_owned();
+    let missing = trouble.or(is_partial.then_some(partial));
+    let nobody = explained.is_empty().then_some("The nodes know of no such login.");
+    let mut answer = Answer::default();
+    for (_, story, events) in &explained {
+        answer = answer.note(story).notes(events.iter().filter_map(|event| line(event)));
+    }
+    let logins = explained.into_iter().map(|(facts, story, events)| {
+        facts.json("why", story).parts("history", events.into_iter().map(for_programs))
+    });
+    let members = history.members.iter().map(|member| {
+        Answer::default()
+            .json("node_id", member.node_id)
+            .json("since_unix_ms", member.since.map(|since| since.0))
+            .json("lost", member.lost)
+    });
+    answer.notes(nobody).notes(missing).parts("logins", logins).parts("members", members)
+}
+
+async fn all(
+    tenant: &Tenant,
+    families: Families,
+    timeout: Duration,
+) -> anyhow::Result<Vec<FamilyView>> {
+    let (families, mut found, mut next) = (families.include_dead(), Vec::new(), None);
+    loop {
+        let page = tenant.list_families(&families, next.as_deref(), timeout).await?.value;
+        found.extend(page.families);
+        next = page.next;
+        if next.is_none() {
+            return Ok(found);
+        }
+    }
+}
+
+/// The end of a login, or its state, in words.
+fn story(login: &FamilyView, events: &[&LoginEvent]) -> String {
+    let device = login.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
+    let whose = format!("The login of {} at {}{device}", login.subject, login.client);
+    match &login.dead {
+        None => format!(
+            "{whose} is active. It was last refreshed at {}, and ends at {} if it isn't refreshed \
+             before.",
+            time::written(login.rotated_at.0),
+            time::written(login.idle_expires_at.0.min(login.expires_at.0)),
+        ),
+        Some(Refusal::Revoked(by) | Refusal::Suspended(by)) => {
+            let given = by.reason.as_ref().map(|it| format!(" Reason: {it}.")).unwrap_or_default();
+            let (why, advice) = cause(by, events);
+            let at = time::written(by.at.0);
+            format!("{whose} ended at {at}, because {why}.{given}{advice}")
+        }
+        Some(Refusal::Expired { .. }) => {
+            let (last, idle) = (login.rotated_at.0, login.idle_expires_at.0);
+            let whole = login.expires_at.0 <= idle;
+            let why = if whole { "its lifetime was over" } else { "nothing refreshed it in time" };
+            let at = time::written(login.expires_at.0.min(idle));
+            let last = time::written(last);
+            format!("{whose} ended at {at}, because {why}. It was last refreshed at {last}.")
+        }
+        Some(other) => format!("{whose} is not active: {}.", jeton_wire::refusal::message(other)),
+    }
+}
+
+/// The end of a login that only the history knows.
+fn forgotten(events: &[&LoginEvent]) -> String {
+    let whose = format!("A login at {} has ended", events[0].client);
+    let end = events.iter().rev().find_map(|event| match &event.kind {
+        LoginEventKind::Revoked(by) => {
+            Some(format!(" at {}, because {}", time::written(by.at.0), cause(by, events).0))
+        }
+        LoginEventKind::SignedIn(until) => {
+            Some(format!(" at {} at the latest", time::written(until.0)))
+        }
+        _ => None,
+    });
+    format!("{whose}{}.", end.unwrap_or_default())
+}
+
+/// An event in words, for people. Revocations are in the story already.
+fn line(event: &LoginEvent) -> Option<String> {
+    let what = match &event.kind {
+        LoginEventKind::SignedIn(_) => format!("signed in{}", place(event)),
+        LoginEventKind::Refreshed(pause) => {
+            format!("refreshed after {}{}", duration::about(pause.0), place(event))
+        }
+        LoginEventKind::Reused(reuse) => {
+            format!("a spent refresh token was presented again{}", presented(event, reuse))
+        }
+        LoginEventKind::Revoked(_) => return None,
+    };
+    Some(format!("  {}  {what}", time::written(event.at.0)))
+}
+
+fn place(event: &LoginEvent) -> String {
+    let ip = event.ip.as_ref().map(|ip| format!(" from {ip}")).unwrap_or_default();
+    let device = event.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
+    format!("{ip}{device}")
+}
+
+/// By whom a spent token was presented, and when.
+fn presented(event: &LoginEvent, reuse: &Reuse) -> String {
+    let after = reuse.age.map(|age| format!(", {} after it was exchanged", duration::about(age.0)));
+    format!("{} (client {}{})", place(event), event.client, after.unwrap_or_default())
+}
+
+/// The cause of a revocation in words, and what to do about it.
+fn cause(by: &RevokedBy, events: &[&LoginEvent]) -> (String, String) {
+    if by.cause == RevocationCause::Reuse {
+        let presented = events.iter().find_map(|event| match &event.kind {
+            LoginEventKind::Reused(reuse) if event.position == by.position => {
+                Some(presented(event, reuse))
+            }
+            _ => None,
+        });
+        let presented = presented.unwrap_or_default();
+        let why = format!(
+            "a spent refresh token was presented again{presented}, so that it may have been stolen"
+        );
+        let advice = " If it was a false alarm, for example an app that was ended during a \
+                      refresh, give its logins more grace: jeton token create --help";
+        return (why, advice.to_owned());
+    }
+    let shown = || format!(" See, with the same --tenant: jeton revocation show {}", by.position);
+    let (why, advice) = match by.cause {
+        _ if by.position.0 == 0 => ("what it belongs to has expired", String::new()),
+        RevocationCause::Family => {
+            ("this login, or the one that it was exchanged from, was revoked", String::new())
+        }
+        RevocationCause::Token => {
+            ("its token was revoked, as apps do when their user logs out", String::new())
+        }
+        RevocationCause::Cutoff | RevocationCause::Predicate => {
+            ("everything that matched some criteria was revoked", shown())
+        }
+        RevocationCause::Reauthentication => ("the user had to log in again", String::new()),
+        RevocationCause::CodeReplay => (
+            "the authorization code that it began with was presented again, so that it may have \
+             been stolen",
+            String::new(),
+        ),
+        RevocationCause::Evicted => {
+            ("a newer login took its place, since their number is limited", String::new())
+        }
+        RevocationCause::Session => ("its session ended", String::new()),
+        RevocationCause::Suspension => (
+            "it, or something that it belongs to, is suspended",
+            " jeton resume ends the suspension.".to_owned(),
+        ),
+        _ => ("it was revoked", String::new()),
+    };
+    (why.to_owned(), advice)
+}
+
+fn for_programs(event: &LoginEvent) -> Answer {
+    let answer = Answer::default()
+        .json("at_unix_ms", event.at.0)
+        .json("client", event.client.as_str())
+        .json_if("device", event.device.as_ref().map(|device| device.as_str()))
+        .json_if("ip", event.ip.as_deref());
+    match &event.kind {
+        LoginEventKind::SignedIn(until) => {
+            answer.json("event", "signed_in").json("until_unix_ms", until.0)
+        }
+        LoginEventKind::Refreshed(pause) => {
+            answer.json("event", "refreshed").json("after_ms", pause.0)
+        }
+        LoginEventKind::Reused(reuse) => answer
+            .json("event", "reused")
+            .json("revoked", reuse.revoked)
+            .json_if("age_ms", reuse.age.map(|age| age.0)),
+        LoginEventKind::Revoked(by) => {
+            answer.json("event", "revoked").json("cause", refused::cause(by.cause))
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Creates a client from the command line's flags.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use jeton_client::{ApiKey, Client, Config, Tenant, Tls};
+
+use crate::args::{Connection, TenantFlag};
+use crate::output::exit::Usage;
+
+/// The variable with an API key. An argument would be visible in the list of processes.
+pub const API_KEY: &str = "JETON_API_KEY";
+
+/// Connects to any of the endpoints.
+pub async fn client(connection: &Connection) -> anyhow::Result<Client> {
+    Ok(Client::connect(config(connection)?).await?)
+}
+
+/// Connects, and returns the operations of the tenant.
+pub async fn tenant(connection: &Connection, flag: &TenantFlag) -> anyhow::Result<Tenant> {
+    Ok(client(connection).await?.tenant(&flag.tenant)?)
+}
+
+/// Returns the configuration of a client with these flags.
+pub fn config(connection: &Connection) -> anyhow::Result<Config> {
+    let endpoints = connection.endpoints.iter().map(|endpoint| endpoint.trim());
+    let mut config = Config::new(endpoints).connect_timeout(connection.timeout);
+    let Connection { tls, tls_ca, tls_cert, tls_key, tls_name, api_key_file, .. } = connection;
+    if *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some() {
+        let mut how = with!(Tls::new(), authorities = tls_ca, server_name = tls_name);
+        if let (Some(certificate), Some(key)) = (tls_cert, tls_key) {
+            how = how.certificate(certificate, key);
+        }
+        config = config.tls(how);
+    }
+    if let Some(file) = api_key_file {
+        if file == Path::new("-") {
+            let mut text = String::new();
+            std::io::stdin().lock().read_to_string(&mut text)?;
+            return Ok(config.api_key(key("standard input", &text)?));
+        }
+        return Ok(config.api_key_file(file));
+    }
+    match std::env::var(API_KEY) {
+        Ok(text) if !text.is_empty() => Ok(config.api_key(key(API_KEY, &text)?)),
+        _ => Ok(config),
+    }
+}
+
+fn key(place: &str, text: &str) -> anyhow::Result<ApiKey> {
+    ApiKey::new(text).map_err(|error| Usage::error(format!("{place}: {error}")))
+}

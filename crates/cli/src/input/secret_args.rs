@@ -1,0 +1,148 @@
+//! Reads secrets and keys from the command line, or with `-` from standard input. Removes what
+//! copying or saving has left around them.
+
+use std::io::Read as _;
+
+use jeton_client::{KeyDigest, digest};
+
+use crate::output::exit::Usage;
+
+/// More bytes than any token or key has.
+const BYTES_MAX: u64 = 64 * 1024;
+
+/// Returns an argument, or with `-` the text on standard input.
+pub fn text(argument: &str) -> anyhow::Result<String> {
+    if argument != "-" {
+        return Ok(argument.to_owned());
+    }
+    let mut bytes = Vec::new();
+    std::io::stdin().take(BYTES_MAX).read_to_end(&mut bytes)?;
+    if bytes.is_empty() {
+        return Err(Usage::error("`-` means standard input, which is empty"));
+    }
+    let text = jeton_server::text::decode(&bytes);
+    let text = text.map_err(|error| Usage::error(format!("standard input: {error}")))?;
+    Ok(text.into_owned())
+}
+
+/// Returns the text of a file, or with `-` of standard input, in any usual encoding.
+pub fn file(name: &str) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    let unread = |error| Usage::error(format!("{name} can't be read: {error}"));
+    if name == "-" {
+        std::io::stdin().read_to_end(&mut bytes)?;
+    } else {
+        let _wait = jeton_server::waiting::Wait::for_file(name.as_ref());
+        let opened = std::fs::OpenOptions::new().read(true).open(name);
+        opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(unread)?;
+    }
+    let text = jeton_server::text::decode(&bytes);
+    let text = text.map_err(|error| Usage::error(format!("{name}: {error}")))?;
+    Ok(text.into_owned())
+}
+
+/// Returns a token without what was copied along with it: line ends, quotes, a byte-order mark, the
+/// `Bearer` of a header.
+pub fn bare_token(text: &str) -> &str {
+    let mut bare = text;
+    loop {
+        let mut next = bare.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        for (open, close) in [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('„', '“')]
+        {
+            let inner = next.strip_prefix(open).and_then(|next| next.strip_suffix(close));
+            next = inner.unwrap_or(next);
+        }
+        if let Some((scheme, rest)) = next.split_at_checked("bearer ".len())
+            && scheme.eq_ignore_ascii_case("bearer ")
+        {
+            next = rest;
+        }
+        if next == bare {
+            return bare;
+        }
+        bare = next;
+    }
+}
+
+/// A key from the command line: a text, `hex:` and a digest, or `-` for standard input.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KeyArg {
+    /// The key's digest. Only the digest leaves this process.
+    Digest(KeyDigest),
+    /// The key must still be read from standard input.
+    Piped,
+}
+
+impl KeyArg {
+    /// Parses a key.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        if text == "-" {
+            return Ok(Self::Piped);
+        }
+        // The line end after the key is not a part of it.
+        let text = text.trim_end_matches(['\r', '\n']);
+        if text.is_empty() {
+            return Err("a key has at least one character".to_owned());
+        }
+        let Some(hex) = text.strip_prefix("hex:") else { return Ok(Self::Digest(digest(text))) };
+        let wrong = || "`hex:` is followed by 32 hexadecimal digits".to_owned();
+        if hex.len() != 32 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(wrong());
+        }
+        let number = u128::from_str_radix(hex, 16).map_err(|_| wrong())?;
+        Ok(Self::Digest(KeyDigest(number.to_be_bytes())))
+    }
+
+    /// Returns the key's digest.
+    pub fn digest(&self) -> anyhow::Result<KeyDigest> {
+        let read = match self {
+            Self::Digest(digest) => return Ok(*digest),
+            Self::Piped => Self::parse(&text("-")?),
+        };
+        match read {
+            Ok(Self::Digest(digest)) => Ok(digest),
+            Ok(Self::Piped) => Err(Usage::error("the key on standard input is `-`")),
+            Err(wrong) => Err(Usage::error(format!("the key on standard input: {wrong}"))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_found_in_what_was_copied_with_it() {
+        let token = "tGzv3JOkF0XG5Qx2TlKWIA";
+        for copied in [
+            token.to_owned(),
+            format!("{token}\r\n"),
+            format!("  \"{token}\"\n"),
+            format!("'{token}'"),
+            format!("“{token}”"),
+            format!("Bearer {token}"),
+            format!("\"bearer  {token}\""),
+            format!("BEARER '{token}' "),
+            format!("\u{feff}{token}"),
+        ] {
+            assert_eq!(bare_token(&copied), token, "{copied:?}");
+        }
+        for other in ["", "\"", "bearer", "é\"x", "a b"] {
+            assert_eq!(bare_token(other), other);
+        }
+    }
+
+    #[test]
+    fn a_key_is_its_digest_or_text() {
+        let KeyArg::Digest(text) = KeyArg::parse("SplxlOBeZQ").unwrap() else { panic!("a dash") };
+        assert_eq!(text, digest("SplxlOBeZQ"));
+        let hex: String = text.0.iter().map(|byte| format!("{byte:02x}")).collect();
+        for same in [format!("hex:{hex}"), "SplxlOBeZQ\r\n".to_owned()] {
+            assert_eq!(KeyArg::parse(&same).unwrap(), KeyArg::Digest(text), "{same:?}");
+        }
+        assert_eq!(KeyArg::parse("-").unwrap(), KeyArg::Piped);
+        for wrong in ["hex:12", "", "\n"] {
+            assert!(KeyArg::parse(wrong).is_err(), "{wrong:?}");
+        }
+    }
+}

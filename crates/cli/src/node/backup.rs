@@ -1,0 +1,334 @@
+//! `jeton backup`: creates and verifies backups, and restores a new cluster, or a tenant's records,
+//! from one.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Subcommand;
+use jeton_core::ids::{DurationMs, TenantId};
+use jeton_server::offline::{
+    self, Incoming, OfflineError, OperatorKeys, Outgoing, Passphrase, Restore, TenantRecords,
+    Verified,
+};
+use jeton_server::waiting::Wait;
+use serde_json::Value;
+
+use crate::args::{Connection, OfCluster, default_endpoint, default_peer, host_port};
+use crate::input::connect;
+use crate::node::data_owner::DataOwner;
+use crate::node::disk_keys::DiskKeys;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format, duration, progress, say};
+
+mod passphrase;
+mod source;
+mod tenant;
+
+use passphrase::Under;
+use source::{STANDARD, Source};
+
+/// The text that an operator must write to skip the revocation of a tenant.
+const WORDS: &str = "I accept that what was revoked or used after this backup may come alive";
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton backup create --to monday.backup
+  jeton backup create --to monday.backup --passphrase-file /etc/jeton/backup.passphrase
+  jeton backup create --to - | ssh backups 'cat > monday.backup'
+  jeton backup verify monday.backup --passphrase-file /etc/jeton/backup.passphrase
+  jeton backup restore monday.backup --data-dir /var/lib/jeton \\
+    --peer-address 10.0.0.1:7402 --client-address 10.0.0.1:7401
+  jeton backup restore-tenant monday.backup acme    deleted records, into the running cluster
+
+A backup holds the tenants' keys, subjects, attributes and payloads: keep it secret. With
+--passphrase-file, this command encrypts it before it writes anything. The passphrase stays on this
+machine: without it, the backup is lost. Without a passphrase, a node that has encryption_keys
+encrypts the backup with the first of them: give that to verify and restore (--encryption-keys).
+
+A restore makes the first node of a new cluster. It revokes all families and sessions, and deletes
+records of one-time kinds, since what happened after the backup is unknown. To keep those of a
+tenant, accept the risk in exactly these words:
+  --keep acme=\"I accept that what was revoked or used after this backup may come alive\"";
+
+/// How long a node may take to create a backup.
+const BEGIN: Duration = Duration::from_secs(30 * 60);
+/// Number of bytes between two progress messages.
+const PROGRESS_BYTES: u64 = 64 << 20;
+
+/// Works with backups.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum BackupCommand {
+    /// Create a backup of everything acknowledged so far, and write it into a file.
+    Create {
+        /// The file, which must not exist yet. - is standard output; the report then goes to
+        /// standard error.
+        #[arg(long, value_name = "FILE")]
+        to: PathBuf,
+        /// The passphrase to encrypt the backup with, if any.
+        #[command(flatten)]
+        under: Under,
+        /// The node's keys, to check a backup that it has encrypted.
+        #[command(flatten)]
+        keys: DiskKeys,
+    },
+    /// Read a whole backup, and print what is in it. Needs no cluster.
+    Verify {
+        /// The backup; - is standard input.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        /// The passphrase, if the backup is encrypted.
+        #[command(flatten)]
+        under: Under,
+        /// The node's keys, if it has encrypted the backup.
+        #[command(flatten)]
+        keys: DiskKeys,
+    },
+    /// Create the data directory of the first node of a new cluster. Needs no cluster.
+    Restore {
+        /// The backup; - is standard input.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        /// The passphrase, if the backup is encrypted.
+        #[command(flatten)]
+        under: Under,
+        /// The keys of the new directory, which may also open the backup.
+        #[command(flatten)]
+        keys: DiskKeys,
+        /// The directory to create: missing or empty.
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+        /// The address under which other nodes will reach this one.
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+        #[arg(default_value_t = default_peer())]
+        peer_address: String,
+        /// The address under which clients will reach it.
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+        #[arg(default_value_t = default_endpoint())]
+        client_address: String,
+        /// Don't revoke the families and sessions of this tenant; may be repeated. The examples
+        /// contain the required text.
+        #[arg(long, value_name = "TENANT=WORDS")]
+        keep: Vec<String>,
+        /// The longest lifetime of proofs (DPoP, client assertions). Proofs that may have been used
+        /// before the restore are rejected as replays.
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "1d")]
+        proofs_live: Duration,
+    },
+    /// Return a tenant's deleted records to the running cluster that made the backup. Only records
+    /// without an end, roots or a family return, such as clients. Everything else stays: nothing
+    /// that was revoked or consumed is valid again.
+    RestoreTenant {
+        /// The backup; - is standard input.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        /// The tenant.
+        #[arg(value_name = "TENANT")]
+        tenant: String,
+        /// Also replace records that were changed since the backup.
+        #[arg(long)]
+        replace: bool,
+        /// The passphrase, if the backup is encrypted.
+        #[command(flatten)]
+        under: Under,
+        /// The node's keys, if it has encrypted the backup.
+        #[command(flatten)]
+        keys: DiskKeys,
+    },
+}
+
+/// Runs the command.
+pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Result<Exit> {
+    let answer = match args.command {
+        BackupCommand::Create { to, under, keys } => {
+            match create(&args.connection, &to, &under, &keys.read()?).await {
+                // Standard output contains the backup itself.
+                Ok(created) if to == Path::new(STANDARD) => {
+                    say(format.text(&created)?.trim_end());
+                    return Ok(Exit::Ok);
+                }
+                Ok(created) => created,
+                // The reader of standard output has gone: nobody needs a message, and there is no
+                // backup.
+                Err(error) if nobody_reads(&error) => return Ok(Exit::Failed),
+                Err(error) => return Err(error),
+            }
+        }
+        BackupCommand::Verify { file, under, keys } => {
+            let source = Source::open(&file, &under)?;
+            let verified =
+                under.read()?.open(&keys.read()?, |it| offline::verify(source.path(), it))?;
+            answer("WHOLE", &verified)
+        }
+        BackupCommand::Restore {
+            file,
+            under,
+            keys,
+            data_dir,
+            peer_address,
+            client_address,
+            keep,
+            proofs_live,
+        } => {
+            let live = duration::millis(proofs_live);
+            let owner = DataOwner::of(&data_dir);
+            let restore = Restore {
+                data_dir,
+                peer_addr: peer_address,
+                client_addr: client_address,
+                keep: kept(&keep)?,
+                proofs_live: DurationMs(live),
+                encryption_keys: keys.read()?,
+            };
+            let source = Source::open(&file, &under)?;
+            let passphrase = under.read()?;
+            progress(&format!("reading all of {}", file.display()));
+            let restored = passphrase.open(&restore.encryption_keys, |it| {
+                offline::restore(source.path(), it, &restore)
+            })?;
+            owner.give(&restore.data_dir)?;
+            answer("RESTORED", &restored.backup)
+                .fact("new_cluster", restored.cluster.to_string())
+                .json("new_node_id", restored.node)
+                .json("restored_at_position", restored.position.to_string())
+                .note("Start this node, then add others with jeton cluster add ADDRESS --voter.")
+        }
+        BackupCommand::RestoreTenant { file, tenant, replace, under, keys } => {
+            let tenant = connect::client(&args.connection).await?.tenant(&tenant)?;
+            let source = Source::open(&file, &under)?;
+            let open =
+                |it: Option<&Passphrase>| TenantRecords::open(source.path(), it, tenant.id());
+            let records = under.read()?.open(&keys.read()?, open)?;
+            tenant::restore(records, &tenant, replace, args.connection.timeout).await?
+        }
+    };
+    format.print(&answer)?;
+    Ok(Exit::Ok)
+}
+
+fn nobody_reads(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<OfflineError>().is_some_and(OfflineError::is_closed_pipe)
+}
+
+/// The destination of a backup that is being received.
+enum Target {
+    File(Incoming),
+    /// The backup's length is known from its first part on.
+    NotBegun(Option<Passphrase>),
+    Pipe(Outgoing),
+}
+
+impl Target {
+    /// Writes bytes of a backup with `total` bytes. Returns how many were written so far.
+    fn write(&mut self, bytes: &[u8], total: u64) -> Result<u64, OfflineError> {
+        if let Self::NotBegun(passphrase) = self {
+            let out = Box::new(std::io::stdout());
+            *self = Self::Pipe(Outgoing::begin(out, STANDARD, total, passphrase.as_ref())?);
+        }
+        match self {
+            Self::File(incoming) => incoming.write(bytes).map(|()| incoming.bytes()),
+            Self::Pipe(outgoing) => outgoing.write(bytes).map(|()| outgoing.bytes()),
+            Self::NotBegun(_) => Ok(0),
+        }
+    }
+}
+
+async fn create(
+    connection: &Connection,
+    to: &Path,
+    under: &Under,
+    keys: &OperatorKeys,
+) -> anyhow::Result<Answer> {
+    let passphrase = under.read()?.typed();
+    // Encrypted here, or by the node.
+    let is_encrypted_here = passphrase.is_some();
+    let mut target = match to == Path::new(STANDARD) {
+        true => Target::NotBegun(passphrase),
+        false => {
+            let _wait = Wait::for_file(to);
+            Target::File(Incoming::create(to, passphrase)?)
+        }
+    };
+    let admin = connect::client(connection).await?.admin();
+    progress("a node makes the backup");
+    let silence = connection.timeout.max(Duration::from_secs(30));
+    let mut stream = match is_encrypted_here {
+        true => admin.backup(BEGIN, silence).await?,
+        false => admin.encrypted_backup(BEGIN, silence).await?,
+    };
+    let mut printed = 0;
+    while let Some(bytes) = stream.next().await? {
+        let _wait = Wait::for_file(to);
+        let written = target.write(&bytes, stream.total())?;
+        if written - printed >= PROGRESS_BYTES {
+            printed = written;
+            progress(&format!("{printed} of {} bytes", stream.total()));
+        }
+    }
+    let verified = match target {
+        Target::File(incoming) => {
+            progress(&format!("{} bytes are here: reading them again", incoming.bytes()));
+            incoming.finish(keys)?
+        }
+        Target::Pipe(outgoing) => outgoing.finish()?,
+        Target::NotBegun(_) => anyhow::bail!("the node sent an empty backup: repeat the command"),
+    };
+    Ok(match verified {
+        Some(verified) => answer("CREATED", &verified),
+        None => Answer::result("CREATED")
+            .fact("bytes", stream.total())
+            .json("encrypted", true)
+            .row("encrypted", "yes, with the first of the node's encryption_keys")
+            .note("Not checked yet, for lack of that key: jeton backup verify --encryption-keys."),
+    })
+}
+
+fn kept(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
+    let one = |text: &String| {
+        let Some((tenant, words)) = text.split_once('=') else {
+            return Err(Usage::error(format!("--keep {text}: write TENANT=\"{WORDS}\"")));
+        };
+        if words != WORDS {
+            let message = format!("--keep {tenant}: the words must be exactly \"{WORDS}\"");
+            return Err(Usage::error(message));
+        }
+        TenantId::new(tenant).map_err(|error| Usage::error(format!("--keep {tenant}: {error}")))
+    };
+    keep.iter().map(one).collect()
+}
+
+/// Formats the result, and what is in the backup.
+fn answer(result: &'static str, verified: &Verified) -> Answer {
+    let Verified { header, survey, bytes, encrypted } = verified;
+    let tenants: Vec<String> = survey.tenants.iter().map(ToString::to_string).collect();
+    let kinds = || survey.kinds.iter().map(|(kind, rows)| (*kind, *rows));
+    Answer::result(result)
+        .labelled("cluster", "of cluster", header.cluster.to_string())
+        .labelled("position", "at position", header.meta.position.to_string())
+        .json("clock_unix_ms", header.meta.clock.0)
+        .moment("made_at_unix_ms", "made at", header.made_at.0)
+        .fact("bytes", *bytes)
+        .json("encrypted", *encrypted)
+        .row("encrypted", if *encrypted { "yes" } else { "no" })
+        .fact("rows", survey.rows)
+        .fact("digest", format!("{:032x}", survey.digest))
+        .fact("tenants", tenants)
+        .json("kinds", kinds().collect::<Value>())
+        .rows(kinds().map(|(kind, rows)| (format!("rows of {kind}"), rows.to_string())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cut_is_waived_in_the_very_words_only() {
+        let kept_of = |words: &str| kept(&[format!("acme={words}")]);
+        assert_eq!(kept_of(WORDS).unwrap().len(), 1);
+        assert!(kept_of("yes").unwrap_err().to_string().contains(WORDS));
+        assert!(kept_of(&WORDS.to_lowercase()).is_err());
+        assert!(kept(&["acme".to_owned()]).is_err());
+        assert!(EXAMPLES.contains(WORDS), "the examples show them");
+    }
+}

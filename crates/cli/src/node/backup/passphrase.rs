@@ -1,0 +1,42 @@
+//! Reads the passphrase of a backup from a file, in any form that editors save.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use jeton_server::passphrase::{FILE_BYTES_MAX, TypedPassphrase};
+use jeton_server::waiting::Wait;
+
+use super::source::STANDARD;
+use crate::output::exit::Usage;
+
+/// The option with the backup's passphrase.
+#[derive(Debug, Args)]
+pub struct Under {
+    /// The file with the passphrase that encrypts the backup, without the line end; - reads it from
+    /// standard input.
+    #[arg(long, value_name = "FILE")]
+    pub passphrase_file: Option<PathBuf>,
+}
+
+impl Under {
+    /// Reads the passphrase.
+    pub fn read(&self) -> anyhow::Result<TypedPassphrase> {
+        let Some(path) = &self.passphrase_file else {
+            return Ok(TypedPassphrase::default());
+        };
+        let what = format!("--passphrase-file {}", path.display());
+        let _wait = Wait::for_file(path);
+        let mut bytes = Vec::with_capacity(FILE_BYTES_MAX);
+        let mut read =
+            |from: &mut dyn std::io::Read| from.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes);
+        if path == Path::new(STANDARD) {
+            read(&mut std::io::stdin())?;
+        } else {
+            let opened = std::fs::OpenOptions::new().read(true).open(path);
+            let mut file = opened.map_err(|error| Usage::error(format!("{what}: {error}")))?;
+            read(&mut file)?;
+        }
+        TypedPassphrase::parse(&bytes).map_err(|wrong| Usage::error(format!("{what}: {wrong}")))
+    }
+}

@@ -1,0 +1,57 @@
+//! The file of a backup that is being read. It is read more than once, so data from a pipe is kept
+//! in a temporary file without a name.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+
+use super::passphrase::Under;
+use crate::output::exit::Usage;
+
+/// The name that stands for standard input and output.
+pub const STANDARD: &str = "-";
+
+/// The backup. See the module's description.
+pub struct Source {
+    path: PathBuf,
+    /// Data from a pipe. It is deleted when this is dropped.
+    _kept: Option<File>,
+}
+
+impl Source {
+    /// Opens the backup.
+    pub fn open(path: &Path, under: &Under) -> anyhow::Result<Self> {
+        let standard = path == Path::new(STANDARD);
+        if standard && under.passphrase_file.as_deref() == Some(path) {
+            return Err(Usage::error(
+                "backup and passphrase can't both come from standard input: name a file for one",
+            ));
+        }
+        let is_pipe = || path.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir());
+        if !standard && !is_pipe() {
+            return Ok(Self { path: path.to_owned(), _kept: None });
+        }
+        let mut kept = tempfile::tempfile().context("can't store the data from standard input")?;
+        let copied = match standard {
+            true => io::copy(&mut io::stdin(), &mut kept),
+            false => {
+                let opened = std::fs::OpenOptions::new().read(true).open(path);
+                opened.and_then(|mut pipe| io::copy(&mut pipe, &mut kept))
+            }
+        };
+        let within = std::env::temp_dir();
+        copied.with_context(|| {
+            format!("can't copy {} to {} (TMPDIR)", path.display(), within.display())
+        })?;
+        let path = PathBuf::from(format!("/dev/fd/{}", kept.as_raw_fd()));
+        Ok(Self { path, _kept: Some(kept) })
+    }
+
+    /// Returns the path under which the backup can be opened.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}

@@ -1,0 +1,149 @@
+//! `jeton config`: checks and explains the configuration of a node before it starts.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use jeton_server::config::{ConfigError, Explained, Source};
+
+use crate::input::environment;
+use crate::node::server::ServerArgs;
+use crate::output::errors::words;
+use crate::output::exit::Exit;
+use crate::output::{self, Answer, Format, Json};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton config check /etc/jeton.toml            before you start a node with it
+  jeton config explain /etc/jeton.toml          each setting, and where it was set
+  jeton config explain --data-dir /srv/jeton    with the flags that the node would get
+  jeton config default > jeton.toml
+
+check and explain read what a server would: the file, JETON_… in this environment, and flags.
+They open no other file. Exit code 0 if a server would start with it, 78 if not.";
+
+/// See [`crate::args::Command::Config`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct ConfigArgs {
+    /// The subcommand.
+    #[command(subcommand)]
+    pub command: ConfigCommand,
+}
+
+/// Works with configurations.
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Print the documented configuration file with all defaults.
+    Default,
+    /// Check the configuration that a server would have here, and print its errors.
+    Check(Box<WhichArgs>),
+    /// Show every setting that a server would have here, and where it comes from.
+    Explain(Box<WhichArgs>),
+}
+
+/// The options that a server would be started with.
+#[derive(Debug, Args)]
+pub struct WhichArgs {
+    /// The configuration file, as for `--config`.
+    #[arg(value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// The flags of a server.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+impl WhichArgs {
+    fn server(&self) -> ServerArgs {
+        let config = self.file.clone().or_else(|| self.server.config.clone());
+        ServerArgs { config, settings: self.server.settings.clone() }
+    }
+}
+
+/// Runs the command.
+pub fn run(args: &ConfigArgs, format: Format) -> anyhow::Result<Exit> {
+    match &args.command {
+        ConfigCommand::Default => {
+            output::write(&jeton_server::Config::default_file())?;
+            Ok(Exit::Ok)
+        }
+        ConfigCommand::Check(server) => {
+            let Explanation { result, exit, rest, .. } = explain(&server.server());
+            format.print(&Answer::result(result).and(rest))?;
+            Ok(exit)
+        }
+        ConfigCommand::Explain(server) => {
+            let Explanation { settings, result, exit, rest } = explain(&server.server());
+            format.print(&settings.json("result", result).and(rest))?;
+            Ok(exit)
+        }
+    }
+}
+
+/// The result for a configuration.
+struct Explanation {
+    settings: Answer,
+    /// `GOOD` or `WRONG`.
+    result: &'static str,
+    exit: Exit,
+    /// Errors that prevent the start of a server, and warnings about probable mistakes.
+    rest: Answer,
+}
+
+fn explain(server: &ServerArgs) -> Explanation {
+    let explained = match server.layers() {
+        Ok(layers) => layers.explain(),
+        Err(error) => Explained::unread(error),
+    };
+    let settings = explained.sources().into_iter().map(setting);
+    let settings = Answer::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
+    let mut doubts = environment::doubts();
+    doubts.extend(explained.doubts());
+    let problems: Vec<_> = explained.faults.into_iter().flat_map(problems).collect();
+    let (result, exit) = match problems.is_empty() {
+        true => ("GOOD", Exit::Ok),
+        false => ("WRONG", Exit::Configuration),
+    };
+    let rest = Answer::default()
+        .notes(problems.iter().map(|(_, message)| format!("Wrong: {message}")))
+        .notes(doubts.iter().map(|doubt| format!("Note: {doubt}")));
+    let problem = |(key, message)| Answer::default().json("key", key).json("message", message);
+    let problems: Json = problems.into_iter().map(problem).collect();
+    Explanation {
+        settings,
+        result,
+        exit,
+        rest: rest.json("problems", problems).json("doubts", doubts),
+    }
+}
+
+/// Returns a message for each error, with the setting if it concerns one.
+fn problems(error: ConfigError) -> Vec<(Option<String>, String)> {
+    if let ConfigError::Invalid { faults } = error {
+        let faults = faults.into_iter();
+        return faults.map(|fault| (Some(fault.key.to_owned()), fault.to_string())).collect();
+    }
+    let key = match &error {
+        ConfigError::UnknownKey { key, .. }
+        | ConfigError::Value { key, .. }
+        | ConfigError::Damaged { key, .. } => Some(key.clone()),
+        _ => None,
+    };
+    vec![(key, words(&anyhow::Error::new(error)))]
+}
+
+/// Formats a setting as the file would contain it, with its source and the sources that it
+/// overrides.
+fn setting(source: Source) -> Answer {
+    let from = source.origin.map_or_else(|| "default".to_owned(), |origin| origin.to_string());
+    let overruled: Vec<String> = source.overruled.iter().map(ToString::to_string).collect();
+    let over = match overruled.is_empty() {
+        true => String::new(),
+        false => format!(", over {}", overruled.join(" and ")),
+    };
+    Answer::default()
+        .labelled("key", "setting", source.key)
+        .fact("value", source.value)
+        .row("from", format!("{from}{over}"))
+        .json("from", from)
+        .json("overruled", overruled)
+}

@@ -1,0 +1,250 @@
+//! `jeton dev`: runs one node without any configuration.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use jeton_client::admin::{IssuerChange, SettingsChange};
+use jeton_client::{Client, Config as ClientConfig, Error, Tls};
+use jeton_core::hex;
+use jeton_harness::pki::Pki;
+use jeton_harness::scratch::Scratch;
+use jeton_server::StartError;
+use jeton_server::config::{Layers, Setting, TokenKeys};
+use sha2::{Digest as _, Sha256};
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use crate::node::server::serve;
+use crate::output::exit::{Exit, Usage};
+use crate::output::say;
+use crate::runtime::unix_signals::Signals;
+
+/// The default tenant of all commands.
+const TENANT: &str = "default";
+/// The client for the OAuth endpoints. It gets a new secret at each start.
+const OAUTH_CLIENT: &str = "dev";
+/// The `aud` of the client that is a resource server.
+const AUDIENCE: &str = "https://api";
+/// How long the node may take until it serves.
+const READY_WITHIN: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(20);
+
+/// See [`crate::args::Command::Dev`].
+#[derive(Debug, Args)]
+pub struct DevArgs {
+    /// Keep the data in this directory, instead of a temporary one that is deleted with the node.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// The address for clients. Port 0: any free port.
+    #[arg(long, value_name = "HOST:PORT", default_value_t = crate::args::default_endpoint())]
+    pub listen: String,
+    /// Use TLS, with a certificate that is created for this node alone.
+    #[arg(long)]
+    pub tls: bool,
+    /// The public keys of an authorization server, as a JWK set. Its signed access tokens can then
+    /// be introspected and revoked, too.
+    #[arg(long, value_name = "FILE")]
+    pub access_token_keys: Option<PathBuf>,
+    /// Any other setting, by its name in the configuration; may be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = crate::args::setting)]
+    pub settings: Vec<(String, String)>,
+    /// Which events are logged, for example info or debug.
+    #[arg(long, value_name = "FILTER", default_value = "warn")]
+    pub log_filter: String,
+}
+
+/// Runs the command.
+pub async fn run(args: DevArgs) -> anyhow::Result<Exit> {
+    // Before anything exists that a signal could leave behind.
+    let stop = Signals::ending_but_hang_up()?;
+    for (key, _) in &args.settings {
+        let flag = match key.replace('-', "_").as_str() {
+            "client_listen" => "--listen",
+            "data_dir" => "--data-dir",
+            _ => continue,
+        };
+        return Err(Usage::error(format!("--set {key}: use {flag}")));
+    }
+    let temporary = match &args.data_dir {
+        Some(_) => None,
+        None => Some(Scratch::new()?),
+    };
+    let scratch = temporary.as_ref().map(|scratch| scratch.path().join("data"));
+    let data_dir = args.data_dir.clone().or(scratch).context("no data directory")?;
+    let data_dir = data_dir.display().to_string();
+    let listen = if args.listen.ends_with(":0") {
+        jeton_harness::ports::free_address()?.to_string()
+    } else {
+        args.listen.clone()
+    };
+    let peers = jeton_harness::ports::free_address()?.to_string();
+    let secret = random_secret()?;
+    let clients = gateway_clients(&secret);
+    let keys = args.access_token_keys.iter();
+    let keys =
+        keys.map(|file| TokenKeys { tenant: TENANT.to_owned(), file: file.clone(), issuer: None });
+    let keys = Setting::to_toml(&keys.collect::<Vec<_>>());
+    let flags = [
+        ("access-token-keys", keys.as_str()),
+        ("gateway-clients", clients.as_str()),
+        ("reflection", "true"),
+        ("console", "true"),
+        ("receiver-hosts", "127.0.0.1:*,localhost:*"),
+        ("data-dir", data_dir.as_str()),
+        ("client-listen", &listen),
+        ("peer-listen", &peers),
+        ("bootstrap-expect", "1"),
+        ("log-filter", &args.log_filter),
+    ];
+    let flags = flags.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let secured = if args.tls { Some(TlsSetup::new()?) } else { None };
+    let secure = secured.iter().flat_map(|secured| secured.flags.iter().cloned());
+    let flags = flags.chain(secure).chain(args.settings).collect();
+    let config = Layers { flags, ..Layers::default() }.load().map_err(StartError::from)?;
+    let logging = jeton_server::logging::init(&config).map_err(StartError::from)?;
+    let authorities = secured.as_ref().map(|secured| secured.authorities.clone());
+    let greeting = tokio::spawn(async move {
+        let authorities = authorities.as_deref();
+        match prepare(&listen, authorities).await {
+            Ok(()) => greet(&listen, &data_dir, args.data_dir.is_none(), &secret, authorities),
+            Err(error) => say(&format!("the tenant {TENANT:?} could not be created: {error:#}")),
+        }
+    });
+    // There is no file to read again: the options from the command line stay in force.
+    let reload = || {
+        info!("nothing to reload: this node has no configuration file");
+        None
+    };
+    let served = serve(config, stop, &logging, reload).await;
+    greeting.abort();
+    served
+}
+
+/// Certificates for one run of the node.
+struct TlsSetup {
+    /// The node's settings.
+    flags: Vec<(String, String)>,
+    /// The file with the certificate authority that clients must trust.
+    authorities: PathBuf,
+    _scratch: Scratch,
+}
+
+impl TlsSetup {
+    fn new() -> anyhow::Result<Self> {
+        let scratch = Scratch::new()?;
+        let pki = Pki::new(scratch.path())?;
+        let words = pki.node("localhost", scratch.path())?;
+        let text = |word: &OsString| word.to_string_lossy().into_owned();
+        let pairs = words
+            .chunks(2)
+            .map(|pair| (text(&pair[0]).trim_start_matches('-').to_owned(), text(&pair[1])));
+        let flags = pairs.collect();
+        Ok(Self { flags, authorities: pki.authorities().to_owned(), _scratch: scratch })
+    }
+}
+
+/// Waits until the node serves, and creates the tenant if it doesn't exist.
+async fn prepare(endpoint: &str, authorities: Option<&Path>) -> anyhow::Result<()> {
+    let deadline = Instant::now() + READY_WITHIN;
+    let mut config = ClientConfig::new([endpoint]);
+    if let Some(authorities) = authorities {
+        config = config.tls(Tls::new().authorities(authorities));
+    }
+    let client = loop {
+        match Client::connect(config.clone()).await {
+            Ok(client) => break client,
+            Err(error) if Instant::now() > deadline => return Err(error.into()),
+            Err(_) => sleep(POLL).await,
+        }
+    };
+    match client.admin().create_tenant(TENANT, SettingsChange::new(), deadline).await {
+        Ok(_) | Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let scheme = if authorities.is_some() { "https" } else { "http" };
+    let change = IssuerChange::new().url(&format!("{scheme}://{endpoint}"));
+    // A new node accepts issuers a moment after it begins to serve.
+    while let Err(error) = client.admin().set_issuer(TENANT, &change, deadline).await {
+        if Instant::now() > deadline {
+            return Err(error.into());
+        }
+        sleep(POLL).await;
+    }
+    Ok(())
+}
+
+/// Returns 256 random bits in hexadecimal digits.
+fn random_secret() -> anyhow::Result<String> {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes)
+        .map_err(|_| anyhow::anyhow!("the operating system returned no random bytes"))?;
+    Ok(hex::encode(&bytes))
+}
+
+/// Returns the setting that lets [`OAUTH_CLIENT`] revoke and introspect everything. It also
+/// contains a client of each other type: a resource server with the same secret, and an app without
+/// one.
+fn gateway_clients(secret: &str) -> String {
+    let hash = hex::encode(&Sha256::digest(secret));
+    format!(
+        "[{{ id = \"{OAUTH_CLIENT}\", tenant = \"{TENANT}\", secret_sha256 = \"{hash}\", \
+         revoke = \"any\", introspect = \"any\", access_token_kind = \"access_token\" }}, \
+         {{ id = \"{OAUTH_CLIENT}-api\", tenant = \"{TENANT}\", secret_sha256 = \"{hash}\", \
+         kind = \"resource_server\", audience = \"{AUDIENCE}\", \
+         access_token_kind = \"access_token\" }}, \
+         {{ id = \"{OAUTH_CLIENT}-app\", tenant = \"{TENANT}\", kind = \"public\" }}]"
+    )
+}
+
+fn greet(
+    endpoint: &str,
+    data_dir: &str,
+    temporary: bool,
+    secret: &str,
+    authorities: Option<&Path>,
+) {
+    let mut endpoint_flag = if endpoint == crate::args::default_endpoint() {
+        String::new()
+    } else {
+        format!(" --endpoint {endpoint}")
+    };
+    let (mut scheme, mut curl_flag) = ("http", String::new());
+    if let Some(authorities) = authorities {
+        let file = authorities.display();
+        endpoint_flag.push_str(&format!(" --tls-ca {file}"));
+        (scheme, curl_flag) = ("https", format!(" --cacert {file}"));
+    }
+    // Most Redis libraries read the file from a setting of their own.
+    let redis = match authorities {
+        Some(authorities) => {
+            format!("rediss://{endpoint}   trusting {}", authorities.display())
+        }
+        None => format!("redis://{endpoint}"),
+    };
+    let kept = if temporary { "gone when it stops" } else { "kept" };
+    say(&format!(
+        "One node serves at {endpoint}; its data is in {data_dir}, {kept}. Ctrl-C stops it.\n\
+         \n\
+         Try it in another shell:\n\
+         \x20 jeton token create{endpoint_flag} --subject alice --client web\n\
+         \x20 jeton token rotate{endpoint_flag} --client web <TOKEN>   twice: one successor\n\
+         \x20 jeton revoke{endpoint_flag} --subject alice\n\
+         \x20 jeton token validate{endpoint_flag} <TOKEN>\n\
+         \n\
+         See the node and who is logged in, in a browser:\n\
+         \x20 {scheme}://{endpoint}/console\n\
+         \n\
+         Sessions, locks and counters, for any Redis library:\n\
+         \x20 REDIS_URL={redis}\n\
+         \n\
+         OAuth (RFC 7009, RFC 7662), as the client {OAUTH_CLIENT}, until it stops:\n\
+         \x20 SECRET={secret}\n\
+         \x20 curl{curl_flag} -u {OAUTH_CLIENT}:$SECRET -d token=<TOKEN> \
+         {scheme}://{endpoint}/oauth2/introspect\n\
+         \x20 curl{curl_flag} -u {OAUTH_CLIENT}:$SECRET -d token=<TOKEN> \
+         {scheme}://{endpoint}/oauth2/revoke"
+    ));
+}

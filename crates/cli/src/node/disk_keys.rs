@@ -1,0 +1,31 @@
+//! The keys of an encrypted data directory, for commands that open one without a node.
+
+use clap::Args;
+use jeton_server::config::encryption_keys;
+use jeton_server::offline::OperatorKeys;
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
+
+use crate::output::exit::Usage;
+
+/// The option with these keys.
+#[derive(Debug, Args)]
+pub struct DiskKeys {
+    /// The keys of an encrypted data directory, separated by commas, as in the setting
+    /// encryption_keys: file:PATH, env:NAME or command:COMMAND. Also opens backups that its node
+    /// has encrypted.
+    #[arg(long, env = "JETON_ENCRYPTION_KEYS", value_name = "KEYS", value_delimiter = ',')]
+    pub encryption_keys: Vec<String>,
+}
+
+impl DiskKeys {
+    /// Reads the keys.
+    pub fn read(&self) -> anyhow::Result<OperatorKeys> {
+        let entries: Vec<String> =
+            self.encryption_keys.iter().map(|entry| entry.trim().to_owned()).collect();
+        // Commands run on the main thread, and other threads drive the runtime meanwhile.
+        let read = encryption_keys::read(&entries);
+        block_in_place(|| Handle::current().block_on(read))
+            .map_err(|error| Usage::error(error.to_string()))
+    }
+}

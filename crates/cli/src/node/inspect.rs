@@ -1,0 +1,329 @@
+//! `jeton inspect`: shows what is in the data directory of a stopped node.
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use clap::Args;
+use jeton_core::ids::TenantId;
+use jeton_core::rows;
+use jeton_harness::scratch::Scratch;
+use jeton_server::offline::inspect::{
+    CommandSeen, CommandSummary, EntryContent, EntrySeen, Inspection, LogSeen, RowsSeen, StateSeen,
+};
+use serde_json::{Value, json};
+
+use crate::node::disk_keys::DiskKeys;
+use crate::output::exit::{Exit, Usage};
+use crate::output::{Answer, Format, escape, or_dash, say};
+
+const EXAMPLES: &str = "\
+Examples:
+  jeton inspect /var/lib/jeton                      its cluster and content, and whether it is whole
+  jeton inspect /var/lib/jeton --replay             with what was committed after the checkpoint
+  jeton inspect /var/lib/jeton --rows family --tenant acme --limit 10
+  jeton inspect /var/lib/jeton --log --from 1000
+  jeton inspect /var/lib/jeton --log --commands --from 4711 --to 4711
+  jeton inspect /var/lib/jeton --encryption-keys file:/etc/jeton/disk.key
+
+The command opens copies of log and state, which need as much room again (see --scratch). It prints
+subjects, clients, addresses, attributes and reasons, but only the lengths of keys, digests, seals,
+values and payloads.
+
+Exit codes: 0 whole, 1 damaged, incomplete or of a newer release, 2 usage, 3 a node uses the
+directory, or an I/O error.";
+
+/// See [`crate::args::Command::Inspect`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct InspectArgs {
+    /// The data directory.
+    #[arg(value_name = "DIR")]
+    pub dir: PathBuf,
+    /// The directory for temporary copies. Default: the system's directory for temporary files.
+    #[arg(long, value_name = "DIR")]
+    pub scratch: Option<PathBuf>,
+    /// The directory's keys.
+    #[command(flatten)]
+    pub keys: DiskKeys,
+    /// Apply the committed entries of the log to the copy, as the next start would.
+    #[arg(long)]
+    pub replay: bool,
+    /// Print the rows of a kind instead, one JSON object per line.
+    #[arg(long, value_name = "KIND", conflicts_with = "log")]
+    pub rows: Option<String>,
+    /// Print only rows of this tenant.
+    #[arg(long, value_name = "NAME", requires = "rows")]
+    pub tenant: Option<String>,
+    /// Print the entries of the log instead.
+    #[arg(long)]
+    pub log: bool,
+    /// Print each command of the entries, with the id that `skip_commands` needs.
+    #[arg(long, requires = "log")]
+    pub commands: bool,
+    /// Print only entries from this index on.
+    #[arg(long, value_name = "INDEX", requires = "log", default_value_t = 0)]
+    pub from: u64,
+    /// Print only entries up to this index.
+    #[arg(long, value_name = "INDEX", requires = "log")]
+    pub to: Option<u64>,
+    /// Print at most this many.
+    #[arg(long, value_name = "NUMBER")]
+    pub limit: Option<u64>,
+}
+
+/// Runs the command.
+pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
+    if let Some(kind) = &args.rows
+        && rows::range_of(kind).is_none()
+    {
+        let kinds = rows::kinds().collect::<Vec<_>>().join(", ");
+        return Err(Usage::error(format!("--rows {kind}: no such kind; there are {kinds}")));
+    }
+    let within = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
+    let no_room = || format!("can't create a directory in {}", within.display());
+    let scratch = Scratch::within(&within).with_context(no_room)?;
+    let copies = scratch.path().join("copies");
+    std::fs::create_dir(&copies).with_context(no_room)?;
+    let mut inspection = Inspection::open(&args.dir, &copies, &args.keys.read()?)?;
+    let replayed = if args.replay { Some(inspection.replay()?) } else { None };
+    if let Some(kind) = &args.rows {
+        print_rows(args, &inspection, kind)?;
+    } else if args.log {
+        print_log(args, &inspection, format)?;
+    } else {
+        let (answer, exit) = survey(&inspection, replayed)?;
+        format.print(&answer)?;
+        return Ok(exit);
+    }
+    for problem in inspection.problems() {
+        say(problem);
+    }
+    Ok(if inspection.problems().is_empty() { Exit::Ok } else { Exit::Refused })
+}
+
+/// Writes lines to standard output until there are enough, or nobody reads them any more.
+struct Lines {
+    out: io::BufWriter<io::StdoutLock<'static>>,
+    left: u64,
+    failed: Option<io::Error>,
+}
+
+impl Lines {
+    fn new(limit: Option<u64>) -> Self {
+        let out = io::BufWriter::new(io::stdout().lock());
+        Self { out, left: limit.unwrap_or(u64::MAX), failed: None }
+    }
+
+    /// Prints a line. Returns whether more are wanted.
+    fn print(&mut self, line: &str) -> bool {
+        if self.left == 0 {
+            return false;
+        }
+        self.left -= 1;
+        self.failed = writeln!(self.out, "{}", escape::json(line)).err();
+        self.left > 0 && self.failed.is_none()
+    }
+
+    fn finish(mut self) -> anyhow::Result<()> {
+        match self.failed.take().map_or_else(|| self.out.flush(), Err) {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow::Result<()> {
+    let tenant = args.tenant.as_deref().map(TenantId::new).transpose();
+    let tenant = tenant.map_err(|error| Usage::error(format!("--tenant: {error}")))?;
+    let mut lines = Lines::new(args.limit);
+    inspection.rows(kind, |key, value| {
+        let wanted = tenant.is_none() || rows::tenant_of(key) == tenant;
+        !wanted || lines.print(&rows::json(key, value))
+    })?;
+    lines.finish()
+}
+
+fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> anyhow::Result<()> {
+    let behind = args.to.map_or(u64::MAX, |to| to.saturating_add(1));
+    let mut lines = Lines::new(args.limit);
+    if args.commands {
+        inspection.commands(args.from, behind, |command| {
+            lines.print(&match format {
+                Format::Table => command_in_words(&command),
+                Format::Json => command_in_json(&command),
+            })
+        })?;
+        return lines.finish();
+    }
+    inspection.entries(args.from, behind, |entry| {
+        lines.print(&match format {
+            Format::Table => entry_in_words(&entry),
+            Format::Json => entry_in_json(&entry),
+        })
+    })?;
+    lines.finish()
+}
+
+fn command_in_words(command: &CommandSeen) -> String {
+    let CommandSummary { id, operation, tenant, bytes, .. } = &command.summary;
+    let tenant = tenant.as_ref().map_or("-", TenantId::as_str);
+    let skipped = if command.is_skipped { "  skipped" } else { "" };
+    let revoked = command.revoked.as_ref().map(|json| format!("  {json}")).unwrap_or_default();
+    format!("{id}  {bytes:>8} bytes  tenant {tenant}  {operation}{skipped}{revoked}")
+}
+
+fn command_in_json(command: &CommandSeen) -> String {
+    let CommandSummary { id, operation, tenant, bytes, may_revoke } = &command.summary;
+    let revoked = command.revoked.as_deref().and_then(|json| json.parse::<Value>().ok());
+    let line = json!({
+        "command": id.to_string(),
+        "index": id.index,
+        "place": id.place,
+        "operation": operation,
+        "tenant": tenant.as_ref().map(TenantId::as_str),
+        "bytes": bytes,
+        "may_revoke": may_revoke,
+        "skipped": command.is_skipped,
+        "revoked": revoked,
+    });
+    line.to_string()
+}
+
+/// Formats an entry on one line: there are too many for a table with aligned columns.
+fn entry_in_words(entry: &EntrySeen) -> String {
+    let EntrySeen { index, term, leader, bytes, content } = entry;
+    let content = match content {
+        EntryContent::Blank => "a leader's first".to_owned(),
+        EntryContent::Membership { voters, learners } => {
+            format!("members: voters {voters:?}, learners {learners:?}")
+        }
+        EntryContent::Commands { operations, .. } => {
+            let counted = operations.iter().map(|(name, count)| format!("{count} {name}"));
+            counted.collect::<Vec<_>>().join(", ")
+        }
+        EntryContent::Damaged(why) => format!("can't be read: {why}"),
+        _ => "something else".to_owned(),
+    };
+    format!("{index:>10}  term {term}  node {leader}  {bytes:>8} bytes  {content}")
+}
+
+fn entry_in_json(entry: &EntrySeen) -> String {
+    let EntrySeen { index, term, leader, bytes, content } = entry;
+    let mut line = json!({ "index": index, "term": term, "leader_id": leader, "bytes": bytes });
+    let (name, value) = match content {
+        EntryContent::Blank => ("blank", json!(true)),
+        EntryContent::Membership { voters, learners } => {
+            ("members", json!({ "voters": voters, "learners": learners }))
+        }
+        EntryContent::Commands { stamp, operations } => {
+            line["stamp_unix_ms"] = json!(stamp.0);
+            ("commands", json!(operations))
+        }
+        EntryContent::Damaged(why) => ("damaged", json!(why)),
+        _ => ("other", json!(true)),
+    };
+    line[name] = value;
+    line.to_string()
+}
+
+/// Formats what is in a directory.
+fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Answer, Exit)> {
+    let stamp = inspection.stamp();
+    let state = inspection.state()?;
+    let RowsSeen { kinds, all, tenants, digest, damaged } = inspection.count()?;
+    let mut problems = inspection.problems().to_vec();
+    if let Some((rows, first)) = damaged {
+        problems.push(format!("{rows} rows are damaged; the first: {first}"));
+    }
+    if state.as_ref().is_some_and(|state| state.meta.rows != digest) {
+        problems.push("the rows don't add up to what the state machine counted".to_owned());
+    }
+    let (result, exit) = match problems.is_empty() {
+        true => ("WHOLE", Exit::Ok),
+        false => ("DAMAGED", Exit::Refused),
+    };
+    let node = stamp.map(|stamp| stamp.node);
+    // Whether the directory's node has ever taken part in consensus.
+    let begun = stamp.is_some_and(|stamp| stamp.incarnation.is_some());
+    let not_begun = if begun { "" } else { ", which has not taken part in consensus yet" };
+    let tenants: Vec<&str> = tenants.iter().map(TenantId::as_str).collect();
+    let kind_rows = kinds.iter().map(|(kind, tally)| {
+        (format!("rows of {kind}"), format!("{}, {} bytes", tally.rows, tally.bytes))
+    });
+    let kinds = kinds.iter().fold(Answer::default(), |kinds, (kind, tally)| {
+        kinds.json(kind, Answer::default().json("rows", tally.rows).json("bytes", tally.bytes))
+    });
+    let answer = Answer::result(result)
+        .fact("cluster", stamp.map(|stamp| stamp.cluster.to_string()))
+        .json("node_id", node)
+        .row("node", format!("{}{not_begun}", or_dash(node)))
+        .fact("format", inspection.format())
+        .json("begun", begun)
+        .part("log", inspection.log()?.map(log_answer))
+        .part("state", state.map(|state| state_answer(state, replayed)))
+        .fact("tenants", tenants)
+        .json("rows", all.rows)
+        .row("rows", format!("{}, {} bytes", all.rows, all.bytes))
+        .json("row_bytes", all.bytes)
+        .rows(kind_rows)
+        .json("kinds", kinds)
+        .notes(problems.iter().map(|problem| format!("Problem: {problem}")))
+        .json("problems", problems)
+        .notes(inspection.notes().iter().map(|note| format!("Note: {note}")))
+        .json("notes", inspection.notes());
+    Ok((answer, exit))
+}
+
+fn log_answer(log: LogSeen) -> Answer {
+    let LogSeen { segments, first, last, purged, committed, vote } = log;
+    let in_words = vote.as_ref().map(|vote| {
+        let led = if vote.committed { ", who led" } else { "" };
+        format!("term {} for node {}{led}", vote.term, vote.node)
+    });
+    let vote = vote.map(|vote| {
+        Answer::default()
+            .json("term", vote.term)
+            .json("node_id", vote.node)
+            .json("committed", vote.committed)
+    });
+    Answer::default()
+        .json("segments", segments)
+        .json("first", first)
+        .json("last", last)
+        .row("log entries", format!("{} to {}, {segments} files", or_dash(first), or_dash(last)))
+        .json("purged", purged)
+        .fact("committed", committed)
+        .row("purged up to", or_dash(purged))
+        .part("vote", vote)
+        .row("vote", or_dash(in_words))
+}
+
+/// Formats the state. `replayed` is the number of log entries that were applied to the copy.
+fn state_answer(state: StateSeen, replayed: Option<u64>) -> Answer {
+    let StateSeen { meta, applied, base, members, voters } = state;
+    let from_log = replayed.map(|entries| format!(", {entries} of them from the log"));
+    let members = members.into_iter().map(|(node, member)| {
+        let (voter, peers, clients) =
+            (voters.contains(&node), member.peer_addr, member.client_addr);
+        let role = if voter { "voter" } else { "learner" };
+        let in_words = format!("{role}, peers {peers}, clients {clients}");
+        Answer::default()
+            .rows([(format!("member {node}"), in_words)])
+            .json("node_id", node)
+            .json("voter", voter)
+            .json("peer_address", peers)
+            .json("client_address", clients)
+    });
+    Answer::default()
+        .json("applied", applied)
+        .json_if("replayed", replayed)
+        .row("applied up to", format!("{}{}", or_dash(applied), from_log.unwrap_or_default()))
+        .labelled("base", "base file at", base)
+        .fact("position", meta.position.to_string())
+        .moment("clock_unix_ms", "clock", meta.clock.0)
+        .json("lease_time_ms", meta.lease_clock.0)
+        .row("lease time", format!("{} ms", meta.lease_clock.0))
+        .fact("digest", meta.digest().to_string())
+        .parts("members", members)
+}

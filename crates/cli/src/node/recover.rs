@@ -1,0 +1,116 @@
+//! `jeton recover`: creates a new cluster from one surviving data directory.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use clap::Args;
+use jeton_core::backup::PROOFS_LIVE;
+use jeton_server::offline::{self, Recovered, Restore};
+
+use crate::args::{default_endpoint, default_peer, host_port};
+use crate::node::data_owner::DataOwner;
+use crate::node::disk_keys::DiskKeys;
+use crate::output::exit::Exit;
+use crate::output::{Answer, Format, progress};
+
+const EXAMPLES: &str = "\
+Example, with the most advanced directory that is left (compare them with jeton inspect DIR):
+  jeton recover /var/lib/jeton --data-dir /var/lib/jeton-new \\
+    --peer-address 10.0.0.1:7402 --client-address 10.0.0.1:7401
+
+Use this only if a majority of the nodes is lost for good. First stop what is left of the old
+cluster, and never start it again. The old directory doesn't change. Start a node with the new one,
+then add others with empty directories (jeton cluster add ADDRESS --voter).
+
+What only the lost nodes had acknowledged is missing, revocations too: tokens that were revoked in
+the last moments may be valid again. With --cut they are not, but all users must log in again.";
+
+/// See [`crate::args::Command::Recover`].
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct RecoverArgs {
+    /// The surviving data directory. Its node must be stopped.
+    #[arg(value_name = "DIR")]
+    pub dir: PathBuf,
+    /// The directory to create: missing or empty. The file system temporarily needs room for three
+    /// times the state.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: PathBuf,
+    /// The address under which other nodes will reach the new one.
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    #[arg(default_value_t = default_peer())]
+    pub peer_address: String,
+    /// The address under which clients will reach it.
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    #[arg(default_value_t = default_endpoint())]
+    pub client_address: String,
+    /// Revoke all families and sessions, as a restore from a backup does. This covers revocations
+    /// that only the lost nodes had stored.
+    #[arg(long)]
+    pub cut: bool,
+    /// The keys of both directories.
+    #[command(flatten)]
+    pub keys: DiskKeys,
+}
+
+/// Runs the command.
+pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
+    let beside = args.data_dir.parent().filter(|parent| *parent != Path::new(""));
+    let beside = beside.unwrap_or(Path::new("."));
+    let scratch = tempfile::Builder::new().prefix("jeton-recover-").tempdir_in(beside);
+    let scratch =
+        scratch.with_context(|| format!("can't create a directory in {}", beside.display()))?;
+    let restore = Restore {
+        data_dir: args.data_dir.clone(),
+        peer_addr: args.peer_address.clone(),
+        client_addr: args.client_address.clone(),
+        keep: BTreeSet::new(),
+        proofs_live: PROOFS_LIVE,
+        encryption_keys: args.keys.read()?,
+    };
+    progress(&format!("reading all of {}", args.dir.display()));
+    let recovered = offline::recover(&args.dir, scratch.path(), &restore, args.cut)?;
+    DataOwner::of(&args.dir).give(&args.data_dir)?;
+    format.print(&answer(&recovered, args.cut))?;
+    Ok(Exit::Ok)
+}
+
+/// Formats what was created, and what may be missing.
+fn answer(recovered: &Recovered, cut: bool) -> Answer {
+    let (backup, last) = (&recovered.made.backup, recovered.last_index);
+    let age_ms = backup.header.made_at.since(recovered.clock).0;
+    let tenants: Vec<String> = backup.survey.tenants.iter().map(ToString::to_string).collect();
+    Answer::result("RECOVERED")
+        .fact("lost_cluster", recovered.cluster.to_string())
+        .labelled("of_node", "of its node", recovered.node)
+        .row("its last entry", format!("{last}, {} s ago", age_ms / 1_000))
+        .fact("new_cluster", recovered.made.cluster.to_string())
+        .json("new_node_id", recovered.made.node)
+        .json("last_index", last)
+        .json("last_position", recovered.position.to_string())
+        .json("last_entry_unix_ms", recovered.clock.0)
+        .json("last_entry_age_ms", age_ms)
+        .json("restored_at_position", recovered.made.position.to_string())
+        .json("cut", cut)
+        .row("rows", backup.survey.rows.to_string())
+        .fact("tenants", tenants)
+        .json("rows", backup.survey.rows)
+        .json("repaired", recovered.repaired.clone())
+        .notes(recovered.repaired.iter().map(|what| format!("Repaired: {what}")))
+        .note(format!(
+            "\nLost: all logins, changes and revocations that only the other nodes had \
+             acknowledged after entry {last}."
+        ))
+        .note(match cut {
+            true => "All users must log in again, so nothing that was revoked is valid.",
+            false => {
+                "What they revoked is valid again: repeat the revocations that your own logs show, \
+                 or begin again with --cut."
+            }
+        })
+        .note(
+            "Start this node, then add others with empty directories: jeton cluster add ADDRESS \
+             --voter.",
+        )
+}

@@ -1,0 +1,207 @@
+//! `jeton server`: runs one node until it is stopped.
+
+mod service_manager;
+
+use std::os::fd::AsFd as _;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use clap::Args;
+use jeton_harness::process::ENDS_WITH_STDIN;
+use jeton_server::config::{ConfigError, KEYS, Layers};
+use jeton_server::logging::Reload;
+use jeton_server::waiting::aside;
+use jeton_server::{App, Config, RunError, StartError, TAKEN_ANEW};
+use tokio::net::unix::pipe;
+use tracing::{error, info, warn};
+
+use crate::input::environment;
+use crate::node::setting_flags::SettingFlags;
+use crate::output::exit::Exit;
+use crate::runtime::unix_signals::Signals;
+use service_manager::ServiceManager;
+
+const HELP: &str = "\
+Examples:
+  jeton server --data-dir /var/lib/jeton              a cluster of one
+  jeton server --config /etc/jeton.toml
+
+Three nodes: start each with its own addresses, and the same --bootstrap-expect and --join.
+  jeton server --data-dir /var/lib/jeton --listen 10.0.0.1:7401 --peer-listen 10.0.0.1:7402 \\
+    --bootstrap-expect 3 --join 10.0.0.1:7402,10.0.0.2:7402,10.0.0.3:7402
+They form one cluster when all three have met. Use the same flags for restarts.
+
+On SIGTERM and SIGINT, a node takes no new requests, answers outstanding ones, hands over
+leadership, and exits. On SIGHUP, it rereads configuration and certificates, and applies log_filter,
+limits, access_operators and new certificates. Its log names changes that need a restart.
+
+Exit codes of a server:
+  0   stopped on request
+  2   the command line is wrong
+  3   consensus or storage failed; see the last lines of its log
+  74  input or output failed, or the data directory's content is damaged, lost or another node's
+  75  the port or the data directory is in use
+  78  the configuration is wrong";
+
+/// See [`crate::args::Command::Server`].
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct ServerArgs {
+    /// The configuration file (TOML); `jeton config default` prints one. Environment variables
+    /// (`JETON_<KEY>`) override it, and flags override both.
+    #[arg(long, env = "JETON_CONFIG", value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The settings that were given as flags.
+    #[command(flatten)]
+    pub settings: SettingFlags,
+}
+
+/// Returns why a server did not start, if the error is of that type.
+pub fn start_error(error: &anyhow::Error) -> Option<&StartError> {
+    let run = || match error.downcast_ref::<RunError>() {
+        Some(RunError::Start(start)) => Some(start),
+        _ => None,
+    };
+    error.downcast_ref::<StartError>().or_else(run)
+}
+
+/// Returns a server's exit code, which differs from those of the other commands.
+pub fn exit_code(error: &anyhow::Error) -> Option<u8> {
+    start_error(error).map(StartError::exit_code)
+}
+
+/// Runs the command.
+pub async fn run(args: ServerArgs) -> anyhow::Result<Exit> {
+    let config = args.layers().and_then(|layers| layers.load()).map_err(StartError::from)?;
+    let logging = jeton_server::logging::init(&config).map_err(StartError::from)?;
+    for doubt in environment::doubts() {
+        warn!("{doubt}");
+    }
+    let reloading = Arc::new(Reloading { args, logging, running: config.clone() });
+    let own = Arc::clone(&reloading);
+    serve(config, Signals::stopping()?, &reloading.logging, move || own.reload()).await
+}
+
+impl ServerArgs {
+    /// Combines file, environment and flags.
+    pub fn layers(&self) -> Result<Layers, ConfigError> {
+        let mut layers = Layers::default();
+        if let Some(path) = &self.config {
+            layers = layers.with_file(path)?;
+        }
+        layers = layers.with_environment();
+        layers.flags = self.settings.0.clone();
+        Ok(layers)
+    }
+}
+
+/// What a running node needs to reload its configuration.
+struct Reloading {
+    args: ServerArgs,
+    logging: Reload,
+    running: Config,
+}
+
+impl Reloading {
+    /// Applies the log filter, logs which changes need a restart, and returns the rest. A wrong
+    /// configuration changes nothing.
+    fn reload(&self) -> Option<Config> {
+        let read = self.args.layers().and_then(|layers| layers.load()).map_err(StartError::from);
+        let filtered = read.and_then(|config| {
+            self.logging.filter(&config.log_filter)?;
+            Ok(config)
+        });
+        match filtered {
+            Ok(config) => {
+                info!(log_filter = %config.log_filter, "the configuration was reloaded");
+                for key in KEYS.iter().map(|key| key.name) {
+                    let taken = key == "log_filter" || TAKEN_ANEW.contains(&key);
+                    if !taken && config.shown(key) != self.running.shown(key) {
+                        warn!("{key} has changed: it takes effect at the next start");
+                    }
+                }
+                Some(config)
+            }
+            Err(error) => {
+                let error = anyhow::Error::new(error);
+                error!(
+                    "the reloaded configuration is invalid, so the old one stays in force: \
+                     {error:#}"
+                );
+                None
+            }
+        }
+    }
+}
+
+/// Serves until a signal stops the node. SIGHUP calls `reload`, and the node applies the
+/// configuration that it returns. A node that still waits for its cluster can be stopped, too.
+pub async fn serve(
+    config: Config,
+    mut stop: Signals,
+    logging: &Reload,
+    reload: impl Fn() -> Option<Config> + Send + Sync + 'static,
+) -> anyhow::Result<Exit> {
+    let mut hang_up = Signals::reloading()?;
+    tokio::spawn(end_with_stdin());
+    let manager = Arc::new(ServiceManager::of_environment());
+    let rereading = Arc::new(OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new());
+    let shared = (Arc::clone(&manager), Arc::clone(&rereading), Arc::new(reload));
+    let reloading = async {
+        loop {
+            hang_up.next().await;
+            let (manager, rereading, reload) = shared.clone();
+            // On another thread, so that the node serves and can be stopped while a file hangs.
+            let reloaded = aside("reloading", move || {
+                manager.reloading(|| {
+                    let config = reload();
+                    if let Some(reread) = rereading.get() {
+                        reread(config.as_ref());
+                    }
+                });
+            });
+            if let Err(error) = reloaded.await {
+                error!(%error, "the configuration could not be reloaded: send SIGHUP again");
+            }
+        }
+    };
+    let serving = async {
+        let app = tokio::select! {
+            biased;
+            _ = stop.next() => return Ok(Exit::Ok),
+            app = App::build(config) => app?,
+        };
+        // Nothing else sets this.
+        let _ = rereading.set(Box::new(app.rereading()));
+        let why_not = app.why_not();
+        let stopped = async {
+            tokio::select! {
+                biased;
+                _ = stop.next() => {}
+                never = manager.follow(why_not) => match never {},
+            }
+            manager.stopping();
+            logging.stopping();
+        };
+        app.run(stopped).await?;
+        anyhow::Ok(Exit::Ok)
+    };
+    tokio::select! {
+        served = serving => served,
+        () = reloading => Ok(Exit::Ok),
+    }
+}
+
+/// Ends a node of a benchmark or demo when the process that started it ends, for whatever reason.
+/// Only that process holds the other end of the node's standard input.
+async fn end_with_stdin() {
+    if std::env::var_os(ENDS_WITH_STDIN).is_none() {
+        return;
+    }
+    let stdin = std::io::stdin().as_fd().try_clone_to_owned();
+    let Ok(stdin) = stdin.and_then(pipe::Receiver::from_owned_fd_unchecked) else { return };
+    // Nothing is ever written there.
+    if stdin.readable().await.is_ok() {
+        std::process::exit(i32::from(Exit::Failed.code()));
+    }
+}

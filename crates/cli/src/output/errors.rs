@@ -1,0 +1,212 @@
+//! Prints errors to standard error: a sentence for people, or one JSON object for programs. In JSON
+//! the reason is a separate field, and the message doesn't repeat it.
+
+use std::borrow::Cow;
+use std::process::ExitCode;
+
+use clap::ArgMatches;
+use jeton_client::{Error, Refusal};
+use jeton_server::StartError;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::node::server;
+use crate::output::exit::{Exit, Usage};
+use crate::output::refusal::reason;
+use crate::output::{Format, escape, say};
+
+/// The parts of an error.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+struct Complaint {
+    /// The exit code's name.
+    code: &'static str,
+    /// The reason for programs. If the error comes from the API, it is the API's name.
+    reason: String,
+    /// The message, with what to do.
+    message: String,
+    /// The wrong fields of the request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    fields: Vec<String>,
+}
+
+/// A context that replaces an error's own message.
+#[derive(Debug)]
+pub struct ReplacementMessage(pub Cow<'static, str>);
+
+impl std::fmt::Display for ReplacementMessage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Returns an error and its causes, without those that an earlier sentence already contains.
+pub fn words(error: &anyhow::Error) -> String {
+    if let Some(ReplacementMessage(words)) = error.downcast_ref() {
+        return words.to_string();
+    }
+    let mut message = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        if !message.contains(&cause) {
+            message = format!("{message}: {cause}");
+        }
+    }
+    message
+}
+
+/// If the tenant doesn't exist, names it: the command may have used the default one.
+pub fn naming_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
+    let mut command = matches;
+    while let Some((_, next)) = command.subcommand() {
+        command = next;
+    }
+    let unknown = match error.downcast_ref() {
+        Some(Error::Refused(refusal)) => *refusal == Refusal::TenantUnknown,
+        Some(Error::Failed { message, .. }) => {
+            *message == jeton_wire::refusal::message(&Refusal::TenantUnknown)
+        }
+        _ => false,
+    };
+    match command.try_get_one::<String>("tenant") {
+        Ok(Some(tenant)) if unknown => {
+            let words = format!(
+                "there is no tenant {tenant:?}: check the name, or create it (jeton tenant create)"
+            );
+            error.context(ReplacementMessage(words.into()))
+        }
+        _ => error,
+    }
+}
+
+impl Complaint {
+    fn of(error: &anyhow::Error) -> Self {
+        let (code, whole) = (Exit::of(error).name(), words(error));
+        let mut complaint = Self { code, message: whole, ..Self::default() };
+        complaint.reason = match error.downcast_ref::<Error>() {
+            Some(inner) => {
+                complaint.take_apart(inner);
+                if let Some(ReplacementMessage(words)) = error.downcast_ref() {
+                    complaint.message = words.to_string();
+                }
+                return complaint;
+            }
+            None if error.is::<Usage>() => "USAGE",
+            None => server::start_error(error).map_or("FAILED", StartError::reason),
+        }
+        .to_owned();
+        complaint
+    }
+
+    /// Fills in the parts of a client's error. The message leaves out what has a field of its own.
+    fn take_apart(&mut self, error: &Error) {
+        let (reason, message) = match error {
+            Error::Refused(refusal) => (reason(refusal), jeton_wire::refusal::message(refusal)),
+            Error::Failed { code, reason, message, .. } => {
+                let reason = if reason.is_empty() { *code } else { reason.as_str() };
+                (reason, message.clone())
+            }
+            Error::InvalidArgument { violations } => {
+                self.fields = violations.iter().map(|wrong| wrong.field.clone()).collect();
+                ("INVALID_REQUEST", error.to_string())
+            }
+            Error::DeadlineExceeded { .. } => ("DEADLINE_EXCEEDED", error.to_string()),
+            Error::Unavailable { .. } => ("UNAVAILABLE", error.to_string()),
+            Error::RateLimited { .. } => ("RATE_LIMITED", error.to_string()),
+            Error::TooManyOutstanding { .. } => ("TOO_MANY_OUTSTANDING", error.to_string()),
+            Error::Denied { message } => ("DENIED", message.clone()),
+            Error::Protocol { .. } => ("PROTOCOL", error.to_string()),
+            Error::Seal(_) => ("SEAL", error.to_string()),
+            Error::Entropy(_) => ("ENTROPY", error.to_string()),
+            other => ("FAILED", other.to_string()),
+        };
+        (self.reason, self.message) = (reason.to_owned(), message);
+    }
+
+    fn json(&self) -> String {
+        escape::json(&json!({ "error": self }).to_string()).into_owned()
+    }
+}
+
+/// Prints an error, and returns the process's exit code.
+pub fn complain(error: &anyhow::Error, format: Format) -> ExitCode {
+    match format {
+        Format::Json => say(&Complaint::of(error).json()),
+        // The cluster's message may contain text that others chose. It must not begin a new line.
+        Format::Table if error.downcast_ref::<Error>().is_some() => {
+            say(&format!("error: {}", escape::line(&words(error))));
+        }
+        Format::Table => say(&format!("error: {}", words(error))),
+    }
+    server::exit_code(error).map_or_else(|| Exit::of(error).into(), ExitCode::from)
+}
+
+/// Prints an error in the command line, or the help that it asked for.
+pub fn complain_of_words(error: &clap::Error, format: Format) -> ExitCode {
+    if !error.use_stderr() {
+        // The reader may have gone.
+        let _ = crate::output::write(&error.render().to_string());
+        return Exit::Ok.into();
+    }
+    let text = error.render().to_string();
+    match format {
+        Format::Table => say(text.trim_end()),
+        Format::Json => {
+            // The usage is for people.
+            let message = text.split("\n\nUsage:").next().unwrap_or_default();
+            let message = message.trim().trim_start_matches("error: ").to_owned();
+            let (code, reason) = (Exit::Usage.name(), "USAGE".to_owned());
+            say(&Complaint { code, reason, message, ..Complaint::default() }.json());
+        }
+    }
+    Exit::Usage.into()
+}
+
+/// Prints a warning.
+pub fn warn(message: &str, format: Format) {
+    match format {
+        Format::Table => say(&format!("warning: {}", escape::line(message))),
+        Format::Json => say(&escape::json(&json!({ "warning": message }).to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_a_field_and_said_once() {
+        let complaint = |error: Error| Complaint::of(&anyhow::Error::new(error));
+        let refused = complaint(Error::Refused(Refusal::TenantUnknown));
+        assert_eq!((refused.code, refused.reason.as_str()), ("REFUSED", "TENANT_UNKNOWN"));
+        assert!(!refused.message.starts_with("refused"), "{}", refused.message);
+        let failed = Error::Failed {
+            code: "FAILED_PRECONDITION",
+            reason: "NOT_LEADER".to_owned(),
+            message: "node 2 leads".to_owned(),
+            outcome_unknown: false,
+        };
+        let failed = complaint(failed);
+        assert_eq!(
+            (failed.reason.as_str(), failed.message.as_str()),
+            ("NOT_LEADER", "node 2 leads")
+        );
+        let violations = vec![jeton_wire::Violation::new("subject", "is empty")];
+        let wrong = complaint(Error::InvalidArgument { violations });
+        assert_eq!((wrong.code, wrong.fields[0].as_str()), ("USAGE", "subject"));
+    }
+
+    #[test]
+    fn a_cause_is_not_repeated() {
+        let error = anyhow::anyhow!("is \"x\"").context("`drain_ms` is \"x\"").context("no start");
+        assert_eq!(words(&error), "no start: `drain_ms` is \"x\"");
+    }
+
+    #[test]
+    fn an_error_is_one_json_object_on_one_line() {
+        let error = Complaint::of(&Usage::error("a\nb\u{9b}"));
+        let json = error.json();
+        assert!(!json.contains(['\n', '\u{9b}']), "{json}");
+        let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+        assert_eq!(json["error"]["reason"], "USAGE");
+        assert_eq!(json["error"]["message"], "a\nb\u{9b}");
+    }
+}

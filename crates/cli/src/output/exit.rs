@@ -1,0 +1,143 @@
+//! Exit codes, and which error gets which. Scripts rely on them, so their meaning never changes.
+
+use std::fmt;
+use std::process::ExitCode;
+
+use jeton_client::Error;
+use jeton_server::offline::OfflineError;
+use jeton_server::offline::inspect::InspectError;
+
+use crate::admin::cluster::Verdict;
+
+/// The result of a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exit {
+    /// The command succeeded.
+    Ok,
+    /// The cluster refused the request, or a check found an error.
+    Refused,
+    /// The command line, the configuration or a value in it is wrong.
+    Usage,
+    /// The command could not run: no node reachable, no quorum, an I/O error. It had no effect.
+    Failed,
+    /// It is unknown whether the command took effect. Read the state before you repeat it.
+    Unknown,
+    /// A server would not start with this configuration. It would end with the same code.
+    Configuration,
+    /// The result for monitoring, which has its own codes.
+    Monitoring(Verdict),
+}
+
+/// The part of `--help` that explains the exit codes.
+pub const HELP: &str = "\
+Exit codes:
+  0  done
+  1  refused: the cluster rejected the request, or a check found a problem
+  2  usage: the command line, the configuration or a value in it is wrong
+  3  failed: no node or no quorum answered, or an I/O error; it had no effect
+  4  unknown: it may have had an effect; check before you repeat it
+For monitoring, jeton cluster check has others: 0 ok, 1 warning, 2 critical, 3 unknown.";
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit.code())
+    }
+}
+
+impl Exit {
+    /// Returns the code's number.
+    pub fn code(self) -> u8 {
+        match self {
+            Self::Ok => 0,
+            Self::Refused => 1,
+            Self::Usage => 2,
+            Self::Failed => 3,
+            Self::Unknown => 4,
+            Self::Configuration => 78,
+            Self::Monitoring(verdict) => verdict as u8,
+        }
+    }
+
+    /// Returns the code's name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "OK",
+            Self::Refused => "REFUSED",
+            Self::Usage => "USAGE",
+            Self::Failed => "FAILED",
+            Self::Unknown => "UNKNOWN",
+            Self::Configuration => "CONFIGURATION",
+            Self::Monitoring(verdict) => verdict.name(),
+        }
+    }
+
+    /// Returns the exit code for an error.
+    pub fn of(error: &anyhow::Error) -> Self {
+        if error.downcast_ref::<Usage>().is_some() {
+            return Self::Usage;
+        }
+        match error.downcast_ref::<OfflineError>() {
+            Some(OfflineError::Exists(_) | OfflineError::Encrypted(_)) => return Self::Usage,
+            Some(error) if error.is_about_the_key() => return Self::Usage,
+            Some(verdict) if verdict.is_verdict() => return Self::Refused,
+            _ => {}
+        }
+        match error.downcast_ref::<InspectError>() {
+            Some(InspectError::NoNode(_)) => return Self::Usage,
+            Some(error) if error.is_about_the_key() => return Self::Usage,
+            Some(verdict) if verdict.is_verdict() => return Self::Refused,
+            _ => {}
+        }
+        error.downcast_ref::<Error>().map_or(Self::Failed, |error| match error {
+            error if error.outcome_unknown() => Self::Unknown,
+            Error::Refused(_) | Error::Denied { .. } => Self::Refused,
+            Error::InvalidArgument { .. } => Self::Usage,
+            Error::Failed { code, .. } => match *code {
+                "INVALID_ARGUMENT" | "OUT_OF_RANGE" => Self::Usage,
+                "UNAVAILABLE" | "UNIMPLEMENTED" => Self::Failed,
+                _ => Self::Refused,
+            },
+            _ => Self::Failed,
+        })
+    }
+}
+
+/// A mistake in the command line that is found only after parsing.
+#[derive(Debug)]
+pub struct Usage(String);
+
+impl Usage {
+    /// Creates the error with a message that says what to do.
+    pub fn error(message: impl Into<String>) -> anyhow::Error {
+        anyhow::Error::new(Self(message.into()))
+    }
+}
+
+impl fmt::Display for Usage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Usage {}
+
+#[cfg(test)]
+mod tests {
+    use jeton_core::reply::Refusal;
+
+    use super::*;
+
+    #[test]
+    fn failures_get_their_documented_codes() {
+        let code = |error: Error| Exit::of(&anyhow::Error::new(error).context("while testing"));
+        assert_eq!(code(Error::Refused(Refusal::NotFound)), Exit::Refused);
+        assert_eq!(code(Error::Unavailable { why: "all down".into() }), Exit::Failed);
+        assert_eq!(code(Error::InvalidArgument { violations: Vec::new() }), Exit::Usage);
+        for (outcome_unknown, exit) in [(true, Exit::Unknown), (false, Exit::Failed)] {
+            let error = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last: None };
+            assert_eq!(code(error), exit);
+        }
+        assert_eq!(Exit::of(&Usage::error("no such flag")), Exit::Usage);
+        assert_eq!(Exit::of(&anyhow::anyhow!("disk full")), Exit::Failed);
+    }
+}

@@ -1,0 +1,283 @@
+//! The result of a command, in one form for both programs and people.
+
+use std::fmt::Write as _;
+
+use jeton_core::ids::Position;
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+
+use crate::output::{duration, escape, time};
+
+/// The result of a command. Each fact is a member of a JSON object for programs, and a labelled row
+/// for people. It may contain a requested token, so it has no `Debug` that could print one by
+/// accident.
+#[derive(Clone, Default)]
+pub struct Answer {
+    members: Vec<(&'static str, Json)>,
+    headings: Vec<&'static str>,
+    /// The first cell is the row's label.
+    rows: Vec<Vec<String>>,
+    notes: Vec<String>,
+}
+
+/// A JSON value. Objects keep the order of their members.
+#[derive(Clone, Serialize)]
+#[serde(untagged)]
+pub enum Json {
+    Value(Value),
+    Object(Answer),
+    Array(Vec<Answer>),
+}
+
+impl<T: Into<Value>> From<T> for Json {
+    fn from(value: T) -> Self {
+        Self::Value(value.into())
+    }
+}
+
+impl From<Answer> for Json {
+    fn from(answer: Answer) -> Self {
+        Self::Object(answer)
+    }
+}
+
+impl FromIterator<Answer> for Json {
+    fn from_iter<I: IntoIterator<Item = Answer>>(answers: I) -> Self {
+        Self::Array(answers.into_iter().collect())
+    }
+}
+
+/// Formats a value for a cell: a dash if there is none.
+fn in_words(value: &Value) -> String {
+    match value {
+        Value::Null => "–".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Array(values) => values.iter().map(in_words).collect::<Vec<_>>().join(", "),
+        other => other.to_string(),
+    }
+}
+
+impl Answer {
+    /// Starts with the result in one word.
+    pub fn result(result: &'static str) -> Self {
+        Self::default().fact("result", result)
+    }
+
+    /// Starts a table for people with these column headings.
+    pub fn under<const N: usize>(headings: [&'static str; N]) -> Self {
+        Self { headings: headings.to_vec(), ..Self::default() }
+    }
+
+    /// Creates a list with one line for each item. A column shows the fact whose label begins like
+    /// its heading.
+    pub fn listing<const N: usize>(
+        name: &'static str,
+        headings: [&'static str; N],
+        answers: impl IntoIterator<Item = Self>,
+    ) -> Self {
+        let answers: Vec<Self> = answers.into_iter().collect();
+        let mut listing = Self::under(headings);
+        for answer in &answers {
+            listing = listing.cells(headings.map(|heading| {
+                let mut facts = answer.rows.iter();
+                let fact = facts.find(|fact| fact[0].to_uppercase().starts_with(heading));
+                fact.map(|fact| fact[1].clone()).unwrap_or_default()
+            }));
+        }
+        listing.json(name, Json::Array(answers))
+    }
+
+    /// Adds a fact with the same name for people and programs, apart from underscores.
+    pub fn fact(self, name: &'static str, value: impl Into<Value>) -> Self {
+        self.labelled(name, &name.replace('_', " "), value)
+    }
+
+    /// Adds a fact with a separate label for people.
+    pub fn labelled(self, name: &'static str, label: &str, value: impl Into<Value>) -> Self {
+        let value = value.into();
+        self.row(label, in_words(&value)).json(name, value)
+    }
+
+    /// Adds a fact, if there is a value.
+    pub fn fact_if(self, name: &'static str, value: Option<impl Into<Value>>) -> Self {
+        match value {
+            Some(value) => self.fact(name, value),
+            None => self,
+        }
+    }
+
+    /// Adds a time: Unix milliseconds for programs, a date and time for people.
+    pub fn moment(self, name: &'static str, label: &str, at: impl Into<Option<u64>>) -> Self {
+        let at = at.into();
+        self.json(name, at).row(label, or_dash(at.map(time::written)))
+    }
+
+    /// Adds a duration: milliseconds for programs, the largest fitting unit for people.
+    pub fn duration(self, name: &'static str, label: &str, ms: impl Into<Option<u64>>) -> Self {
+        let ms = ms.into();
+        self.json(name, ms).row(label, or_dash(ms.map(duration::show)))
+    }
+
+    /// Adds a member for programs only.
+    pub fn json(mut self, name: &'static str, value: impl Into<Json>) -> Self {
+        self.members.push((name, value.into()));
+        self
+    }
+
+    /// Adds a member for programs only, if there is a value.
+    pub fn json_if(mut self, name: &'static str, value: Option<impl Into<Json>>) -> Self {
+        self.members.extend(value.map(|value| (name, value.into())));
+        self
+    }
+
+    /// Adds a row for people only.
+    pub fn row(self, label: &str, text: impl Into<String>) -> Self {
+        self.rows([(label, text.into())])
+    }
+
+    /// Adds any number of rows for people.
+    pub fn rows<T: Into<String>>(self, rows: impl IntoIterator<Item = (T, String)>) -> Self {
+        rows.into_iter().fold(self, |answer, (label, text)| answer.cells([label.into(), text]))
+    }
+
+    /// Adds a row with any number of cells, for people.
+    pub fn cells(mut self, cells: impl IntoIterator<Item = String>) -> Self {
+        let harmless = |cell: String| escape::line(&cell).into_owned();
+        self.rows.push(cells.into_iter().map(harmless).collect());
+        self
+    }
+
+    /// Adds a line for people below everything else. If it begins with a line end, a blank line
+    /// comes first.
+    pub fn note(mut self, note: impl Into<String>) -> Self {
+        let note = note.into();
+        let (above, note) = match note.strip_prefix('\n') {
+            Some(note) => ("\n", note),
+            None => ("", note.as_str()),
+        };
+        self.notes.push(format!("{above}{}", escape::line(note)));
+        self
+    }
+
+    /// Adds any number of such lines.
+    pub fn notes<T: Into<String>>(self, notes: impl IntoIterator<Item = T>) -> Self {
+        notes.into_iter().fold(self, Self::note)
+    }
+
+    /// Adds the token of the next page, if there is one.
+    pub fn next_page(self, next: Option<String>, position: Position) -> Self {
+        self.notes(next.as_ref().map(|next| format!("There are more: --page {next}")))
+            .json("next_page", next)
+            .json("position", position.to_string())
+    }
+
+    /// Adds an object for programs. People see its facts among the others.
+    pub fn part(mut self, name: &'static str, part: impl Into<Option<Self>>) -> Self {
+        let part = part.into().map(|part| Json::Object(self.take_rows(part)));
+        self.json(name, part.unwrap_or(Json::Value(Value::Null)))
+    }
+
+    /// Adds an array of such objects.
+    pub fn parts(mut self, name: &'static str, parts: impl IntoIterator<Item = Self>) -> Self {
+        let parts = parts.into_iter().map(|part| self.take_rows(part)).collect();
+        self.json(name, Json::Array(parts))
+    }
+
+    fn take_rows(&mut self, mut other: Self) -> Self {
+        self.rows.append(&mut other.rows);
+        self.notes.append(&mut other.notes);
+        other
+    }
+
+    /// Adds everything from another answer.
+    pub fn and(mut self, other: Self) -> Self {
+        let other = self.take_rows(other);
+        self.members.extend(other.members);
+        self
+    }
+
+    /// Removes everything for people.
+    pub fn for_programs(self) -> Self {
+        Self { members: self.members, ..Self::default() }
+    }
+
+    /// Puts these rows first for people, in this order. The order for programs stays as it is.
+    pub fn ordered<const N: usize>(mut self, labels: [&str; N]) -> Self {
+        let place = |row: &Vec<String>| labels.iter().position(|label| *label == row[0]);
+        self.rows.sort_by_key(|row| place(row).unwrap_or(N));
+        self
+    }
+
+    /// Formats the answer as text. Columns are as wide as their widest cell, with two blanks
+    /// between them. Whatever a cell contains, a row is one line without control characters for the
+    /// terminal.
+    pub fn render(&self) -> String {
+        let headings = self.headings.iter().map(|h| (*h).to_owned()).collect::<Vec<_>>();
+        let lines: Vec<&Vec<String>> =
+            std::iter::once(&headings).filter(|h| !h.is_empty()).chain(&self.rows).collect();
+        let columns = lines.iter().map(|line| line.len()).max().unwrap_or(0);
+        let width = |column: usize| {
+            let cells = lines.iter().filter_map(|line| line.get(column));
+            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+        };
+        let widths: Vec<usize> = (0..columns).map(width).collect();
+        let mut text = String::new();
+        for line in lines {
+            let cells = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
+            let joined = cells.collect::<Vec<_>>().join("  ");
+            text.push_str(joined.trim_end());
+            text.push('\n');
+        }
+        for note in &self.notes {
+            // Writing to a String can't fail.
+            let _ = writeln!(text, "{note}");
+        }
+        text
+    }
+}
+
+impl Serialize for Answer {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.members.iter().map(|(name, value)| (name, value)))
+    }
+}
+
+/// Formats an optional value for a cell.
+pub fn or_dash<T: ToString>(value: Option<T>) -> String {
+    value.map_or_else(|| "–".to_owned(), |value| value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_line_up_and_lines_have_no_blanks_at_their_end() {
+        let table = Answer::under(["NODE", "ROLE"])
+            .row("1", "leader")
+            .row("200000", String::new())
+            .note("2 nodes");
+        assert_eq!(table.render(), "NODE    ROLE\n1       leader\n200000\n2 nodes\n");
+    }
+
+    #[test]
+    fn facts_have_no_headings() {
+        let table = Answer::default().fact("family", "ab").fact("head", 3);
+        assert_eq!(table.render(), "family  ab\nhead    3\n");
+    }
+
+    #[test]
+    fn a_value_stays_in_its_cell() {
+        let table = Answer::default()
+            .fact("agent", "x\u{1b}[31m\nstate  DEAD")
+            .note("\nDead: a\u{202e}b\n.");
+        assert_eq!(table.render(), "agent  x\\u{1b}[31m\\nstate  DEAD\n\nDead: a\\u{202e}b\\n.\n");
+    }
+
+    #[test]
+    fn positions_are_strings_in_json() {
+        let page = Answer::default().next_page(None, Position(u64::MAX));
+        let json = serde_json::to_string(&page).unwrap();
+        assert_eq!(json, r#"{"next_page":null,"position":"18446744073709551615"}"#);
+    }
+}
