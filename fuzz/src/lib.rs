@@ -10,7 +10,7 @@ mod checksums;
 mod files;
 /// The CLI's own parser. Its library can't be used here, since it brings another allocator.
 #[allow(dead_code)]
-#[path = "../../crates/cli/src/import"]
+#[path = "../../crates/cli/src/data/token/import"]
 mod import {
     mod csv;
     pub mod rows;

@@ -1,15 +1,15 @@
 //! Commands that read and change a tenant's data: tokens, sessions, records, locks and revocations.
 
-pub(crate) mod check;
-pub(crate) mod family;
-pub(crate) mod import_redis;
-pub(crate) mod lock;
-pub(crate) mod record;
-pub(crate) mod revocation;
-pub(crate) mod revoke;
-pub(crate) mod session;
-pub(crate) mod subject;
-pub(crate) mod suspend;
-pub(crate) mod token;
-pub(crate) mod watch;
-pub(crate) mod why;
+pub mod check;
+pub mod family;
+pub mod import_redis;
+pub mod lock;
+pub mod record;
+pub mod revocation;
+pub mod revoke;
+pub mod session;
+pub mod subject;
+pub mod suspend;
+pub mod token;
+pub mod watch;
+pub mod why;

@@ -1,7 +1,10 @@
 //! Reads what the user gives a command: arguments, flags that several commands share, environment
 //! variables and secrets. It also creates the client that these describe.
 
-pub(crate) mod argv;
-pub(crate) mod connect;
-pub(crate) mod environment;
-pub(crate) mod secret_args;
+pub mod argv;
+pub mod connect;
+pub mod environment;
+pub mod flags;
+pub mod optional;
+pub mod parse;
+pub mod secret_args;

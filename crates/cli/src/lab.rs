@@ -1,5 +1,5 @@
 //! Commands that start clusters of their own to measure, demonstrate or attack them.
 
-pub(crate) mod bench;
-pub(crate) mod chaos;
-pub(crate) mod demo;
+pub mod bench;
+pub mod chaos;
+pub mod demo;

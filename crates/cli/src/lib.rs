@@ -1,39 +1,49 @@
 //! `jeton`: the program. Every command is a module. This file parses the command line, starts the
 //! runtime, and turns errors into messages and exit codes.
 //!
+//! The modules are declared from the lowest layer up. Each may import only from those before it.
+//!
 //! It is a library so that it is compiled in parallel with the server, and not after it.
 
 #![forbid(unsafe_code)]
 
-/// Calls each method on `$new` whose value is present.
-macro_rules! with {
-    ($new:expr, $($method:ident = $value:expr),* $(,)?) => {{
-        let mut new = $new;
-        $(if let Some(value) = $value { new = new.$method(value); })*
-        new
-    }};
-}
-
-mod admin;
-mod args;
-mod completions;
-mod data;
-mod input;
-mod lab;
-mod node;
+// Results, errors and exit codes.
 mod output;
-pub mod runtime;
+
+// Arguments, shared flags, the environment, and the connection to the cluster.
+mod input;
+
+// Parallel work, its progress, and Unix signals.
+mod runtime;
+
+// Commands for a tenant's data.
+mod data;
+
+// Commands that manage a running cluster.
+mod admin;
+
+// Commands that run a node or work with its files.
+mod node;
+
+// Benchmarks, the demo and the chaos test.
+mod lab;
+
+// The command that prints completion scripts for shells.
+mod completions;
+
+// The definition of the whole command line.
+mod args;
 
 use std::process::ExitCode;
 
-use admin::cluster::Verdict;
 use clap::{CommandFactory as _, FromArgMatches as _};
-use input::argv::Words;
 use jeton_core::release;
 
 use args::{Cli, Command};
-use output::errors::{complain, complain_of_words, naming_tenant};
-use output::exit::Exit;
+use input::argv::Words;
+use input::environment;
+use output::errors::{self, complain, complain_of_words, naming_tenant};
+use output::exit::{Exit, Verdict};
 use output::{Format, say};
 
 #[global_allocator]
@@ -59,7 +69,7 @@ pub fn main() -> ExitCode {
         true => Exit::Monitoring(Verdict::Unknown).into(),
         false => exit,
     };
-    if let Err(error) = input::environment::check(&root, &words) {
+    if let Err(error) = environment::check(&root, &words) {
         return mistaken(complain(&error, format));
     }
     let matches = words.parser(Cli::command()).try_get_matches_from(&words.words);
@@ -69,7 +79,11 @@ pub fn main() -> ExitCode {
         Err(error) if error.use_stderr() => return mistaken(complain_of_words(&error, format)),
         Err(error) => return complain_of_words(&error, format),
     };
-    input::environment::doubt(&words, format);
+    let warnings = environment::warnings(&root);
+    // A node logs these warnings, and `config` includes them in its result.
+    if !matches!(cli.command, Command::Server(_) | Command::Config(_) | Command::Completions(_)) {
+        warnings.iter().for_each(|warning| errors::warn(warning, format));
+    }
     // Consensus and the log have threads of their own. More threads than cores wake each other for
     // nothing.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1);
@@ -81,16 +95,16 @@ pub fn main() -> ExitCode {
             return Exit::Failed.into();
         }
     };
-    match runtime.block_on(run(cli)) {
+    match runtime.block_on(run(cli, warnings)) {
         Ok(exit) => exit.into(),
         Err(error) => complain(&naming_tenant(error, &matches), format),
     }
 }
 
-async fn run(cli: Cli) -> anyhow::Result<Exit> {
+async fn run(cli: Cli, warnings: Vec<String>) -> anyhow::Result<Exit> {
     let format = cli.output;
     match cli.command {
-        Command::Server(args) => node::server::run(*args).await,
+        Command::Server(args) => node::server::run(*args, warnings).await,
         Command::Dev(args) => node::dev::run(args).await,
         Command::Demo(args) => lab::demo::run(args, format).await,
         Command::Chaos(args) => lab::chaos::run(args, format).await,
@@ -122,7 +136,7 @@ async fn run(cli: Cli) -> anyhow::Result<Exit> {
         Command::Recover(args) => node::recover::run(&args, format),
         Command::Inspect(args) => node::inspect::run(&args, format),
         Command::Bench(args) => lab::bench::run(args, format).await,
-        Command::Config(args) => node::config::run(&args, format),
-        Command::Completions(args) => completions::run(&args),
+        Command::Config(args) => node::config::run(&args, warnings, format),
+        Command::Completions(args) => completions::run(&args, Cli::command()),
     }
 }

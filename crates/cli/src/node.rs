@@ -1,11 +1,11 @@
 //! Commands that run a node, or work with its configuration, data directory and backups.
 
-pub(crate) mod backup;
-pub(crate) mod config;
-pub(crate) mod data_owner;
-pub(crate) mod dev;
-pub(crate) mod disk_keys;
-pub(crate) mod inspect;
-pub(crate) mod recover;
-pub(crate) mod server;
-pub(crate) mod setting_flags;
+pub mod backup;
+pub mod config;
+pub mod data_owner;
+pub mod dev;
+pub mod disk_keys;
+pub mod inspect;
+pub mod recover;
+pub mod server;
+pub mod setting_flags;

@@ -3,13 +3,13 @@
 //! Results go to standard output, and everything else (progress, logs, errors) to standard error.
 //! Positions are strings in JSON, since not every reader can represent them as numbers.
 
-pub(crate) mod duration;
-pub(crate) mod errors;
-pub(crate) mod escape;
-pub(crate) mod exit;
+pub mod duration;
+pub mod errors;
+pub mod escape;
+pub mod exit;
 mod printout;
-pub(crate) mod refusal;
-pub(crate) mod time;
+pub mod refusal;
+pub mod time;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;

@@ -7,8 +7,8 @@ use jeton_client::admin::{Admin, Identity};
 use jeton_client::{ApiKey, Grant, OsEntropy, Role, TenantId};
 
 use crate::admin::key_options::{self, KeyOptions, kept_in};
-use crate::args::OfCluster;
 use crate::input::connect;
+use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Answer, Format, say};
 

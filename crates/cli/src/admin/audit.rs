@@ -12,14 +12,14 @@ use jeton_client::UnixMs;
 use jeton_client::admin::{Admin, AuditChain, AuditLine};
 use jeton_core::audit::ChainId;
 use serde_json::Value;
-use tampering::{Fault, Line, judge};
 use tokio::time::{Instant, sleep};
 
-use crate::args::{Connection, OfCluster};
 use crate::input::connect;
+use crate::input::flags::{Connection, OfCluster};
 use crate::output::exit::Exit;
 use crate::output::{Answer, Format, escape, say, time, write};
 use source::{ParsedLine, Source};
+use tampering::{Fault, Line, judge};
 
 /// How long the cluster may take to learn of a new log. Nodes report their logs once a second.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);

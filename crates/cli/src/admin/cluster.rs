@@ -9,11 +9,11 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use crate::args::OfCluster;
 use crate::input::connect;
+use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Answer, Format};
-pub use check::{Verdict, is_asked_for};
+pub use check::is_asked_for;
 
 const EXAMPLES: &str = "\
 Examples:

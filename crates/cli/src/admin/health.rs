@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use crate::args::{Connection, default_endpoint};
 use crate::input::connect;
+use crate::input::flags::{Connection, default_endpoint};
 use crate::output::exit::Exit;
 use crate::output::{Answer, Format};
 

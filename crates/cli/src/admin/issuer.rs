@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use jeton_client::admin::{Issuer, IssuerChange};
 
-use crate::args::OfCluster;
 use crate::input::connect;
+use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Answer, Format, Json, duration, time};
 

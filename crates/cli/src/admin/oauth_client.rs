@@ -8,8 +8,8 @@ use jeton_client::{KeyHash, OauthKind, OauthReach, OauthSecret, OsEntropy};
 use jeton_core::hex;
 
 use crate::admin::key_options::{self, KeyOptions, kept_in};
-use crate::args::OfCluster;
 use crate::input::connect;
+use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Answer, Format, say};
 

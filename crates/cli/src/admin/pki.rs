@@ -25,7 +25,7 @@ const CERTIFICATE: &str = "cert.pem";
 /// File name of its private key.
 const KEY: &str = "key.pem";
 
-/// See [`crate::args::Command::Pki`].
+/// The arguments of `jeton pki`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct PkiArgs {

@@ -4,8 +4,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use jeton_client::StreamStatus;
 use jeton_client::admin::{Delivery, Stream};
 
-use crate::args::InTenant;
 use crate::input::connect;
+use crate::input::flags::InTenant;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Answer, Format, duration, or_dash, time};
 

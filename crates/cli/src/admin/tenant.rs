@@ -6,8 +6,9 @@ use clap::{Args, Subcommand};
 use jeton_client::admin::{Admin, SettingsChange};
 use jeton_client::{ActiveLogins, Kid, TenantView};
 
-use crate::args::OfCluster;
 use crate::input::connect;
+use crate::input::flags::OfCluster;
+use crate::input::optional::with;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Answer, Format, Json, duration};
 

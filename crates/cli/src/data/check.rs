@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use jeton_client::{Access, Basis, Claims, Consistency, FamilyId, Position, UnixMs};
 
-use crate::args::{Connection, TenantFlag};
-use crate::data::family::family_id;
 use crate::input::connect;
+use crate::input::flags::{Connection, TenantFlag};
+use crate::input::parse::family_id;
 use crate::output::exit::Exit;
 use crate::output::refusal::cause;
 use crate::output::{Answer, Format, duration, time};
@@ -21,7 +21,7 @@ Examples:
 
 Exit code 0 if it is active, 1 if it is denied. Signature and expiry are not checked.";
 
-/// See [`crate::args::Command::Check`].
+/// The arguments of `jeton check`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct CheckArgs {

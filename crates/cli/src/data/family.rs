@@ -8,12 +8,12 @@ use clap::{Args, Subcommand};
 use jeton_client::{
     CapPolicy, CapScope, Consistency, Consumption, FamilyCap, FamilyId, FamilyView, NewFamily,
 };
-use jeton_core::hex;
 use serde_json::Value;
 
-use crate::args::InTenant;
-use crate::data::record::pair;
 use crate::input::connect;
+use crate::input::flags::InTenant;
+use crate::input::optional::with;
+use crate::input::parse::{family_id, pair};
 use crate::input::secret_args::KeyArg;
 use crate::output::exit::Exit;
 use crate::output::refusal::refused;
@@ -166,12 +166,6 @@ impl CreateArgs {
         };
         Some(FamilyCap { max: self.cap?, scope, policy })
     }
-}
-
-/// Parses a family's id: 32 hexadecimal digits.
-pub fn family_id(text: &str) -> Result<FamilyId, String> {
-    let bytes = hex::decode_array(text);
-    bytes.map(FamilyId).ok_or_else(|| "a family's id has 32 hexadecimal digits".to_owned())
 }
 
 /// Runs the command.

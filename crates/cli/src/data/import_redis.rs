@@ -19,8 +19,8 @@ mod copy;
 mod source;
 mod target;
 
-use crate::args::InTenant;
 use crate::input::connect;
+use crate::input::flags::InTenant;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Answer, Format, say};
 use copy::{Copier, Counts};
@@ -50,7 +50,7 @@ pub enum ImportCommand {
     Redis(RedisArgs),
 }
 
-/// See [`ImportCommand::Redis`].
+/// The arguments of `jeton import redis`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RedisArgs {

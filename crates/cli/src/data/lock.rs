@@ -14,9 +14,10 @@ use jeton_client::{
 use jeton_core::reply::Refusal;
 use tokio::time::{Instant, timeout};
 
-use crate::args::InTenant;
 use crate::input::connect;
 use crate::input::environment::{FENCE, LOCK};
+use crate::input::flags::InTenant;
+use crate::input::optional::with;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::refused;
 use crate::output::{Answer, Format, duration, say};
@@ -88,7 +89,7 @@ pub struct HeldArgs {
     pub fence: u64,
 }
 
-/// See [`LockCommand::Run`].
+/// The arguments of `jeton lock run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
     /// The options for acquiring the lock.

@@ -11,9 +11,10 @@ use jeton_client::{
 use jeton_wire::operation::Kind;
 use jeton_wire::refusal::message_of;
 
-use crate::args::InTenant;
-use crate::data::family::family_id;
 use crate::input::connect;
+use crate::input::flags::InTenant;
+use crate::input::optional::with;
+use crate::input::parse::{family_id, pair};
 use crate::input::secret_args::KeyArg;
 use crate::output::errors::ReplacementMessage;
 use crate::output::exit::{Exit, Usage};
@@ -89,7 +90,7 @@ pub struct OneArgs {
     pub key: KeyArg,
 }
 
-/// See [`RecordCommand::Get`].
+/// The arguments of `jeton record get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
     /// The record.
@@ -100,7 +101,7 @@ pub struct GetArgs {
     pub index: bool,
 }
 
-/// See [`RecordCommand::Update`].
+/// The arguments of `jeton record update`.
 #[derive(Debug, Args)]
 pub struct UpdateArgs {
     /// The record.
@@ -127,7 +128,7 @@ pub struct UpdateArgs {
     pub if_created: Option<u64>,
 }
 
-/// See [`RecordCommand::Put`].
+/// The arguments of `jeton record put`.
 #[derive(Debug, Args)]
 pub struct PutArgs {
     /// The record.
@@ -186,7 +187,7 @@ pub struct PutArgs {
     pub preconditions: Vec<(String, String)>,
 }
 
-/// See [`RecordCommand::Find`].
+/// The arguments of `jeton record find`.
 #[derive(Debug, Args)]
 pub struct FindArgs {
     /// The kind of the records.
@@ -203,7 +204,7 @@ pub struct FindArgs {
     pub page: Option<String>,
 }
 
-/// See [`RecordCommand::LookUp`].
+/// The arguments of `jeton record look-up`.
 #[derive(Debug, Args)]
 pub struct LookUpArgs {
     /// The record.
@@ -217,7 +218,7 @@ pub struct LookUpArgs {
     pub guesser: String,
 }
 
-/// See [`RecordCommand::Delete`].
+/// The arguments of `jeton record delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
     /// The record's kind.
@@ -239,7 +240,7 @@ pub struct DeleteArgs {
     pub all_of: Option<KeyArg>,
 }
 
-/// See [`RecordCommand::Consume`].
+/// The arguments of `jeton record consume`.
 #[derive(Debug, Args)]
 pub struct ConsumeArgs {
     /// The record.
@@ -262,7 +263,7 @@ pub struct ConsumeArgs {
     pub guesser: Option<String>,
 }
 
-/// See [`RecordCommand::SeenOnce`].
+/// The arguments of `jeton record seen-once`.
 #[derive(Debug, Args)]
 pub struct SeenArgs {
     /// The kind of proof.
@@ -277,12 +278,6 @@ pub struct SeenArgs {
     /// When the proof expires (`exp`): Unix seconds, milliseconds, or RFC 3339.
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     pub expires_at: UnixMs,
-}
-
-/// Parses NAME=VALUE.
-pub fn pair(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
-    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Runs the command. Describes refusals in terms of records.

@@ -3,13 +3,13 @@
 use clap::{Args, Subcommand};
 use jeton_client::{Consistency, Position, RevocationProgress, SweepProgress};
 
-use crate::args::{Connection, TenantFlag};
 use crate::data::revoke::kept;
 use crate::input::connect;
+use crate::input::flags::{Connection, TenantFlag};
 use crate::output::exit::Exit;
 use crate::output::{Answer, Format};
 
-/// See [`crate::args::Command::Revocation`].
+/// The arguments of `jeton revocation`.
 #[derive(Debug, Args)]
 pub struct RevocationArgs {
     /// The subcommand.
@@ -24,7 +24,7 @@ pub enum RevocationCommand {
     Show(ShowArgs),
 }
 
-/// See [`RevocationCommand::Show`].
+/// The arguments of `jeton revocation show`.
 #[derive(Debug, Args)]
 pub struct ShowArgs {
     /// How to reach the cluster.

@@ -6,9 +6,10 @@ use jeton_client::{
     Cut, Except, FamilyId, MatchCount, Position, Revocation, Revoked, RevokedMatching, UnixMs,
 };
 
-use crate::args::{Connection, TenantFlag};
-use crate::data::family::family_id;
 use crate::input::connect;
+use crate::input::flags::{Connection, TenantFlag};
+use crate::input::optional::with;
+use crate::input::parse::family_id;
 use crate::output::exit::Exit;
 use crate::output::{Answer, Format, duration, time};
 
@@ -28,7 +29,7 @@ All criteria must match. Every node refuses what was made before the printed pos
 --region, --ip, --attribute and --created-before revoke the families and sessions that match there,
 and what is bound to those sessions. A sweep marks them later: see jeton revocation show.";
 
-/// See [`crate::args::Command::Revoke`].
+/// The arguments of `jeton revoke`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RevokeArgs {

@@ -8,10 +8,11 @@ use jeton_client::{
     SessionView, Sessions, Tenant,
 };
 
-use crate::args::InTenant;
 use crate::data::family::attributes;
-use crate::data::record::pair;
 use crate::input::connect;
+use crate::input::flags::InTenant;
+use crate::input::optional::with;
+use crate::input::parse::pair;
 use crate::output::exit::Exit;
 use crate::output::refusal::refused;
 use crate::output::{Answer, Format, duration, or_dash};
@@ -51,7 +52,7 @@ pub enum SessionCommand {
     List(ListArgs),
 }
 
-/// See [`SessionCommand::Create`].
+/// The arguments of `jeton session create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
     /// The session's `sid`: your choice, but not guessable and never used before.
@@ -106,7 +107,7 @@ impl ProofArgs {
     }
 }
 
-/// See [`SessionCommand::Touch`].
+/// The arguments of `jeton session touch`.
 #[derive(Debug, Args)]
 pub struct TouchArgs {
     /// The session's `sid`.
@@ -127,7 +128,7 @@ pub struct TouchArgs {
     pub proof: ProofArgs,
 }
 
-/// See [`SessionCommand::List`].
+/// The arguments of `jeton session list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
     /// The user whose sessions are shown.

@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use crate::args::OfCluster;
 use crate::input::connect;
+use crate::input::flags::OfCluster;
 use crate::output::exit::Exit;
 use crate::output::{Answer, Format, duration, say, time, write};
 

@@ -4,9 +4,9 @@
 use clap::Args;
 use jeton_client::{ClientId, FamilyId, Held, SubjectId, Suspendable};
 
-use crate::args::{Connection, TenantFlag};
-use crate::data::family::family_id;
 use crate::input::connect;
+use crate::input::flags::{Connection, TenantFlag};
+use crate::input::parse::family_id;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Answer, Format};
 
@@ -19,7 +19,7 @@ Examples:
 During a suspension, all tokens and sessions that belong to it answer REVOKED, with the cause
 SUSPENSION. Lifetimes continue, and what is revoked meanwhile stays revoked.";
 
-/// See [`crate::args::Command::Suspend`].
+/// The arguments of `jeton suspend`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct SuspendArgs {
@@ -37,7 +37,7 @@ pub struct SuspendArgs {
     pub what: What,
 }
 
-/// See [`crate::args::Command::Resume`].
+/// The arguments of `jeton resume`.
 #[derive(Debug, Args)]
 pub struct ResumeArgs {
     /// How to reach the cluster.
@@ -69,7 +69,7 @@ pub struct What {
     pub tenant_wide: bool,
 }
 
-/// See [`crate::args::Command::Reauthenticate`].
+/// The arguments of `jeton reauthenticate`.
 #[derive(Debug, Args)]
 pub struct ReauthenticateArgs {
     /// How to reach the cluster.

@@ -2,20 +2,23 @@
 //!
 //! These commands exist to print tokens. They print them to standard output only.
 
-pub(crate) mod import;
-pub(crate) mod list;
-pub(crate) mod opaque;
+mod import;
+mod issued;
+mod list;
+pub mod opaque;
 
 use clap::{Args, Subcommand};
-use jeton_client::{Check, Generation, Issued, Position, RotateContext, Rotation, Validation};
+use jeton_client::{Check, Issued, RotateContext, Rotation, Validation};
 
-use crate::args::InTenant;
 use crate::data::family::{self, CreateArgs};
 use crate::data::revoke;
 use crate::data::token::import::ImportArgs;
+use crate::data::token::issued::{issued, superseded};
 use crate::data::token::list::{FilterArgs, ListArgs};
 use crate::data::token::opaque::TokenArgument;
 use crate::input::connect;
+use crate::input::flags::InTenant;
+use crate::input::optional::with;
 use crate::output::exit::Exit;
 use crate::output::refusal::refused;
 use crate::output::{Answer, Format};
@@ -52,7 +55,7 @@ pub enum TokenCommand {
     Revoke(PresentedArgs),
 }
 
-/// See [`TokenCommand::Rotate`].
+/// The arguments of `jeton token rotate`.
 #[derive(Debug, Args)]
 pub struct RotateArgs {
     /// The token, and the client that presents it.
@@ -81,7 +84,7 @@ pub struct PresentedArgs {
     pub token: String,
 }
 
-/// See [`TokenCommand::Validate`].
+/// The arguments of `jeton token validate`.
 #[derive(Debug, Args)]
 pub struct ValidateArgs {
     /// Accept the token only if it belongs to this client.
@@ -163,29 +166,4 @@ fn rotated(rotation: Rotation) -> (Answer, Exit) {
 
 fn native(result: &'static str, it: &Issued) -> Answer {
     issued(result, it.token.expose().expose(), it)
-}
-
-/// Builds the answer with an issued token. Only here does a token leave as text, as requested.
-pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Answer {
-    let evicted: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
-    let over = "The tenant keeps more families than its soft quota.";
-    Answer::result(result)
-        .fact("token", token)
-        .fact("family", issued.family.to_string())
-        .fact("generation", issued.generation.0)
-        .fact("position", issued.position.to_string())
-        .json("expires_at_unix_ms", issued.expires_at.0)
-        .json("idle_expires_at_unix_ms", issued.idle_expires_at.0)
-        .notes(evicted.iter().map(|family| format!("Revoked to make room: {family}")))
-        .json_if("evicted", (!evicted.is_empty()).then_some(evicted))
-        .json_if("over_soft_quota", issued.over_soft_quota.then_some(true))
-        .notes(issued.over_soft_quota.then_some(over))
-}
-
-/// Builds the answer for a token whose sibling, of generation `head`, is newer.
-pub fn superseded(head: Generation, position: Position) -> Answer {
-    Answer::result("SUPERSEDED")
-        .labelled("head_generation", "head", head.0)
-        .json("position", position.to_string())
-        .note("Another caller has a newer token of this login: use that one.")
 }

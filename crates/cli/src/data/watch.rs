@@ -6,8 +6,8 @@ use clap::Args;
 use jeton_client::{Begin, Change, FeedEntry, Notice, Suspendable};
 use jeton_server::config::{Config, LogFormat};
 
-use crate::args::{Connection, TenantFlag};
 use crate::input::connect;
+use crate::input::flags::{Connection, TenantFlag};
 use crate::output::exit::Exit;
 use crate::output::refusal::cause;
 use crate::output::{Answer, Format, reader_gone};
@@ -21,7 +21,7 @@ Examples:
 If a node fails, it continues at another one, and repeats nothing. It ends when you stop it, when
 its output is closed, or after --events changes.";
 
-/// See [`crate::args::Command::Watch`].
+/// The arguments of `jeton watch`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct WatchArgs {

@@ -11,10 +11,10 @@ use jeton_client::{
     RevocationCause, RevokedBy, Tenant,
 };
 
-use crate::args::{Connection, TenantFlag};
-use crate::data::family::family_id;
 use crate::data::token::opaque::TokenArgument;
 use crate::input::connect;
+use crate::input::flags::{Connection, TenantFlag};
+use crate::input::parse::family_id;
 use crate::output::exit::Exit;
 use crate::output::refusal::{self, refused};
 use crate::output::{Answer, Format, duration, time};
@@ -27,7 +27,7 @@ Examples:
 
 Nodes keep the history of logins for login_history_days.";
 
-/// See [`crate::args::Command::Why`].
+/// The arguments of `jeton why`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct WhyArgs {
@@ -320,7 +320,7 @@ fn for_programs(event: &LoginEvent) -> Answer {
             .json("revoked", reuse.revoked)
             .json_if("age_ms", reuse.age.map(|age| age.0)),
         LoginEventKind::Revoked(by) => {
-            answer.json("event", "revoked").json("cause", refused::cause(by.cause))
+            answer.json("event", "revoked").json("cause", refusal::cause(by.cause))
         }
     }
 }

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use jeton_client::{ApiKey, Client, Config, Tenant, Tls};
 
-use crate::args::{Connection, TenantFlag};
+use crate::input::flags::{Connection, TenantFlag};
+use crate::input::optional::with;
 use crate::output::exit::Usage;
 
 /// The variable with an API key. An argument would be visible in the list of processes.

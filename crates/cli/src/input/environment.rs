@@ -1,15 +1,11 @@
 //! Checks the environment variables of the command line. Reports remains of an env file in a value,
 //! and names that are almost one of ours.
 
-use clap::CommandFactory as _;
 use jeton_harness::process::ENDS_WITH_STDIN;
 use jeton_server::config::environment::{damage, misspelled};
 
-use crate::args::Cli;
 use crate::input::argv::{Words, all_variables};
 use crate::input::connect::API_KEY;
-use crate::output::Format;
-use crate::output::errors::warn;
 use crate::output::exit::Usage;
 
 /// The variable with the lock's fence, for the command of `jeton lock run`.
@@ -28,24 +24,11 @@ pub fn check(root: &clap::Command, words: &Words) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Warns of unknown variables whose names resemble known ones.
-pub fn doubt(words: &Words, format: Format) {
-    // A node logs these warnings, and `config` includes them in its answer.
-    let command = words.path.first().map(String::as_str).unwrap_or_default();
-    if ["server", "config", "completions"].contains(&command) {
-        return;
-    }
-    for doubt in doubts() {
-        warn(&doubt, format);
-    }
-}
-
-/// Returns these warnings, for callers that print them in their own way.
-pub fn doubts() -> Vec<String> {
-    let root = Cli::command();
+/// Returns a warning for each unknown variable whose name resembles a known one.
+pub fn warnings(root: &clap::Command) -> Vec<String> {
     let names: Vec<String> =
         std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
-    let mut known: Vec<&str> = all_variables(&root).into_iter().collect();
+    let mut known: Vec<&str> = all_variables(root).into_iter().collect();
     known.extend([FENCE, LOCK, ENDS_WITH_STDIN, API_KEY]);
     misspelled(names.iter().map(String::as_str), &known)
 }

@@ -46,7 +46,7 @@ Examples:
 Nodes and callers share this machine: compare ratios of runs in turn, not absolute figures.
 SIGINT, SIGTERM and SIGHUP also stop the nodes, and delete their temporary data.";
 
-/// See [`crate::args::Command::Bench`].
+/// The arguments of `jeton bench`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct BenchArgs {

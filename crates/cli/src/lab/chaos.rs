@@ -46,7 +46,7 @@ this machine. Everything that this command makes is removed when it ends.
 
 Exit codes: 0 every promise was kept, 1 one was broken, 3 the run itself failed.";
 
-/// See [`crate::args::Command::Chaos`].
+/// The arguments of `jeton chaos`.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct ChaosArgs {

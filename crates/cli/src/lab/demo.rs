@@ -48,7 +48,7 @@ leader is killed with SIGKILL, and restarted. Then this is checked on every node
 
 Exit codes: 0 if all of this holds, 1 if not, 3 if the demo itself failed.";
 
-/// See [`crate::args::Command::Demo`].
+/// The arguments of `jeton demo`.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct DemoArgs {

@@ -14,8 +14,9 @@ use jeton_server::offline::{
 use jeton_server::waiting::Wait;
 use serde_json::Value;
 
-use crate::args::{Connection, OfCluster, default_endpoint, default_peer, host_port};
 use crate::input::connect;
+use crate::input::flags::{Connection, OfCluster, default_endpoint, default_peer};
+use crate::input::parse::host_port;
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
 use crate::output::exit::{Exit, Usage};

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use jeton_server::config::{ConfigError, Explained, Source};
 
-use crate::input::environment;
 use crate::node::server::ServerArgs;
 use crate::output::errors::words;
 use crate::output::exit::Exit;
@@ -21,7 +20,7 @@ Examples:
 check and explain read what a server would: the file, JETON_… in this environment, and flags.
 They open no other file. Exit code 0 if a server would start with it, 78 if not.";
 
-/// See [`crate::args::Command::Config`].
+/// The arguments of `jeton config`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ConfigArgs {
@@ -59,20 +58,20 @@ impl WhichArgs {
     }
 }
 
-/// Runs the command.
-pub fn run(args: &ConfigArgs, format: Format) -> anyhow::Result<Exit> {
+/// Runs the command. Its result includes the warnings about the environment.
+pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::Result<Exit> {
     match &args.command {
         ConfigCommand::Default => {
             output::write(&jeton_server::Config::default_file())?;
             Ok(Exit::Ok)
         }
         ConfigCommand::Check(server) => {
-            let Explanation { result, exit, rest, .. } = explain(&server.server());
+            let Explanation { result, exit, rest, .. } = explain(&server.server(), warnings);
             format.print(&Answer::result(result).and(rest))?;
             Ok(exit)
         }
         ConfigCommand::Explain(server) => {
-            let Explanation { settings, result, exit, rest } = explain(&server.server());
+            let Explanation { settings, result, exit, rest } = explain(&server.server(), warnings);
             format.print(&settings.json("result", result).and(rest))?;
             Ok(exit)
         }
@@ -89,15 +88,14 @@ struct Explanation {
     rest: Answer,
 }
 
-fn explain(server: &ServerArgs) -> Explanation {
+fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
     let explained = match server.layers() {
         Ok(layers) => layers.explain(),
         Err(error) => Explained::unread(error),
     };
     let settings = explained.sources().into_iter().map(setting);
     let settings = Answer::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
-    let mut doubts = environment::doubts();
-    doubts.extend(explained.doubts());
+    warnings.extend(explained.doubts());
     let problems: Vec<_> = explained.faults.into_iter().flat_map(problems).collect();
     let (result, exit) = match problems.is_empty() {
         true => ("GOOD", Exit::Ok),
@@ -105,14 +103,14 @@ fn explain(server: &ServerArgs) -> Explanation {
     };
     let rest = Answer::default()
         .notes(problems.iter().map(|(_, message)| format!("Wrong: {message}")))
-        .notes(doubts.iter().map(|doubt| format!("Note: {doubt}")));
+        .notes(warnings.iter().map(|warning| format!("Note: {warning}")));
     let problem = |(key, message)| Answer::default().json("key", key).json("message", message);
     let problems: Json = problems.into_iter().map(problem).collect();
     Explanation {
         settings,
         result,
         exit,
-        rest: rest.json("problems", problems).json("doubts", doubts),
+        rest: rest.json("problems", problems).json("doubts", warnings),
     }
 }
 

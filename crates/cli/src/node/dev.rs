@@ -32,14 +32,14 @@ const AUDIENCE: &str = "https://api";
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
-/// See [`crate::args::Command::Dev`].
+/// The arguments of `jeton dev`.
 #[derive(Debug, Args)]
 pub struct DevArgs {
     /// Keep the data in this directory, instead of a temporary one that is deleted with the node.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// The address for clients. Port 0: any free port.
-    #[arg(long, value_name = "HOST:PORT", default_value_t = crate::args::default_endpoint())]
+    #[arg(long, value_name = "HOST:PORT", default_value_t = crate::input::flags::default_endpoint())]
     pub listen: String,
     /// Use TLS, with a certificate that is created for this node alone.
     #[arg(long)]
@@ -49,7 +49,7 @@ pub struct DevArgs {
     #[arg(long, value_name = "FILE")]
     pub access_token_keys: Option<PathBuf>,
     /// Any other setting, by its name in the configuration; may be repeated.
-    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = crate::args::setting)]
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = crate::input::parse::setting)]
     pub settings: Vec<(String, String)>,
     /// Which events are logged, for example info or debug.
     #[arg(long, value_name = "FILTER", default_value = "warn")]
@@ -206,7 +206,7 @@ fn greet(
     secret: &str,
     authorities: Option<&Path>,
 ) {
-    let mut endpoint_flag = if endpoint == crate::args::default_endpoint() {
+    let mut endpoint_flag = if endpoint == crate::input::flags::default_endpoint() {
         String::new()
     } else {
         format!(" --endpoint {endpoint}")

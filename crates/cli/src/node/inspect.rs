@@ -33,7 +33,7 @@ values and payloads.
 Exit codes: 0 whole, 1 damaged, incomplete or of a newer release, 2 usage, 3 a node uses the
 directory, or an I/O error.";
 
-/// See [`crate::args::Command::Inspect`].
+/// The arguments of `jeton inspect`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct InspectArgs {

@@ -8,7 +8,8 @@ use clap::Args;
 use jeton_core::backup::PROOFS_LIVE;
 use jeton_server::offline::{self, Recovered, Restore};
 
-use crate::args::{default_endpoint, default_peer, host_port};
+use crate::input::flags::{default_endpoint, default_peer};
+use crate::input::parse::host_port;
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
 use crate::output::exit::Exit;
@@ -26,7 +27,7 @@ then add others with empty directories (jeton cluster add ADDRESS --voter).
 What only the lost nodes had acknowledged is missing, revocations too: tokens that were revoked in
 the last moments may be valid again. With --cut they are not, but all users must log in again.";
 
-/// See [`crate::args::Command::Recover`].
+/// The arguments of `jeton recover`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RecoverArgs {

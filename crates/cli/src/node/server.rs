@@ -11,11 +11,10 @@ use jeton_harness::process::ENDS_WITH_STDIN;
 use jeton_server::config::{ConfigError, KEYS, Layers};
 use jeton_server::logging::Reload;
 use jeton_server::waiting::aside;
-use jeton_server::{App, Config, RunError, StartError, TAKEN_ANEW};
+use jeton_server::{App, Config, StartError, TAKEN_ANEW};
 use tokio::net::unix::pipe;
 use tracing::{error, info, warn};
 
-use crate::input::environment;
 use crate::node::setting_flags::SettingFlags;
 use crate::output::exit::Exit;
 use crate::runtime::unix_signals::Signals;
@@ -43,7 +42,7 @@ Exit codes of a server:
   75  the port or the data directory is in use
   78  the configuration is wrong";
 
-/// See [`crate::args::Command::Server`].
+/// The arguments of `jeton server`.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct ServerArgs {
@@ -56,26 +55,12 @@ pub struct ServerArgs {
     pub settings: SettingFlags,
 }
 
-/// Returns why a server did not start, if the error is of that type.
-pub fn start_error(error: &anyhow::Error) -> Option<&StartError> {
-    let run = || match error.downcast_ref::<RunError>() {
-        Some(RunError::Start(start)) => Some(start),
-        _ => None,
-    };
-    error.downcast_ref::<StartError>().or_else(run)
-}
-
-/// Returns a server's exit code, which differs from those of the other commands.
-pub fn exit_code(error: &anyhow::Error) -> Option<u8> {
-    start_error(error).map(StartError::exit_code)
-}
-
-/// Runs the command.
-pub async fn run(args: ServerArgs) -> anyhow::Result<Exit> {
+/// Runs the command, and logs the warnings about the environment.
+pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit> {
     let config = args.layers().and_then(|layers| layers.load()).map_err(StartError::from)?;
     let logging = jeton_server::logging::init(&config).map_err(StartError::from)?;
-    for doubt in environment::doubts() {
-        warn!("{doubt}");
+    for warning in warnings {
+        warn!("{warning}");
     }
     let reloading = Arc::new(Reloading { args, logging, running: config.clone() });
     let own = Arc::clone(&reloading);

@@ -10,8 +10,7 @@ use jeton_server::StartError;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::node::server;
-use crate::output::exit::{Exit, Usage};
+use crate::output::exit::{Exit, Usage, server_exit_code, start_error};
 use crate::output::refusal::reason;
 use crate::output::{Format, escape, say};
 
@@ -90,7 +89,7 @@ impl Complaint {
                 return complaint;
             }
             None if error.is::<Usage>() => "USAGE",
-            None => server::start_error(error).map_or("FAILED", StartError::reason),
+            None => start_error(error).map_or("FAILED", StartError::reason),
         }
         .to_owned();
         complaint
@@ -136,7 +135,7 @@ pub fn complain(error: &anyhow::Error, format: Format) -> ExitCode {
         }
         Format::Table => say(&format!("error: {}", words(error))),
     }
-    server::exit_code(error).map_or_else(|| Exit::of(error).into(), ExitCode::from)
+    server_exit_code(error).map_or_else(|| Exit::of(error).into(), ExitCode::from)
 }
 
 /// Prints an error in the command line, or the help that it asked for.

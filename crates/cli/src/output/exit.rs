@@ -6,8 +6,7 @@ use std::process::ExitCode;
 use jeton_client::Error;
 use jeton_server::offline::OfflineError;
 use jeton_server::offline::inspect::InspectError;
-
-use crate::admin::cluster::Verdict;
+use jeton_server::{RunError, StartError};
 
 /// The result of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +25,31 @@ pub enum Exit {
     Configuration,
     /// The result for monitoring, which has its own codes.
     Monitoring(Verdict),
+}
+
+/// The result for monitoring. The codes are those of Nagios plugins, which other systems use, too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// There is no problem.
+    Ok = 0,
+    /// Everything works, but the next fault may end that.
+    Warning = 1,
+    /// The nodes don't serve, or the cluster rejects writes.
+    Critical = 2,
+    /// The state could not be determined.
+    Unknown = 3,
+}
+
+impl Verdict {
+    /// Returns the result's name, for people and in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "OK",
+            Self::Warning => "WARNING",
+            Self::Critical => "CRITICAL",
+            Self::Unknown => "UNKNOWN",
+        }
+    }
 }
 
 /// The part of `--help` that explains the exit codes.
@@ -79,13 +103,13 @@ impl Exit {
         match error.downcast_ref::<OfflineError>() {
             Some(OfflineError::Exists(_) | OfflineError::Encrypted(_)) => return Self::Usage,
             Some(error) if error.is_about_the_key() => return Self::Usage,
-            Some(verdict) if verdict.is_verdict() => return Self::Refused,
+            Some(error) if error.is_verdict() => return Self::Refused,
             _ => {}
         }
         match error.downcast_ref::<InspectError>() {
             Some(InspectError::NoNode(_)) => return Self::Usage,
             Some(error) if error.is_about_the_key() => return Self::Usage,
-            Some(verdict) if verdict.is_verdict() => return Self::Refused,
+            Some(error) if error.is_verdict() => return Self::Refused,
             _ => {}
         }
         error.downcast_ref::<Error>().map_or(Self::Failed, |error| match error {
@@ -100,6 +124,20 @@ impl Exit {
             _ => Self::Failed,
         })
     }
+}
+
+/// Returns why a server did not start, if the error is of that type.
+pub fn start_error(error: &anyhow::Error) -> Option<&StartError> {
+    let run = || match error.downcast_ref::<RunError>() {
+        Some(RunError::Start(start)) => Some(start),
+        _ => None,
+    };
+    error.downcast_ref::<StartError>().or_else(run)
+}
+
+/// Returns a server's exit code, which differs from those of the other commands.
+pub fn server_exit_code(error: &anyhow::Error) -> Option<u8> {
+    start_error(error).map(StartError::exit_code)
 }
 
 /// A mistake in the command line that is found only after parsing.

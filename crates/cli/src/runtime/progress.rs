@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use crate::lab::bench::report::as_f64;
 use crate::output::say;
 
 /// Time between two messages. Shorter work prints none.
@@ -77,8 +76,8 @@ fn line(
     if lately == 0 {
         return format!("{text}, none recently");
     }
-    let per_s = as_f64(lately.into()) / within.as_secs_f64();
-    let left_s = as_f64((parts - done).into()) / per_s;
+    let per_s = f64::from(lately) / within.as_secs_f64();
+    let left_s = f64::from(parts - done) / per_s;
     let left_s = until.map_or(left_s, |until| left_s.min(until.as_secs_f64()));
     format!("{text}, {per_s:.0} a second, {left_s:.0} s to go")
 }

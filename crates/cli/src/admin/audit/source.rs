@@ -13,8 +13,8 @@ use jeton_core::ids::Mac;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-use crate::args::Connection;
 use crate::input::connect;
+use crate::input::flags::Connection;
 use crate::output::exit::Usage;
 
 /// The text before a line's code.

@@ -13,8 +13,8 @@ use futures::future::{join, join_all};
 use jeton_client::admin::{ClusterStatus, Diagnostics};
 
 use super::{check, status};
-use crate::args::Connection;
 use crate::input::connect;
+use crate::input::flags::Connection;
 use crate::output::errors::words;
 use crate::output::exit::Exit;
 use crate::output::{Answer, Format};

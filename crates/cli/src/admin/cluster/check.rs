@@ -10,38 +10,13 @@ use futures::future::join_all;
 use jeton_client::admin::{ClusterStatus, Member};
 
 use super::status::ProblemReport;
-use crate::args::Connection;
 use crate::input::connect;
-use crate::output::exit::Exit;
+use crate::input::flags::Connection;
+use crate::output::exit::{Exit, Verdict};
 use crate::output::{Answer, Format, Json};
 
 /// Time limit for each node: most monitoring systems give up after ten seconds.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// The result for monitoring. The codes are those of Nagios plugins, which other systems use, too.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// There is no problem.
-    Ok = 0,
-    /// Everything works, but the next fault may end that.
-    Warning = 1,
-    /// The nodes don't serve, or the cluster rejects writes.
-    Critical = 2,
-    /// The state could not be determined.
-    Unknown = 3,
-}
-
-impl Verdict {
-    /// Returns the result's name, for people and in JSON.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "OK",
-            Self::Warning => "WARNING",
-            Self::Critical => "CRITICAL",
-            Self::Unknown => "UNKNOWN",
-        }
-    }
-}
 
 /// Returns whether an invalid command line was meant to be a check. It then gets another exit code,
 /// since otherwise a typing mistake would be reported as a cluster that is down.

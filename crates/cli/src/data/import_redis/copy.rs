@@ -52,7 +52,7 @@ struct CopiedKey {
     pass: u64,
 }
 
-/// See the module.
+/// Copies keys from Redis to the cluster, and remembers what it has copied.
 pub struct Copier {
     source: Source,
     target: Target,

@@ -11,6 +11,8 @@ use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 use tonic::transport::Uri;
 
+use crate::input::optional::with;
+
 /// What Jeton's answer to `INFO` contains.
 const VERSION: &[u8] = b"jeton_version:";
 /// Names that one `SCAN` asks for.

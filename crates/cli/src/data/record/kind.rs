@@ -18,7 +18,7 @@ pub enum KindCommand {
     List,
 }
 
-/// See [`KindCommand::Set`].
+/// The arguments of `jeton record kind set`.
 #[derive(Debug, Args)]
 pub struct SetArgs {
     /// The kind to configure.

@@ -14,8 +14,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::report::text_of;
-use crate::data::family::family_id;
 use crate::data::token::opaque::{TokenArgument, mint};
+use crate::input::optional::with;
+use crate::input::parse::family_id;
 use crate::input::secret_args::KeyArg;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::refused;
@@ -43,7 +44,7 @@ touch_session, end_session. Keys are texts, or `hex:` and a digest; durations ar
 Exit code 0 if the steps were done; 1 if one was refused and nothing was done, or if a condition did
 not hold and there is no `otherwise`."#;
 
-/// See [`super::RecordCommand::Transact`].
+/// The arguments of `jeton record transact`.
 #[derive(Debug, Args)]
 #[command(after_help = DOCUMENT)]
 pub struct TransactArgs {

@@ -51,7 +51,7 @@ Optional:
 Invalid lines are reported, and the others imported. You can import a file again: existing families
 stay as they are.";
 
-/// See [`crate::data::token::TokenCommand::Import`].
+/// The arguments of `jeton token import`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ImportArgs {

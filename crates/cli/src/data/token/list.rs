@@ -5,7 +5,8 @@ use clap::Args;
 use jeton_client::{Families, FamilyCount, FamilyPage, FamilyView, Read, Tenant};
 
 use crate::data::family;
-use crate::data::record::pair;
+use crate::input::optional::with;
+use crate::input::parse::pair;
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Answer, Format, duration};
 
@@ -36,7 +37,7 @@ pub struct FilterArgs {
     pub dead: bool,
 }
 
-/// See [`crate::data::token::TokenCommand::List`].
+/// The arguments of `jeton token list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
     /// Which families.

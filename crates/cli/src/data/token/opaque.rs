@@ -7,7 +7,7 @@ use jeton_client::{
 };
 use jeton_core::hex;
 
-use crate::data::token::{issued, superseded};
+use super::issued::{issued, superseded};
 use crate::input::secret_args;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::refused;

@@ -31,7 +31,7 @@ const CUT_EVERY: usize = 4;
 /// Number of checks between two readings of the clock.
 const ROUND: usize = 65_536;
 
-/// See [`super::BenchCommand::Check`].
+/// The arguments of `jeton bench check`.
 #[derive(Debug, Clone, Args)]
 pub struct CheckArgs {
     /// Number of revocations in the view.

@@ -17,8 +17,8 @@ use super::operations::report::{LoadReport, Step};
 use super::operations::rotate::{self, Family};
 use super::report::Figures;
 use super::{fill, load};
-use crate::args::Connection;
 use crate::input::connect;
+use crate::input::flags::Connection;
 use crate::output::Format;
 use crate::output::exit::{Exit, Usage};
 
@@ -27,7 +27,7 @@ const TENANT: &str = "jeton-bench";
 /// How long the load runs before each measurement.
 const WARMUP: Duration = Duration::from_secs(1);
 
-/// See [`super::BenchCommand::Cluster`].
+/// The arguments of `jeton bench cluster`.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
     /// How to reach the cluster.

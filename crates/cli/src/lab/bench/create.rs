@@ -15,7 +15,7 @@ use super::report::{Figures, per};
 use crate::output::Format;
 use crate::output::exit::Exit;
 
-/// See [`super::BenchCommand::Create`].
+/// The arguments of `jeton bench create`.
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
     /// The nodes.

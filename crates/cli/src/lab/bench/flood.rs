@@ -46,7 +46,7 @@ const VALUE: usize = 100;
 /// Lifetime of the records that the flood writes.
 const LIFETIME_MS: u64 = 10_000;
 
-/// See [`super::BenchCommand::Flood`].
+/// The arguments of `jeton bench flood`.
 #[derive(Debug, Clone, Args)]
 pub struct FloodArgs {
     /// The nodes.

@@ -9,7 +9,7 @@ use jeton_client::admin::SettingsChange;
 use jeton_client::{Client, Config, Tenant};
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 
-use crate::args::setting;
+use crate::input::parse::setting;
 use crate::output::say;
 
 /// Time limit for any step of a benchmark.

@@ -46,7 +46,7 @@ const PRINT_EVERY: Duration = Duration::from_secs(1);
 /// After this time, the benchmark gives up on the sweep.
 const SWEEP_PATIENCE: Duration = Duration::from_secs(1_800);
 
-/// See [`super::BenchCommand::Revoke`].
+/// The arguments of `jeton bench revoke`.
 #[derive(Debug, Clone, Args)]
 pub struct RevokeArgs {
     /// The nodes.

@@ -46,7 +46,7 @@ const REST_WITHIN: Duration = Duration::from_secs(60);
 /// Time limit for the check of all families at the end.
 const CHECK_WITHIN: Duration = Duration::from_secs(120);
 
-/// See [`super::BenchCommand::Sizes`].
+/// The arguments of `jeton bench sizes`.
 #[derive(Debug, Clone, Args)]
 pub struct SizesArgs {
     /// The nodes, for each size.

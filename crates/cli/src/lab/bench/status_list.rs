@@ -35,7 +35,7 @@ const TOKENS_A_USER: usize = 4;
 /// How often the list is fetched while the benchmark waits for a revocation.
 const FETCH_EVERY: Duration = Duration::from_millis(20);
 
-/// See [`super::BenchCommand::StatusList`].
+/// The arguments of `jeton bench status-list`.
 #[derive(Debug, Clone, Args)]
 pub struct StatusListArgs {
     /// Number of access tokens in the list.

@@ -14,7 +14,7 @@ use crate::output::exit::Usage;
 /// The name that stands for standard input and output.
 pub const STANDARD: &str = "-";
 
-/// The backup. See the module's description.
+/// A backup that can be read more than once, even if it came from a pipe.
 pub struct Source {
     path: PathBuf,
     /// Data from a pipe. It is deleted when this is dropped.

@@ -28,7 +28,7 @@ const START_TIME: Duration = Duration::from_secs(30);
 /// How long a manager may take to make room for a message.
 const SEND_TIME: Duration = Duration::from_secs(1);
 
-/// The connection to the service manager. See the module's description.
+/// The socket on which the service manager receives notifications, if there is one.
 #[derive(Debug)]
 pub struct ServiceManager {
     socket: Option<UnixDatagram>,

@@ -10,7 +10,7 @@ use crate::lab::bench::nodes::{self, PATIENCE};
 use crate::output::Format;
 use crate::output::exit::Exit;
 
-/// See [`crate::lab::bench::BenchCommand::Lock`].
+/// The arguments of `jeton bench lock`.
 #[derive(Debug, Clone, Args)]
 pub struct LockArgs {
     /// The options of the load.

@@ -1,0 +1,27 @@
+//! Tests the scripts for shells against the whole command line.
+
+use clap::{CommandFactory as _, ValueEnum as _};
+use clap_complete::Shell;
+
+use super::Cli;
+use crate::completions::script;
+
+#[test]
+fn every_shell_completes_every_command_and_flag() {
+    fn visit(command: &clap::Command, script: &str, path: &str, levels: usize) {
+        let path = format!("{path} {}", command.get_name());
+        assert!(script.contains(command.get_name()), "{path} is missing");
+        for flag in command.get_arguments().filter_map(clap::Arg::get_long) {
+            assert!(script.contains(flag), "{path} --{flag} is missing");
+        }
+        if let Some(levels) = levels.checked_sub(1) {
+            command.get_subcommands().for_each(|sub| visit(sub, script, &path, levels));
+        }
+    }
+    for shell in Shell::value_variants() {
+        let script = String::from_utf8(script(*shell, Cli::command())).unwrap();
+        // The generator for fish supports only two levels of commands.
+        let levels = if *shell == Shell::Fish { 2 } else { usize::MAX };
+        visit(&Cli::command(), &script, &shell.to_string(), levels);
+    }
+}

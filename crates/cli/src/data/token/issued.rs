@@ -1,0 +1,30 @@
+//! Formats the results of creating and rotating a token.
+
+use jeton_client::{Generation, Issued, Position};
+
+use crate::output::Answer;
+
+/// Builds the answer with an issued token. Only here does a token leave as text, as requested.
+pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Answer {
+    let evicted: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
+    let over = "The tenant keeps more families than its soft quota.";
+    Answer::result(result)
+        .fact("token", token)
+        .fact("family", issued.family.to_string())
+        .fact("generation", issued.generation.0)
+        .fact("position", issued.position.to_string())
+        .json("expires_at_unix_ms", issued.expires_at.0)
+        .json("idle_expires_at_unix_ms", issued.idle_expires_at.0)
+        .notes(evicted.iter().map(|family| format!("Revoked to make room: {family}")))
+        .json_if("evicted", (!evicted.is_empty()).then_some(evicted))
+        .json_if("over_soft_quota", issued.over_soft_quota.then_some(true))
+        .notes(issued.over_soft_quota.then_some(over))
+}
+
+/// Builds the answer for a token whose sibling, of generation `head`, is newer.
+pub fn superseded(head: Generation, position: Position) -> Answer {
+    Answer::result("SUPERSEDED")
+        .labelled("head_generation", "head", head.0)
+        .json("position", position.to_string())
+        .note("Another caller has a newer token of this login: use that one.")
+}

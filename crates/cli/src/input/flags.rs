@@ -1,0 +1,94 @@
+//! The flags that many commands share: the cluster to connect to, and the tenant to work in.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::output::duration;
+
+/// How to reach the cluster.
+#[derive(Debug, Clone, Args)]
+pub struct Connection {
+    /// The client address of a node. Any node will do; give several to survive the loss of one. May
+    /// be repeated, or contain several addresses separated by commas.
+    #[arg(long = "endpoint", global = true, env = "JETON_ENDPOINTS", value_name = "HOST:PORT")]
+    #[arg(help_heading = "Connection", value_delimiter = ',')]
+    #[arg(default_values_t = [default_endpoint()])]
+    pub endpoints: Vec<String>,
+    /// Give up after this long, for example 500ms, 10s, 1m.
+    #[arg(long, global = true, env = "JETON_TIMEOUT", value_name = "DURATION")]
+    #[arg(help_heading = "Connection", value_parser = duration::parse, default_value = "10s")]
+    pub timeout: Duration,
+    /// Use TLS, with the certificate authorities that this system trusts. Implied by the other TLS
+    /// flags.
+    #[arg(long, global = true, env = "JETON_TLS", help_heading = "Connection")]
+    #[arg(value_name = "BOOL", num_args = 0..=1, default_value = "false")]
+    #[arg(default_missing_value = "true")]
+    pub tls: bool,
+    /// Use TLS, and trust the certificate authorities in this file (PEM).
+    #[arg(long, global = true, env = "JETON_TLS_CA", value_name = "FILE")]
+    #[arg(help_heading = "Connection")]
+    pub tls_ca: Option<PathBuf>,
+    /// Use TLS with this client certificate (PEM).
+    #[arg(long, global = true, env = "JETON_TLS_CERT", value_name = "FILE")]
+    #[arg(help_heading = "Connection", requires = "tls_key")]
+    pub tls_cert: Option<PathBuf>,
+    /// The private key of the client certificate (PEM).
+    #[arg(long, global = true, env = "JETON_TLS_KEY", value_name = "FILE")]
+    #[arg(help_heading = "Connection", requires = "tls_cert")]
+    pub tls_key: Option<PathBuf>,
+    /// The name that nodes' certificates must have. Default: the host in the address.
+    #[arg(long, global = true, env = "JETON_TLS_NAME", value_name = "NAME")]
+    #[arg(help_heading = "Connection")]
+    pub tls_name: Option<String>,
+    /// Send the API key in this file; "-" is standard input. Or set the environment variable
+    /// JETON_API_KEY to the key itself.
+    #[arg(long, global = true, env = "JETON_API_KEY_FILE", value_name = "FILE")]
+    #[arg(help_heading = "Connection")]
+    pub api_key_file: Option<PathBuf>,
+}
+
+/// A command with subcommands that need a connection to the cluster.
+#[derive(Debug, Args)]
+pub struct OfCluster<C: Subcommand> {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// The subcommand.
+    #[command(subcommand)]
+    pub command: C,
+}
+
+/// The same for subcommands that work in a tenant.
+#[derive(Debug, Args)]
+pub struct InTenant<C: Subcommand> {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub connection: Connection,
+    /// The tenant.
+    #[command(flatten)]
+    pub tenant: TenantFlag,
+    /// The subcommand.
+    #[command(subcommand)]
+    pub command: C,
+}
+
+/// Returns a node's default address for clients.
+pub fn default_endpoint() -> String {
+    jeton_server::Config::default().client_listen.to_string()
+}
+
+/// Returns a node's default address for other nodes.
+pub fn default_peer() -> String {
+    jeton_server::Config::default().peer_listen.to_string()
+}
+
+/// The flag that selects the tenant.
+#[derive(Debug, Clone, Args)]
+pub struct TenantFlag {
+    /// The tenant to work in.
+    #[arg(long, global = true, env = "JETON_TENANT", value_name = "NAME")]
+    #[arg(default_value = "default")]
+    pub tenant: String,
+}

@@ -1,0 +1,28 @@
+//! Parses the values of flags that several commands have.
+
+use jeton_client::FamilyId;
+use jeton_core::hex;
+
+/// Parses an address for others to use. Rejects one that they can't use.
+pub fn host_port(text: &str) -> Result<String, String> {
+    jeton_server::config::address_problem(text).map_or_else(|| Ok(text.to_owned()), Err)
+}
+
+/// Parses a setting of a node, with its name in the configuration.
+pub fn setting(text: &str) -> Result<(String, String), String> {
+    let (key, value) =
+        text.split_once('=').ok_or("write KEY=VALUE; `jeton config default` prints all keys")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+/// Parses NAME=VALUE.
+pub fn pair(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Parses a family's id: 32 hexadecimal digits.
+pub fn family_id(text: &str) -> Result<FamilyId, String> {
+    let bytes = hex::decode_array(text);
+    bytes.map(FamilyId).ok_or_else(|| "a family's id has 32 hexadecimal digits".to_owned())
+}
