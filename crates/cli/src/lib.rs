@@ -40,10 +40,10 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use jeton_core::release;
 
 use args::{Cli, Command};
-use input::argv::Words;
+use input::argv::Arguments;
 use input::environment;
-use output::errors::{self, complain, complain_of_words, naming_tenant};
-use output::exit::{Exit, Verdict};
+use output::errors::{self, name_unknown_tenant, print_error, print_parse_error};
+use output::exit::{CheckStatus, Exit};
 use output::{Format, say};
 
 #[global_allocator]
@@ -52,32 +52,32 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     release::built_from(env!("JETON_COMMIT"));
-    if let Some(exit) = data::lock::guard::play_if_asked() {
+    if let Some(exit) = data::lock::guard::run_if_requested() {
         return exit;
     }
     jeton_server::waiting::print_with(say);
     let mut root = Cli::command();
     root.build();
-    let words = Words::read(&root, std::env::args_os());
+    let words = Arguments::read(&root, std::env::args_os());
     let format = words.format.clone().or_else(|| std::env::var("JETON_OUTPUT").ok());
     let format = match format.as_deref() {
         Some("json") => Format::Json,
         _ => Format::Table,
     };
     // Otherwise a typing mistake would be reported as a cluster that is down.
-    let mistaken = |exit: ExitCode| match admin::cluster::is_asked_for(std::env::args_os()) {
-        true => Exit::Monitoring(Verdict::Unknown).into(),
+    let mistaken = |exit: ExitCode| match admin::cluster::is_check_command(std::env::args_os()) {
+        true => Exit::Monitoring(CheckStatus::Unknown).into(),
         false => exit,
     };
     if let Err(error) = environment::check(&root, &words) {
-        return mistaken(complain(&error, format));
+        return mistaken(print_error(&error, format));
     }
     let matches = words.parser(Cli::command()).try_get_matches_from(&words.words);
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) if error.use_stderr() => return mistaken(complain_of_words(&error, format)),
-        Err(error) => return complain_of_words(&error, format),
+        Err(error) if error.use_stderr() => return mistaken(print_parse_error(&error, format)),
+        Err(error) => return print_parse_error(&error, format),
     };
     let warnings = environment::warnings(&root);
     // A node logs these warnings, and `config` includes them in its result.
@@ -97,7 +97,7 @@ pub fn main() -> ExitCode {
     };
     match runtime.block_on(run(cli, warnings)) {
         Ok(exit) => exit.into(),
-        Err(error) => complain(&naming_tenant(error, &matches), format),
+        Err(error) => print_error(&name_unknown_tenant(error, &matches), format),
     }
 }
 

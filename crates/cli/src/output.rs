@@ -17,7 +17,7 @@ use std::os::fd::AsFd as _;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
-pub use printout::{Answer, Json, or_dash};
+pub use printout::{Json, Printout, or_dash};
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -30,21 +30,21 @@ pub enum Format {
 }
 
 impl Format {
-    /// Prints an answer. It is no error if the reader has gone (`| head`).
-    pub fn print(self, answer: &Answer) -> anyhow::Result<()> {
-        self.print_next(answer).map(drop)
+    /// Prints a result. It is no error if the reader has gone (`| head`).
+    pub fn print(self, printout: &Printout) -> anyhow::Result<()> {
+        self.print_next(printout).map(drop)
     }
 
-    /// Prints one of many answers. Returns whether the output still has a reader.
-    pub fn print_next(self, answer: &Answer) -> anyhow::Result<bool> {
-        write(&self.text(answer)?)
+    /// Prints one of many results. Returns whether the output still has a reader.
+    pub fn print_next(self, printout: &Printout) -> anyhow::Result<bool> {
+        write(&self.text(printout)?)
     }
 
-    /// Formats an answer.
-    pub fn text(self, answer: &Answer) -> anyhow::Result<String> {
+    /// Formats a result.
+    pub fn text(self, printout: &Printout) -> anyhow::Result<String> {
         Ok(match self {
-            Self::Table => answer.render(),
-            Self::Json => escape::json(&serde_json::to_string(answer)?).into_owned() + "\n",
+            Self::Table => printout.render(),
+            Self::Json => escape::json(&serde_json::to_string(printout)?).into_owned() + "\n",
         })
     }
 }

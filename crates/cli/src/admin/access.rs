@@ -6,11 +6,11 @@ use clap::Subcommand;
 use jeton_client::admin::{Admin, Identity};
 use jeton_client::{ApiKey, Grant, OsEntropy, Role, TenantId};
 
-use crate::admin::key_options::{self, KeyOptions, kept_in};
+use crate::admin::key_options::{self, KeyOptions, store_then_register};
 use crate::input::connect;
 use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, say};
+use crate::output::{Format, Printout, say};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -117,17 +117,17 @@ pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Resu
         AccessCommand::List => {
             let identities = admin.identities(timeout).await?;
             let headings = ["NAME", "ROLES", "CERTIFICATES", "KEYS"];
-            let identities = identities.into_iter().map(answer);
-            format.print(&Answer::listing("identities", headings, identities))?;
+            let identities = identities.into_iter().map(printout);
+            format.print(&Printout::listing("identities", headings, identities))?;
         }
         AccessCommand::Who => {
             let caller = admin.who_am_i(timeout).await?;
             let everybody = || "access control is off: every caller may do everything".to_owned();
-            let answer = Answer::default()
+            let printout = Printout::default()
                 .json("name", caller.name.clone())
                 .row("you are", caller.name.unwrap_or_else(everybody))
                 .fact("roles", roles(&caller.grants));
-            format.print(&answer)?;
+            format.print(&printout)?;
         }
         AccessCommand::Grant { name, role, tenant, certificates } => {
             let mut identity = find(&admin, &name, timeout).await?;
@@ -141,7 +141,7 @@ pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Resu
             }
             let set = admin.set_identity(&identity, None, timeout).await?;
             let provable = !set.certificates.is_empty() || !set.keys.is_empty();
-            format.print(&answer(set))?;
+            format.print(&printout(set))?;
             if !provable {
                 say(&format!(
                     "{name} can't authenticate yet: set its --certificate, or create a key with \
@@ -150,19 +150,19 @@ pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Resu
             }
         }
         AccessCommand::Withdraw { name, role, tenant } => {
-            let mut identity = known(&admin, &name, timeout).await?;
+            let mut identity = get_identity(&admin, &name, timeout).await?;
             let grant = Grant { role, tenant: tenant_of(tenant)? };
             if !identity.grants.contains(&grant) {
                 let has = roles(&identity.grants).join(", ");
                 return Err(Usage::error(format!("{name} has no such role; it has: {has}")));
             }
             identity.grants.retain(|known| *known != grant);
-            format.print(&answer(admin.set_identity(&identity, None, timeout).await?))?;
+            format.print(&printout(admin.set_identity(&identity, None, timeout).await?))?;
         }
         AccessCommand::Remove { name } => {
-            let identity = known(&admin, &name, timeout).await?;
+            let identity = get_identity(&admin, &name, timeout).await?;
             admin.remove_identity(&identity, timeout).await?;
-            format.print(&Answer::result("REMOVED").fact("name", name))?;
+            format.print(&Printout::result("REMOVED").fact("name", name))?;
         }
         AccessCommand::Key { command } => return key(&admin, command, timeout, format).await,
     }
@@ -182,10 +182,10 @@ async fn key(
             let ends_at = options.make_room(&mut identity.keys);
             let key = ApiKey::random(&OsEntropy)?;
             let set = admin.set_identity(&identity, Some((&key, ends_at)), timeout);
-            let set = kept_in(options.to.as_deref(), key.reveal(), set).await?;
-            let (owner, file) = (Answer::default().fact("name", &*name), options.to.as_deref());
+            let set = store_then_register(options.to.as_deref(), key.reveal(), set).await?;
+            let (owner, file) = (Printout::default().fact("name", &*name), options.to.as_deref());
             let shown = file.is_none().then(|| key.reveal());
-            format.print(&key_options::made(owner, &set.keys, "key", shown, file))?;
+            format.print(&key_options::add_new_key(owner, &set.keys, "key", shown, file))?;
             if is_new {
                 say(&format!(
                     "{name} is a new identity: without a role, it can only read the cluster's \
@@ -195,12 +195,12 @@ async fn key(
             }
         }
         KeyCommand::End { name, number } => {
-            let mut identity = known(admin, &name, timeout).await?;
+            let mut identity = get_identity(admin, &name, timeout).await?;
             if identity.keys.iter().all(|key| key.number != number) {
                 return Err(Usage::error(format!("{name} has no key {number}")));
             }
             identity.keys.retain(|key| key.number != number);
-            format.print(&answer(admin.set_identity(&identity, None, timeout).await?))?;
+            format.print(&printout(admin.set_identity(&identity, None, timeout).await?))?;
         }
     }
     Ok(Exit::Ok)
@@ -217,7 +217,7 @@ async fn find(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Id
     Ok(all.into_iter().find(|known| known.name == name).unwrap_or_else(|| Identity::new(name)))
 }
 
-async fn known(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Identity> {
+async fn get_identity(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Identity> {
     let identity = find(admin, name, timeout).await?;
     if identity.version == 0 {
         let words =
@@ -235,12 +235,12 @@ fn roles(grants: &[Grant]) -> Vec<String> {
     grants.iter().map(role).collect()
 }
 
-fn answer(identity: Identity) -> Answer {
-    Answer::default()
+fn printout(identity: Identity) -> Printout {
+    Printout::default()
         .fact("name", identity.name)
         .fact("roles", roles(&identity.grants))
         .fact("certificates", identity.certificates)
         .json("keys", key_options::list(&identity.keys))
-        .row("keys", key_options::in_words(&identity.keys))
+        .row("keys", key_options::describe_keys(&identity.keys))
         .json("version", identity.version)
 }

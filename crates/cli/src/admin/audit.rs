@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep};
 use crate::input::connect;
 use crate::input::flags::{Connection, OfCluster};
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format, escape, say, time, write};
-use source::{ParsedLine, Source};
-use tampering::{Fault, Line, judge};
+use crate::output::{Format, Printout, escape, say, time, write};
+use source::{LogSource, ParsedLine};
+use tampering::{Fault, LogLine, find_faults};
 
 /// How long the cluster may take to learn of a new log. Nodes report their logs once a second.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
@@ -84,14 +84,14 @@ pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Resul
             let admin = connect::client(&args.connection).await?.admin();
             let all = files.is_empty();
             let sources = source::of(&args.connection, &admin, files).await?;
-            let (answer, exit) =
+            let (printout, exit) =
                 verify(&admin, &args.connection, sources, all, older_are_gone).await?;
-            format.print(&answer)?;
+            format.print(&printout)?;
             Ok(exit)
         }
         AuditCommand::Search { files, who, action, tenant, outcome, since, until } => {
             let sources = match files.is_empty() {
-                false => files.into_iter().map(Source::File).collect(),
+                false => files.into_iter().map(LogSource::File).collect(),
                 true => {
                     let admin = connect::client(&args.connection).await?.admin();
                     source::of(&args.connection, &admin, files).await?
@@ -124,7 +124,7 @@ pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Resul
                     Ok(())
                 });
                 match (read.await, &source) {
-                    (Err(error), Source::Member(..)) => {
+                    (Err(error), LogSource::Member(..)) => {
                         say(&format!("not checked: {source}: {error:#}"));
                         exit = Exit::Failed;
                     }
@@ -150,7 +150,7 @@ fn show(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool> {
     if !value["jeton.request"].is_null() {
         cells.push(value["jeton.request"].to_string());
     }
-    format.print_next(&Answer::default().cells(cells))
+    format.print_next(&Printout::default().cells(cells))
 }
 
 /// Checks logs against the cluster's records: those of `sources`, or all that exist if `all` is
@@ -158,10 +158,10 @@ fn show(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool> {
 async fn verify(
     admin: &Admin,
     connection: &Connection,
-    sources: Vec<Source>,
+    sources: Vec<LogSource>,
     all: bool,
     older_are_gone: bool,
-) -> anyhow::Result<(Answer, Exit)> {
+) -> anyhow::Result<(Printout, Exit)> {
     // Ask first, so that lines that are written while the logs are read don't count as missing.
     let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
     let (mut names, mut lines, mut said) = (Vec::new(), Vec::new(), Vec::new());
@@ -171,7 +171,7 @@ async fn verify(
         names.push(source.to_string());
         let read = source.lines(connection, |number, line| {
             let found = ParsedLine::of(line);
-            lines.push(Line {
+            lines.push(LogLine {
                 file,
                 number,
                 chain: found.as_ref().map(|it| it.line.chain),
@@ -185,13 +185,13 @@ async fn verify(
             Ok(())
         });
         match (read.await, source) {
-            (Ok(()), Source::Member(node, _)) => members.push(node),
-            (Err(error), Source::Member(..)) => {
+            (Ok(()), LogSource::Member(node, _)) => members.push(node),
+            (Err(error), LogSource::Member(..)) => {
                 lines.truncate(begin);
                 said.retain(|(at, _)| *at < begin);
                 unseen.push(format!("{}: {error:#}", names[file]));
             }
-            (read, Source::File(_)) => read?,
+            (read, LogSource::File(_)) => read?,
         }
     }
     wait_for_chains(&said, &mut chains, admin, connection).await?;
@@ -207,7 +207,7 @@ async fn verify(
             || lines.iter().any(|line| line.chain == Some(chain.chain))
     };
     let looked_at: Vec<AuditChain> = chains.into_iter().filter(is_there).collect();
-    let faults = judge(&lines, &looked_at, older_are_gone);
+    let faults = find_faults(&lines, &looked_at, older_are_gone);
     let (result, exit) = match (faults.is_empty(), unseen.is_empty()) {
         (false, _) => ("BROKEN", Exit::Refused),
         (true, false) => ("INCOMPLETE", Exit::Failed),
@@ -215,26 +215,26 @@ async fn verify(
     };
     let log = |log: &AuditChain| {
         let known = format!("the cluster has recorded {} lines", log.sequence);
-        Answer::default()
+        Printout::default()
             .rows([(format!("node {}", log.node), known)])
             .json("chain", log.chain.to_string())
             .json("node_id", log.node)
             .json("known_lines", log.sequence)
     };
-    let answer = Answer::result(result)
+    let printout = Printout::result(result)
         .fact("lines", lines.len())
         .parts("logs", looked_at.iter().map(log))
-        .parts("faults", faults.iter().map(|it| fault_answer(it, &names)))
+        .parts("faults", faults.iter().map(|it| fault_printout(it, &names)))
         .notes(unseen.iter().map(|log| format!("not checked: {log}")))
         .json("unseen", unseen);
-    Ok((answer, exit))
+    Ok((printout, exit))
 }
 
 /// Formats a change: its place, if it has one, and the numbers of the lines concerned.
-fn fault_answer(fault: &Fault, names: &[String]) -> Answer {
+fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
     let (place, numbers) = (fault.place(), fault.numbers());
     let at = place.map(|(file, line)| format!("{}:{line}: ", names[file])).unwrap_or_default();
-    Answer::default()
+    Printout::default()
         .note(format!("{at}{fault}"))
         .json("fault", fault.name())
         .json_if("file", place.map(|(file, _)| names[file].as_str()))

@@ -12,8 +12,8 @@ use clap::Subcommand;
 use crate::input::connect;
 use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format};
-pub use check::is_asked_for;
+use crate::output::{Format, Printout};
+pub use check::is_check_command;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -115,41 +115,41 @@ pub async fn run(args: OfCluster<ClusterCommand>, format: Format) -> anyhow::Res
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     let done = match args.command {
-        ClusterCommand::Status => status::answer(admin.status(timeout).await?),
+        ClusterCommand::Status => status::printout(admin.status(timeout).await?),
         ClusterCommand::Check | ClusterCommand::Bundle { .. } => {
             unreachable!("they ask each node by itself")
         }
         ClusterCommand::Init { members } => {
             let made = admin.init(&members, timeout).await?;
             let result = if made.created { "CREATED" } else { "EXISTS" };
-            Answer::result(result).fact("cluster", made.cluster.to_string())
+            Printout::result(result).fact("cluster", made.cluster.to_string())
         }
         ClusterCommand::Add { peer_address, voter } => {
             let node = admin.add_member(&peer_address, voter, timeout).await?;
-            Answer::result("ADDED").labelled("node_id", "node", node)
+            Printout::result("ADDED").labelled("node_id", "node", node)
         }
         ClusterCommand::Promote { node } => {
             admin.promote_member(node, timeout).await?;
-            Answer::result("PROMOTED").labelled("node_id", "node", node)
+            Printout::result("PROMOTED").labelled("node_id", "node", node)
         }
         ClusterCommand::Remove { node } => {
             admin.remove_member(node, timeout).await?;
-            Answer::result("REMOVED").labelled("node_id", "node", node)
+            Printout::result("REMOVED").labelled("node_id", "node", node)
         }
         ClusterCommand::TransferLeader { node } => {
             let leader = admin.transfer_leader(node, timeout).await?;
-            Answer::result("TRANSFERRED").labelled("leader_id", "leader", leader)
+            Printout::result("TRANSFERRED").labelled("leader_id", "leader", leader)
         }
         ClusterCommand::Checkpoint { base } => {
             let written = admin.checkpoint(base, timeout).await?;
-            Answer::result("WRITTEN")
+            Printout::result("WRITTEN")
                 .labelled("checkpoint_index", "checkpoint at index", written.index)
                 .json_if("base_index", written.base_index)
                 .rows(written.base_index.map(|index| ("base at index", index.to_string())))
         }
         ClusterCommand::SetClockBack => {
             let by_ms = admin.set_clock_back(timeout).await?.0;
-            Answer::result("SET_BACK")
+            Printout::result("SET_BACK")
                 .json("by_ms", by_ms)
                 .row("by", format!("{} s", by_ms / 1_000))
         }

@@ -9,7 +9,7 @@ use clap::Args;
 use crate::input::connect;
 use crate::input::flags::{Connection, default_endpoint};
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format};
+use crate::output::{Format, Printout};
 
 /// The setting with the address on which this environment's node listens.
 const LISTENS: &str = "JETON_CLIENT_LISTEN";
@@ -27,7 +27,7 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
         if let Some(own) = std::env::var(LISTENS).ok().and_then(|text| text.parse().ok()) {
             connection.endpoints = vec![reachable(own).to_string()];
         }
-        speak_as_set(&mut connection, |name| std::env::var(name).ok())?;
+        apply_node_tls(&mut connection, |name| std::env::var(name).ok())?;
     }
     connection.endpoints.truncate(1);
     let client = connect::client(&connection).await?;
@@ -44,13 +44,14 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
         (false, Some(why)) => format!("the node is not ready: {why}"),
         (false, None) => "the node does not serve".to_owned(),
     };
-    format.print(&Answer::default().json("serves", serves).json("why_not", why_not).note(words))?;
+    format
+        .print(&Printout::default().json("serves", serves).json("why_not", why_not).note(words))?;
     Ok(if serves { Exit::Ok } else { Exit::Refused })
 }
 
 /// If the node requires TLS, connects with TLS and the name in the node's certificate, unless flags
 /// configure it otherwise.
-fn speak_as_set(
+fn apply_node_tls(
     connection: &mut Connection,
     setting: impl Fn(&str) -> Option<String>,
 ) -> anyhow::Result<()> {
@@ -118,7 +119,7 @@ mod tests {
                 "JETON_CLIENT_TLS_CERTIFICATE" => Some(file.display().to_string()),
                 _ => None,
             };
-            speak_as_set(&mut connection, setting).unwrap();
+            apply_node_tls(&mut connection, setting).unwrap();
             (connection.tls, connection.tls_ca, connection.tls_name)
         };
         let (tls, authorities, name) = asked("require");

@@ -9,7 +9,7 @@ use jeton_client::admin::{Issuer, IssuerChange};
 use crate::input::connect;
 use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, Json, duration, time};
+use crate::output::{Format, Json, Printout, duration, time};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -82,24 +82,24 @@ pub async fn run(args: OfCluster<IssuerCommand>, format: Format) -> anyhow::Resu
     let timeout = args.connection.timeout;
     match args.command {
         IssuerCommand::List => {
-            let issuers = admin.issuers(timeout).await?.into_iter().map(answer);
+            let issuers = admin.issuers(timeout).await?.into_iter().map(printout);
             let headings = ["TENANT", "ISSUER", "ENDPOINTS", "KEYS"];
-            format.print(&Answer::listing("issuers", headings, issuers))?;
+            format.print(&Printout::listing("issuers", headings, issuers))?;
         }
         IssuerCommand::Set { url, tenant, reached_at, key } => {
             let change = IssuerChange::new().url(&url);
             let change = change.endpoints(&reached_at.unwrap_or_default());
             let change = with_key(change, key)?;
-            format.print(&answer(admin.set_issuer(&tenant, &change, timeout).await?))?;
+            format.print(&printout(admin.set_issuer(&tenant, &change, timeout).await?))?;
         }
         IssuerCommand::NewKey { tenant, key, publish_ahead } => {
             let change = IssuerChange::new().new_key(Some(publish_ahead));
             let change = with_key(change, key)?;
-            format.print(&answer(admin.set_issuer(&tenant, &change, timeout).await?))?;
+            format.print(&printout(admin.set_issuer(&tenant, &change, timeout).await?))?;
         }
         IssuerCommand::Remove { tenant } => {
             admin.remove_issuer(&tenant, timeout).await?;
-            format.print(&Answer::result("REMOVED").fact("tenant", tenant))?;
+            format.print(&Printout::result("REMOVED").fact("tenant", tenant))?;
         }
     }
     Ok(Exit::Ok)
@@ -114,25 +114,25 @@ fn with_key(change: IssuerChange, new: KeyArgs) -> anyhow::Result<IssuerChange> 
     Ok(change.private_key(&pem).key_id(&id.unwrap_or_default()))
 }
 
-fn answer(issuer: Issuer) -> Answer {
+fn printout(issuer: Issuer) -> Printout {
     let now = time::now().0;
     let in_words = issuer.keys.iter().map(|key| match (key.signs_from.0, key.ends_at) {
         (from, _) if from > now => {
-            format!("{} (signs in {})", key.id, duration::about(from - now))
+            format!("{} (signs in {})", key.id, duration::show_rounded(from - now))
         }
         (_, Some(at)) if at.0 > now => {
-            format!("{} (ends in {})", key.id, duration::about(at.0 - now))
+            format!("{} (ends in {})", key.id, duration::show_rounded(at.0 - now))
         }
         _ => key.id.clone(),
     });
     let in_words = in_words.collect::<Vec<_>>().join(", ");
     let keys = issuer.keys.into_iter().map(|key| {
-        Answer::default()
+        Printout::default()
             .json("id", key.id)
             .json("signs_from_unix_ms", key.signs_from.0)
             .json_if("ends_at_unix_ms", key.ends_at.map(|at| at.0))
     });
-    Answer::default()
+    Printout::default()
         .fact("tenant", issuer.tenant)
         .labelled("url", "issuer", issuer.url)
         .fact("endpoints", issuer.endpoints)

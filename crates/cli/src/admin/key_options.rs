@@ -8,7 +8,7 @@ use jeton_client::UnixMs;
 use jeton_client::admin::HeldKey;
 
 use crate::output::time::now;
-use crate::output::{Answer, Json, duration};
+use crate::output::{Json, Printout, duration};
 
 /// The options for a new key.
 #[derive(Debug, Args)]
@@ -29,20 +29,20 @@ impl KeyOptions {
     pub fn make_room(&self, keys: &mut Vec<HeldKey>) -> Option<UnixMs> {
         let now = now();
         if let Some(others_end_in) = self.others_end_in {
-            let end = later(now, others_end_in);
+            let end = add_duration(now, others_end_in);
             for key in &mut *keys {
                 key.ends_at = Some(key.ends_at.map_or(end, |at| at.min(end)));
             }
         }
         // Expired keys would only take up space.
         keys.retain(|key| key.ends_at.is_none_or(|at| at > now));
-        self.lifetime.map(|lifetime| later(now, lifetime))
+        self.lifetime.map(|lifetime| add_duration(now, lifetime))
     }
 }
 
 /// Writes a key to the file first, and then sends it to the cluster: a key that only the cluster
 /// has would be useless. Deletes the file if the cluster rejects the key.
-pub async fn kept_in<T, E>(
+pub async fn store_then_register<T, E>(
     file: Option<&Path>,
     text: &str,
     taken: impl Future<Output = Result<T, E>>,
@@ -61,15 +61,15 @@ where
     Ok(taken?)
 }
 
-/// Adds the new key or secret, the last of `keys`, to the answer about its owner: its text, only
+/// Adds the new key or secret, the last of `keys`, to the printout about its owner: its text, only
 /// this once, or the file that it was written to.
-pub fn made(
-    owner: Answer,
+pub fn add_new_key(
+    owner: Printout,
     keys: &[HeldKey],
     what: &'static str,
     text: Option<&str>,
     file: Option<&Path>,
-) -> Answer {
+) -> Printout {
     owner
         .fact("number", keys.last().map_or(0, |key| key.number))
         .fact_if(what, text)
@@ -80,7 +80,7 @@ pub fn made(
 /// Formats a list of keys, without the keys themselves.
 pub fn list(keys: &[HeldKey]) -> Json {
     let key = |key: &HeldKey| {
-        Answer::default()
+        Printout::default()
             .json("number", key.number)
             .json("made_at_unix_ms", key.made_at.0)
             .json("ends_at_unix_ms", key.ends_at.map(|at| at.0))
@@ -89,16 +89,16 @@ pub fn list(keys: &[HeldKey]) -> Json {
 }
 
 /// Formats the keys' numbers and expiries for people.
-pub fn in_words(keys: &[HeldKey]) -> String {
+pub fn describe_keys(keys: &[HeldKey]) -> String {
     let now = now().0;
     let key = |key: &HeldKey| match key.ends_at {
         None => key.number.to_string(),
         Some(at) if at.0 <= now => format!("{} (ended)", key.number),
-        Some(at) => format!("{} (ends in {})", key.number, duration::about(at.0 - now)),
+        Some(at) => format!("{} (ends in {})", key.number, duration::show_rounded(at.0 - now)),
     };
     keys.iter().map(key).collect::<Vec<_>>().join(", ")
 }
 
-fn later(now: UnixMs, by: Duration) -> UnixMs {
+fn add_duration(now: UnixMs, by: Duration) -> UnixMs {
     UnixMs(now.0.saturating_add(by.as_millis() as u64))
 }

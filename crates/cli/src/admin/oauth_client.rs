@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::{Args, Subcommand};
 use jeton_client::admin::{Admin, OauthClient};
 use jeton_client::{KeyHash, OauthKind, OauthReach, OauthSecret, OsEntropy};
 use jeton_core::hex;
 
-use crate::admin::key_options::{self, KeyOptions, kept_in};
+use crate::admin::key_options::{self, KeyOptions, store_then_register};
 use crate::input::connect;
 use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, say};
+use crate::output::{Format, Printout, say};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -34,7 +35,7 @@ pub enum OauthClientCommand {
     Set {
         /// The client.
         #[command(flatten)]
-        named: Named,
+        named: ClientArgs,
         /// The client can't keep a secret, like an app. It may revoke its own tokens.
         #[arg(long, conflicts_with_all = ["audience", "confidential"])]
         public: bool,
@@ -47,10 +48,10 @@ pub enum OauthClientCommand {
         #[arg(long, value_name = "AUDIENCE", value_parser = trimmed)]
         audience: Option<String>,
         /// Which tokens the client may revoke: own, any or none. Default for a new client: own.
-        #[arg(long, value_name = "WHOSE", value_parser = reach)]
+        #[arg(long, value_name = "WHOSE", value_parser = parse_reach)]
         revoke: Option<OauthReach>,
         /// Which tokens the client may introspect: own, any or none.
-        #[arg(long, value_name = "WHOSE", value_parser = reach)]
+        #[arg(long, value_name = "WHOSE", value_parser = parse_reach)]
         introspect: Option<OauthReach>,
         /// The kind of records that contains the tenant's reference access tokens.
         #[arg(long, value_name = "KIND")]
@@ -60,7 +61,7 @@ pub enum OauthClientCommand {
     Remove {
         /// The client.
         #[command(flatten)]
-        named: Named,
+        named: ClientArgs,
     },
     /// Manage a client's secrets.
     Secret {
@@ -77,7 +78,7 @@ pub enum SecretCommand {
     Add {
         /// The client.
         #[command(flatten)]
-        named: Named,
+        named: ClientArgs,
         /// How to create the secret.
         #[command(flatten)]
         options: KeyOptions,
@@ -90,7 +91,7 @@ pub enum SecretCommand {
     End {
         /// The client.
         #[command(flatten)]
-        named: Named,
+        named: ClientArgs,
         /// The secret's number, as `oauth-client list` shows it.
         #[arg(value_name = "NUMBER")]
         number: u32,
@@ -99,7 +100,7 @@ pub enum SecretCommand {
 
 /// A client.
 #[derive(Debug, Args)]
-pub struct Named {
+pub struct ClientArgs {
     /// The client's client_id.
     #[arg(value_name = "CLIENT", value_parser = trimmed)]
     id: String,
@@ -114,7 +115,7 @@ fn trimmed(text: &str) -> Result<String, String> {
     Ok(text.trim().to_owned())
 }
 
-fn reach(text: &str) -> Result<OauthReach, String> {
+fn parse_reach(text: &str) -> Result<OauthReach, String> {
     OauthReach::named(text).ok_or_else(|| "write own, any or none".to_owned())
 }
 
@@ -124,15 +125,15 @@ fn sha256(text: &str) -> Result<KeyHash, String> {
 }
 
 /// Runs the command.
-pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     match args.command {
         OauthClientCommand::List => {
             let clients = admin.oauth_clients(timeout).await?;
             let headings = ["CLIENT", "TENANT", "KIND", "REVOKES", "INTROSPECTS", "SECRETS"];
-            let clients = clients.into_iter().map(answer);
-            format.print(&Answer::listing("clients", headings, clients))?;
+            let clients = clients.into_iter().map(printout);
+            format.print(&Printout::listing("clients", headings, clients))?;
         }
         OauthClientCommand::Set {
             named,
@@ -164,9 +165,9 @@ pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> anyhow:
             client.access_token_kind = access_token_kind.or(client.access_token_kind);
             let set = admin.set_oauth_client(&client, None, timeout).await?;
             let provable = set.kind == OauthKind::Public || !set.secrets.is_empty();
-            format.print(&answer(set))?;
+            format.print(&printout(set))?;
             if !provable {
-                let Named { id, tenant } = named;
+                let ClientArgs { id, tenant } = named;
                 say(&format!(
                     "{id} can't authenticate yet: create a secret with `jeton oauth-client secret \
                      add {id} --tenant {tenant}`"
@@ -174,9 +175,9 @@ pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> anyhow:
             }
         }
         OauthClientCommand::Remove { named } => {
-            let client = known(&admin, &named, timeout).await?;
+            let client = get_client(&admin, &named, timeout).await?;
             admin.remove_oauth_client(&client, timeout).await?;
-            let removed = Answer::result("REMOVED").fact("client", named.id);
+            let removed = Printout::result("REMOVED").fact("client", named.id);
             format.print(&removed.fact("tenant", named.tenant))?;
         }
         OauthClientCommand::Secret { command } => secret(&admin, command, timeout, format).await?,
@@ -189,41 +190,42 @@ async fn secret(
     command: SecretCommand,
     timeout: Duration,
     format: Format,
-) -> anyhow::Result<()> {
+) -> Result<()> {
     match command {
         SecretCommand::Add { named, options, sha256 } => {
-            let mut client = known(admin, &named, timeout).await?;
+            let mut client = get_client(admin, &named, timeout).await?;
             let ends_at = options.make_room(&mut client.secrets);
             let secret = OauthSecret::random(&OsEntropy)?;
             let hash = sha256.unwrap_or_else(|| secret.hash());
             let set = admin.set_oauth_client(&client, Some((hash, ends_at)), timeout);
-            let set = kept_in(options.to.as_deref(), secret.reveal(), set).await?;
-            let (owner, file) = (Answer::default().fact("client", named.id), options.to.as_deref());
+            let set = store_then_register(options.to.as_deref(), secret.reveal(), set).await?;
+            let (owner, file) =
+                (Printout::default().fact("client", named.id), options.to.as_deref());
             let shown = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
-            format.print(&key_options::made(owner, &set.secrets, "secret", shown, file))
+            format.print(&key_options::add_new_key(owner, &set.secrets, "secret", shown, file))
         }
         SecretCommand::End { named, number } => {
-            let mut client = known(admin, &named, timeout).await?;
+            let mut client = get_client(admin, &named, timeout).await?;
             if client.secrets.iter().all(|secret| secret.number != number) {
                 return Err(Usage::error(format!("{} has no secret {number}", named.id)));
             }
             client.secrets.retain(|secret| secret.number != number);
-            format.print(&answer(admin.set_oauth_client(&client, None, timeout).await?))
+            format.print(&printout(admin.set_oauth_client(&client, None, timeout).await?))
         }
     }
 }
 
 /// Returns the client with this name, or a new one.
-async fn find(admin: &Admin, named: &Named, timeout: Duration) -> anyhow::Result<OauthClient> {
+async fn find(admin: &Admin, named: &ClientArgs, timeout: Duration) -> Result<OauthClient> {
     let all = admin.oauth_clients(timeout).await?;
     let known = all.into_iter().find(|it| it.id == named.id && it.tenant == named.tenant);
     Ok(known.unwrap_or_else(|| OauthClient::new(&named.tenant, &named.id)))
 }
 
-async fn known(admin: &Admin, named: &Named, timeout: Duration) -> anyhow::Result<OauthClient> {
+async fn get_client(admin: &Admin, named: &ClientArgs, timeout: Duration) -> Result<OauthClient> {
     let client = find(admin, named, timeout).await?;
     if client.version == 0 {
-        let Named { id, tenant } = named;
+        let ClientArgs { id, tenant } = named;
         let words = format!(
             "the tenant {tenant} has no client {id}: `jeton oauth-client set {id} --tenant \
              {tenant}` creates it"
@@ -233,7 +235,7 @@ async fn known(admin: &Admin, named: &Named, timeout: Duration) -> anyhow::Resul
     Ok(client)
 }
 
-fn answer(client: OauthClient) -> Answer {
+fn printout(client: OauthClient) -> Printout {
     let (kind, audience) = match client.kind {
         OauthKind::Confidential => ("confidential", None),
         OauthKind::Public => ("public", None),
@@ -241,7 +243,7 @@ fn answer(client: OauthClient) -> Answer {
     };
     let of = audience.as_ref().map(|audience| format!(" of {audience}")).unwrap_or_default();
     let access_tokens = client.access_token_kind.clone().map(|kind| ("access tokens", kind));
-    Answer::default()
+    Printout::default()
         .fact("client", client.id)
         .fact("tenant", client.tenant)
         .json("kind", kind)
@@ -251,7 +253,7 @@ fn answer(client: OauthClient) -> Answer {
         .labelled("introspect", "introspects", client.introspect.name())
         .json_if("access_token_kind", client.access_token_kind)
         .json("secrets", key_options::list(&client.secrets))
-        .row("secrets", key_options::in_words(&client.secrets))
+        .row("secrets", key_options::describe_keys(&client.secrets))
         .rows(access_tokens)
         .json("version", client.version)
 }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use jeton_pki::{AUTHORITY, AUTHORITY_KEY, Authority, Purpose};
 
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, duration};
+use crate::output::{Format, Printout, duration};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -52,9 +52,9 @@ pub enum PkiCommand {
         lifetime: Duration,
     },
     /// Create a certificate for a node, which uses it as a server and to call other nodes.
-    Node(Issue),
+    Node(CertificateArgs),
     /// Create a certificate for a client.
-    Client(Issue),
+    Client(CertificateArgs),
     /// Revoke certificates before they expire.
     Revoke {
         /// The certificate files.
@@ -68,7 +68,7 @@ pub enum PkiCommand {
 
 /// The options for a new certificate.
 #[derive(Debug, Args)]
-pub struct Issue {
+pub struct CertificateArgs {
     /// The certificate's names: DNS names, IP addresses, URIs. Its first DNS name or URI identifies
     /// it.
     #[arg(value_name = "NAME", required_unless_present = "renew", conflicts_with = "renew")]
@@ -92,7 +92,7 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
     let made = match &args.command {
         PkiCommand::Revoke { certificates, authority } => {
             let authorities = jeton_pki::revoke(authority, certificates)?;
-            Answer::default()
+            Printout::default()
                 .fact("authorities", shown(&authorities))
                 .note("Add its content to ca.pem on all nodes: they read it within half a minute")
         }
@@ -102,7 +102,7 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
             let (certificate, key) = (dir.join(AUTHORITY), dir.join(AUTHORITY_KEY));
             jeton_pki::write(&key, &issued.key, false, advice)?;
             jeton_pki::write(&certificate, &issued.certificate, false, advice)?;
-            answer(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
+            printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
         }
         PkiCommand::Node(issue) => issue.make(Purpose::Node)?,
         PkiCommand::Client(issue) => issue.make(Purpose::Client)?,
@@ -111,8 +111,8 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-impl Issue {
-    fn make(&self, purpose: Purpose) -> anyhow::Result<Answer> {
+impl CertificateArgs {
+    fn make(&self, purpose: Purpose) -> anyhow::Result<Printout> {
         let authority = Authority::read(&self.authority)?;
         let at = |name: &str| self.to.join(name);
         let names = match self.renew {
@@ -138,7 +138,7 @@ impl Issue {
             jeton_pki::write(&authorities, &both, true, advice)?;
         }
         let (certificate, key, ends_at) = (at(CERTIFICATE), at(KEY), issued.ends_at_unix_ms);
-        Ok(answer(names, &certificate, &key, Some(&authorities), ends_at))
+        Ok(printout(names, &certificate, &key, Some(&authorities), ends_at))
     }
 
     fn write(&self, path: &Path, text: &str, advice: &'static str) -> anyhow::Result<()> {
@@ -151,18 +151,18 @@ fn shown(path: &Path) -> String {
 }
 
 /// Formats what was created, and where it is.
-fn answer(
+fn printout(
     names: Vec<String>,
     certificate: &Path,
     key: &Path,
     authorities: Option<&Path>,
     ends_at_unix_ms: u64,
-) -> Answer {
-    Answer::default()
+) -> Printout {
+    Printout::default()
         .fact("names", names)
         .fact("certificate", shown(certificate))
         .fact("key", shown(key))
         .fact_if("authorities", authorities.map(shown))
-        .moment("ends_at_unix_ms", "ends at", ends_at_unix_ms)
+        .time("ends_at_unix_ms", "ends at", ends_at_unix_ms)
         .ordered(["names", "certificate", "key", "ends at"])
 }

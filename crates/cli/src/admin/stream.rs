@@ -7,7 +7,7 @@ use jeton_client::admin::{Delivery, Stream};
 use crate::input::connect;
 use crate::input::flags::InTenant;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, duration, or_dash, time};
+use crate::output::{Format, Printout, duration, or_dash, time};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -35,7 +35,7 @@ pub enum StreamCommand {
         id: String,
         /// How the receiver gets its events.
         #[command(flatten)]
-        how: How,
+        how: DeliveryArgs,
         /// The `aud` of the stream's tokens. Default: unchanged, or the stream's name for a new
         /// stream.
         #[arg(long, value_name = "AUDIENCE", default_value = "")]
@@ -92,7 +92,7 @@ pub enum StreamCommand {
 /// How a receiver gets its events. Required for a new stream.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
-pub struct How {
+pub struct DeliveryArgs {
     /// The receiver polls (RFC 8936).
     #[arg(long)]
     poll: bool,
@@ -123,7 +123,11 @@ pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Resul
         StreamCommand::List => {
             let streams = admin.streams(&tenant, timeout).await?;
             let headings = ["STREAM", "DELIVERY", "STATUS", "ACKNOWLEDGED", "OWNER", "PROBLEM"];
-            format.print(&Answer::listing("streams", headings, streams.into_iter().map(answer)))?;
+            format.print(&Printout::listing(
+                "streams",
+                headings,
+                streams.into_iter().map(printout),
+            ))?;
         }
         StreamCommand::Set {
             id,
@@ -173,29 +177,29 @@ pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Resul
                 std::env::var(&name).map_err(unset)
             });
             let shown = shown.transpose()?.unwrap_or_default();
-            format.print(&answer(admin.set_stream(&stream, &shown, timeout).await?))?;
+            format.print(&printout(admin.set_stream(&stream, &shown, timeout).await?))?;
         }
         StreamCommand::Retry { id } => {
             let known = admin.streams(&tenant, timeout).await?;
             if known.iter().all(|stream| stream.id != id) {
                 return Err(Usage::error(format!("there is no stream {id}")));
             }
-            format.print(&answer(admin.retry_stream(&tenant, &id, timeout).await?))?;
+            format.print(&printout(admin.retry_stream(&tenant, &id, timeout).await?))?;
         }
         StreamCommand::Remove { id } => {
             admin.remove_stream(&tenant, &id, timeout).await?;
-            format.print(&Answer::result("REMOVED").fact("stream", id).fact("tenant", tenant))?;
+            format.print(&Printout::result("REMOVED").fact("stream", id).fact("tenant", tenant))?;
         }
         StreamCommand::Send { event, subject, details } => {
             let tenant = client.tenant(&tenant)?;
             let position = tenant.send_signal(&*subject, &event, &details, timeout).await?;
-            format.print(&Answer::result("SENT").fact("position", position.to_string()))?;
+            format.print(&Printout::result("SENT").fact("position", position.to_string()))?;
         }
     }
     Ok(Exit::Ok)
 }
 
-fn answer(stream: Stream) -> Answer {
+fn printout(stream: Stream) -> Printout {
     let (delivery, url) = match stream.delivery {
         Delivery::Push(url) => ("push", Some(url)),
         Delivery::Logout(url) => ("logout", Some(url)),
@@ -208,7 +212,7 @@ fn answer(stream: Stream) -> Answer {
         None => "all".to_owned(),
         Some(since) => {
             let ago = time::now().0.saturating_sub(since);
-            format!("nothing of the last {}", duration::about(ago))
+            format!("nothing of the last {}", duration::show_rounded(ago))
         }
     };
     let owner = Some(&stream.owner).filter(|owner| !owner.is_empty());
@@ -218,11 +222,11 @@ fn answer(stream: Stream) -> Answer {
             (false, 1) => "refuses an event".to_owned(),
             (false, count) => format!("refuses {count} events"),
         };
-        let ago = duration::about(time::now().0.saturating_sub(problem.at.0));
+        let ago = duration::show_rounded(time::now().0.saturating_sub(problem.at.0));
         format!("{refused}; {} {ago} ago: {}", problem.event, problem.reason)
     });
     let failed = stream.problem.map(|problem| {
-        Answer::default()
+        Printout::default()
             .json("refused", problem.refused)
             .json("all_wait", problem.all_wait)
             .json("jti", problem.jti)
@@ -230,7 +234,7 @@ fn answer(stream: Stream) -> Answer {
             .json("reason", problem.reason)
             .json("at_unix_ms", problem.at.0)
     });
-    Answer::default()
+    Printout::default()
         .fact("stream", stream.id)
         .json("tenant", stream.tenant)
         .json("delivery", delivery)

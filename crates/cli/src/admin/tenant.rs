@@ -10,7 +10,7 @@ use crate::input::connect;
 use crate::input::flags::OfCluster;
 use crate::input::optional::with;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, Json, duration};
+use crate::output::{Format, Json, Printout, duration};
 
 const PAGE_ROWS: u32 = 500;
 /// Clients that people see with their logins: those with the most.
@@ -147,47 +147,47 @@ pub async fn run(args: OfCluster<TenantCommand>, format: Format) -> anyhow::Resu
         }
         TenantCommand::RotateKey { tenant } => {
             let kid = admin.rotate_tenant_key(&tenant, timeout).await?;
-            format.print(&key_answer("ROTATED", tenant, kid))?;
+            format.print(&key_printout("ROTATED", tenant, kid))?;
             return Ok(Exit::Ok);
         }
         TenantCommand::CompromiseKey { tenant, kid } => {
             admin.mark_key_compromised(&tenant, Kid(kid), timeout).await?;
-            format.print(&key_answer("MARKED", tenant, Kid(kid)))?;
+            format.print(&key_printout("MARKED", tenant, Kid(kid)))?;
             return Ok(Exit::Ok);
         }
     };
-    format.print(&answer(view))?;
+    format.print(&printout(view))?;
     Ok(Exit::Ok)
 }
 
-async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Answer> {
+async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
     let mut tenants = Vec::new();
     let mut next: Option<String> = None;
     loop {
         let page = admin.list_tenants(PAGE_ROWS, next.as_deref(), timeout).await?;
-        tenants.extend(page.tenants.into_iter().map(answer));
+        tenants.extend(page.tenants.into_iter().map(printout));
         next = page.next;
         if next.is_none() {
             let headings =
                 ["TENANT", "LOGINS", "SESSIONS", "KEY", "GRACE", "IDLE", "ROTATIONS", "SHADOW"];
-            return Ok(Answer::listing("tenants", headings, tenants));
+            return Ok(Printout::listing("tenants", headings, tenants));
         }
     }
 }
 
-fn key_answer(result: &'static str, tenant: String, kid: Kid) -> Answer {
-    Answer::result(result).fact("tenant", tenant).labelled("kid", "key", kid.0)
+fn key_printout(result: &'static str, tenant: String, kid: Kid) -> Printout {
+    Printout::result(result).fact("tenant", tenant).labelled("kid", "key", kid.0)
 }
 
 /// Formats a tenant.
-fn answer(view: TenantView) -> Answer {
+fn printout(view: TenantView) -> Printout {
     let settings = view.settings;
     let compromised: Vec<u16> = view.compromised.iter().map(|kid| kid.0).collect();
     let limit = match settings.rotations_per_s {
         0 => "no limit".to_owned(),
         rate => format!("{rate}/s, burst {}", settings.rotation_burst),
     };
-    Answer::default()
+    Printout::default()
         .fact("tenant", view.tenant.to_string())
         .fact("version", view.version)
         .labelled("kid", "key", view.kid.0)
@@ -207,14 +207,14 @@ fn answer(view: TenantView) -> Answer {
 }
 
 /// Formats what is active in a tenant.
-fn logins(logins: ActiveLogins) -> Answer {
+fn logins(logins: ActiveLogins) -> Printout {
     let clients = logins.clients.iter();
     let largest = clients.clone().take(CLIENTS_SHOWN);
     let largest: Vec<_> = largest.map(|(client, count)| format!("{client} {count}")).collect();
     let clients = clients.map(|(client, families)| {
-        Answer::default().json("client", client.as_str()).json("families", *families)
+        Printout::default().json("client", client.as_str()).json("families", *families)
     });
-    Answer::default()
+    Printout::default()
         .labelled("families", "logins", logins.families)
         .fact("sessions", logins.sessions)
         .json("clients", clients.collect::<Json>())

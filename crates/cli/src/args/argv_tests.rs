@@ -8,14 +8,14 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use crate::args::{Cli, Command as Parsed};
 use crate::data::session::SessionCommand;
 use crate::data::token::TokenCommand;
-use crate::input::argv::{Words, all_variables};
+use crate::input::argv::{Arguments, all_variables};
 use crate::output::Format;
 
-fn read(words: &[&str]) -> (Words, Result<Cli, clap::Error>) {
+fn read(words: &[&str]) -> (Arguments, Result<Cli, clap::Error>) {
     let mut root = Cli::command();
     root.build();
     let line = ["jeton"].iter().chain(words).map(OsString::from);
-    let read = Words::read(&root, line);
+    let read = Arguments::read(&root, line);
     let matches = read.parser(Cli::command()).try_get_matches_from(&read.words);
     let parsed = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     (read, parsed)

@@ -10,7 +10,7 @@ use crate::input::flags::{Connection, TenantFlag};
 use crate::input::parse::family_id;
 use crate::output::exit::Exit;
 use crate::output::refusal::cause;
-use crate::output::{Answer, Format, duration, time};
+use crate::output::{Format, Printout, duration, time};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -92,25 +92,25 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
     let claims = [args.claims.as_claims()];
     let read = tenant.check_access(&claims, consistency, args.connection.timeout).await?;
     let access = read.value.first().copied().unwrap_or(Access::Active);
-    format.print(&answer(access, read.position))?;
+    format.print(&printout(access, read.position))?;
     Ok(if access == Access::Active { Exit::Ok } else { Exit::Refused })
 }
 
 /// Formats the answer for an access token, as of a position.
-fn answer(access: Access, position: Position) -> Answer {
-    let answer = match access {
+fn printout(access: Access, position: Position) -> Printout {
+    let printout = match access {
         Access::Denied(denied) => {
             let (basis, cause, at) = (basis(denied.basis), cause(denied.cause), denied.position);
-            Answer::result("DENIED")
+            Printout::result("DENIED")
                 .json("basis", basis)
                 .json("cause", cause)
                 .json("revoked_position", at.to_string())
                 .json("revoked_at_unix_ms", denied.at.0)
                 .note(format!("Denied by {basis}: revoked ({cause}) at position {at}."))
         }
-        _ => Answer::result("ACTIVE"),
+        _ => Printout::result("ACTIVE"),
     };
-    answer.labelled("position", "as of position", position.to_string())
+    printout.labelled("position", "as of position", position.to_string())
 }
 
 /// Returns a basis's name in the API.
@@ -140,11 +140,11 @@ mod tests {
             position: Position(1 << 60),
             at: UnixMs(5),
         };
-        let json = serde_json::to_value(answer(Access::Denied(denied), Position(9))).unwrap();
+        let json = serde_json::to_value(printout(Access::Denied(denied), Position(9))).unwrap();
         assert_eq!(json["result"], "DENIED");
         assert_eq!((&json["basis"], &json["cause"]), (&"IAT".into(), &"CUTOFF".into()));
         assert_eq!(json["revoked_position"], "1152921504606846976");
-        let json = serde_json::to_value(answer(Access::Active, Position(9))).unwrap();
+        let json = serde_json::to_value(printout(Access::Active, Position(9))).unwrap();
         assert_eq!((json["result"].as_str(), json.get("basis")), (Some("ACTIVE"), None));
     }
 }

@@ -17,7 +17,7 @@ use crate::input::parse::{family_id, pair};
 use crate::input::secret_args::KeyArg;
 use crate::output::exit::Exit;
 use crate::output::refusal::refused;
-use crate::output::{Answer, Format, duration, or_dash};
+use crate::output::{Format, Printout, duration, or_dash};
 
 /// Works with a family.
 #[derive(Debug, Subcommand)]
@@ -174,16 +174,16 @@ pub async fn run(args: InTenant<FamilyCommand>, format: Format) -> anyhow::Resul
     let FamilyCommand::Get { family } = args.command;
     let timeout = args.connection.timeout;
     let read = tenant.get_family(family, Consistency::Linearizable, timeout).await?;
-    format.print(&answer(read.value))?;
+    format.print(&printout(read.value))?;
     Ok(Exit::Ok)
 }
 
 /// Formats a family.
-pub fn answer(view: FamilyView) -> Answer {
+pub fn printout(view: FamilyView) -> Printout {
     let grace = duration::show(view.grace.0);
     let until_used = if view.grace_until_used { ", and until the successor is used" } else { "" };
     let why = view.dead.as_ref().map(jeton_wire::refusal::message);
-    Answer::default()
+    Printout::default()
         .fact("family", view.family.to_string())
         .fact("subject", view.subject.to_string())
         .fact("client", view.client.to_string())
@@ -216,10 +216,10 @@ pub fn answer(view: FamilyView) -> Answer {
 }
 
 /// Formats the attributes of a family or a session.
-pub fn attributes(pairs: &[(Arc<str>, Arc<str>)]) -> Answer {
+pub fn attributes(pairs: &[(Arc<str>, Arc<str>)]) -> Printout {
     let sorted: BTreeMap<&str, &str> = pairs.iter().map(|(name, it)| (&**name, &**it)).collect();
     let shown: Vec<String> = sorted.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    Answer::default()
+    Printout::default()
         .json("attributes", sorted.into_iter().collect::<Value>())
         .row("attributes", or_dash((!shown.is_empty()).then(|| shown.join(", "))))
 }

@@ -22,10 +22,10 @@ mod target;
 use crate::input::connect;
 use crate::input::flags::InTenant;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, say};
+use crate::output::{Format, Printout, say};
 use copy::{Copier, Counts};
-use source::{Address, Source};
-use target::Target;
+use source::{Address, RedisSource};
+use target::ClusterTarget;
 
 /// Pause between two passes.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -78,8 +78,8 @@ pub async fn run(args: InTenant<ImportCommand>, format: Format) -> anyhow::Resul
     client.admin().get_tenant(&tenant.tenant, connection.timeout).await?;
     let tenant = client.tenant(&tenant.tenant)?.id().clone();
 
-    let source = Source::connect(&address, redis.redis_ca, connection.timeout).await?;
-    let target = Target::new(config, tenant, address.db, connection.timeout);
+    let source = RedisSource::connect(&address, redis.redis_ca, connection.timeout).await?;
+    let target = ClusterTarget::new(config, tenant, address.db, connection.timeout);
     let mut copier = Copier::new(source, target);
     let mut refused = BTreeMap::new();
     for pass in 0_u64.. {
@@ -91,7 +91,7 @@ pub async fn run(args: InTenant<ImportCommand>, format: Format) -> anyhow::Resul
             refused.clone_from(&counts.refused);
         }
         if pass == 0 || counts != Counts::default() {
-            format.print_next(&counts.answer())?;
+            format.print_next(&counts.printout())?;
         }
         if redis.once {
             return Ok(if refused.is_empty() { Exit::Ok } else { Exit::Refused });
@@ -105,9 +105,9 @@ pub async fn run(args: InTenant<ImportCommand>, format: Format) -> anyhow::Resul
 }
 
 impl Counts {
-    fn answer(&self) -> Answer {
+    fn printout(&self) -> Printout {
         let Self { copied, there, extended, deleted, refused } = self;
-        let answer = Answer::default()
+        let printout = Printout::default()
             .cells([
                 format!("{copied} copied"),
                 format!("{there} there already"),
@@ -119,6 +119,6 @@ impl Counts {
             .json("extended", *extended)
             .json("deleted", *deleted)
             .json("refused", refused.values().sum::<u64>());
-        answer.notes(refused.iter().map(|(why, count)| format!("{count} not copied: {why}")))
+        printout.notes(refused.iter().map(|(why, count)| format!("{count} not copied: {why}")))
     }
 }

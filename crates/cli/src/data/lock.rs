@@ -6,6 +6,7 @@ mod tree;
 use std::ffi::OsString;
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::{Args, Subcommand};
 use jeton_client::{
     Acquisition, Consistency, Fence, HolderId, Lease, LeaseName, LockName, LockView, NewLease,
@@ -20,8 +21,8 @@ use crate::input::flags::InTenant;
 use crate::input::optional::with;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::refused;
-use crate::output::{Answer, Format, duration, say};
-use crate::runtime::unix_signals::Signals;
+use crate::output::{Format, Printout, duration, say};
+use crate::runtime::unix_signals::UnixSignals;
 use guard::{GuardedCommand, code_of, time_to_end};
 
 const EXAMPLES: &str = "\
@@ -41,7 +42,7 @@ all before it: the resource that the lock protects should refuse smaller ones.";
 #[command(after_help = EXAMPLES)]
 pub enum LockCommand {
     /// Acquire a lock for the duration of its ttl. It is not renewed automatically.
-    Acquire(AskArgs),
+    Acquire(AcquireArgs),
     /// Renew a lease for another ttl, counted from now.
     Renew(HeldArgs),
     /// Release a lock.
@@ -60,7 +61,7 @@ pub enum LockCommand {
 
 /// The options for acquiring a lock.
 #[derive(Debug, Args)]
-pub struct AskArgs {
+pub struct AcquireArgs {
     /// The lock's name: 1 to 256 bytes.
     #[arg(value_name = "LOCK")]
     pub lock: String,
@@ -94,7 +95,7 @@ pub struct HeldArgs {
 pub struct RunArgs {
     /// The options for acquiring the lock.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: AcquireArgs,
     /// How long the command has between SIGTERM and SIGKILL. If the lease can't be renewed: at most
     /// a third of its duration, before it ends.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "5s")]
@@ -105,17 +106,17 @@ pub struct RunArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: InTenant<LockCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: InTenant<LockCommand>, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     match &args.command {
         LockCommand::Acquire(asked) => {
             let tenant = tenant().await?;
-            match ask(&tenant, asked, timeout).await? {
+            match acquire(&tenant, asked, timeout).await? {
                 Acquisition::Granted(lease) => {
                     let LeaseName { lock, holder, fence } = lease.into_name();
                     let ttl_ms = duration::millis(asked.ttl);
-                    let granted = Answer::result("GRANTED")
+                    let granted = Printout::result("GRANTED")
                         .fact("lock", lock.as_str())
                         .fact("holder", holder.as_str())
                         .fact("fence", fence.to_string())
@@ -129,26 +130,26 @@ pub async fn run(args: InTenant<LockCommand>, format: Format) -> anyhow::Result<
         LockCommand::Renew(name) => {
             let name = name.lease()?;
             match tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
-                true => format.print(&Answer::result("RENEWED")).map(|()| Exit::Ok),
+                true => format.print(&Printout::result("RENEWED")).map(|()| Exit::Ok),
                 false => refuse(Refusal::Lost, format),
             }
         }
         LockCommand::Release(name) => {
             let name = name.lease()?;
             match tenant().await?.release_lease(name, timeout).await? {
-                true => format.print(&Answer::result("RELEASED")).map(|()| Exit::Ok),
+                true => format.print(&Printout::result("RELEASED")).map(|()| Exit::Ok),
                 false => refuse(Refusal::Lost, format),
             }
         }
         LockCommand::Status { lock } => {
             let consistency = Consistency::Linearizable;
             let seen = tenant().await?.get_lock(lock, consistency, timeout).await?;
-            format.print(&status_answer(seen.value))?;
+            format.print(&status_printout(seen.value))?;
             Ok(Exit::Ok)
         }
         LockCommand::Run(run) => {
             let tenant = tenant().await?;
-            match ask(&tenant, &run.ask, timeout).await? {
+            match acquire(&tenant, &run.ask, timeout).await? {
                 Acquisition::Granted(lease) => run_holding(run, lease, timeout, format).await,
                 Acquisition::Held { holder, remaining } => {
                     let why = jeton_wire::refusal::message(&held(holder, remaining));
@@ -160,7 +161,7 @@ pub async fn run(args: InTenant<LockCommand>, format: Format) -> anyhow::Result<
     }
 }
 
-async fn ask(tenant: &Tenant, ask: &AskArgs, timeout: Duration) -> anyhow::Result<Acquisition> {
+async fn acquire(tenant: &Tenant, ask: &AcquireArgs, timeout: Duration) -> Result<Acquisition> {
     let new = NewLease::new(&ask.lock).ttl(ask.ttl).wait(ask.wait);
     Ok(tenant.acquire(with!(new, holder = &ask.holder), timeout).await?)
 }
@@ -170,13 +171,13 @@ fn held(holder: HolderId, remaining: Duration) -> Refusal {
     Refusal::Held { holder, remaining: jeton_core::ids::DurationMs(remaining) }
 }
 
-fn refuse(refusal: Refusal, format: Format) -> anyhow::Result<Exit> {
+fn refuse(refusal: Refusal, format: Format) -> Result<Exit> {
     format.print(&refused(refusal))?;
     Ok(Exit::Refused)
 }
 
 impl HeldArgs {
-    fn lease(&self) -> anyhow::Result<LeaseName> {
+    fn lease(&self) -> Result<LeaseName> {
         let lock = LockName::new(&self.lock).map_err(|error| Usage::error(error.to_string()))?;
         let holder =
             HolderId::new(&self.holder).map_err(|error| Usage::error(error.to_string()))?;
@@ -190,8 +191,8 @@ async fn run_holding(
     lease: Lease,
     timeout: Duration,
     format: Format,
-) -> anyhow::Result<Exit> {
-    let mut signals = Signals::ending()?;
+) -> Result<Exit> {
+    let mut signals = UnixSignals::ending()?;
     let variables = [(FENCE, lease.fence().to_string()), (LOCK, run.ask.lock.clone())];
     let (kill_after, ttl) = (run.kill_after, run.ask.ttl);
     let mut command = GuardedCommand::start(&run.command, variables, kill_after, ttl, format)?;
@@ -231,9 +232,9 @@ async fn is_ending(lease: &Lease, left: Duration) {
     }
 }
 
-fn status_answer(LockView { held, waiters }: LockView) -> Answer {
+fn status_printout(LockView { held, waiters }: LockView) -> Printout {
     let held = held.as_ref();
-    Answer::default()
+    Printout::default()
         .fact("state", if held.is_some() { "HELD" } else { "FREE" })
         .fact("holder", held.map(|held| held.holder.to_string()))
         // A string, since not every JSON reader can represent the number.

@@ -19,7 +19,7 @@ use crate::input::secret_args::KeyArg;
 use crate::output::errors::ReplacementMessage;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::refused;
-use crate::output::{Answer, Format, duration, time};
+use crate::output::{Format, Printout, duration, time};
 
 mod kind;
 mod report;
@@ -282,7 +282,7 @@ pub struct SeenArgs {
 
 /// Runs the command. Describes refusals in terms of records.
 pub async fn run(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
-    carry_out(args, format).await.map_err(|error| {
+    execute(args, format).await.map_err(|error| {
         let words = match error.downcast_ref::<Error>() {
             Some(Error::Refused(refusal)) => message_of(Kind::GetRecord, refusal),
             _ => None,
@@ -294,7 +294,7 @@ pub async fn run(args: InTenant<RecordCommand>, format: Format) -> anyhow::Resul
     })
 }
 
-async fn carry_out(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
+async fn execute(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let timeout = args.connection.timeout;
     if let RecordCommand::Kind(command) = args.command {
@@ -303,10 +303,10 @@ async fn carry_out(args: InTenant<RecordCommand>, format: Format) -> anyhow::Res
     let tenant = client.tenant(&args.tenant.tenant)?;
     match args.command {
         RecordCommand::Put(put) => {
-            format.print(&put_answer(tenant.put_record(new_record(&put)?, timeout).await?))?;
+            format.print(&put_printout(tenant.put_record(new_record(&put)?, timeout).await?))?;
         }
         RecordCommand::Update(update) => {
-            format.print(&put_answer(tenant.update_record(change(&update)?, timeout).await?))?;
+            format.print(&put_printout(tenant.update_record(change(&update)?, timeout).await?))?;
         }
         RecordCommand::Get(GetArgs { one: OneArgs { kind, key }, index }) => {
             let (key, how) = (key.digest()?, Consistency::Linearizable);
@@ -343,17 +343,17 @@ async fn carry_out(args: InTenant<RecordCommand>, format: Format) -> anyhow::Res
                 Seen::Replay => ("REPLAY", Exit::Refused),
                 Seen::Expired => ("EXPIRED", Exit::Refused),
             };
-            format.print(&Answer::result(result))?;
+            format.print(&Printout::result(result))?;
             return Ok(exit);
         }
         RecordCommand::CollectExpired { kind, before } => {
             let Collected { count, more } = tenant.collect_expired(&kind, before, timeout).await?;
             let late = "The timeout passed before all records were deleted: run it again.";
-            let answer = Answer::default()
+            let printout = Printout::default()
                 .json("result", "COLLECTED")
                 .labelled("count", "collected", count)
                 .json("more", more);
-            format.print(&answer.notes(more.then_some(late)))?;
+            format.print(&printout.notes(more.then_some(late)))?;
         }
         RecordCommand::Transact(args) => {
             return transact::run(&tenant, args, timeout, format).await;
@@ -365,8 +365,8 @@ async fn carry_out(args: InTenant<RecordCommand>, format: Format) -> anyhow::Res
     Ok(Exit::Ok)
 }
 
-fn put_answer(put: Updated) -> Answer {
-    Answer::result("PUT").fact("version", put.version).fact("position", put.position.to_string())
+fn put_printout(put: Updated) -> Printout {
+    Printout::result("PUT").fact("version", put.version).fact("position", put.position.to_string())
 }
 
 /// Returns a value as it was given, or from standard input. Then no key may come from there.
@@ -432,22 +432,24 @@ async fn run_delete(
     tenant: &Tenant,
     args: DeleteArgs,
     timeout: Duration,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<Printout> {
     if let Some(index) = args.all_of {
         let position = tenant.delete_records(&args.kind, index.digest()?, timeout).await?;
-        return Ok(Answer::result("DELETED").json("position", position.to_string()).note(format!(
-            "All records with this index key that were written before position {position} are \
+        return Ok(Printout::result("DELETED").json("position", position.to_string()).note(
+            format!(
+                "All records with this index key that were written before position {position} are \
              deleted."
-        )));
+            ),
+        ));
     }
     let Some(key) = args.key else { return Err(Usage::error("name a key")) };
     let key = key.digest()?;
     if let Some(position) = args.if_created {
         tenant.delete_record_created_at(&args.kind, key, Position(position), timeout).await?;
-        return Ok(Answer::result("DELETED"));
+        return Ok(Printout::result("DELETED"));
     }
     let existed = tenant.delete_record(&args.kind, key, args.if_version, timeout).await?;
-    Ok(Answer::result(if existed { "DELETED" } else { "UNKNOWN" }))
+    Ok(Printout::result(if existed { "DELETED" } else { "UNKNOWN" }))
 }
 
 async fn run_consume(
@@ -472,12 +474,12 @@ async fn run_consume(
     }
     match tenant.consume(consumption, timeout).await? {
         jeton_client::Consumed::First { record, position } => {
-            let answer = Answer::result("FIRST")
+            let printout = Printout::result("FIRST")
                 .fact("value", text_of(&record.value))
                 .json("created_at_unix_ms", record.created_at.0)
                 .fact("origin", record.origin.to_string())
                 .fact("position", position.to_string());
-            format.print(&answer)?;
+            format.print(&printout)?;
             Ok(Exit::Ok)
         }
         jeton_client::Consumed::Refused(refusal) => {

@@ -3,11 +3,11 @@
 use clap::{Args, Subcommand};
 use jeton_client::{Consistency, Position, RevocationProgress, SweepProgress};
 
-use crate::data::revoke::kept;
+use crate::data::revoke::exceptions_printout;
 use crate::input::connect;
 use crate::input::flags::{Connection, TenantFlag};
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format};
+use crate::output::{Format, Printout};
 
 /// The arguments of `jeton revocation`.
 #[derive(Debug, Args)]
@@ -44,12 +44,12 @@ pub async fn run(args: RevocationArgs, format: Format) -> anyhow::Result<Exit> {
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let (revocation, timeout) = (Position(args.revocation), args.connection.timeout);
     let read = tenant.revocation(revocation, Consistency::Linearizable, timeout).await?;
-    format.print(&answer(read.value))?;
+    format.print(&printout(read.value))?;
     Ok(Exit::Ok)
 }
 
 /// Formats a revocation.
-fn answer(view: RevocationProgress) -> Answer {
+fn printout(view: RevocationProgress) -> Printout {
     let it = view.matching;
     let named = [
         ("subject", it.subject.map(|id| id.to_string())),
@@ -72,25 +72,25 @@ fn answer(view: RevocationProgress) -> Answer {
         true => "the whole tenant".to_owned(),
         false => criteria.join(" "),
     };
-    Answer::default()
+    Printout::default()
         .fact("revocation", view.revocation.to_string())
         .json("at_unix_ms", view.at.0)
         .fact("state", state)
         .row("criteria", in_words)
         .fact_if("reason", view.reason.as_deref())
         .json("criteria", criteria)
-        .and(kept(&view.kept))
+        .and(exceptions_printout(&view.kept))
         .and(view.sweep.map(sweep).unwrap_or_default())
         .note("In force since its position, whatever the sweep has marked.")
 }
 
-fn sweep(sweep: SweepProgress) -> Answer {
+fn sweep(sweep: SweepProgress) -> Printout {
     let SweepProgress { looked, rows_estimate, families, sessions, done_at } = sweep;
     let about = match rows_estimate {
         0 => String::new(),
         rows => format!(" of about {rows}"),
     };
-    let progress = Answer::default()
+    let progress = Printout::default()
         .row("looked at", format!("{looked} rows{about}"))
         .row("marked", format!("{families} families, {sessions} sessions"))
         .json("rows_looked_at", looked)
@@ -98,5 +98,5 @@ fn sweep(sweep: SweepProgress) -> Answer {
         .json("families_marked", families)
         .json("sessions_marked", sessions)
         .json_if("done_at_unix_ms", done_at.map(|at| at.0));
-    Answer::default().part("sweep", progress)
+    Printout::default().part("sweep", progress)
 }

@@ -11,7 +11,7 @@ use crate::input::flags::{Connection, TenantFlag};
 use crate::input::optional::with;
 use crate::input::parse::family_id;
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format, duration, time};
+use crate::output::{Format, Printout, duration, time};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -48,7 +48,7 @@ pub struct RevokeArgs {
     pub expires_at: Option<UnixMs>,
     /// What to revoke.
     #[command(flatten)]
-    pub what: What,
+    pub what: RevokeCriteria,
     /// Spare this family, if it is active: 32 hexadecimal digits. May be repeated.
     #[arg(long, value_name = "FAMILY", value_parser = family_id)]
     #[arg(conflicts_with_all = ["family", "jti"])]
@@ -68,7 +68,7 @@ pub struct RevokeArgs {
 /// What to revoke. If there are several criteria, all must match.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
-pub struct What {
+pub struct RevokeCriteria {
     /// Everything of this subject.
     #[arg(long, value_name = "ID")]
     pub subject: Option<String>,
@@ -125,30 +125,31 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
     let timeout = args.connection.timeout;
-    let (mut answer, position, note) = if let Some(family) = args.what.family {
+    let (mut printout, position, note) = if let Some(family) = args.what.family {
         outcome(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
     } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
         outcome(tenant.revoke_access_token(jti, client, args.expires_at, timeout).await?)
     } else if args.dry_run {
         let found = tenant.count_matching(&cut(&args), timeout).await?;
         format
-            .print(&Answer::result("DRY_RUN").and(matched(found)).note("Nothing was revoked."))?;
+            .print(&Printout::result("DRY_RUN").and(matched(found)).note("Nothing was revoked."))?;
         return Ok(Exit::Ok);
     } else {
         let revoked = tenant.revoke_matching(cut(&args), timeout).await?;
         let RevokedMatching { revocation, predicate, kept: except, matched: found } = revoked;
-        let answer = Answer::result("REVOKED")
+        let printout = Printout::result("REVOKED")
             .fact("position", revocation.to_string())
             // If so, a sweep will mark everything that matched.
             .json("predicate", predicate)
             .and(found.map(matched).unwrap_or_default())
-            .and(kept(&except));
-        (answer, revocation, DEAD)
+            .and(exceptions_printout(&except));
+        (printout, revocation, DEAD)
     };
     if args.wait_all {
-        answer = answer.and(everywhere(client.admin().wait_for_all(position, timeout).await?));
+        printout =
+            printout.and(confirmations(client.admin().wait_for_all(position, timeout).await?));
     }
-    format.print(&answer.note(note))?;
+    format.print(&printout.note(note))?;
     Ok(Exit::Ok)
 }
 
@@ -180,13 +181,13 @@ fn cut(args: &RevokeArgs) -> Cut {
 const DEAD: &str = "Revoked on every node, from this position on.";
 
 /// Formats the revocation of one thing.
-pub fn answer(revoked: Revoked) -> Answer {
-    let (answer, _, note) = outcome(revoked);
-    answer.note(note)
+pub fn printout(revoked: Revoked) -> Printout {
+    let (printout, _, note) = outcome(revoked);
+    printout.note(note)
 }
 
 /// The same, with the position and without the note.
-fn outcome(revoked: Revoked) -> (Answer, Position, &'static str) {
+fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
     let (result, note) = match revoked.outcome {
         Revocation::Revoked => ("REVOKED", DEAD),
         Revocation::Already => ("ALREADY", "It was no longer active."),
@@ -195,28 +196,28 @@ fn outcome(revoked: Revoked) -> (Answer, Position, &'static str) {
         }
     };
     let position = revoked.position;
-    (Answer::result(result).fact("position", position.to_string()), position, note)
+    (Printout::result(result).fact("position", position.to_string()), position, note)
 }
 
 /// Formats how much matches.
-fn matched(MatchCount { families, sessions, exact }: MatchCount) -> Answer {
+fn matched(MatchCount { families, sessions, exact }: MatchCount) -> Printout {
     let in_words = match exact {
         true => format!("{families} families, {sessions} sessions"),
         false => format!("about {families} families, at least {sessions} sessions"),
     };
-    let counts = Answer::default()
+    let counts = Printout::default()
         .row("matched", in_words)
         .json("families", families)
         .json("sessions", sessions)
         .json("exact", exact);
-    Answer::default().part("matched", counts)
+    Printout::default().part("matched", counts)
 }
 
 /// Formats the exceptions.
-pub fn kept(Except { families, sessions }: &Except) -> Answer {
+pub fn exceptions_printout(Except { families, sessions }: &Except) -> Printout {
     let families: Vec<String> = families.iter().map(ToString::to_string).collect();
     let sessions: Vec<String> = sessions.iter().map(ToString::to_string).collect();
-    Answer::default()
+    Printout::default()
         .rows(families.iter().map(|family| ("kept family", family.clone())))
         .rows(sessions.iter().map(|session| ("kept session", session.clone())))
         .json("kept_families", families)
@@ -225,7 +226,7 @@ pub fn kept(Except { families, sessions }: &Except) -> Answer {
 
 /// Formats whether every member has applied the revocation. Lists those that have not confirmed it,
 /// with their client addresses.
-fn everywhere(pending: Option<Pending>) -> Answer {
+fn confirmations(pending: Option<Pending>) -> Printout {
     let (nodes, safe_after) =
         pending.map(|it| (it.nodes, it.bounded_reads_safe_after)).unwrap_or_default();
     let safe_ms = duration::millis(safe_after);
@@ -238,11 +239,11 @@ fn everywhere(pending: Option<Pending>) -> Answer {
             duration::show(safe_ms)
         ),
     };
-    let everywhere = Answer::default()
+    let everywhere = Printout::default()
         .json("all", nodes.is_empty())
         .rows(nodes.iter().map(|node| ("pending", node.clone())))
         .json("pending", nodes)
         .json("bounded_reads_safe_after_ms", safe_ms)
         .note(note);
-    Answer::default().part("everywhere", everywhere)
+    Printout::default().part("everywhere", everywhere)
 }

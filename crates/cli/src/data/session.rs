@@ -15,7 +15,7 @@ use crate::input::optional::with;
 use crate::input::parse::pair;
 use crate::output::exit::Exit;
 use crate::output::refusal::refused;
-use crate::output::{Answer, Format, duration, or_dash};
+use crate::output::{Format, Printout, duration, or_dash};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -153,11 +153,11 @@ pub async fn run(args: InTenant<SessionCommand>, format: Format) -> anyhow::Resu
     match args.command {
         SessionCommand::Create(args) => {
             let made = tenant.create_session(new(&args), timeout).await?;
-            let created = Answer::default()
+            let created = Printout::default()
                 .fact("session", args.session)
                 .fact("position", made.position.to_string())
-                .moment("expires_at_unix_ms", "ends at", made.expires_at.0)
-                .moment("idle_expires_at_unix_ms", "idle until", made.idle_expires_at.0);
+                .time("expires_at_unix_ms", "ends at", made.expires_at.0)
+                .time("idle_expires_at_unix_ms", "idle until", made.idle_expires_at.0);
             format.print(&created)?;
         }
         SessionCommand::Touch(args) => {
@@ -172,10 +172,10 @@ pub async fn run(args: InTenant<SessionCommand>, format: Format) -> anyhow::Resu
             let client = args.client.as_deref().map(ClientId::new).transpose()?;
             change = with!(change, client = client, proof = args.proof.proof());
             let used = tenant.touch_session(&args.session, change, timeout).await?;
-            let touched = Answer::default()
+            let touched = Printout::default()
                 .fact("version", used.version)
                 .fact("position", used.position.to_string())
-                .moment("idle_expires_at_unix_ms", "idle until", used.idle_expires_at.0);
+                .time("idle_expires_at_unix_ms", "idle until", used.idle_expires_at.0);
             format.print(&touched)?;
         }
         SessionCommand::End { session, reason } => {
@@ -184,7 +184,7 @@ pub async fn run(args: InTenant<SessionCommand>, format: Format) -> anyhow::Resu
         }
         SessionCommand::Get { session } => {
             let read = tenant.get_session(&session, Consistency::Linearizable, timeout).await?;
-            format.print(&answer(read.value))?;
+            format.print(&printout(read.value))?;
         }
         SessionCommand::List(args) => list(&tenant, &args, timeout, format).await?,
     }
@@ -215,7 +215,7 @@ async fn ended(
     session: &str,
     ended: SessionEnded,
     timeout: Duration,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<Printout> {
     let mut clients = ended.clients;
     let mut next = ended.next;
     while let Some(behind) = next {
@@ -231,7 +231,7 @@ async fn ended(
         Revocation::Unknown => ("UNKNOWN", "Nothing to end: no such session is known."),
     };
     let notify: Vec<String> = clients.iter().map(ToString::to_string).collect();
-    Ok(Answer::result(result)
+    Ok(Printout::result(result)
         .fact("position", ended.position.to_string())
         .row("notify", or_dash((!notify.is_empty()).then(|| notify.join(", "))))
         .json("notify", notify)
@@ -252,23 +252,23 @@ async fn list(
             asked = asked.include_ended();
         }
         let read = tenant.list_sessions(&asked, next.as_deref(), timeout).await?;
-        listed.extend(read.value.rows.into_iter().map(answer));
+        listed.extend(read.value.rows.into_iter().map(printout));
         next = read.value.next;
         if next.is_none() || listed.len() >= args.limit as usize {
             let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
-            let page = Answer::listing("sessions", headings, listed);
+            let page = Printout::listing("sessions", headings, listed);
             return format.print(&page.next_page(next, read.position));
         }
     }
 }
 
 /// Formats a session.
-fn answer(view: SessionView) -> Answer {
+fn printout(view: SessionView) -> Printout {
     let proof = view.proof.unwrap_or_default();
     let methods: Vec<String> = proof.methods.iter().map(|method| method.to_string()).collect();
     let why = view.dead.as_ref().map(jeton_wire::refusal::message);
     let authenticated_at = view.authenticated_at.to_string();
-    Answer::default()
+    Printout::default()
         .fact("session", view.session.to_string())
         .fact("subject", view.subject.to_string())
         .fact("device", view.device.map(|device| device.to_string()))

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::input::connect;
 use crate::input::flags::OfCluster;
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format, duration, say, time, write};
+use crate::output::{Format, Printout, duration, say, time, write};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,19 +26,19 @@ pub enum SubjectCommand {
     Export {
         /// The user.
         #[command(flatten)]
-        named: Named,
+        named: SubjectArgs,
     },
     /// Revoke everything that a user has, and delete the personal data. This can't be undone.
     Erase {
         /// The user.
         #[command(flatten)]
-        named: Named,
+        named: SubjectArgs,
     },
 }
 
 /// A user, named by tenant and subject.
 #[derive(Debug, Args)]
-pub struct Named {
+pub struct SubjectArgs {
     /// The user's `sub`, as the authorization server uses it.
     #[arg(value_name = "SUBJECT")]
     subject: String,
@@ -52,7 +52,7 @@ pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Res
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     match args.command {
-        SubjectCommand::Export { named: Named { subject, tenant } } => {
+        SubjectCommand::Export { named: SubjectArgs { subject, tenant } } => {
             let (mut last, mut rows) = (None, 0);
             loop {
                 let page = admin.export_subject(&tenant, &subject, last.as_ref(), timeout).await?;
@@ -73,11 +73,11 @@ pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Res
             }
             say(&format!("{rows} rows are about {subject}"));
         }
-        SubjectCommand::Erase { named: Named { subject, tenant } } => {
+        SubjectCommand::Erase { named: SubjectArgs { subject, tenant } } => {
             let erased = admin.erase_subject(&tenant, &subject, timeout).await?;
             let gone_at = erased.gone_at.0;
             let hours = gone_at.saturating_sub(time::now().0).div_ceil(3_600_000);
-            let answer = Answer::result("ERASED")
+            let printout = Printout::result("ERASED")
                 .fact("subject", subject)
                 .fact("tenant", tenant)
                 .fact("rows", erased.rows)
@@ -87,7 +87,7 @@ pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Res
                      before it are refused.",
                     duration::show(hours * 3_600_000)
                 ));
-            format.print(&answer)?;
+            format.print(&printout)?;
         }
     }
     Ok(Exit::Ok)

@@ -8,7 +8,7 @@ use crate::input::connect;
 use crate::input::flags::{Connection, TenantFlag};
 use crate::input::parse::family_id;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format};
+use crate::output::{Format, Printout};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -34,7 +34,7 @@ pub struct SuspendArgs {
     pub reason: Option<String>,
     /// What to suspend.
     #[command(flatten)]
-    pub what: What,
+    pub what: SuspensionRoot,
 }
 
 /// The arguments of `jeton resume`.
@@ -48,13 +48,13 @@ pub struct ResumeArgs {
     pub tenant: TenantFlag,
     /// The suspension to end.
     #[command(flatten)]
-    pub what: What,
+    pub what: SuspensionRoot,
 }
 
 /// The root of a suspension.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub struct What {
+pub struct SuspensionRoot {
     /// Everything of this subject, including its sessions.
     #[arg(long, value_name = "ID")]
     pub subject: Option<String>,
@@ -86,7 +86,7 @@ pub struct ReauthenticateArgs {
     pub reason: Option<String>,
 }
 
-impl What {
+impl SuspensionRoot {
     fn root(self) -> anyhow::Result<Suspendable> {
         let wrong = |error| Usage::error(format!("{error}"));
         Ok(match self {
@@ -107,7 +107,7 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
     let what = args.what.root()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let held = tenant.suspend(what, args.reason.as_deref(), args.connection.timeout).await?;
-    format.print(&answer("SUSPENDED", &held))?;
+    format.print(&printout("SUSPENDED", &held))?;
     Ok(Exit::Ok)
 }
 
@@ -116,7 +116,7 @@ pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
     let what = args.what.root()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let held = tenant.resume(what, args.connection.timeout).await?;
-    format.print(&answer("RESUMED", &held))?;
+    format.print(&printout("RESUMED", &held))?;
     Ok(Exit::Ok)
 }
 
@@ -125,12 +125,12 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let (reason, timeout) = (args.reason.as_deref(), args.connection.timeout);
     let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
-    format.print(&answer("REQUIRED", &Held { already: false, position }))?;
+    format.print(&printout("REQUIRED", &Held { already: false, position }))?;
     Ok(Exit::Ok)
 }
 
-fn answer(result: &'static str, held: &Held) -> Answer {
-    Answer::result(result)
+fn printout(result: &'static str, held: &Held) -> Printout {
+    Printout::result(result)
         .json("already", held.already)
         .fact("position", held.position.to_string())
         .note(match (result, held.already) {

@@ -21,7 +21,7 @@ use crate::input::flags::InTenant;
 use crate::input::optional::with;
 use crate::output::exit::Exit;
 use crate::output::refusal::refused;
-use crate::output::{Answer, Format};
+use crate::output::{Format, Printout};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -114,7 +114,7 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
             if rotate.adopt {
                 context = context.adopt();
             }
-            let (answer, exit) = match TokenArgument::read(&rotate.presented.token)? {
+            let (printout, exit) = match TokenArgument::read(&rotate.presented.token)? {
                 TokenArgument::Native(token) => {
                     rotated(tenant().await?.rotate(&token, context, timeout).await?)
                 }
@@ -122,22 +122,22 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
                     opaque::rotate(&tenant().await?, &token, context, timeout).await?
                 }
             };
-            format.print(&answer)?;
+            format.print(&printout)?;
             Ok(exit)
         }
         TokenCommand::Validate(validate) => {
             let token = TokenArgument::read(&validate.token)?;
             let check = with!(Check::new(), client = &validate.client);
-            let (answer, exit) = match token.validate(&tenant().await?, check, timeout).await? {
+            let (printout, exit) = match token.validate(&tenant().await?, check, timeout).await? {
                 Validation::Active(read) => {
-                    let active = Answer::default()
+                    let active = Printout::default()
                         .json("result", "ACTIVE")
                         .json("position", read.position.to_string());
-                    (active.and(family::answer(read.value)), Exit::Ok)
+                    (active.and(family::printout(read.value)), Exit::Ok)
                 }
                 Validation::Refused(refusal) => (refused(refusal), Exit::Refused),
             };
-            format.print(&answer)?;
+            format.print(&printout)?;
             Ok(exit)
         }
         TokenCommand::Import(import) => {
@@ -149,13 +149,13 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
         TokenCommand::Revoke(revoke) => {
             let token = TokenArgument::read(&revoke.token)?;
             let revoked = token.revoke(&tenant().await?, &revoke.client, timeout).await?;
-            format.print(&revoke::answer(revoked))?;
+            format.print(&revoke::printout(revoked))?;
             Ok(Exit::Ok)
         }
     }
 }
 
-fn rotated(rotation: Rotation) -> (Answer, Exit) {
+fn rotated(rotation: Rotation) -> (Printout, Exit) {
     match rotation {
         Rotation::Rotated(it) => (native("ROTATED", &it), Exit::Ok),
         Rotation::Replayed(it) => (native("REPLAYED", &it), Exit::Ok),
@@ -164,6 +164,6 @@ fn rotated(rotation: Rotation) -> (Answer, Exit) {
     }
 }
 
-fn native(result: &'static str, it: &Issued) -> Answer {
+fn native(result: &'static str, it: &Issued) -> Printout {
     issued(result, it.token.expose().expose(), it)
 }

@@ -10,7 +10,7 @@ use crate::input::connect;
 use crate::input::flags::{Connection, TenantFlag};
 use crate::output::exit::Exit;
 use crate::output::refusal::cause;
-use crate::output::{Answer, Format, reader_gone};
+use crate::output::{Format, Printout, reader_gone};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -72,12 +72,12 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-fn lines(entry: &FeedEntry) -> Vec<Answer> {
+fn lines(entry: &FeedEntry) -> Vec<Printout> {
     entry.changes.iter().map(|change| line(entry, change)).collect()
 }
 
 /// Formats a change.
-fn line(entry: &FeedEntry, change: &Change) -> Answer {
+fn line(entry: &FeedEntry, change: &Change) -> Printout {
     // The families and sessions that the revocation spares.
     let mut except: Vec<String> = Vec::new();
     let (event, named) = match change {
@@ -112,13 +112,13 @@ fn line(entry: &FeedEntry, change: &Change) -> Answer {
     let mut what: Vec<String> = named.iter().map(|(name, it)| format!("{name}={it}")).collect();
     what.extend(except.iter().map(|name| format!("except={name}")));
     let position = entry.position.to_string();
-    let answer = Answer::default()
+    let printout = Printout::default()
         .cells([position.clone(), event.to_owned(), what.join(" ")])
         .json("position", position)
         .json("at_unix_ms", entry.at.0)
         .json("event", event);
-    let answer = named.into_iter().fold(answer, |answer, (name, it)| answer.json(name, it));
-    answer.json_if("except", (!except.is_empty()).then_some(except))
+    let printout = named.into_iter().fold(printout, |printout, (name, it)| printout.json(name, it));
+    printout.json_if("except", (!except.is_empty()).then_some(except))
 }
 
 /// Returns the names of a root. The whole tenant has none.

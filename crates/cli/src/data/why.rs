@@ -17,7 +17,7 @@ use crate::input::flags::{Connection, TenantFlag};
 use crate::input::parse::family_id;
 use crate::output::exit::Exit;
 use crate::output::refusal::{self, refused};
-use crate::output::{Answer, Format, duration, time};
+use crate::output::{Format, Printout, duration, time};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -39,13 +39,13 @@ pub struct WhyArgs {
     pub tenant: TenantFlag,
     /// Whose login.
     #[command(flatten)]
-    pub whose: Whose,
+    pub whose: LoginSelector,
 }
 
 /// The login to explain.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub struct Whose {
+pub struct LoginSelector {
     /// Any token of the login, the newest or an old one, or `-` to read it from standard input.
     #[arg(value_name = "TOKEN")]
     pub token: Option<String>,
@@ -65,7 +65,7 @@ pub async fn run(args: WhyArgs, format: Format) -> anyhow::Result<Exit> {
     let timeout = args.connection.timeout;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
-    let (known, whose) = known(&tenant, args.whose, timeout).await?;
+    let (known, whose) = find_logins(&tenant, args.whose, timeout).await?;
     let history = client.admin().login_history(tenant.id().as_str(), &whose, timeout).await;
     // Older releases have none, and a caller may lack the permission.
     let trouble = history.as_ref().err().map(|error| format!("There is no history: {error}."));
@@ -80,9 +80,9 @@ pub async fn run(args: WhyArgs, format: Format) -> anyhow::Result<Exit> {
 
 /// The logins that the cluster lists, and whose history to ask for. It lists them until 24 hours
 /// after their end.
-async fn known(
+async fn find_logins(
     tenant: &Tenant,
-    whose: Whose,
+    whose: LoginSelector,
     timeout: Duration,
 ) -> anyhow::Result<(Result<Vec<FamilyView>, Error>, WhoseLogins)> {
     if let Some(token) = whose.token {
@@ -115,7 +115,7 @@ fn explained(
     mut logins: Vec<FamilyView>,
     history: &LoginHistory,
     trouble: Option<String>,
-) -> Answer {
+) -> Printout {
     for login in &history.logins {
         if logins.iter().all(|known| known.family != login.family) {
             logins.push(login.clone());
@@ -130,20 +130,20 @@ fn explained(
     for login in &logins {
         let events = events.remove(&login.family).unwrap_or_default();
         let dead = login.dead.clone().map(|dead| refused(dead).for_programs());
-        let facts = Answer::default()
+        let facts = Printout::default()
             .json("family", login.family.to_string())
             .json("client", login.client.to_string())
             .json("active", login.dead.is_none())
             .part("dead", dead);
-        explained.push((facts, story(login, &events), events));
+        explained.push((facts, describe_login(login, &events), events));
     }
     // Only the history knows these any more.
     for (family, events) in events {
-        let facts = Answer::default()
+        let facts = Printout::default()
             .json("family", family.to_string())
             .json("client", events[0].client.to_string())
             .json("active", false);
-        explained.push((facts, forgotten(&events), events));
+        explained.push((facts, describe_from_history(&events), events));
     }
     let begun = logins.iter().map(|login| login.created_at).min();
     let is_partial = begun.is_some_and(|at| !history.members.iter().any(|it| it.knows_all(at)));
@@ -151,20 +151,20 @@ fn explained(
         "No node has the whole history of this, so events may be missing here.".to_owned();
     let missing = trouble.or(is_partial.then_some(partial));
     let nobody = explained.is_empty().then_some("The nodes know of no such login.");
-    let mut answer = Answer::default();
+    let mut printout = Printout::default();
     for (_, story, events) in &explained {
-        answer = answer.note(story).notes(events.iter().filter_map(|event| line(event)));
+        printout = printout.note(story).notes(events.iter().filter_map(|event| line(event)));
     }
     let logins = explained.into_iter().map(|(facts, story, events)| {
         facts.json("why", story).parts("history", events.into_iter().map(for_programs))
     });
     let members = history.members.iter().map(|member| {
-        Answer::default()
+        Printout::default()
             .json("node_id", member.node_id)
             .json("since_unix_ms", member.since.map(|since| since.0))
             .json("lost", member.lost)
     });
-    answer.notes(nobody).notes(missing).parts("logins", logins).parts("members", members)
+    printout.notes(nobody).notes(missing).parts("logins", logins).parts("members", members)
 }
 
 async fn all(
@@ -184,28 +184,28 @@ async fn all(
 }
 
 /// The end of a login, or its state, in words.
-fn story(login: &FamilyView, events: &[&LoginEvent]) -> String {
+fn describe_login(login: &FamilyView, events: &[&LoginEvent]) -> String {
     let device = login.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
     let whose = format!("The login of {} at {}{device}", login.subject, login.client);
     match &login.dead {
         None => format!(
             "{whose} is active. It was last refreshed at {}, and ends at {} if it isn't refreshed \
              before.",
-            time::written(login.rotated_at.0),
-            time::written(login.idle_expires_at.0.min(login.expires_at.0)),
+            time::show(login.rotated_at.0),
+            time::show(login.idle_expires_at.0.min(login.expires_at.0)),
         ),
         Some(Refusal::Revoked(by) | Refusal::Suspended(by)) => {
             let given = by.reason.as_ref().map(|it| format!(" Reason: {it}.")).unwrap_or_default();
             let (why, advice) = cause(by, events);
-            let at = time::written(by.at.0);
+            let at = time::show(by.at.0);
             format!("{whose} ended at {at}, because {why}.{given}{advice}")
         }
         Some(Refusal::Expired { .. }) => {
             let (last, idle) = (login.rotated_at.0, login.idle_expires_at.0);
             let whole = login.expires_at.0 <= idle;
             let why = if whole { "its lifetime was over" } else { "nothing refreshed it in time" };
-            let at = time::written(login.expires_at.0.min(idle));
-            let last = time::written(last);
+            let at = time::show(login.expires_at.0.min(idle));
+            let last = time::show(last);
             format!("{whose} ended at {at}, because {why}. It was last refreshed at {last}.")
         }
         Some(other) => format!("{whose} is not active: {}.", jeton_wire::refusal::message(other)),
@@ -213,14 +213,14 @@ fn story(login: &FamilyView, events: &[&LoginEvent]) -> String {
 }
 
 /// The end of a login that only the history knows.
-fn forgotten(events: &[&LoginEvent]) -> String {
+fn describe_from_history(events: &[&LoginEvent]) -> String {
     let whose = format!("A login at {} has ended", events[0].client);
     let end = events.iter().rev().find_map(|event| match &event.kind {
         LoginEventKind::Revoked(by) => {
-            Some(format!(" at {}, because {}", time::written(by.at.0), cause(by, events).0))
+            Some(format!(" at {}, because {}", time::show(by.at.0), cause(by, events).0))
         }
         LoginEventKind::SignedIn(until) => {
-            Some(format!(" at {} at the latest", time::written(until.0)))
+            Some(format!(" at {} at the latest", time::show(until.0)))
         }
         _ => None,
     });
@@ -232,14 +232,14 @@ fn line(event: &LoginEvent) -> Option<String> {
     let what = match &event.kind {
         LoginEventKind::SignedIn(_) => format!("signed in{}", place(event)),
         LoginEventKind::Refreshed(pause) => {
-            format!("refreshed after {}{}", duration::about(pause.0), place(event))
+            format!("refreshed after {}{}", duration::show_rounded(pause.0), place(event))
         }
         LoginEventKind::Reused(reuse) => {
             format!("a spent refresh token was presented again{}", presented(event, reuse))
         }
         LoginEventKind::Revoked(_) => return None,
     };
-    Some(format!("  {}  {what}", time::written(event.at.0)))
+    Some(format!("  {}  {what}", time::show(event.at.0)))
 }
 
 fn place(event: &LoginEvent) -> String {
@@ -250,7 +250,8 @@ fn place(event: &LoginEvent) -> String {
 
 /// By whom a spent token was presented, and when.
 fn presented(event: &LoginEvent, reuse: &Reuse) -> String {
-    let after = reuse.age.map(|age| format!(", {} after it was exchanged", duration::about(age.0)));
+    let after =
+        reuse.age.map(|age| format!(", {} after it was exchanged", duration::show_rounded(age.0)));
     format!("{} (client {}{})", place(event), event.client, after.unwrap_or_default())
 }
 
@@ -302,25 +303,25 @@ fn cause(by: &RevokedBy, events: &[&LoginEvent]) -> (String, String) {
     (why.to_owned(), advice)
 }
 
-fn for_programs(event: &LoginEvent) -> Answer {
-    let answer = Answer::default()
+fn for_programs(event: &LoginEvent) -> Printout {
+    let printout = Printout::default()
         .json("at_unix_ms", event.at.0)
         .json("client", event.client.as_str())
         .json_if("device", event.device.as_ref().map(|device| device.as_str()))
         .json_if("ip", event.ip.as_deref());
     match &event.kind {
         LoginEventKind::SignedIn(until) => {
-            answer.json("event", "signed_in").json("until_unix_ms", until.0)
+            printout.json("event", "signed_in").json("until_unix_ms", until.0)
         }
         LoginEventKind::Refreshed(pause) => {
-            answer.json("event", "refreshed").json("after_ms", pause.0)
+            printout.json("event", "refreshed").json("after_ms", pause.0)
         }
-        LoginEventKind::Reused(reuse) => answer
+        LoginEventKind::Reused(reuse) => printout
             .json("event", "reused")
             .json("revoked", reuse.revoked)
             .json_if("age_ms", reuse.age.map(|age| age.0)),
         LoginEventKind::Revoked(by) => {
-            answer.json("event", "revoked").json("cause", refusal::cause(by.cause))
+            printout.json("event", "revoked").json("cause", refusal::cause(by.cause))
         }
     }
 }

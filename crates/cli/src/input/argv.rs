@@ -14,7 +14,7 @@ use clap::{Arg, Command};
 
 /// A command line, ready for the parser.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Words {
+pub struct Arguments {
     /// The program's name and all other words.
     pub words: Vec<OsString>,
     /// Whether a positional argument begins with a dash.
@@ -37,7 +37,7 @@ enum DashedWord<'c> {
     Value,
 }
 
-impl Words {
+impl Arguments {
     /// Reads the words for the command `root`, which must be built.
     pub fn read(root: &Command, words: impl IntoIterator<Item = OsString>) -> Self {
         let mut read = Self::default();

@@ -4,7 +4,7 @@
 use jeton_harness::process::ENDS_WITH_STDIN;
 use jeton_server::config::environment::{damage, misspelled};
 
-use crate::input::argv::{Words, all_variables};
+use crate::input::argv::{Arguments, all_variables};
 use crate::input::connect::API_KEY;
 use crate::output::exit::Usage;
 
@@ -14,7 +14,7 @@ pub const FENCE: &str = "JETON_FENCE";
 pub const LOCK: &str = "JETON_LOCK";
 
 /// Checks the values of the variables that a command reads.
-pub fn check(root: &clap::Command, words: &Words) -> anyhow::Result<()> {
+pub fn check(root: &clap::Command, words: &Arguments) -> anyhow::Result<()> {
     for name in words.variables(root) {
         let Some(value) = std::env::var_os(name) else { continue };
         if let Some(why) = damage(&value.to_string_lossy()) {

@@ -49,6 +49,13 @@ pub struct Connection {
     pub api_key_file: Option<PathBuf>,
 }
 
+impl Connection {
+    /// Returns the same flags with this one endpoint.
+    pub fn only(&self, endpoint: &str) -> Self {
+        Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
+    }
+}
+
 /// A command with subcommands that need a connection to the cluster.
 #[derive(Debug, Args)]
 pub struct OfCluster<C: Subcommand> {

@@ -22,7 +22,7 @@ use clap::{Args, Subcommand};
 
 use crate::output::Format;
 use crate::output::exit::Exit;
-use crate::runtime::interrupt::unless_stopped;
+use crate::runtime::interrupt::unless_interrupted;
 use operations::{FamiliesArgs, LoadArgs, consume, lock, mixed, read, rotate, validate};
 
 const EXAMPLES: &str = "\
@@ -96,7 +96,7 @@ pub enum BenchCommand {
 
 /// Runs the benchmark.
 pub async fn run(args: BenchArgs, format: Format) -> anyhow::Result<Exit> {
-    unless_stopped(async {
+    unless_interrupted(async {
         match args.command {
             BenchCommand::Rotate(args) => rotate::run(args, format).await,
             BenchCommand::Validate(args) => validate::run(args, format).await,

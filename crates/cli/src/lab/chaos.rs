@@ -18,8 +18,8 @@ use crate::lab::demo::random_seed;
 use crate::lab::demo::view::View;
 use crate::output::duration::millis;
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format, say};
-use crate::runtime::interrupt::unless_stopped;
+use crate::output::{Format, Printout, say};
+use crate::runtime::interrupt::unless_interrupted;
 
 /// Names the network of this process.
 const NETWORK: &str = "/proc/self/ns/net";
@@ -110,12 +110,12 @@ pub async fn run(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         keep: args.keep,
     };
     let view = Mutex::new(View::new());
-    let result = unless_stopped(chaos::run(&plan, |what| view.lock().say(what))).await;
+    let result = unless_interrupted(chaos::run(&plan, |what| view.lock().say(what))).await;
     let report = result.with_context(|| format!("the run failed (--seed {seed})"))?;
     for violation in report.violations.iter().take(PRINTED_MAX) {
         say(violation);
     }
-    format.print(&answer(&report, &plan))?;
+    format.print(&printout(&report, &plan))?;
     Ok(if report.ok() { Exit::Ok } else { Exit::Refused })
 }
 
@@ -140,14 +140,14 @@ fn isolate() -> anyhow::Result<()> {
     }
 }
 
-fn answer(report: &Report, plan: &Plan) -> Answer {
+fn printout(report: &Report, plan: &Plan) -> Printout {
     let Report { operations, objects, faults, left_out, violations, .. } = report;
-    let mut answer = Answer::default()
+    let mut printout = Printout::default()
         .fact("seed", plan.seed)
         .fact("nodes", plan.nodes)
         .fact("operations", *operations)
         .labelled("objects", "histories judged", *objects);
-    let mut happened = Answer::default();
+    let mut happened = Printout::default();
     for (fault, Count { times, on_all_nodes }) in faults {
         let all = match on_all_nodes {
             0 => String::new(),
@@ -155,22 +155,22 @@ fn answer(report: &Report, plan: &Plan) -> Answer {
         };
         happened = happened.row(fault.name(), format!("{times} ×{all}")).json(
             fault.name(),
-            Answer::default().json("times", *times).json("on_all_nodes", *on_all_nodes),
+            Printout::default().json("times", *times).json("on_all_nodes", *on_all_nodes),
         );
     }
-    let mut missing = Answer::default();
+    let mut missing = Printout::default();
     for (fault, why) in left_out {
         missing = missing.labelled(fault.name(), fault.name(), format!("left out: {why}"));
     }
-    answer = answer.part("faults", happened).part("left_out", missing);
+    printout = printout.part("faults", happened).part("left_out", missing);
     if let Some((gap, after)) = report.longest_gap {
         let gap = millis(gap);
-        answer = answer
+        printout = printout
             .row("longest time without a write", format!("{gap} ms after {after} had ended"))
             .json("longest_gap_ms", gap)
             .json("longest_gap_after", after.name());
     }
-    answer
+    printout
         .fact("violations", violations.len())
         .json_if("kept", report.kept.as_ref().map(|dir| dir.display().to_string()))
         .notes(report.kept.as_ref().map(|dir| format!("data and logs: {}", dir.display())))
@@ -207,7 +207,7 @@ mod tests {
             ..Report::default()
         };
         assert_eq!(
-            serde_json::to_string(&answer(&report, &plan)).unwrap(),
+            serde_json::to_string(&printout(&report, &plan)).unwrap(),
             "{\"seed\":7,\"nodes\":3,\"operations\":9,\"objects\":1,\
              \"faults\":{\"kill\":{\"times\":4,\"on_all_nodes\":1}},\
              \"left_out\":{\"power\":\"left out: needs root\"},\"longest_gap_ms\":812,\

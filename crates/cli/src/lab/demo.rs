@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 
 use crate::output::exit::Exit;
 use crate::output::{Format, say};
-use crate::runtime::interrupt::unless_stopped;
-use report::{answer, is_ok};
+use crate::runtime::interrupt::unless_interrupted;
+use report::{is_ok, printout};
 use view::{NodeLine, View};
 
 /// How long three nodes may take to form a cluster.
@@ -86,7 +86,7 @@ pub async fn run(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
         None => random_seed()?,
     };
     let view = Arc::new(Mutex::new(View::new()));
-    let result = unless_stopped(play(&args, seed, &view)).await;
+    let result = unless_interrupted(run_drill(&args, seed, &view)).await;
     view.lock().finish();
     let drill = result.with_context(|| format!("the demo failed (--seed {seed})"))?;
     let ok = is_ok(&drill);
@@ -99,11 +99,11 @@ pub async fn run(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
             count => say(&format!("{count} violations; run it again with --seed {seed}")),
         }
     }
-    format.print(&answer(&drill))?;
+    format.print(&printout(&drill))?;
     Ok(if ok { Exit::Ok } else { Exit::Refused })
 }
 
-async fn play(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyhow::Result<Drill> {
+async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyhow::Result<Drill> {
     let binary = std::env::current_exe().context("can't find this program")?;
     let spec = ClusterSpec { tls: args.tls, ..ClusterSpec::new(binary, 3) };
     let mut cluster = Cluster::start(spec)?;
@@ -128,8 +128,7 @@ async fn play(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyhow::Re
         ..Plan::default()
     };
     let drill =
-        Drill::run(plan, &mut cluster, recorder, |moment| view.lock().say(&describe(&moment)))
-            .await;
+        Drill::run(plan, &mut cluster, recorder, |event| view.lock().say(&describe(&event))).await;
     watch.abort();
     view.lock().finish();
     let drill = drill?;
@@ -171,8 +170,8 @@ async fn watch(
     }
 }
 
-fn describe(moment: &Moment) -> String {
-    match moment {
+fn describe(event: &Moment) -> String {
+    match event {
         Moment::Ready { families, took } => {
             format!("{families} families were created in {:.1} s", took.as_secs_f64())
         }

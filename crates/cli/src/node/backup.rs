@@ -20,14 +20,14 @@ use crate::input::parse::host_port;
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, duration, progress, say};
+use crate::output::{Format, Printout, duration, progress, say};
 
 mod passphrase;
 mod source;
 mod tenant;
 
-use passphrase::Under;
-use source::{STANDARD, Source};
+use passphrase::PassphraseArgs;
+use source::{BackupSource, STANDARD};
 
 /// The text that an operator must write to skip the revocation of a tenant.
 const WORDS: &str = "I accept that what was revoked or used after this backup may come alive";
@@ -69,7 +69,7 @@ pub enum BackupCommand {
         to: PathBuf,
         /// The passphrase to encrypt the backup with, if any.
         #[command(flatten)]
-        under: Under,
+        under: PassphraseArgs,
         /// The node's keys, to check a backup that it has encrypted.
         #[command(flatten)]
         keys: DiskKeys,
@@ -81,7 +81,7 @@ pub enum BackupCommand {
         file: PathBuf,
         /// The passphrase, if the backup is encrypted.
         #[command(flatten)]
-        under: Under,
+        under: PassphraseArgs,
         /// The node's keys, if it has encrypted the backup.
         #[command(flatten)]
         keys: DiskKeys,
@@ -93,7 +93,7 @@ pub enum BackupCommand {
         file: PathBuf,
         /// The passphrase, if the backup is encrypted.
         #[command(flatten)]
-        under: Under,
+        under: PassphraseArgs,
         /// The keys of the new directory, which may also open the backup.
         #[command(flatten)]
         keys: DiskKeys,
@@ -132,7 +132,7 @@ pub enum BackupCommand {
         replace: bool,
         /// The passphrase, if the backup is encrypted.
         #[command(flatten)]
-        under: Under,
+        under: PassphraseArgs,
         /// The node's keys, if it has encrypted the backup.
         #[command(flatten)]
         keys: DiskKeys,
@@ -141,7 +141,7 @@ pub enum BackupCommand {
 
 /// Runs the command.
 pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Result<Exit> {
-    let answer = match args.command {
+    let printout = match args.command {
         BackupCommand::Create { to, under, keys } => {
             match create(&args.connection, &to, &under, &keys.read()?).await {
                 // Standard output contains the backup itself.
@@ -152,15 +152,15 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
                 Ok(created) => created,
                 // The reader of standard output has gone: nobody needs a message, and there is no
                 // backup.
-                Err(error) if nobody_reads(&error) => return Ok(Exit::Failed),
+                Err(error) if is_broken_pipe(&error) => return Ok(Exit::Failed),
                 Err(error) => return Err(error),
             }
         }
         BackupCommand::Verify { file, under, keys } => {
-            let source = Source::open(&file, &under)?;
+            let source = BackupSource::open(&file, &under)?;
             let verified =
                 under.read()?.open(&keys.read()?, |it| offline::verify(source.path(), it))?;
-            answer("WHOLE", &verified)
+            printout("WHOLE", &verified)
         }
         BackupCommand::Restore {
             file,
@@ -182,14 +182,14 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
                 proofs_live: DurationMs(live),
                 encryption_keys: keys.read()?,
             };
-            let source = Source::open(&file, &under)?;
+            let source = BackupSource::open(&file, &under)?;
             let passphrase = under.read()?;
             progress(&format!("reading all of {}", file.display()));
             let restored = passphrase.open(&restore.encryption_keys, |it| {
                 offline::restore(source.path(), it, &restore)
             })?;
             owner.give(&restore.data_dir)?;
-            answer("RESTORED", &restored.backup)
+            printout("RESTORED", &restored.backup)
                 .fact("new_cluster", restored.cluster.to_string())
                 .json("new_node_id", restored.node)
                 .json("restored_at_position", restored.position.to_string())
@@ -197,30 +197,30 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
         }
         BackupCommand::RestoreTenant { file, tenant, replace, under, keys } => {
             let tenant = connect::client(&args.connection).await?.tenant(&tenant)?;
-            let source = Source::open(&file, &under)?;
+            let source = BackupSource::open(&file, &under)?;
             let open =
                 |it: Option<&Passphrase>| TenantRecords::open(source.path(), it, tenant.id());
             let records = under.read()?.open(&keys.read()?, open)?;
             tenant::restore(records, &tenant, replace, args.connection.timeout).await?
         }
     };
-    format.print(&answer)?;
+    format.print(&printout)?;
     Ok(Exit::Ok)
 }
 
-fn nobody_reads(error: &anyhow::Error) -> bool {
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<OfflineError>().is_some_and(OfflineError::is_closed_pipe)
 }
 
 /// The destination of a backup that is being received.
-enum Target {
+enum Destination {
     File(Incoming),
     /// The backup's length is known from its first part on.
     NotBegun(Option<Passphrase>),
     Pipe(Outgoing),
 }
 
-impl Target {
+impl Destination {
     /// Writes bytes of a backup with `total` bytes. Returns how many were written so far.
     fn write(&mut self, bytes: &[u8], total: u64) -> Result<u64, OfflineError> {
         if let Self::NotBegun(passphrase) = self {
@@ -238,17 +238,17 @@ impl Target {
 async fn create(
     connection: &Connection,
     to: &Path,
-    under: &Under,
+    under: &PassphraseArgs,
     keys: &OperatorKeys,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<Printout> {
     let passphrase = under.read()?.typed();
     // Encrypted here, or by the node.
     let is_encrypted_here = passphrase.is_some();
     let mut target = match to == Path::new(STANDARD) {
-        true => Target::NotBegun(passphrase),
+        true => Destination::NotBegun(passphrase),
         false => {
             let _wait = Wait::for_file(to);
-            Target::File(Incoming::create(to, passphrase)?)
+            Destination::File(Incoming::create(to, passphrase)?)
         }
     };
     let admin = connect::client(connection).await?.admin();
@@ -268,16 +268,18 @@ async fn create(
         }
     }
     let verified = match target {
-        Target::File(incoming) => {
+        Destination::File(incoming) => {
             progress(&format!("{} bytes are here: reading them again", incoming.bytes()));
             incoming.finish(keys)?
         }
-        Target::Pipe(outgoing) => outgoing.finish()?,
-        Target::NotBegun(_) => anyhow::bail!("the node sent an empty backup: repeat the command"),
+        Destination::Pipe(outgoing) => outgoing.finish()?,
+        Destination::NotBegun(_) => {
+            anyhow::bail!("the node sent an empty backup: repeat the command")
+        }
     };
     Ok(match verified {
-        Some(verified) => answer("CREATED", &verified),
-        None => Answer::result("CREATED")
+        Some(verified) => printout("CREATED", &verified),
+        None => Printout::result("CREATED")
             .fact("bytes", stream.total())
             .json("encrypted", true)
             .row("encrypted", "yes, with the first of the node's encryption_keys")
@@ -300,15 +302,15 @@ fn kept(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
 }
 
 /// Formats the result, and what is in the backup.
-fn answer(result: &'static str, verified: &Verified) -> Answer {
+fn printout(result: &'static str, verified: &Verified) -> Printout {
     let Verified { header, survey, bytes, encrypted } = verified;
     let tenants: Vec<String> = survey.tenants.iter().map(ToString::to_string).collect();
     let kinds = || survey.kinds.iter().map(|(kind, rows)| (*kind, *rows));
-    Answer::result(result)
+    Printout::result(result)
         .labelled("cluster", "of cluster", header.cluster.to_string())
         .labelled("position", "at position", header.meta.position.to_string())
         .json("clock_unix_ms", header.meta.clock.0)
-        .moment("made_at_unix_ms", "made at", header.made_at.0)
+        .time("made_at_unix_ms", "made at", header.made_at.0)
         .fact("bytes", *bytes)
         .json("encrypted", *encrypted)
         .row("encrypted", if *encrypted { "yes" } else { "no" })

@@ -6,9 +6,9 @@ use clap::{Args, Subcommand};
 use jeton_server::config::{ConfigError, Explained, Source};
 
 use crate::node::server::ServerArgs;
-use crate::output::errors::words;
+use crate::output::errors::full_message;
 use crate::output::exit::Exit;
-use crate::output::{self, Answer, Format, Json};
+use crate::output::{self, Format, Json, Printout};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -67,7 +67,7 @@ pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::
         }
         ConfigCommand::Check(server) => {
             let Explanation { result, exit, rest, .. } = explain(&server.server(), warnings);
-            format.print(&Answer::result(result).and(rest))?;
+            format.print(&Printout::result(result).and(rest))?;
             Ok(exit)
         }
         ConfigCommand::Explain(server) => {
@@ -80,12 +80,12 @@ pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::
 
 /// The result for a configuration.
 struct Explanation {
-    settings: Answer,
+    settings: Printout,
     /// `GOOD` or `WRONG`.
     result: &'static str,
     exit: Exit,
     /// Errors that prevent the start of a server, and warnings about probable mistakes.
-    rest: Answer,
+    rest: Printout,
 }
 
 fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
@@ -94,17 +94,17 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
         Err(error) => Explained::unread(error),
     };
     let settings = explained.sources().into_iter().map(setting);
-    let settings = Answer::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
+    let settings = Printout::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
     warnings.extend(explained.doubts());
     let problems: Vec<_> = explained.faults.into_iter().flat_map(problems).collect();
     let (result, exit) = match problems.is_empty() {
         true => ("GOOD", Exit::Ok),
         false => ("WRONG", Exit::Configuration),
     };
-    let rest = Answer::default()
+    let rest = Printout::default()
         .notes(problems.iter().map(|(_, message)| format!("Wrong: {message}")))
         .notes(warnings.iter().map(|warning| format!("Note: {warning}")));
-    let problem = |(key, message)| Answer::default().json("key", key).json("message", message);
+    let problem = |(key, message)| Printout::default().json("key", key).json("message", message);
     let problems: Json = problems.into_iter().map(problem).collect();
     Explanation {
         settings,
@@ -126,19 +126,19 @@ fn problems(error: ConfigError) -> Vec<(Option<String>, String)> {
         | ConfigError::Damaged { key, .. } => Some(key.clone()),
         _ => None,
     };
-    vec![(key, words(&anyhow::Error::new(error)))]
+    vec![(key, full_message(&anyhow::Error::new(error)))]
 }
 
 /// Formats a setting as the file would contain it, with its source and the sources that it
 /// overrides.
-fn setting(source: Source) -> Answer {
+fn setting(source: Source) -> Printout {
     let from = source.origin.map_or_else(|| "default".to_owned(), |origin| origin.to_string());
     let overruled: Vec<String> = source.overruled.iter().map(ToString::to_string).collect();
     let over = match overruled.is_empty() {
         true => String::new(),
         false => format!(", over {}", overruled.join(" and ")),
     };
-    Answer::default()
+    Printout::default()
         .labelled("key", "setting", source.key)
         .fact("value", source.value)
         .row("from", format!("{from}{over}"))

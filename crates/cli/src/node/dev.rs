@@ -17,10 +17,12 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
+use crate::input::flags::default_endpoint;
+use crate::input::parse::setting;
 use crate::node::server::serve;
 use crate::output::exit::{Exit, Usage};
 use crate::output::say;
-use crate::runtime::unix_signals::Signals;
+use crate::runtime::unix_signals::UnixSignals;
 
 /// The default tenant of all commands.
 const TENANT: &str = "default";
@@ -39,7 +41,7 @@ pub struct DevArgs {
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// The address for clients. Port 0: any free port.
-    #[arg(long, value_name = "HOST:PORT", default_value_t = crate::input::flags::default_endpoint())]
+    #[arg(long, value_name = "HOST:PORT", default_value_t = default_endpoint())]
     pub listen: String,
     /// Use TLS, with a certificate that is created for this node alone.
     #[arg(long)]
@@ -49,7 +51,7 @@ pub struct DevArgs {
     #[arg(long, value_name = "FILE")]
     pub access_token_keys: Option<PathBuf>,
     /// Any other setting, by its name in the configuration; may be repeated.
-    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = crate::input::parse::setting)]
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
     pub settings: Vec<(String, String)>,
     /// Which events are logged, for example info or debug.
     #[arg(long, value_name = "FILTER", default_value = "warn")]
@@ -59,7 +61,7 @@ pub struct DevArgs {
 /// Runs the command.
 pub async fn run(args: DevArgs) -> anyhow::Result<Exit> {
     // Before anything exists that a signal could leave behind.
-    let stop = Signals::ending_but_hang_up()?;
+    let stop = UnixSignals::ending_but_hang_up()?;
     for (key, _) in &args.settings {
         let flag = match key.replace('-', "_").as_str() {
             "client_listen" => "--listen",
@@ -206,7 +208,7 @@ fn greet(
     secret: &str,
     authorities: Option<&Path>,
 ) {
-    let mut endpoint_flag = if endpoint == crate::input::flags::default_endpoint() {
+    let mut endpoint_flag = if endpoint == default_endpoint() {
         String::new()
     } else {
         format!(" --endpoint {endpoint}")

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::node::disk_keys::DiskKeys;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, escape, or_dash, say};
+use crate::output::{Format, Printout, escape, or_dash, say};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -92,8 +92,8 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     } else if args.log {
         print_log(args, &inspection, format)?;
     } else {
-        let (answer, exit) = survey(&inspection, replayed)?;
-        format.print(&answer)?;
+        let (printout, exit) = survey(&inspection, replayed)?;
+        format.print(&printout)?;
         return Ok(exit);
     }
     for problem in inspection.problems() {
@@ -103,13 +103,13 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
 }
 
 /// Writes lines to standard output until there are enough, or nobody reads them any more.
-struct Lines {
+struct LineWriter {
     out: io::BufWriter<io::StdoutLock<'static>>,
     left: u64,
     failed: Option<io::Error>,
 }
 
-impl Lines {
+impl LineWriter {
     fn new(limit: Option<u64>) -> Self {
         let out = io::BufWriter::new(io::stdout().lock());
         Self { out, left: limit.unwrap_or(u64::MAX), failed: None }
@@ -136,7 +136,7 @@ impl Lines {
 fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow::Result<()> {
     let tenant = args.tenant.as_deref().map(TenantId::new).transpose();
     let tenant = tenant.map_err(|error| Usage::error(format!("--tenant: {error}")))?;
-    let mut lines = Lines::new(args.limit);
+    let mut lines = LineWriter::new(args.limit);
     inspection.rows(kind, |key, value| {
         let wanted = tenant.is_none() || rows::tenant_of(key) == tenant;
         !wanted || lines.print(&rows::json(key, value))
@@ -146,7 +146,7 @@ fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow
 
 fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> anyhow::Result<()> {
     let behind = args.to.map_or(u64::MAX, |to| to.saturating_add(1));
-    let mut lines = Lines::new(args.limit);
+    let mut lines = LineWriter::new(args.limit);
     if args.commands {
         inspection.commands(args.from, behind, |command| {
             lines.print(&match format {
@@ -228,7 +228,7 @@ fn entry_in_json(entry: &EntrySeen) -> String {
 }
 
 /// Formats what is in a directory.
-fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Answer, Exit)> {
+fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Printout, Exit)> {
     let stamp = inspection.stamp();
     let state = inspection.state()?;
     let RowsSeen { kinds, all, tenants, digest, damaged } = inspection.count()?;
@@ -251,17 +251,17 @@ fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Ans
     let kind_rows = kinds.iter().map(|(kind, tally)| {
         (format!("rows of {kind}"), format!("{}, {} bytes", tally.rows, tally.bytes))
     });
-    let kinds = kinds.iter().fold(Answer::default(), |kinds, (kind, tally)| {
-        kinds.json(kind, Answer::default().json("rows", tally.rows).json("bytes", tally.bytes))
+    let kinds = kinds.iter().fold(Printout::default(), |kinds, (kind, tally)| {
+        kinds.json(kind, Printout::default().json("rows", tally.rows).json("bytes", tally.bytes))
     });
-    let answer = Answer::result(result)
+    let printout = Printout::result(result)
         .fact("cluster", stamp.map(|stamp| stamp.cluster.to_string()))
         .json("node_id", node)
         .row("node", format!("{}{not_begun}", or_dash(node)))
         .fact("format", inspection.format())
         .json("begun", begun)
-        .part("log", inspection.log()?.map(log_answer))
-        .part("state", state.map(|state| state_answer(state, replayed)))
+        .part("log", inspection.log()?.map(log_printout))
+        .part("state", state.map(|state| state_printout(state, replayed)))
         .fact("tenants", tenants)
         .json("rows", all.rows)
         .row("rows", format!("{}, {} bytes", all.rows, all.bytes))
@@ -272,22 +272,22 @@ fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Ans
         .json("problems", problems)
         .notes(inspection.notes().iter().map(|note| format!("Note: {note}")))
         .json("notes", inspection.notes());
-    Ok((answer, exit))
+    Ok((printout, exit))
 }
 
-fn log_answer(log: LogSeen) -> Answer {
+fn log_printout(log: LogSeen) -> Printout {
     let LogSeen { segments, first, last, purged, committed, vote } = log;
     let in_words = vote.as_ref().map(|vote| {
         let led = if vote.committed { ", who led" } else { "" };
         format!("term {} for node {}{led}", vote.term, vote.node)
     });
     let vote = vote.map(|vote| {
-        Answer::default()
+        Printout::default()
             .json("term", vote.term)
             .json("node_id", vote.node)
             .json("committed", vote.committed)
     });
-    Answer::default()
+    Printout::default()
         .json("segments", segments)
         .json("first", first)
         .json("last", last)
@@ -300,7 +300,7 @@ fn log_answer(log: LogSeen) -> Answer {
 }
 
 /// Formats the state. `replayed` is the number of log entries that were applied to the copy.
-fn state_answer(state: StateSeen, replayed: Option<u64>) -> Answer {
+fn state_printout(state: StateSeen, replayed: Option<u64>) -> Printout {
     let StateSeen { meta, applied, base, members, voters } = state;
     let from_log = replayed.map(|entries| format!(", {entries} of them from the log"));
     let members = members.into_iter().map(|(node, member)| {
@@ -308,20 +308,20 @@ fn state_answer(state: StateSeen, replayed: Option<u64>) -> Answer {
             (voters.contains(&node), member.peer_addr, member.client_addr);
         let role = if voter { "voter" } else { "learner" };
         let in_words = format!("{role}, peers {peers}, clients {clients}");
-        Answer::default()
+        Printout::default()
             .rows([(format!("member {node}"), in_words)])
             .json("node_id", node)
             .json("voter", voter)
             .json("peer_address", peers)
             .json("client_address", clients)
     });
-    Answer::default()
+    Printout::default()
         .json("applied", applied)
         .json_if("replayed", replayed)
         .row("applied up to", format!("{}{}", or_dash(applied), from_log.unwrap_or_default()))
         .labelled("base", "base file at", base)
         .fact("position", meta.position.to_string())
-        .moment("clock_unix_ms", "clock", meta.clock.0)
+        .time("clock_unix_ms", "clock", meta.clock.0)
         .json("lease_time_ms", meta.lease_clock.0)
         .row("lease time", format!("{} ms", meta.lease_clock.0))
         .fact("digest", meta.digest().to_string())

@@ -13,7 +13,7 @@ use crate::input::parse::host_port;
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format, progress};
+use crate::output::{Format, Printout, progress};
 
 const EXAMPLES: &str = "\
 Example, with the most advanced directory that is left (compare them with jeton inspect DIR):
@@ -73,16 +73,16 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
     progress(&format!("reading all of {}", args.dir.display()));
     let recovered = offline::recover(&args.dir, scratch.path(), &restore, args.cut)?;
     DataOwner::of(&args.dir).give(&args.data_dir)?;
-    format.print(&answer(&recovered, args.cut))?;
+    format.print(&printout(&recovered, args.cut))?;
     Ok(Exit::Ok)
 }
 
 /// Formats what was created, and what may be missing.
-fn answer(recovered: &Recovered, cut: bool) -> Answer {
+fn printout(recovered: &Recovered, cut: bool) -> Printout {
     let (backup, last) = (&recovered.made.backup, recovered.last_index);
     let age_ms = backup.header.made_at.since(recovered.clock).0;
     let tenants: Vec<String> = backup.survey.tenants.iter().map(ToString::to_string).collect();
-    Answer::result("RECOVERED")
+    Printout::result("RECOVERED")
         .fact("lost_cluster", recovered.cluster.to_string())
         .labelled("of_node", "of its node", recovered.node)
         .row("its last entry", format!("{last}, {} s ago", age_ms / 1_000))

@@ -17,7 +17,7 @@ use tracing::{error, info, warn};
 
 use crate::node::setting_flags::SettingFlags;
 use crate::output::exit::Exit;
-use crate::runtime::unix_signals::Signals;
+use crate::runtime::unix_signals::UnixSignals;
 use service_manager::ServiceManager;
 
 const HELP: &str = "\
@@ -62,9 +62,9 @@ pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit
     for warning in warnings {
         warn!("{warning}");
     }
-    let reloading = Arc::new(Reloading { args, logging, running: config.clone() });
+    let reloading = Arc::new(ConfigReloader { args, logging, running: config.clone() });
     let own = Arc::clone(&reloading);
-    serve(config, Signals::stopping()?, &reloading.logging, move || own.reload()).await
+    serve(config, UnixSignals::stopping()?, &reloading.logging, move || own.reload()).await
 }
 
 impl ServerArgs {
@@ -81,13 +81,13 @@ impl ServerArgs {
 }
 
 /// What a running node needs to reload its configuration.
-struct Reloading {
+struct ConfigReloader {
     args: ServerArgs,
     logging: Reload,
     running: Config,
 }
 
-impl Reloading {
+impl ConfigReloader {
     /// Applies the log filter, logs which changes need a restart, and returns the rest. A wrong
     /// configuration changes nothing.
     fn reload(&self) -> Option<Config> {
@@ -123,11 +123,11 @@ impl Reloading {
 /// configuration that it returns. A node that still waits for its cluster can be stopped, too.
 pub async fn serve(
     config: Config,
-    mut stop: Signals,
+    mut stop: UnixSignals,
     logging: &Reload,
     reload: impl Fn() -> Option<Config> + Send + Sync + 'static,
 ) -> anyhow::Result<Exit> {
-    let mut hang_up = Signals::reloading()?;
+    let mut hang_up = UnixSignals::reloading()?;
     tokio::spawn(end_with_stdin());
     let manager = Arc::new(ServiceManager::of_environment());
     let rereading = Arc::new(OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new());

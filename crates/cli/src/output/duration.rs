@@ -37,7 +37,7 @@ pub fn show(duration_ms: u64) -> String {
 }
 
 /// Formats a rounded duration for people.
-pub fn about(duration_ms: u64) -> String {
+pub fn show_rounded(duration_ms: u64) -> String {
     let unit = match duration_ms {
         0..1_000 => 1,
         1_000..3_600_000 => 1_000,
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn a_rounded_duration_has_one_unit() {
         for (ms, text) in [(35_163, "35s"), (3_600_999, "1h"), (86_401_807, "1d"), (7, "7ms")] {
-            assert_eq!(about(ms), text);
+            assert_eq!(show_rounded(ms), text);
         }
     }
 

@@ -16,7 +16,7 @@ use crate::output::{Format, escape, say};
 
 /// The parts of an error.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-struct Complaint {
+struct ErrorReport {
     /// The exit code's name.
     code: &'static str,
     /// The reason for programs. If the error comes from the API, it is the API's name.
@@ -39,7 +39,7 @@ impl std::fmt::Display for ReplacementMessage {
 }
 
 /// Returns an error and its causes, without those that an earlier sentence already contains.
-pub fn words(error: &anyhow::Error) -> String {
+pub fn full_message(error: &anyhow::Error) -> String {
     if let Some(ReplacementMessage(words)) = error.downcast_ref() {
         return words.to_string();
     }
@@ -53,7 +53,7 @@ pub fn words(error: &anyhow::Error) -> String {
 }
 
 /// If the tenant doesn't exist, names it: the command may have used the default one.
-pub fn naming_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
+pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
     let mut command = matches;
     while let Some((_, next)) = command.subcommand() {
         command = next;
@@ -76,27 +76,27 @@ pub fn naming_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Erro
     }
 }
 
-impl Complaint {
+impl ErrorReport {
     fn of(error: &anyhow::Error) -> Self {
-        let (code, whole) = (Exit::of(error).name(), words(error));
-        let mut complaint = Self { code, message: whole, ..Self::default() };
-        complaint.reason = match error.downcast_ref::<Error>() {
+        let (code, whole) = (Exit::of(error).name(), full_message(error));
+        let mut report = Self { code, message: whole, ..Self::default() };
+        report.reason = match error.downcast_ref::<Error>() {
             Some(inner) => {
-                complaint.take_apart(inner);
+                report.fill_from_client_error(inner);
                 if let Some(ReplacementMessage(words)) = error.downcast_ref() {
-                    complaint.message = words.to_string();
+                    report.message = words.to_string();
                 }
-                return complaint;
+                return report;
             }
             None if error.is::<Usage>() => "USAGE",
             None => start_error(error).map_or("FAILED", StartError::reason),
         }
         .to_owned();
-        complaint
+        report
     }
 
     /// Fills in the parts of a client's error. The message leaves out what has a field of its own.
-    fn take_apart(&mut self, error: &Error) {
+    fn fill_from_client_error(&mut self, error: &Error) {
         let (reason, message) = match error {
             Error::Refused(refusal) => (reason(refusal), jeton_wire::refusal::message(refusal)),
             Error::Failed { code, reason, message, .. } => {
@@ -126,20 +126,20 @@ impl Complaint {
 }
 
 /// Prints an error, and returns the process's exit code.
-pub fn complain(error: &anyhow::Error, format: Format) -> ExitCode {
+pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
     match format {
-        Format::Json => say(&Complaint::of(error).json()),
+        Format::Json => say(&ErrorReport::of(error).json()),
         // The cluster's message may contain text that others chose. It must not begin a new line.
         Format::Table if error.downcast_ref::<Error>().is_some() => {
-            say(&format!("error: {}", escape::line(&words(error))));
+            say(&format!("error: {}", escape::line(&full_message(error))));
         }
-        Format::Table => say(&format!("error: {}", words(error))),
+        Format::Table => say(&format!("error: {}", full_message(error))),
     }
     server_exit_code(error).map_or_else(|| Exit::of(error).into(), ExitCode::from)
 }
 
 /// Prints an error in the command line, or the help that it asked for.
-pub fn complain_of_words(error: &clap::Error, format: Format) -> ExitCode {
+pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
     if !error.use_stderr() {
         // The reader may have gone.
         let _ = crate::output::write(&error.render().to_string());
@@ -153,7 +153,7 @@ pub fn complain_of_words(error: &clap::Error, format: Format) -> ExitCode {
             let message = text.split("\n\nUsage:").next().unwrap_or_default();
             let message = message.trim().trim_start_matches("error: ").to_owned();
             let (code, reason) = (Exit::Usage.name(), "USAGE".to_owned());
-            say(&Complaint { code, reason, message, ..Complaint::default() }.json());
+            say(&ErrorReport { code, reason, message, ..ErrorReport::default() }.json());
         }
     }
     Exit::Usage.into()
@@ -173,8 +173,8 @@ mod tests {
 
     #[test]
     fn a_reason_is_a_field_and_said_once() {
-        let complaint = |error: Error| Complaint::of(&anyhow::Error::new(error));
-        let refused = complaint(Error::Refused(Refusal::TenantUnknown));
+        let report = |error: Error| ErrorReport::of(&anyhow::Error::new(error));
+        let refused = report(Error::Refused(Refusal::TenantUnknown));
         assert_eq!((refused.code, refused.reason.as_str()), ("REFUSED", "TENANT_UNKNOWN"));
         assert!(!refused.message.starts_with("refused"), "{}", refused.message);
         let failed = Error::Failed {
@@ -183,25 +183,25 @@ mod tests {
             message: "node 2 leads".to_owned(),
             outcome_unknown: false,
         };
-        let failed = complaint(failed);
+        let failed = report(failed);
         assert_eq!(
             (failed.reason.as_str(), failed.message.as_str()),
             ("NOT_LEADER", "node 2 leads")
         );
         let violations = vec![jeton_wire::Violation::new("subject", "is empty")];
-        let wrong = complaint(Error::InvalidArgument { violations });
+        let wrong = report(Error::InvalidArgument { violations });
         assert_eq!((wrong.code, wrong.fields[0].as_str()), ("USAGE", "subject"));
     }
 
     #[test]
     fn a_cause_is_not_repeated() {
         let error = anyhow::anyhow!("is \"x\"").context("`drain_ms` is \"x\"").context("no start");
-        assert_eq!(words(&error), "no start: `drain_ms` is \"x\"");
+        assert_eq!(full_message(&error), "no start: `drain_ms` is \"x\"");
     }
 
     #[test]
     fn an_error_is_one_json_object_on_one_line() {
-        let error = Complaint::of(&Usage::error("a\nb\u{9b}"));
+        let error = ErrorReport::of(&Usage::error("a\nb\u{9b}"));
         let json = error.json();
         assert!(!json.contains(['\n', '\u{9b}']), "{json}");
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 /// Returns whether a character controls the terminal, or is invisible.
-fn acts(character: char) -> bool {
+fn is_unsafe(character: char) -> bool {
     match character {
         // Joiners are needed to spell some languages.
         '\u{200c}' | '\u{200d}' => false,
@@ -19,46 +19,46 @@ fn acts(character: char) -> bool {
 
 /// Escapes a text for one line.
 pub fn line(text: &str) -> Cow<'_, str> {
-    spelled(text, acts)
+    escape_where(text, is_unsafe)
 }
 
 /// Escapes a text, but keeps its line ends.
 pub fn lines(text: &str) -> Cow<'_, str> {
-    spelled(text, |character| character != '\n' && acts(character))
+    escape_where(text, |character| character != '\n' && is_unsafe(character))
 }
 
-fn spelled(text: &str, wrong: impl Fn(char) -> bool) -> Cow<'_, str> {
+fn escape_where(text: &str, wrong: impl Fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(&wrong) {
         return text.into();
     }
-    let mut spelled = String::with_capacity(text.len() + 8);
+    let mut escaped = String::with_capacity(text.len() + 8);
     for character in text.chars() {
         match wrong(character) {
-            true => spelled.extend(character.escape_default()),
-            false => spelled.push(character),
+            true => escaped.extend(character.escape_default()),
+            false => escaped.push(character),
         }
     }
-    spelled.into()
+    escaped.into()
 }
 
 /// Escapes JSON on one line. Its meaning as JSON stays the same.
 pub fn json(text: &str) -> Cow<'_, str> {
-    if !text.contains(acts) {
+    if !text.contains(is_unsafe) {
         return text.into();
     }
-    let mut spelled = String::with_capacity(text.len() + 8);
+    let mut escaped = String::with_capacity(text.len() + 8);
     for character in text.chars() {
-        if !acts(character) {
-            spelled.push(character);
+        if !is_unsafe(character) {
+            escaped.push(character);
             continue;
         }
         // Only strings can contain such characters: serde_json writes none between them.
         for unit in character.encode_utf16(&mut [0; 2]) {
             // Writing to a String can't fail.
-            let _ = write!(spelled, "\\u{unit:04x}");
+            let _ = write!(escaped, "\\u{unit:04x}");
         }
     }
-    spelled.into()
+    escaped.into()
 }
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ mod tests {
         let value = serde_json::json!({ "a": "x\u{9b}\u{202e}\u{e0041}\n\u{1b}" });
         let text = value.to_string();
         let shown = json(&text);
-        assert!(!shown.contains(acts), "{shown}");
+        assert!(!shown.contains(is_unsafe), "{shown}");
         assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), value);
     }
 }

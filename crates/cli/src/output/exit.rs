@@ -24,12 +24,12 @@ pub enum Exit {
     /// A server would not start with this configuration. It would end with the same code.
     Configuration,
     /// The result for monitoring, which has its own codes.
-    Monitoring(Verdict),
+    Monitoring(CheckStatus),
 }
 
 /// The result for monitoring. The codes are those of Nagios plugins, which other systems use, too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CheckStatus {
     /// There is no problem.
     Ok = 0,
     /// Everything works, but the next fault may end that.
@@ -40,7 +40,7 @@ pub enum Verdict {
     Unknown = 3,
 }
 
-impl Verdict {
+impl CheckStatus {
     /// Returns the result's name, for people and in JSON.
     pub fn name(self) -> &'static str {
         match self {
@@ -78,7 +78,7 @@ impl Exit {
             Self::Failed => 3,
             Self::Unknown => 4,
             Self::Configuration => 78,
-            Self::Monitoring(verdict) => verdict as u8,
+            Self::Monitoring(check_status) => check_status as u8,
         }
     }
 
@@ -91,7 +91,7 @@ impl Exit {
             Self::Failed => "FAILED",
             Self::Unknown => "UNKNOWN",
             Self::Configuration => "CONFIGURATION",
-            Self::Monitoring(verdict) => verdict.name(),
+            Self::Monitoring(check_status) => check_status.name(),
         }
     }
 

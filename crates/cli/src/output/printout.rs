@@ -12,7 +12,7 @@ use crate::output::{duration, escape, time};
 /// for people. It may contain a requested token, so it has no `Debug` that could print one by
 /// accident.
 #[derive(Clone, Default)]
-pub struct Answer {
+pub struct Printout {
     members: Vec<(&'static str, Json)>,
     headings: Vec<&'static str>,
     /// The first cell is the row's label.
@@ -25,8 +25,8 @@ pub struct Answer {
 #[serde(untagged)]
 pub enum Json {
     Value(Value),
-    Object(Answer),
-    Array(Vec<Answer>),
+    Object(Printout),
+    Array(Vec<Printout>),
 }
 
 impl<T: Into<Value>> From<T> for Json {
@@ -35,29 +35,29 @@ impl<T: Into<Value>> From<T> for Json {
     }
 }
 
-impl From<Answer> for Json {
-    fn from(answer: Answer) -> Self {
-        Self::Object(answer)
+impl From<Printout> for Json {
+    fn from(printout: Printout) -> Self {
+        Self::Object(printout)
     }
 }
 
-impl FromIterator<Answer> for Json {
-    fn from_iter<I: IntoIterator<Item = Answer>>(answers: I) -> Self {
-        Self::Array(answers.into_iter().collect())
+impl FromIterator<Printout> for Json {
+    fn from_iter<I: IntoIterator<Item = Printout>>(items: I) -> Self {
+        Self::Array(items.into_iter().collect())
     }
 }
 
 /// Formats a value for a cell: a dash if there is none.
-fn in_words(value: &Value) -> String {
+fn cell_text(value: &Value) -> String {
     match value {
         Value::Null => "–".to_owned(),
         Value::String(text) => text.clone(),
-        Value::Array(values) => values.iter().map(in_words).collect::<Vec<_>>().join(", "),
+        Value::Array(values) => values.iter().map(cell_text).collect::<Vec<_>>().join(", "),
         other => other.to_string(),
     }
 }
 
-impl Answer {
+impl Printout {
     /// Starts with the result in one word.
     pub fn result(result: &'static str) -> Self {
         Self::default().fact("result", result)
@@ -73,18 +73,18 @@ impl Answer {
     pub fn listing<const N: usize>(
         name: &'static str,
         headings: [&'static str; N],
-        answers: impl IntoIterator<Item = Self>,
+        items: impl IntoIterator<Item = Self>,
     ) -> Self {
-        let answers: Vec<Self> = answers.into_iter().collect();
+        let items: Vec<Self> = items.into_iter().collect();
         let mut listing = Self::under(headings);
-        for answer in &answers {
+        for printout in &items {
             listing = listing.cells(headings.map(|heading| {
-                let mut facts = answer.rows.iter();
+                let mut facts = printout.rows.iter();
                 let fact = facts.find(|fact| fact[0].to_uppercase().starts_with(heading));
                 fact.map(|fact| fact[1].clone()).unwrap_or_default()
             }));
         }
-        listing.json(name, Json::Array(answers))
+        listing.json(name, Json::Array(items))
     }
 
     /// Adds a fact with the same name for people and programs, apart from underscores.
@@ -95,7 +95,7 @@ impl Answer {
     /// Adds a fact with a separate label for people.
     pub fn labelled(self, name: &'static str, label: &str, value: impl Into<Value>) -> Self {
         let value = value.into();
-        self.row(label, in_words(&value)).json(name, value)
+        self.row(label, cell_text(&value)).json(name, value)
     }
 
     /// Adds a fact, if there is a value.
@@ -107,9 +107,9 @@ impl Answer {
     }
 
     /// Adds a time: Unix milliseconds for programs, a date and time for people.
-    pub fn moment(self, name: &'static str, label: &str, at: impl Into<Option<u64>>) -> Self {
+    pub fn time(self, name: &'static str, label: &str, at: impl Into<Option<u64>>) -> Self {
         let at = at.into();
-        self.json(name, at).row(label, or_dash(at.map(time::written)))
+        self.json(name, at).row(label, or_dash(at.map(time::show)))
     }
 
     /// Adds a duration: milliseconds for programs, the largest fitting unit for people.
@@ -137,13 +137,13 @@ impl Answer {
 
     /// Adds any number of rows for people.
     pub fn rows<T: Into<String>>(self, rows: impl IntoIterator<Item = (T, String)>) -> Self {
-        rows.into_iter().fold(self, |answer, (label, text)| answer.cells([label.into(), text]))
+        rows.into_iter().fold(self, |printout, (label, text)| printout.cells([label.into(), text]))
     }
 
     /// Adds a row with any number of cells, for people.
     pub fn cells(mut self, cells: impl IntoIterator<Item = String>) -> Self {
-        let harmless = |cell: String| escape::line(&cell).into_owned();
-        self.rows.push(cells.into_iter().map(harmless).collect());
+        let escaped = |cell: String| escape::line(&cell).into_owned();
+        self.rows.push(cells.into_iter().map(escaped).collect());
         self
     }
 
@@ -189,7 +189,7 @@ impl Answer {
         other
     }
 
-    /// Adds everything from another answer.
+    /// Adds everything from another printout.
     pub fn and(mut self, other: Self) -> Self {
         let other = self.take_rows(other);
         self.members.extend(other.members);
@@ -208,7 +208,7 @@ impl Answer {
         self
     }
 
-    /// Formats the answer as text. Columns are as wide as their widest cell, with two blanks
+    /// Formats the printout as text. Columns are as wide as their widest cell, with two blanks
     /// between them. Whatever a cell contains, a row is one line without control characters for the
     /// terminal.
     pub fn render(&self) -> String {
@@ -236,7 +236,7 @@ impl Answer {
     }
 }
 
-impl Serialize for Answer {
+impl Serialize for Printout {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.members.iter().map(|(name, value)| (name, value)))
     }
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn columns_line_up_and_lines_have_no_blanks_at_their_end() {
-        let table = Answer::under(["NODE", "ROLE"])
+        let table = Printout::under(["NODE", "ROLE"])
             .row("1", "leader")
             .row("200000", String::new())
             .note("2 nodes");
@@ -262,13 +262,13 @@ mod tests {
 
     #[test]
     fn facts_have_no_headings() {
-        let table = Answer::default().fact("family", "ab").fact("head", 3);
+        let table = Printout::default().fact("family", "ab").fact("head", 3);
         assert_eq!(table.render(), "family  ab\nhead    3\n");
     }
 
     #[test]
     fn a_value_stays_in_its_cell() {
-        let table = Answer::default()
+        let table = Printout::default()
             .fact("agent", "x\u{1b}[31m\nstate  DEAD")
             .note("\nDead: a\u{202e}b\n.");
         assert_eq!(table.render(), "agent  x\\u{1b}[31m\\nstate  DEAD\n\nDead: a\\u{202e}b\\n.\n");
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn positions_are_strings_in_json() {
-        let page = Answer::default().next_page(None, Position(u64::MAX));
+        let page = Printout::default().next_page(None, Position(u64::MAX));
         let json = serde_json::to_string(&page).unwrap();
         assert_eq!(json, r#"{"next_page":null,"position":"18446744073709551615"}"#);
     }

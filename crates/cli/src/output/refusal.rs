@@ -4,12 +4,12 @@ use jeton_client::{Refusal, ReuseClass, RevocationCause};
 use jeton_wire::pb::v1::refusal::Code;
 use jeton_wire::refusal::{encode, message};
 
-use crate::output::Answer;
+use crate::output::Printout;
 
 /// Formats a refusal: the rule that refused, with its name in the API, and what to do.
-pub fn refused(refusal: Refusal) -> Answer {
+pub fn refused(refusal: Refusal) -> Printout {
     let (reason, message) = (reason(&refusal), message(&refusal));
-    let answer = Answer::default()
+    let printout = Printout::default()
         .json("result", "REFUSED")
         .json("reason", reason)
         .row("result", format!("REFUSED ({reason})"))
@@ -17,7 +17,7 @@ pub fn refused(refusal: Refusal) -> Answer {
     match refusal {
         // The root that is revoked or suspended, and the position of the revocation or suspension.
         Refusal::Revoked(by) | Refusal::Suspended(by) | Refusal::SessionDead { by: Some(by) } => {
-            answer.json("cause", cause(by.cause)).json("position", by.position.to_string())
+            printout.json("cause", cause(by.cause)).json("position", by.position.to_string())
         }
         Refusal::Reused(reuse) => {
             let class = match reuse.class {
@@ -25,9 +25,9 @@ pub fn refused(refusal: Refusal) -> Answer {
                 ReuseClass::Recent => "RECENT",
                 ReuseClass::Ancestor => "ANCESTOR",
             };
-            answer.json("class", class).json("family_revoked", reuse.revoked)
+            printout.json("class", class).json("family_revoked", reuse.revoked)
         }
-        _ => answer,
+        _ => printout,
     }
 }
 

@@ -38,7 +38,7 @@ fn date_time(text: &str) -> Option<u64> {
 }
 
 /// Formats a time for a table, in UTC: `2027-01-15T08:00:00Z`.
-pub fn written(unix_ms: u64) -> String {
+pub fn show(unix_ms: u64) -> String {
     let at = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
     at.map_or_else(|| "never".to_owned(), |at| at.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_moment_has_many_spellings() {
+    fn one_time_has_many_spellings() {
         for text in [
             "1800000000",
             "1800000000000",
@@ -63,8 +63,8 @@ mod tests {
         assert_eq!(parse("1970-01-01T00:00:00.25Z"), Ok(UnixMs(250)));
         assert_eq!(parse("2000-02-29T23:59:60Z"), Ok(UnixMs(951_868_800_000)));
         assert_eq!(parse("0"), Ok(UnixMs(0)));
-        assert_eq!(written(1_800_000_000_999), "2027-01-15T08:00:00Z");
-        assert_eq!(written(u64::MAX), "never");
+        assert_eq!(show(1_800_000_000_999), "2027-01-15T08:00:00Z");
+        assert_eq!(show(u64::MAX), "never");
     }
 
     #[test]

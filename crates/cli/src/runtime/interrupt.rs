@@ -10,13 +10,13 @@ use std::future::Future;
 
 use anyhow::{Result, bail};
 
-use crate::runtime::unix_signals::Signals;
+use crate::runtime::unix_signals::UnixSignals;
 
 /// Does the work. If a signal asks this process to stop, drops the work at the point that it has
 /// reached.
-pub async fn unless_stopped<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+pub async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     // Before the work begins: a signal must not end this process after it has started a node.
-    let mut signals = Signals::ending()?;
+    let mut signals = UnixSignals::ending()?;
     let signal = tokio::select! {
         // In the foreground of a terminal, the nodes get its signals, too. Their end must not look
         // like a failure.

@@ -30,10 +30,10 @@ where
     F: Future<Output = Result<T>> + Send,
 {
     let progress = Arc::new(Progress::new(parts, until));
-    let mut crowd = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for _ in 0..callers.min(parts) {
         let (progress, part) = (Arc::clone(&progress), part.clone());
-        crowd.spawn(async move {
+        tasks.spawn(async move {
             let mut done = Vec::new();
             while let Some(number) = progress.take() {
                 done.push(part(number).await?);
@@ -44,7 +44,7 @@ where
     }
     let all = async {
         let mut all = Vec::new();
-        while let Some(share) = crowd.join_next().await {
+        while let Some(share) = tasks.join_next().await {
             all.append(&mut share.context("a caller panicked")??);
         }
         Ok(all)

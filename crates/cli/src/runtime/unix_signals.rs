@@ -7,9 +7,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// A set of signals with the same meaning.
 #[derive(Debug)]
-pub struct Signals(Vec<(&'static str, Signal)>);
+pub struct UnixSignals(Vec<(&'static str, Signal)>);
 
-impl Signals {
+impl UnixSignals {
     /// All signals that end a process and can be caught, except those that report a fault of the
     /// process.
     pub fn ending() -> Result<Self> {

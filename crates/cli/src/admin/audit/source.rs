@@ -27,13 +27,13 @@ const COMPRESSED: [&[u8]; 2] = [&[0x1f, 0x8b], &[0x28, 0xb5, 0x2f, 0xfd]];
 const MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 
 /// An audit log, or a part of one.
-pub enum Source {
+pub enum LogSource {
     File(PathBuf),
     /// The log of a member, with its node id and client address.
     Member(u64, String),
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for LogSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(file) => file.display().fmt(f),
@@ -47,16 +47,16 @@ pub async fn of(
     connection: &Connection,
     admin: &Admin,
     files: Vec<PathBuf>,
-) -> anyhow::Result<Vec<Source>> {
+) -> anyhow::Result<Vec<LogSource>> {
     if !files.is_empty() {
-        return Ok(files.into_iter().map(Source::File).collect());
+        return Ok(files.into_iter().map(LogSource::File).collect());
     }
     let members = admin.status(connection.timeout).await?.members;
     anyhow::ensure!(!members.is_empty(), "the node has just started, and knows no members yet");
-    Ok(members.into_iter().map(|it| Source::Member(it.node_id, it.client_address)).collect())
+    Ok(members.into_iter().map(|it| LogSource::Member(it.node_id, it.client_address)).collect())
 }
 
-impl Source {
+impl LogSource {
     /// Calls back with each line, without its end, and its number, starting at 1.
     pub async fn lines(
         &self,
@@ -90,9 +90,7 @@ impl Source {
                 }
             }
             Self::Member(_, address) => {
-                let connection =
-                    Connection { endpoints: vec![address.clone()], ..connection.clone() };
-                let admin = connect::client(&connection).await?.admin();
+                let admin = connect::client(&connection.only(address)).await?.admin();
                 let mut parts = admin.audit_log(connection.timeout).await?;
                 let mut rest: Vec<u8> = Vec::new();
                 while let Some(part) = parts.next().await? {

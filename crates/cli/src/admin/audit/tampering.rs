@@ -14,7 +14,7 @@ use jeton_core::ids::Mac;
 
 /// A line of an audit log.
 #[derive(Debug, Clone, Copy)]
-pub struct Line {
+pub struct LogLine {
     pub file: usize,
     pub number: u64,
     /// The chain and number in the line, which may be wrong.
@@ -121,20 +121,20 @@ impl fmt::Display for Fault {
 }
 
 /// Lines of one log in one file, as long as their numbers increase.
-struct Run<'l> {
+struct LineRun<'l> {
     begin: u64,
-    lines: Vec<&'l Line>,
+    lines: Vec<&'l LogLine>,
 }
 
-impl<'l> Run<'l> {
-    fn of(lines: Vec<&'l Line>) -> Self {
+impl<'l> LineRun<'l> {
+    fn of(lines: Vec<&'l LogLine>) -> Self {
         let genuine = lines.iter().find(|line| line.genuine).and_then(|line| line.sequence);
         let claimed = lines.iter().filter_map(|line| line.sequence).min();
         Self { begin: genuine.or(claimed).unwrap_or(u64::MAX), lines }
     }
 
     /// Splits a log into parts that were joined in another order.
-    fn split(lines: Vec<&'l Line>) -> Vec<Self> {
+    fn split(lines: Vec<&'l LogLine>) -> Vec<Self> {
         let (mut runs, mut run, mut last) = (Vec::new(), Vec::new(), 0);
         for line in lines {
             if let Some(sequence) = line.sequence.filter(|_| line.genuine) {
@@ -151,13 +151,13 @@ impl<'l> Run<'l> {
 }
 
 /// Returns the changes to the logs of these chains.
-pub fn judge(lines: &[Line], chains: &[AuditChain], older_are_gone: bool) -> Vec<Fault> {
-    let mut logs: BTreeMap<ChainId, Vec<Run<'_>>> = BTreeMap::new();
+pub fn find_faults(lines: &[LogLine], chains: &[AuditChain], older_are_gone: bool) -> Vec<Fault> {
+    let mut logs: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
     let mut faults = Vec::new();
     for file in lines.chunk_by(|one, other| one.file == other.file) {
         let first = file.iter().find(|line| line.genuine).and_then(|line| line.chain);
         let mut current = first.or_else(|| file.iter().find_map(|line| line.chain));
-        let mut parts: BTreeMap<ChainId, Vec<&Line>> = BTreeMap::new();
+        let mut parts: BTreeMap<ChainId, Vec<&LogLine>> = BTreeMap::new();
         for line in file {
             current = if line.genuine { line.chain } else { current };
             match current {
@@ -166,7 +166,7 @@ pub fn judge(lines: &[Line], chains: &[AuditChain], older_are_gone: bool) -> Vec
             }
         }
         for (chain, part) in parts {
-            logs.entry(chain).or_default().extend(Run::split(part));
+            logs.entry(chain).or_default().extend(LineRun::split(part));
         }
     }
     for chain in chains {
@@ -180,11 +180,12 @@ pub fn judge(lines: &[Line], chains: &[AuditChain], older_are_gone: bool) -> Vec
         let own = runs.iter().flat_map(|run| &run.lines).filter(|line| line.genuine);
         let removed = own.filter_map(|line| line.removed).max().unwrap_or(0);
         let next = if older_are_gone { begin } else { begin.min(removed + 1) };
-        let mut walk = Walk { chain, next, last: None, odd: VecDeque::new(), faults: &mut faults };
+        let mut walk =
+            ChainCheck { chain, next, last: None, odd: VecDeque::new(), faults: &mut faults };
         for line in runs.into_iter().flat_map(|run| run.lines) {
-            walk.pass(line);
+            walk.check_line(line);
         }
-        walk.settle((chain.sequence + 1).max(walk.next), true);
+        walk.report_gaps((chain.sequence + 1).max(walk.next), true);
     }
     // In chains that the cluster doesn't know, no line is genuine.
     for line in logs.into_values().flatten().flat_map(|run| run.lines) {
@@ -194,19 +195,19 @@ pub fn judge(lines: &[Line], chains: &[AuditChain], older_are_gone: bool) -> Vec
 }
 
 /// The state while checking one log.
-struct Walk<'f> {
+struct ChainCheck<'f> {
     chain: &'f AuditChain,
     /// The next expected number.
     next: u64,
     /// The last genuine line.
-    last: Option<Line>,
+    last: Option<LogLine>,
     /// Lines since the last genuine one.
-    odd: VecDeque<Line>,
+    odd: VecDeque<LogLine>,
     faults: &'f mut Vec<Fault>,
 }
 
-impl Walk<'_> {
-    fn pass(&mut self, line: &Line) {
+impl ChainCheck<'_> {
+    fn check_line(&mut self, line: &LogLine) {
         let Some(sequence) = line.sequence.filter(|_| line.genuine) else {
             self.odd.push_back(*line);
             return;
@@ -215,9 +216,9 @@ impl Walk<'_> {
             self.faults.push(Fault::Repeated { place: (line.file, line.number), sequence });
             return;
         }
-        self.settle(sequence, false);
+        self.report_gaps(sequence, false);
         self.next = sequence + 1;
-        let follows = |before: &Line| before.sequence == Some(sequence - 1);
+        let follows = |before: &LogLine| before.sequence == Some(sequence - 1);
         if let Some(before) = self.last.filter(follows)
             && before.code != line.after
         {
@@ -229,13 +230,13 @@ impl Walk<'_> {
         self.last = Some(*line);
     }
 
-    fn rewritten(&mut self, line: &Line) {
+    fn rewritten(&mut self, line: &LogLine) {
         let (place, sequence) = ((line.file, line.number), line.sequence.unwrap_or_default());
         self.faults.push(Fault::Rewritten { place, sequence });
     }
 
     /// Reports the numbers before `until` as missing or changed, and surplus lines as inserted.
-    fn settle(&mut self, until: u64, at_end: bool) {
+    fn report_gaps(&mut self, until: u64, at_end: bool) {
         let mut gap: Option<(u64, u64)> = None;
         let node = self.chain.node;
         let report = |faults: &mut Vec<Fault>, gap: Option<(u64, u64)>| {
@@ -317,9 +318,9 @@ mod tests {
             let code_of = |sequence: u64| code(if other { sequence + 100 } else { sequence });
             let after = sequence.filter(|it| *it > 1).map(|sequence| code(sequence - 1));
             let code = sequence.map(code_of);
-            lines.push(Line { file, number, chain, sequence, code, after, removed, genuine });
+            lines.push(LogLine { file, number, chain, sequence, code, after, removed, genuine });
         }
-        let faults = judge(&lines, &[chain(known)], older_are_gone);
+        let faults = find_faults(&lines, &[chain(known)], older_are_gone);
         let place = |fault: &Fault| fault.place().map(|(file, line)| format!(" {file}:{line}"));
         let numbers = |fault: &Fault| fault.numbers().map(|(a, b)| format!(" {a}-{b}"));
         let shown = |fault: &Fault| {

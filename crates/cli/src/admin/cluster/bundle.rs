@@ -15,23 +15,25 @@ use jeton_client::admin::{ClusterStatus, Diagnostics};
 use super::{check, status};
 use crate::input::connect;
 use crate::input::flags::Connection;
-use crate::output::errors::words;
+use crate::output::errors::full_message;
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format};
+use crate::output::{Format, Printout};
 
 /// Collects everything in a new directory.
 pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::Result<Exit> {
-    let (_, checked) = check::look(connection).await;
+    let (_, checked) = check::check_endpoints(connection).await;
     let mut endpoints = connection.endpoints.clone();
     for endpoint in &connection.endpoints {
-        let Ok(status) = status_of(&alone(connection, endpoint)).await else { continue };
+        let Ok(status) = status_of(&connection.only(endpoint)).await else {
+            continue;
+        };
         let members = status.members.into_iter().map(|member| member.client_address);
         endpoints.extend(members.filter(|address| !address.is_empty()));
         break;
     }
     let mut seen = BTreeSet::new();
     endpoints.retain(|endpoint| seen.insert(endpoint.clone()));
-    let nodes = join_all(endpoints.iter().map(|endpoint| ask(connection, endpoint))).await;
+    let nodes = join_all(endpoints.iter().map(|endpoint| diagnose(connection, endpoint))).await;
 
     directory(to)?;
     write(to, "check.json", &Format::Json.text(&checked)?)?;
@@ -49,11 +51,11 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
         directory(&folder)?;
         match status {
             Ok(status) => {
-                write(&folder, "status.json", &Format::Json.text(&status::answer(status))?)?;
+                write(&folder, "status.json", &Format::Json.text(&status::printout(status))?)?;
                 answered.push(endpoint.clone());
             }
             Err(error) => {
-                errors.push(words(&error));
+                errors.push(full_message(&error));
                 silent.push(endpoint.clone());
             }
         }
@@ -64,24 +66,20 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
                 write(&folder, "log.txt", &log)?;
                 write(&folder, "machine.txt", &machine)?;
             }
-            Err(error) => errors.push(words(&error)),
+            Err(error) => errors.push(full_message(&error)),
         }
         if !errors.is_empty() {
             write(&folder, "missing.txt", &format!("{endpoint}: {}\n", errors.join("\n")))?;
         }
     }
     let note = format!("To send it as one file: tar czf {0}.tar.gz {0}", to.display());
-    let answer = Answer::result("COLLECTED")
+    let printout = Printout::result("COLLECTED")
         .fact("directory", to.display().to_string())
         .fact("nodes", answered)
         .fact("unreachable", silent)
         .note(note);
-    format.print(&answer)?;
+    format.print(&printout)?;
     Ok(Exit::Ok)
-}
-
-fn alone(connection: &Connection, endpoint: &str) -> Connection {
-    Connection { endpoints: vec![endpoint.to_owned()], ..connection.clone() }
 }
 
 async fn status_of(connection: &Connection) -> anyhow::Result<ClusterStatus> {
@@ -89,11 +87,11 @@ async fn status_of(connection: &Connection) -> anyhow::Result<ClusterStatus> {
 }
 
 /// The status of a node, and its diagnostics.
-async fn ask(
+async fn diagnose(
     connection: &Connection,
     endpoint: &str,
 ) -> (anyhow::Result<ClusterStatus>, anyhow::Result<Diagnostics>) {
-    let alone = alone(connection, endpoint);
+    let alone = connection.only(endpoint);
     let diagnostics = async {
         let admin = connect::client(&alone).await?.admin();
         anyhow::Ok(admin.diagnostics(alone.timeout).await?)

@@ -12,39 +12,39 @@ use jeton_client::admin::{ClusterStatus, Member};
 use super::status::ProblemReport;
 use crate::input::connect;
 use crate::input::flags::Connection;
-use crate::output::exit::{Exit, Verdict};
-use crate::output::{Answer, Format, Json};
+use crate::output::exit::{CheckStatus, Exit};
+use crate::output::{Format, Json, Printout};
 
 /// Time limit for each node: most monitoring systems give up after ten seconds.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Returns whether an invalid command line was meant to be a check. It then gets another exit code,
 /// since otherwise a typing mistake would be reported as a cluster that is down.
-pub fn is_asked_for(args: impl IntoIterator<Item = OsString>) -> bool {
+pub fn is_check_command(args: impl IntoIterator<Item = OsString>) -> bool {
     let mut args = args.into_iter().skip_while(|arg| arg != "cluster");
     args.any(|arg| arg == "check")
 }
 
 /// Asks all endpoints, and prints the result.
 pub async fn run(connection: &Connection, format: Format) -> anyhow::Result<Exit> {
-    let (verdict, answer) = look(connection).await;
-    format.print(&answer)?;
-    Ok(Exit::Monitoring(verdict))
+    let (check_status, printout) = check_endpoints(connection).await;
+    format.print(&printout)?;
+    Ok(Exit::Monitoring(check_status))
 }
 
 /// Asks all endpoints.
-pub async fn look(connection: &Connection) -> (Verdict, Answer) {
-    let asked = connection.endpoints.iter().map(|endpoint| ask(connection, endpoint));
-    let (verdict, problems, words) = judge(join_all(asked).await);
+pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout) {
+    let asked = connection.endpoints.iter().map(|endpoint| fetch_status(connection, endpoint));
+    let (check_status, problems, words) = evaluate_statuses(join_all(asked).await);
     let said: Vec<String> = problems.iter().map(ProblemReport::sentence).collect();
     let summary = if said.is_empty() { words } else { said.join("; ") };
-    let answer = Answer::default()
-        .json("result", verdict.name())
-        .json("exit_code", verdict as u8)
-        .note(format!("{}: {summary}", verdict.name()))
+    let printout = Printout::default()
+        .json("result", check_status.name())
+        .json("exit_code", check_status as u8)
+        .note(format!("{}: {summary}", check_status.name()))
         .json("summary", summary)
-        .json("problems", problems.into_iter().map(ProblemReport::answer).collect::<Json>());
-    (verdict, answer)
+        .json("problems", problems.into_iter().map(ProblemReport::printout).collect::<Json>());
+    (check_status, printout)
 }
 
 /// An endpoint with its node's status, or the reason why there is none.
@@ -57,10 +57,9 @@ struct NoStatus {
     denied: bool,
 }
 
-async fn ask(connection: &Connection, endpoint: &str) -> EndpointStatus {
+async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus {
     let timeout = connection.timeout.min(WAIT_MAX);
-    let endpoints = vec![endpoint.to_owned()];
-    let alone = Connection { endpoints, timeout, ..connection.clone() };
+    let alone = Connection { timeout, ..connection.only(endpoint) };
     let status = async {
         let client = connect::client(&alone).await?;
         anyhow::Ok(client.admin().status(timeout).await?)
@@ -79,30 +78,30 @@ async fn ask(connection: &Connection, endpoint: &str) -> EndpointStatus {
 }
 
 /// Returns the worst result and the problems, with a sentence for when there are none.
-fn judge(answers: Vec<EndpointStatus>) -> (Verdict, Vec<ProblemReport>, String) {
-    let (mut there, mut absent) = (Vec::new(), Vec::new());
+fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemReport>, String) {
+    let (mut reachable, mut absent) = (Vec::new(), Vec::new());
     for (endpoint, said) in answers {
         match said {
-            Ok(status) => there.push((endpoint, status)),
+            Ok(status) => reachable.push((endpoint, status)),
             Err(why) => absent.push((endpoint, why)),
         }
     }
     // Of the nodes that serve, the leader knows most. Of the others, it is the one with the latest
     // term.
-    there.sort_by_key(|(_, status)| {
+    reachable.sort_by_key(|(_, status)| {
         let leads = status.leader_id == Some(status.node_id);
         let knows = status.leader_id.is_some();
         std::cmp::Reverse((status.not_ready.is_none(), leads, knows, status.term))
     });
-    let mut there = there.into_iter();
-    let Some((endpoint, best)) = there.next() else {
+    let mut reachable = reachable.into_iter();
+    let Some((endpoint, best)) = reachable.next() else {
         // The nodes run. How they are, this caller can't find out.
-        let verdict = match absent.iter().any(|(_, no)| no.denied) {
-            true => Verdict::Unknown,
-            false => Verdict::Critical,
+        let check_status = match absent.iter().any(|(_, no)| no.denied) {
+            true => CheckStatus::Unknown,
+            false => CheckStatus::Critical,
         };
         let silent = absent.into_iter().map(|(endpoint, no)| no_answer("CRITICAL", &endpoint, no));
-        return (verdict, silent.collect(), String::new());
+        return (check_status, silent.collect(), String::new());
     };
     let serves = best.not_ready.is_none();
     let known_silent = |endpoint: &String| {
@@ -110,9 +109,9 @@ fn judge(answers: Vec<EndpointStatus>) -> (Verdict, Vec<ProblemReport>, String) 
         silent.any(|member| member.client_address == *endpoint)
     };
     let mut others = Vec::new();
-    for (other, status) in there {
+    for (other, status) in reachable {
         if status.cluster != best.cluster && status.cluster.is_some() {
-            return (Verdict::Unknown, vec![two_clusters(&endpoint, &other)], String::new());
+            return (CheckStatus::Unknown, vec![two_clusters(&endpoint, &other)], String::new());
         }
         // A node that serves knows the worst problem of the cluster. This one is worse off, or
         // stopping.
@@ -141,12 +140,12 @@ fn judge(answers: Vec<EndpointStatus>) -> (Verdict, Vec<ProblemReport>, String) 
         problems.push(leaderless());
     }
     problems.extend(own.into_iter().chain(others));
-    let verdict = match problems.iter().any(|problem| problem.severity == "CRITICAL") {
-        true => Verdict::Critical,
-        false if problems.is_empty() => Verdict::Ok,
-        false => Verdict::Warning,
+    let check_status = match problems.iter().any(|problem| problem.severity == "CRITICAL") {
+        true => CheckStatus::Critical,
+        false if problems.is_empty() => CheckStatus::Ok,
+        false => CheckStatus::Warning,
     };
-    (verdict, problems, fine)
+    (check_status, problems, fine)
 }
 
 /// The problem of a node that hasn't started yet: it waits for its cluster or recovers, and reports
@@ -248,8 +247,8 @@ mod tests {
     fn nodes_that_deny_their_status_are_not_called_down() {
         let asked = |denied| {
             let no = NoStatus { why: "why".to_owned(), denied };
-            let (verdict, problems, _) = judge(vec![("a:1".to_owned(), Err(no))]);
-            (verdict as u8, problems[0].what.clone())
+            let (check_status, problems, _) = evaluate_statuses(vec![("a:1".to_owned(), Err(no))]);
+            (check_status as u8, problems[0].what.clone())
         };
         assert_eq!(asked(false), (2, "a:1 does not answer (why)".to_owned()));
         assert_eq!(asked(true), (3, "a:1 denies its status (why)".to_owned()));
@@ -257,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_check_is_known_by_its_words() {
-        let asked = |line: &str| is_asked_for(line.split(' ').map(OsString::from));
+        let asked = |line: &str| is_check_command(line.split(' ').map(OsString::from));
         assert!(asked("jeton cluster check --no-such-flag"));
         assert!(asked("jeton -o json cluster --endpoint a:1 check --timeout x"));
         assert!(!asked("jeton check --no-such-flag") && !asked("jeton cluster status -x"));

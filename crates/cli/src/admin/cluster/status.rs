@@ -6,7 +6,7 @@ use jeton_client::admin::{ClusterStatus, Member, MemberReport, NodeState, Proble
 use jeton_core::roughly::roughly;
 
 use super::manual::page;
-use crate::output::{Answer, Json, or_dash};
+use crate::output::{Json, Printout, or_dash};
 
 /// A problem of the cluster or a node.
 pub struct ProblemReport {
@@ -36,8 +36,8 @@ impl ProblemReport {
     }
 
     /// Formats the problem for programs.
-    pub fn answer(self) -> Answer {
-        Answer::default()
+    pub fn printout(self) -> Printout {
+        Printout::default()
             .json("severity", self.severity)
             .json("page", page(&self.kind))
             .json("kind", self.kind)
@@ -48,19 +48,19 @@ impl ProblemReport {
 }
 
 /// Formats the cluster's status.
-pub fn answer(status: ClusterStatus) -> Answer {
+pub fn printout(status: ClusterStatus) -> Printout {
     let why_not_ready = status.not_ready.clone();
-    let (state, answer) = match status.state {
+    let (state, printout) = match status.state {
         NodeState::Starting | NodeState::Waiting => {
             let state = if status.state == NodeState::Starting { "STARTING" } else { "WAITING" };
             let why = why_not_ready.clone().unwrap_or_default();
-            (state, Answer::default().row("state", state).row("why", why))
+            (state, Printout::default().row("state", state).row("why", why))
         }
-        _ => ("RUNNING", in_words(&status)),
+        _ => ("RUNNING", member_table(&status)),
     };
-    let problems = status.problems.into_iter().map(|it| ProblemReport::from(it).answer());
+    let problems = status.problems.into_iter().map(|it| ProblemReport::from(it).printout());
     let members = status.members.iter().map(|member| {
-        Answer::default()
+        Printout::default()
             .json("node_id", member.node_id)
             .json("role", role(member))
             .json("peer_address", &*member.peer_address)
@@ -81,9 +81,9 @@ pub fn answer(status: ClusterStatus) -> Answer {
             .json("backup_at_unix_ms", member.report.backup_at_unix_ms)
     });
     let digests = status.digests.into_iter().map(|(position, digest)| {
-        Answer::default().json("position", position.to_string()).json("digest", digest)
+        Printout::default().json("position", position.to_string()).json("digest", digest)
     });
-    answer
+    printout
         .json("cluster", status.cluster.map(|cluster| cluster.to_string()))
         .json("node_id", status.node_id)
         .json("leader_id", status.leader_id)
@@ -181,7 +181,7 @@ fn capitalized(words: &str) -> String {
 }
 
 /// Formats a running cluster for people: a row for each member, and everything else of interest.
-fn in_words(status: &ClusterStatus) -> Answer {
+fn member_table(status: &ClusterStatus) -> Printout {
     let headings = [
         "NODE",
         "ROLE",
@@ -195,9 +195,9 @@ fn in_words(status: &ClusterStatus) -> Answer {
         "UP",
         "ENCRYPTED",
     ];
-    let answer = status.members.iter().fold(Answer::under(headings), |answer, member| {
+    let printout = status.members.iter().fold(Printout::under(headings), |printout, member| {
         let here = if member.node_id == status.node_id { "*" } else { "" };
-        answer.cells([
+        printout.cells([
             format!("{}{here}", member.node_id),
             role(member).to_owned(),
             member_state(status, member),
@@ -215,7 +215,7 @@ fn in_words(status: &ClusterStatus) -> Answer {
         status.problems.iter().partition(|it| Some(&it.what) == status.not_ready.as_ref());
     let sentence = |problem: &Problem| ProblemReport::from(problem.clone()).sentence();
     let not_ready = own.first().map(|it| sentence(it)).or_else(|| status.not_ready.clone());
-    answer
+    printout
         .note(format!(
             "\ncluster {}, term {}; * answered: applied {} of {}, position {}, version {}; \
              level {} in force",

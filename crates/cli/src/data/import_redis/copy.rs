@@ -9,8 +9,8 @@ use bytes::Bytes;
 use jeton_core::reply::KeyAnswer;
 use tokio::time::Instant;
 
-use super::source::{Key, Source, Value};
-use super::target::Target;
+use super::source::{Key, RedisSource, Value};
+use super::target::ClusterTarget;
 
 /// Times of the same end may differ by this much, since they are measured from here.
 const TOLERANCE: Duration = Duration::from_secs(1);
@@ -54,8 +54,8 @@ struct CopiedKey {
 
 /// Copies keys from Redis to the cluster, and remembers what it has copied.
 pub struct Copier {
-    source: Source,
-    target: Target,
+    source: RedisSource,
+    target: ClusterTarget,
     copied: HashMap<Bytes, CopiedKey>,
     hashes: RandomState,
     pass: u64,
@@ -68,7 +68,7 @@ enum Purpose {
 }
 
 impl Copier {
-    pub fn new(source: Source, target: Target) -> Self {
+    pub fn new(source: RedisSource, target: ClusterTarget) -> Self {
         let (copied, hashes) = (HashMap::new(), RandomState::new());
         Self { source, target, copied, hashes, pass: 0 }
     }

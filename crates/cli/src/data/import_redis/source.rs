@@ -69,12 +69,12 @@ pub struct Key {
 
 /// A connection to a Redis. If it breaks, the import ends: a Redis that comes back may have lost
 /// keys, and they would be deleted in the cluster.
-pub struct Source {
+pub struct RedisSource {
     connection: RedisConnection,
     patience: Duration,
 }
 
-impl Source {
+impl RedisSource {
     pub async fn connect(
         address: &Address,
         authorities: Option<PathBuf>,
@@ -160,7 +160,7 @@ impl Source {
             };
             // Otherwise it has ended or changed its type meanwhile. The next pass will see.
             if let [value, KeyAnswer::Int(left)] = &executed[..]
-                && let Some(value) = written(write, value.clone())
+                && let Some(value) = write_command(write, value.clone())
                 && *left != -2
             {
                 let left = u64::try_from(*left).ok().map(Duration::from_millis);
@@ -176,7 +176,7 @@ fn text(answer: KeyAnswer) -> Option<Bytes> {
 }
 
 /// Returns the command that writes what was read.
-fn written(command: &'static str, value: KeyAnswer) -> Option<Value> {
+fn write_command(command: &'static str, value: KeyAnswer) -> Option<Value> {
     let mut words = vec![Bytes::from_static(command.as_bytes())];
     match value {
         KeyAnswer::Text(text) => words.push(text),

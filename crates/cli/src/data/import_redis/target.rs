@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PASSING: [&str; 3] = ["CLUSTERDOWN", "LOADING", "ERR outcome unknown"];
 
 /// The tenant's keys.
-pub struct Target {
+pub struct ClusterTarget {
     config: Config,
     tenant: TenantId,
     db: u8,
@@ -21,7 +21,7 @@ pub struct Target {
     connection: Option<RedisConnection>,
 }
 
-impl Target {
+impl ClusterTarget {
     pub fn new(config: Config, tenant: TenantId, db: u8, patience: Duration) -> Self {
         Self { config, tenant, db, patience, connection: None }
     }
@@ -34,7 +34,7 @@ impl Target {
         let until = Instant::now() + self.patience;
         loop {
             let why = match timeout(self.patience, self.try_once(commands)).await {
-                Ok(Ok(answers)) => match answers.iter().find_map(passing) {
+                Ok(Ok(answers)) => match answers.iter().find_map(transient_error) {
                     None => return Ok(answers),
                     Some(why) => why,
                 },
@@ -65,7 +65,7 @@ impl Target {
     }
 }
 
-fn passing(answer: &KeyAnswer) -> Option<String> {
+fn transient_error(answer: &KeyAnswer) -> Option<String> {
     let KeyAnswer::Error(error) = answer else { return None };
     let error = error.to_string();
     PASSING.iter().any(|begin| error.starts_with(begin)).then_some(error)

@@ -25,9 +25,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::tree;
 use crate::output::Format;
-use crate::output::errors::complain;
+use crate::output::errors::print_error;
 use crate::output::exit::Exit;
-use crate::runtime::unix_signals::Signals;
+use crate::runtime::unix_signals::UnixSignals;
 
 /// The first word in the command line of a guard, and of a process that is about to become the
 /// command. No real command has these names.
@@ -139,14 +139,14 @@ fn tie_to(parent: i32, signal: Signal) -> bool {
 }
 
 /// Runs the guard, or becomes the command, if this process was started for that.
-pub fn play_if_asked() -> Option<ExitCode> {
+pub fn run_if_requested() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
     let role = words.next()?;
     let words: Vec<OsString> = words.collect();
     if role == GUARD {
         return Some(guard(&words));
     }
-    (role == BEGIN).then(|| begin(&words))
+    (role == BEGIN).then(|| exec_command(&words))
 }
 
 fn number<T: std::str::FromStr>(words: &[OsString], place: usize) -> Option<T> {
@@ -154,7 +154,7 @@ fn number<T: std::str::FromStr>(words: &[OsString], place: usize) -> Option<T> {
 }
 
 /// Replaces this process by the command.
-fn begin(words: &[OsString]) -> ExitCode {
+fn exec_command(words: &[OsString]) -> ExitCode {
     let (Some(guard), Some(format)) = (number(words, 0), words.get(1)) else {
         return Exit::Usage.into();
     };
@@ -168,11 +168,11 @@ fn begin(words: &[OsString]) -> ExitCode {
     let failed = std::process::Command::new(program).args(arguments).exec();
     let failed = anyhow::Error::new(failed);
     let format = if format == "json" { Format::Json } else { Format::Table };
-    complain(&failed.context(format!("can't run {}", program.to_string_lossy())), format)
+    print_error(&failed.context(format!("can't run {}", program.to_string_lossy())), format)
 }
 
 fn guard(words: &[OsString]) -> ExitCode {
-    let times = number(words, 1).zip(number(words, 2)).map(|(kill_after, left)| Times {
+    let times = number(words, 1).zip(number(words, 2)).map(|(kill_after, left)| KillDelays {
         kill_after: Duration::from_millis(kill_after),
         without_holder: Duration::from_millis(left),
     });
@@ -184,19 +184,19 @@ fn guard(words: &[OsString]) -> ExitCode {
     });
     match watched {
         Ok(code) => u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from),
-        Err(error) => complain(&error, Format::Table),
+        Err(error) => print_error(&error, Format::Table),
     }
 }
 
-struct Times {
+struct KillDelays {
     /// Time between SIGTERM and SIGKILL while the holder exists.
     kill_after: Duration,
     /// The same after the holder has gone, or if it can't keep the lock.
     without_holder: Duration,
 }
 
-async fn watch(holder: i32, times: &Times, command: &[OsString]) -> Result<i32> {
-    let mut signals = Signals::ending()?;
+async fn watch(holder: i32, times: &KillDelays, command: &[OsString]) -> Result<i32> {
+    let mut signals = UnixSignals::ending()?;
     let mut children = signal(SignalKind::child())?;
     set_subreaper();
     if !tie_to(holder, Signal::TERM) {

@@ -7,7 +7,7 @@ use jeton_client::admin::Admin;
 use jeton_client::{AttemptLimits, OnExpiry, RecordKind, RecordKindSettings};
 
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format, duration};
+use crate::output::{Format, Printout, duration};
 
 /// Works with kinds of records.
 #[derive(Debug, Subcommand)]
@@ -60,15 +60,15 @@ pub async fn run(
     }
     let kinds = admin.record_kinds(tenant, timeout).await?;
     let headings = ["KIND", "EXPIRED", "MISSES", "PER TENANT", "WINDOW"];
-    let kinds = kinds.iter().map(|(kind, settings)| answer(kind, settings));
-    format.print(&Answer::listing("kinds", headings, kinds))?;
+    let kinds = kinds.iter().map(|(kind, settings)| printout(kind, settings));
+    format.print(&Printout::listing("kinds", headings, kinds))?;
     Ok(Exit::Ok)
 }
 
-fn answer(kind: &RecordKind, settings: &RecordKindSettings) -> Answer {
+fn printout(kind: &RecordKind, settings: &RecordKindSettings) -> Printout {
     let kept = settings.on_expiry == OnExpiry::Keep;
     let attempts = settings.attempts.as_ref();
-    Answer::default()
+    Printout::default()
         .fact("kind", kind.as_str())
         .json("keep_expired", kept)
         .row("expired", if kept { "kept" } else { "hidden" })

@@ -3,7 +3,7 @@
 use jeton_client::{RecordPage, RecordView};
 use jeton_core::hex;
 
-use crate::output::Answer;
+use crate::output::Printout;
 
 /// Formats bytes as text, or as hexadecimal digits if they aren't text.
 pub fn text_of(value: &[u8]) -> String {
@@ -14,13 +14,13 @@ pub fn text_of(value: &[u8]) -> String {
 }
 
 /// Formats a record, with its digests as hexadecimal digits.
-pub fn record(view: RecordView) -> Answer {
+pub fn record(view: RecordView) -> Printout {
     let state = match (view.consumed_at, view.expired) {
         (Some(_), _) => "consumed",
         (None, true) => "expired",
         (None, false) => "live",
     };
-    Answer::default()
+    Printout::default()
         .fact("kind", view.kind.as_str())
         .fact("key_digest", hex::encode(&view.key.0))
         .row("state", state)
@@ -28,7 +28,7 @@ pub fn record(view: RecordView) -> Answer {
         .fact("version", view.version)
         .fact("created_position", view.created.to_string())
         .json("created_at_unix_ms", view.created_at.0)
-        .moment("expires_at_unix_ms", "expires at", view.expires_at.map(|at| at.0))
+        .time("expires_at_unix_ms", "expires at", view.expires_at.map(|at| at.0))
         .json("expired", view.expired)
         .json("consumed_at_unix_ms", view.consumed_at.map(|at| at.0))
         .fact("family", view.family.map(|family| family.to_string()))
@@ -37,9 +37,9 @@ pub fn record(view: RecordView) -> Answer {
 }
 
 /// Formats a page of records, with the token of the next page.
-pub fn page(page: RecordPage) -> Answer {
+pub fn page(page: RecordPage) -> Printout {
     let headings = ["KEY DIGEST", "STATE", "VERSION", "VALUE"];
-    Answer::listing("records", headings, page.records.into_iter().map(record))
+    Printout::listing("records", headings, page.records.into_iter().map(record))
         .notes(page.next.as_ref().map(|next| format!("More: --page {next}")))
         .json("next_page", page.next)
 }

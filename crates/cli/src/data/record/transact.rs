@@ -20,7 +20,7 @@ use crate::input::parse::family_id;
 use crate::input::secret_args::KeyArg;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::refused;
-use crate::output::{Answer, Format};
+use crate::output::{Format, Printout};
 
 /// The description of the document, for `--help`.
 const DOCUMENT: &str = r#"The document has conditions (`when`), and steps for when all
@@ -378,12 +378,12 @@ fn transaction(tenant: &Tenant, document: Document) -> anyhow::Result<Transactio
 }
 
 /// Formats the result.
-fn answer(done: Transacted) -> anyhow::Result<Answer> {
+fn printout(done: Transacted) -> anyhow::Result<Printout> {
     let position = done.position.to_string();
-    let table = Answer::under(["OPERATION", "RESULT", "MORE"])
+    let table = Printout::under(["OPERATION", "RESULT", "MORE"])
         .notes(done.unmet.map(|unmet| format!("Condition {unmet} was not met.")));
-    let said = |answer: Answer, result: &str| {
-        answer.json("result", result).json("position", &*position).json("unmet", done.unmet)
+    let said = |printout: Printout, result: &str| {
+        printout.json("result", result).json("position", &*position).json("unmet", done.unmet)
     };
     Ok(match done.outcome {
         Ok(performed) => {
@@ -497,7 +497,7 @@ pub async fn run(
     let nothing = document.otherwise.is_empty();
     let done = transaction(tenant, document)?.send(timeout).await?;
     let fails = done.outcome.is_err() || (done.unmet.is_some() && nothing);
-    format.print(&answer(done)?)?;
+    format.print(&printout(done)?)?;
     Ok(if fails { Exit::Refused } else { Exit::Ok })
 }
 

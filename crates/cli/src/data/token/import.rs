@@ -21,7 +21,7 @@ mod rows;
 use crate::input::secret_args;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::reason;
-use crate::output::{Answer, Format, Json, say};
+use crate::output::{Format, Json, Printout, say};
 use crate::output::{duration, escape};
 use crate::runtime::parallel;
 use entry::{Defaults, Entry, RowResult};
@@ -111,12 +111,12 @@ pub async fn run(
         lifetime_max: Duration::from_millis(settings.family_lifetime_max.0),
     };
     let mut report = ImportReport::default();
-    let entries = report.judge(file, &defaults);
-    if !args.again && was_taken(&tenant, key, timeout).await? {
+    let entries = report.keep_valid_rows(file, &defaults);
+    if !args.again && was_imported(&tenant, key, timeout).await? {
         report.there_before = entries.len();
         let again = "This file was imported before: nothing has changed. --again imports it once \
                      more.";
-        format.print(&report.answer("ALREADY", Some(again)))?;
+        format.print(&report.printout("ALREADY", Some(again)))?;
         return Ok(Exit::Ok);
     }
     let stop = args.all_or_nothing && !report.problems.is_empty();
@@ -139,7 +139,7 @@ fn key_of(args: &ImportArgs, text: &str) -> KeyDigest {
     digest(format!("{client:?} {lifetime:?} {utc} {text}"))
 }
 
-async fn was_taken(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> anyhow::Result<bool> {
+async fn was_imported(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> anyhow::Result<bool> {
     match tenant.get_record(TAKEN, key, Consistency::Linearizable, timeout).await {
         Ok(_) => Ok(true),
         Err(Error::Refused(Refusal::NotFound)) => Ok(false),
@@ -181,13 +181,13 @@ struct ImportReport {
 
 impl ImportReport {
     /// Returns the good rows, and records the others.
-    fn judge(&mut self, file: Rows, defaults: &Defaults) -> Vec<Entry> {
+    fn keep_valid_rows(&mut self, file: Rows, defaults: &Defaults) -> Vec<Entry> {
         self.not_taken = file.unknown.into_iter().collect();
         let mut entries = Vec::with_capacity(file.rows.len());
         for row in file.rows {
             let judged = row.and_then(|row| {
                 let line = row.line;
-                defaults.judge(&row).map_err(|why| Problem { line, why })
+                defaults.check_row(&row).map_err(|why| Problem { line, why })
             });
             match judged {
                 Ok(RowResult::Good(entry)) => entries.push(*entry),
@@ -234,11 +234,11 @@ impl ImportReport {
             }
         }
         let exit = if self.problems.is_empty() { Exit::Ok } else { Exit::Refused };
-        format.print(&self.answer(result, None))?;
+        format.print(&self.printout(result, None))?;
         Ok(exit)
     }
 
-    fn answer(self, result: &'static str, note: Option<&str>) -> Answer {
+    fn printout(self, result: &'static str, note: Option<&str>) -> Printout {
         let counts = [
             ("would be imported", self.would_import),
             ("imported", self.would_import.is_none().then_some(self.imported)),
@@ -248,8 +248,9 @@ impl ImportReport {
         ];
         let shortened = (self.shortened > 0).then_some(self.shortened);
         let not_taken = (!self.not_taken.is_empty()).then(|| self.not_taken.join(", "));
-        let problem = |it: Problem| Answer::default().json("line", it.line).json("reason", it.why);
-        Answer::result(result)
+        let problem =
+            |it: Problem| Printout::default().json("line", it.line).json("reason", it.why);
+        Printout::result(result)
             .rows(counts.into_iter().filter_map(|(name, it)| Some((name, it?.to_string()))))
             .notes(note)
             .notes(shortened.map(|count| {

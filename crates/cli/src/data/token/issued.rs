@@ -2,13 +2,13 @@
 
 use jeton_client::{Generation, Issued, Position};
 
-use crate::output::Answer;
+use crate::output::Printout;
 
-/// Builds the answer with an issued token. Only here does a token leave as text, as requested.
-pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Answer {
+/// Builds the printout with an issued token. Only here does a token leave as text, as requested.
+pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Printout {
     let evicted: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
     let over = "The tenant keeps more families than its soft quota.";
-    Answer::result(result)
+    Printout::result(result)
         .fact("token", token)
         .fact("family", issued.family.to_string())
         .fact("generation", issued.generation.0)
@@ -21,9 +21,9 @@ pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Answe
         .notes(issued.over_soft_quota.then_some(over))
 }
 
-/// Builds the answer for a token whose sibling, of generation `head`, is newer.
-pub fn superseded(head: Generation, position: Position) -> Answer {
-    Answer::result("SUPERSEDED")
+/// Builds the printout for a token whose sibling, of generation `head`, is newer.
+pub fn superseded(head: Generation, position: Position) -> Printout {
+    Printout::result("SUPERSEDED")
         .labelled("head_generation", "head", head.0)
         .json("position", position.to_string())
         .note("Another caller has a newer token of this login: use that one.")

@@ -8,7 +8,7 @@ use crate::data::family;
 use crate::input::optional::with;
 use crate::input::parse::pair;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format, duration};
+use crate::output::{Format, Printout, duration};
 
 /// Which families to select. If there are several criteria, all must match.
 #[derive(Debug, Args)]
@@ -98,11 +98,11 @@ pub async fn list(
         let asked = families.clone().page_size(left);
         let read = tenant.list_families(&asked, next.as_deref(), timeout).await?;
         let Read { value: FamilyPage { families, next: behind }, position, .. } = read;
-        listed.extend(families.into_iter().map(answer));
+        listed.extend(families.into_iter().map(printout));
         next = behind;
         if next.is_none() || listed.len() >= wanted as usize {
             let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
-            let page = Answer::listing("families", headings, listed);
+            let page = Printout::listing("families", headings, listed);
             format.print(&page.next_page(next, position))?;
             return Ok(Exit::Ok);
         }
@@ -110,9 +110,9 @@ pub async fn list(
 }
 
 /// Formats a family, with the time after its last rotation at which it ends.
-fn answer(view: FamilyView) -> Answer {
+fn printout(view: FamilyView) -> Printout {
     let idle_ms = view.idle_expires_at.0.saturating_sub(view.rotated_at.0);
-    family::answer(view).row("idle", duration::show(idle_ms))
+    family::printout(view).row("idle", duration::show(idle_ms))
 }
 
 /// Prints the number of families.
@@ -126,11 +126,11 @@ pub async fn count(
     let read = tenant().await?.count_families(&families, timeout).await?;
     let FamilyCount { families, at_least } = read.value;
     let least = if at_least { "at least " } else { "" };
-    let answer = Answer::default()
+    let printout = Printout::default()
         .json("families", families)
         .row("families", format!("{least}{families}"))
         .json("at_least", at_least)
         .json("position", read.position.to_string());
-    format.print(&answer)?;
+    format.print(&printout)?;
     Ok(Exit::Ok)
 }

@@ -11,7 +11,7 @@ use super::issued::{issued, superseded};
 use crate::input::secret_args;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::refused;
-use crate::output::{Answer, Format};
+use crate::output::{Format, Printout};
 
 /// Number of random bytes in a minted token.
 const MINTED_BYTES: usize = 32;
@@ -91,7 +91,7 @@ pub fn mint() -> anyhow::Result<OpaqueToken> {
     Ok(OpaqueToken::new(&hex::encode(&bytes))?)
 }
 
-fn opaque(result: &'static str, it: &Issued<OpaqueToken>) -> Answer {
+fn opaque(result: &'static str, it: &Issued<OpaqueToken>) -> Printout {
     issued(result, it.token.expose(), it)
 }
 
@@ -114,7 +114,7 @@ pub async fn rotate(
     token: &OpaqueToken,
     context: RotateContext,
     timeout: std::time::Duration,
-) -> anyhow::Result<(Answer, Exit)> {
+) -> anyhow::Result<(Printout, Exit)> {
     let successor = mint()?;
     Ok(match tenant.rotate_opaque(token, &successor, context, timeout).await? {
         OpaqueRotation::Rotated(it) => (opaque("ROTATED", &it), Exit::Ok),

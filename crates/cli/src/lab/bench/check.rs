@@ -20,7 +20,7 @@ use super::nodes::{self, CLIENT, PATIENCE, TENANT};
 use super::order::spread;
 use super::report::{ratio, rounded};
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format, say};
+use crate::output::{Format, Printout, say};
 
 /// Time limit for the whole snapshot.
 const SNAPSHOT_TIME: Duration = Duration::from_secs(120);
@@ -72,20 +72,20 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
 
     let bench = Bench {
         view,
-        names: Names::new(args.entries as usize),
+        names: PreparedClaims::new(args.entries as usize),
         seconds: Duration::from_secs(args.seconds),
         last,
     };
     let bytes = bench.view.bytes();
     let times = bench.measure().await?;
     cluster.stop_all(Duration::from_secs(20)).await?;
-    format.print(&answer(&times, entries, bytes, resident, loaded))?;
+    format.print(&printout(&times, entries, bytes, resident, loaded))?;
     Ok(Exit::Ok)
 }
 
 /// Nanoseconds for one call.
 #[derive(Debug)]
-struct Times {
+struct CheckTimes {
     /// An active token with all claims: no look-up finds anything.
     active_ns: f64,
     /// A token with all claims that was revoked by its `jti`.
@@ -100,17 +100,17 @@ struct Times {
 
 /// Formats the results. `resident` is the growth of the process's memory, including what the
 /// snapshot left behind. `bytes` is the size of the view's tables alone.
-fn answer(
-    times: &Times,
+fn printout(
+    times: &CheckTimes,
     entries: u64,
     bytes: u64,
     resident: Option<u64>,
     loaded: Duration,
-) -> Answer {
+) -> Printout {
     let one_decimal = |value: f64| (value * 10.0).round() / 10.0;
     let each = |bytes: u64| one_decimal(ratio(u128::from(bytes), u128::from(entries)));
     let snapshot_s = rounded(loaded.as_secs_f64());
-    let answer = Answer::default()
+    let printout = Printout::default()
         .fact("entries", entries)
         .json("snapshot_s", snapshot_s)
         .row("snapshot", format!("{snapshot_s:.2} s"))
@@ -126,9 +126,9 @@ fn answer(
     ];
     figures
         .into_iter()
-        .fold(answer, |answer, (name, label, ns)| {
+        .fold(printout, |printout, (name, label, ns)| {
             let ns = one_decimal(ns);
-            answer.json(name, ns).row(label, format!("{ns:.1} ns"))
+            printout.json(name, ns).row(label, format!("{ns:.1} ns"))
         })
         .json("one_look_per_hash_map", rounded(times.one_look_ns / times.hash_map_ns))
 }
@@ -151,14 +151,14 @@ fn jti(number: usize) -> String {
 }
 
 /// The claims of tokens, created before the measurement, in the order of the checks.
-struct Names {
+struct PreparedClaims {
     revoked: Vec<String>,
     active: Vec<String>,
     subjects: Vec<String>,
     sessions: Vec<String>,
 }
 
-impl Names {
+impl PreparedClaims {
     fn new(entries: usize) -> Self {
         let revoked: Vec<_> = spread(entries).filter(|number| number % CUT_EVERY != 0).collect();
         let of = |prefix: &str| -> Vec<_> {
@@ -175,14 +175,14 @@ impl Names {
 
 struct Bench {
     view: RevocationView,
-    names: Names,
+    names: PreparedClaims,
     seconds: Duration,
     /// Tokens are newer than every revocation of a subject.
     last: Position,
 }
 
 impl Bench {
-    async fn measure(&self) -> Result<Times> {
+    async fn measure(&self) -> Result<CheckTimes> {
         let (view, names) = (&self.view, &self.names);
         let all = |jti, place: usize| {
             let mut family = [0; 16];
@@ -220,7 +220,7 @@ impl Bench {
             names.revoked.iter().enumerate().map(|(place, jti)| (&**jti, place)).collect();
         let hash_map_ns =
             self.time(|place| map.get(&*names.revoked[place]) == Some(&place)).await?;
-        Ok(Times { active_ns, denied_ns, one_look_ns, staleness_ns, hash_map_ns })
+        Ok(CheckTimes { active_ns, denied_ns, one_look_ns, staleness_ns, hash_map_ns })
     }
 
     /// Measures the nanoseconds of one call, and checks that each answer is right. Other threads of
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn every_revoked_name_is_asked_about_once_a_round() {
         for entries in [16, 1_000, 4_096] {
-            let names = Names::new(entries);
+            let names = PreparedClaims::new(entries);
             let mut seen = names.revoked.clone();
             seen.sort();
             seen.dedup();
@@ -262,14 +262,14 @@ mod tests {
 
     #[test]
     fn memory_is_per_entry_and_a_check_is_compared_with_a_hash_map() {
-        let times = Times {
+        let times = CheckTimes {
             active_ns: 123.44,
             denied_ns: 80.0,
             one_look_ns: 75.0,
             staleness_ns: 20.06,
             hash_map_ns: 100.0,
         };
-        let report = answer(&times, 10, 1_000, None, Duration::from_millis(1_500));
+        let report = printout(&times, 10, 1_000, None, Duration::from_millis(1_500));
         assert_eq!(
             serde_json::to_string(&report).unwrap(),
             "{\"entries\":10,\"snapshot_s\":1.5,\"bytes_per_entry\":100.0,\"active_ns\":123.4,\

@@ -43,7 +43,7 @@ impl Nodes for Cluster {
 pub struct Clock {
     clients: Vec<Client>,
     before: Vec<ClusterStatus>,
-    upkeep: Arc<Mutex<Vec<Upkeep>>>,
+    upkeep: Arc<Mutex<Vec<FileCounts>>>,
     /// Ends when this is dropped.
     _watch: JoinSet<()>,
     cpu: Duration,
@@ -64,12 +64,12 @@ pub struct ResourceUsage {
     /// Commands that one node applied.
     pub commands: u64,
     /// The files that each node wrote.
-    pub upkeep: Vec<Upkeep>,
+    pub upkeep: Vec<FileCounts>,
 }
 
 /// The files that a node wrote so that it can purge its log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Upkeep {
+pub struct FileCounts {
     /// Number of checkpoints.
     pub checkpoints: u32,
     /// Number of base files.
@@ -81,10 +81,10 @@ impl Clock {
     pub async fn start(nodes: &impl Nodes) -> Result<Self> {
         let clients = nodes.clients()?;
         let before = statuses(&clients).await?;
-        let upkeep = Arc::new(Mutex::new(vec![Upkeep::default(); clients.len()]));
+        let upkeep = Arc::new(Mutex::new(vec![FileCounts::default(); clients.len()]));
         let mut watch = JoinSet::new();
         for (node, client) in clients.iter().cloned().enumerate() {
-            watch.spawn(look(client, before[node].clone(), node, Arc::clone(&upkeep)));
+            watch.spawn(count_files(client, before[node].clone(), node, Arc::clone(&upkeep)));
         }
         // Read last, so that the requests above don't count.
         let cpu = nodes.cpu_time().map_or_else(|| reported_cpu_time(&before), Ok)?;
@@ -134,7 +134,12 @@ fn reported_cpu_time(statuses: &[ClusterStatus]) -> Result<Duration> {
 }
 
 /// Counts the files that one node writes, until the task is aborted.
-async fn look(client: Client, first: ClusterStatus, node: usize, counts: Arc<Mutex<Vec<Upkeep>>>) {
+async fn count_files(
+    client: Client,
+    first: ClusterStatus,
+    node: usize,
+    counts: Arc<Mutex<Vec<FileCounts>>>,
+) {
     let mut last = (first.checkpoint_index, first.base_index);
     loop {
         sleep(LOOK_EVERY).await;

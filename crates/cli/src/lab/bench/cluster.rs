@@ -97,7 +97,7 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
 
     let (mut items, mut steps) = (Family::all(filled), Vec::new());
     for rate in rate.into_iter().map(Some) {
-        let callers = Caller::deal(&tenants, items, in_flight);
+        let callers = Caller::distribute(&tenants, items, in_flight);
         let time = Duration::from_secs(seconds);
         let (callers, measured) = load::measure(&nodes, callers, WARMUP, time, rate).await?;
         items = Caller::gather(callers);

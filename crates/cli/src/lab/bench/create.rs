@@ -52,8 +52,8 @@ pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
     footprint.end(&cluster, args.families as usize)?;
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
-    let answer = Figures::of(&measured)
-        .answer("creations")
+    let printout = Figures::of(&measured)
+        .printout("creations")
         .json("first_tenth_per_s", first)
         .row("the first tenth", format!("{first:.0}/s"))
         .json("last_tenth_per_s", last)
@@ -61,8 +61,8 @@ pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
         .json("last_per_first", per(last, first))
         .json("durability", &*durability)
         .json("families", measured.latencies.len())
-        .and(footprint.answer())
+        .and(footprint.printout())
         .row("durability", durability);
-    format.print(&answer)?;
+    format.print(&printout)?;
     Ok(Exit::Ok)
 }

@@ -35,7 +35,7 @@ use super::operations::rotate::{self, Family};
 use super::report::{as_f64, per};
 use super::{fill, load};
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Answer, Format};
+use crate::output::{Format, Printout};
 
 /// The address that the flood comes from.
 const FROM: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
@@ -85,10 +85,10 @@ const FAMILIES: u32 = 10_000;
 const WARMUP: Duration = Duration::from_secs(1);
 
 /// Formats the latencies of rotations.
-fn waits(latencies: &Histogram<u64>, label: &str) -> Answer {
+fn waits(latencies: &Histogram<u64>, label: &str) -> Printout {
     let (p50_us, p99_us) = (latencies.value_at_quantile(0.5), latencies.value_at_quantile(0.99));
     let max_us = latencies.max();
-    Answer::default()
+    Printout::default()
         .row(label, format!("p50 {p50_us} µs, p99 {p99_us} µs, at most {max_us} µs"))
         .json("rotations", latencies.len())
         .json("p50_us", p50_us)
@@ -114,7 +114,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
                 true => Some(Flood::start(&args, &cluster).await?),
                 false => None,
             };
-            let callers = Caller::deal(&tenants, families, CALLERS);
+            let callers = Caller::distribute(&tenants, families, CALLERS);
             let clock = Duration::from_secs(args.seconds);
             let rate = Some(args.rate);
             let (callers, seen) = load::measure(&cluster, callers, WARMUP, clock, rate).await?;
@@ -138,7 +138,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     // The ratio of the two 99th percentiles.
     let p99 = |latencies: &Histogram<u64>| as_f64(latencies.value_at_quantile(0.99));
     let p99_ratio = per(p99(&beside), p99(&alone));
-    let answer = Answer::default()
+    let printout = Printout::default()
         .part("alone", waits(&alone, "rotations alone"))
         .part("beside_flood", waits(&beside, "beside the flood"))
         .json("p99_ratio", p99_ratio)
@@ -148,7 +148,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
         .json("flood_refused_per_s", refused)
         .row("flood, refused", format!("{refused:.0}/s"))
         .fact("durability", durability);
-    format.print(&answer)?;
+    format.print(&printout)?;
     Ok(Exit::Ok)
 }
 

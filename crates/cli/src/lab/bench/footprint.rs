@@ -4,7 +4,7 @@ use anyhow::Result;
 use jeton_harness::cluster::Cluster;
 
 use super::report::{as_f64, per};
-use crate::output::{Answer, or_dash};
+use crate::output::{Printout, or_dash};
 
 /// Memory of each node at three moments, and the disk space of its data at the last. `None` if the
 /// system doesn't report the memory.
@@ -62,21 +62,21 @@ impl Footprint {
     }
 
     /// Formats the values.
-    pub fn answer(&self) -> Answer {
+    pub fn printout(&self) -> Printout {
         let of_family = self.memory_bytes_per_family;
         let disk: Vec<_> = self.disk_bytes.iter().copied().map(Some).collect();
-        let nodes = |answer: Answer, name, label, bytes: &[Option<u64>]| {
-            answer.json(name, bytes).row(label, mebibytes(bytes))
+        let nodes = |printout: Printout, name, label, bytes: &[Option<u64>]| {
+            printout.json(name, bytes).row(label, mebibytes(bytes))
         };
-        let answer = Answer::default();
+        let printout = Printout::default();
         let (empty, filled) = (&self.memory_empty_bytes, &self.memory_filled_bytes);
-        let answer = nodes(answer, "memory_empty_bytes", "nodes' memory, empty", empty);
-        let answer = nodes(answer, "memory_filled_bytes", "nodes' memory, filled", filled);
+        let printout = nodes(printout, "memory_empty_bytes", "nodes' memory, empty", empty);
+        let printout = nodes(printout, "memory_filled_bytes", "nodes' memory, filled", filled);
         let end = &self.memory_end_bytes;
-        let answer = nodes(answer, "memory_end_bytes", "nodes' memory, at the end", end)
+        let printout = nodes(printout, "memory_end_bytes", "nodes' memory, at the end", end)
             .json("memory_bytes_per_family", of_family)
             .row("of this, a family and node", or_dash(of_family.map(|it| format!("{it:.0} B"))));
-        nodes(answer, "disk_bytes", "nodes' disk", &disk)
+        nodes(printout, "disk_bytes", "nodes' disk", &disk)
             .json("disk_bytes_per_family", self.disk_bytes_per_family)
     }
 }

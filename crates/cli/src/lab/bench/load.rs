@@ -79,7 +79,7 @@ impl<W: Work> Load<W> {
     }
 
     /// Keeps the callers running for this long.
-    async fn go_on(&mut self, time: Duration) -> Result<()> {
+    async fn keep_running(&mut self, time: Duration) -> Result<()> {
         let pause = async {
             sleep(time).await;
             Ok(())
@@ -173,10 +173,10 @@ pub async fn measure<W: Work>(
     rate: Option<u32>,
 ) -> Result<(Vec<W>, Measurement)> {
     let mut load = Load::start(callers, rate);
-    load.go_on(warmup).await?;
+    load.keep_running(warmup).await?;
     let clock = Clock::start(nodes).await?;
     load.set_clock(true);
-    load.go_on(time).await?;
+    load.keep_running(time).await?;
     load.set_clock(false);
     let spent = clock.stop(nodes).await?;
     let (callers, latencies) = load.stop().await?;
@@ -203,7 +203,7 @@ mod tests {
         let work = vec![Slow(vec![Duration::from_millis(50)])];
         let mut load = Load::start(work, Some(100));
         load.set_clock(true);
-        load.go_on(Duration::from_millis(995)).await.unwrap();
+        load.keep_running(Duration::from_millis(995)).await.unwrap();
         let (_, latencies) = load.stop().await.unwrap();
         assert_eq!(latencies.len(), 100);
         let late = latencies.count_between(2_000, 1_000_000);
@@ -215,7 +215,7 @@ mod tests {
     async fn callers_share_a_rate_and_end_while_they_wait() {
         let mut load = Load::start((0..500).map(|_| Slow(Vec::new())).collect(), Some(10));
         load.set_clock(true);
-        load.go_on(Duration::from_millis(1_950)).await.unwrap();
+        load.keep_running(Duration::from_millis(1_950)).await.unwrap();
         let ended = Instant::now();
         let (callers, latencies) = load.stop().await.unwrap();
         assert!(ended.elapsed() < Duration::from_millis(10));

@@ -90,7 +90,7 @@ pub struct FamiliesArgs {
 /// The object of one operation: a family, a record, a lock.
 pub trait Item: Send + 'static {
     /// What a caller keeps between operations, besides its items.
-    type Aside: Default + Send;
+    type CallerState: Default + Send;
 
     /// Runs the operation once, and checks the answer. `turn` grows by one with each operation of
     /// the caller.
@@ -98,7 +98,7 @@ pub trait Item: Send + 'static {
         &mut self,
         tenant: &Tenant,
         turn: usize,
-        aside: &mut Self::Aside,
+        aside: &mut Self::CallerState,
     ) -> impl Future<Output = Result<()>> + Send;
 }
 
@@ -111,13 +111,13 @@ pub struct Caller<I: Item> {
     /// The caller's first turn. It differs between callers, so that those that choose by their turn
     /// don't all choose the same at once.
     first: usize,
-    aside: I::Aside,
+    aside: I::CallerState,
 }
 
 impl<I: Item> Caller<I> {
     /// Distributes items among this many callers, so that together they spread evenly over the
     /// whole set from the beginning.
-    pub fn deal(tenants: &[Tenant], items: Vec<I>, callers: u32) -> Vec<Self> {
+    pub fn distribute(tenants: &[Tenant], items: Vec<I>, callers: u32) -> Vec<Self> {
         let callers = callers as usize;
         let mut dealt: Vec<Self> = (0..callers)
             .map(|caller| Self {
@@ -125,7 +125,7 @@ impl<I: Item> Caller<I> {
                 items: Vec::with_capacity(items.len() / callers + 1),
                 turns: 0,
                 first: caller,
-                aside: I::Aside::default(),
+                aside: I::CallerState::default(),
             })
             .collect();
         let mut items: Vec<Option<I>> = items.into_iter().map(Some).collect();
@@ -188,7 +188,7 @@ impl LoadArgs {
         let steps = self.steps()?;
         let mut done = Vec::new();
         for (in_flight, rate) in &steps {
-            let callers = Caller::deal(tenants, items, *in_flight);
+            let callers = Caller::distribute(tenants, items, *in_flight);
             let (callers, measured) = load::measure(cluster, callers, warmup, time, *rate).await?;
             items = Caller::gather(callers);
             let figures = Figures::of(&measured);

@@ -62,12 +62,12 @@ pub struct Panel {
     /// Whether the y axis is logarithmic.
     pub y_log: bool,
     /// At most four lines.
-    pub lines: Vec<Line>,
+    pub lines: Vec<Series>,
 }
 
 /// One line of a chart.
 #[derive(Debug)]
-pub struct Line {
+pub struct Series {
     /// The name at the line's end.
     pub name: &'static str,
     /// x and y values, in the order in which they are joined.
@@ -197,7 +197,7 @@ impl Panel {
         });
         let mut ends: Vec<_> = ends.collect();
         ends.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let heights = apart(ends.iter().map(|end| end.0).collect(), bottom);
+        let heights = spread_labels(ends.iter().map(|end| end.0).collect(), bottom);
         for ((_, end_x, colour, name), height) in ends.into_iter().zip(heights) {
             let _ = writeln!(
                 svg,
@@ -212,7 +212,7 @@ impl Panel {
 
 /// Moves heights down, from top to bottom, until names there don't overlap. Moves them up again
 /// where they would leave the panel.
-fn apart(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
+fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
     for place in 1..heights.len() {
         heights[place] = heights[place].max(heights[place - 1] + LINE_HEIGHT);
     }
@@ -350,13 +350,13 @@ mod tests {
 
     #[test]
     fn names_don_t_touch_and_stay_within_the_panel() {
-        assert_eq!(apart(vec![10.0, 12.0, 100.0], 200.0), [10.0, 27.0, 100.0]);
-        assert_eq!(apart(vec![190.0, 199.0], 200.0), [183.0, 200.0]);
+        assert_eq!(spread_labels(vec![10.0, 12.0, 100.0], 200.0), [10.0, 27.0, 100.0]);
+        assert_eq!(spread_labels(vec![190.0, 199.0], 200.0), [183.0, 200.0]);
     }
 
     #[test]
     fn a_drawing_has_a_place_for_every_point() {
-        let line = |name, points| Line { name, points };
+        let line = |name, points| Series { name, points };
         let plot = Plot {
             title: "Speed & size".into(),
             subtitle: String::new(),

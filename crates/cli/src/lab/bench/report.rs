@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::load::Measurement;
-use crate::output::Answer;
+use crate::output::Printout;
 
 /// The summary of a load on a cluster.
 #[derive(Debug)]
@@ -46,16 +46,16 @@ impl Figures {
     }
 
     /// Formats the summary. `done` names the operations for people.
-    pub fn answer(&self, done: &str) -> Answer {
-        let latency = |answer: Answer, name, label, us: u64| {
-            answer.json(name, us).row(label, format!("{us} µs"))
+    pub fn printout(&self, done: &str) -> Printout {
+        let latency = |printout: Printout, name, label, us: u64| {
+            printout.json(name, us).row(label, format!("{us} µs"))
         };
-        let answer = Answer::default()
+        let printout = Printout::default()
             .json("ops_per_s", self.ops_per_s)
             .row(&format!("{done}/s"), format!("{:.0}", self.ops_per_s));
-        let answer = latency(answer, "p50_us", "p50", self.p50_us);
-        let answer = latency(answer, "p99_us", "p99", self.p99_us);
-        latency(answer, "p999_us", "p99.9", self.p999_us)
+        let printout = latency(printout, "p50_us", "p50", self.p50_us);
+        let printout = latency(printout, "p99_us", "p99", self.p99_us);
+        latency(printout, "p999_us", "p99.9", self.p999_us)
             .json("server_cpu_s_per_1k", self.server_cpu_s_per_1k)
             .row("nodes' CPU per 1,000", format!("{:.4} s", self.server_cpu_s_per_1k))
             .labelled("log_syncs", "log syncs, all nodes", self.log_syncs)
@@ -97,7 +97,7 @@ pub fn micros(took: Duration) -> u64 {
 mod tests {
     use hdrhistogram::Histogram;
 
-    use super::super::clock::{ResourceUsage, Upkeep};
+    use super::super::clock::{FileCounts, ResourceUsage};
     use super::*;
 
     #[test]
@@ -112,11 +112,14 @@ mod tests {
             log_syncs: 30,
             entries: 10,
             commands: 1_005,
-            upkeep: vec![Upkeep { checkpoints: 2, bases: 0 }, Upkeep { checkpoints: 3, bases: 1 }],
+            upkeep: vec![
+                FileCounts { checkpoints: 2, bases: 0 },
+                FileCounts { checkpoints: 3, bases: 1 },
+            ],
         };
         let figures = Figures::of(&Measurement { latencies, spent });
         assert_eq!(
-            serde_json::to_string(&figures.answer("rotations")).unwrap(),
+            serde_json::to_string(&figures.printout("rotations")).unwrap(),
             "{\"ops_per_s\":2000.0,\"p50_us\":500,\"p99_us\":990,\"p999_us\":999,\
              \"server_cpu_s_per_1k\":0.06,\"log_syncs\":30,\"commands_per_entry\":100.5,\
              \"checkpoints\":[2,3],\"bases\":[0,1]}"

@@ -31,7 +31,7 @@ use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, say};
 use crate::runtime::parallel;
 use load::{Family, Sample, Stage};
-use report::{Moments, Verdict, answer};
+use report::{Findings, Timeline, printout};
 
 /// The revoked addresses.
 const RANGE: &str = "10.0.0.0/8";
@@ -70,8 +70,8 @@ pub struct RevokeArgs {
 }
 
 /// The results of the run.
-struct Ran {
-    moments: Moments,
+struct RunResult {
+    timeline: Timeline,
     samples: Vec<Sample>,
     revocation: Position,
     sweep: SweepProgress,
@@ -92,16 +92,16 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     let tenant = tenants[0].clone();
     let filled = fill::fill(&tenants, args.families, parallel::MANY, None, family).await?;
     let (inside, outside) = split(filled);
-    let ran = measure(&args, &tenant, inside, outside).await?;
-    let verdict = judge(&tenant, &ran).await?;
+    let result = measure(&args, &tenant, inside, outside).await?;
+    let findings = check_families(&tenant, &result).await?;
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
 
-    format.print(&answer(&ran, &verdict, durability)?)?;
-    for wrong in &verdict.wrong {
+    format.print(&printout(&result, &findings, durability)?)?;
+    for wrong in &findings.wrong {
         say(&format!("wrong: {wrong}"));
     }
-    Ok(if verdict.is_right() { Exit::Ok } else { Exit::Refused })
+    Ok(if findings.is_right() { Exit::Ok } else { Exit::Refused })
 }
 
 /// Returns whether a family is last seen inside: every second one is.
@@ -125,7 +125,7 @@ fn split(filled: fill::FillResult) -> (Vec<Family>, Vec<Family>) {
 }
 
 /// Distributes families among this many callers.
-fn dealt(families: Vec<Family>, callers: usize) -> Vec<Vec<Family>> {
+fn distribute(families: Vec<Family>, callers: usize) -> Vec<Vec<Family>> {
     let mut shares: Vec<Vec<Family>> = (0..callers).map(|_| Vec::new()).collect();
     for (place, family) in families.into_iter().enumerate() {
         shares[place % callers].push(family);
@@ -139,12 +139,13 @@ async fn measure(
     tenant: &Tenant,
     inside: Vec<Family>,
     outside: Vec<Family>,
-) -> Result<Ran> {
+) -> Result<RunResult> {
     let stage = Arc::new(Stage::new());
     let start = |share| tokio::spawn(load::rotate(tenant.clone(), share, Arc::clone(&stage)));
-    let callers: Vec<_> = dealt(outside, args.in_flight as usize).into_iter().map(start).collect();
+    let callers: Vec<_> =
+        distribute(outside, args.in_flight as usize).into_iter().map(start).collect();
     let probe = |share| tokio::spawn(load::probe(tenant.clone(), share, Arc::clone(&stage)));
-    let probes: Vec<_> = dealt(inside, PROBES).into_iter().map(probe).collect();
+    let probes: Vec<_> = distribute(inside, PROBES).into_iter().map(probe).collect();
 
     sleep(Duration::from_secs(args.warmup)).await;
     let clock = stage.now();
@@ -173,8 +174,8 @@ async fn measure(
     for probe in probes {
         inside.extend(probe.await.context("a caller panicked")??);
     }
-    let moments = Moments { clock, asked, answered, swept, end };
-    Ok(Ran { moments, samples, revocation, sweep, swept_in, inside, outside })
+    let timeline = Timeline { clock, asked, answered, swept, end };
+    Ok(RunResult { timeline, samples, revocation, sweep, swept_in, inside, outside })
 }
 
 /// Waits until the sweep ends, and prints its progress.
@@ -200,24 +201,24 @@ async fn until_swept(tenant: &Tenant, revocation: Position) -> Result<(SweepProg
 }
 
 /// Checks every answer that the callers got, and the state of every family.
-async fn judge(tenant: &Tenant, ran: &Ran) -> Result<Verdict> {
-    let mut verdict = Verdict::default();
-    let marked = ran.sweep.families;
-    if marked != ran.inside.len() as u64 {
-        let inside = ran.inside.len();
-        verdict.wrong(format!("the sweep has marked {marked} families, and {inside} matched"));
+async fn check_families(tenant: &Tenant, result: &RunResult) -> Result<Findings> {
+    let mut findings = Findings::default();
+    let marked = result.sweep.families;
+    if marked != result.inside.len() as u64 {
+        let inside = result.inside.len();
+        findings.wrong(format!("the sweep has marked {marked} families, and {inside} matched"));
     }
-    let asked = ran.inside.iter().map(|family| load::saved(tenant, family, ran.revocation));
+    let asked = result.inside.iter().map(|family| load::saved(tenant, family, result.revocation));
     let mut asked = futures::stream::iter(asked).buffer_unordered(CONCURRENCY);
     while let Some(saved) = asked.next().await {
-        verdict.saved(saved?);
+        findings.saved(saved?);
     }
-    let asked = ran.outside.iter().map(|family| load::killed(tenant, family));
+    let asked = result.outside.iter().map(|family| load::killed(tenant, family));
     let mut asked = futures::stream::iter(asked).buffer_unordered(CONCURRENCY);
     while let Some(killed) = asked.next().await {
-        verdict.killed(killed?);
+        findings.killed(killed?);
     }
-    verdict.refused = ran.inside.iter().map(|family| family.refused + 1).sum();
-    verdict.moved_in = ran.outside.iter().filter(|family| family.moved_in).count() as u64;
-    Ok(verdict)
+    findings.refused = result.inside.iter().map(|family| family.refused + 1).sum();
+    findings.moved_in = result.outside.iter().filter(|family| family.moved_in).count() as u64;
+    Ok(findings)
 }

@@ -106,12 +106,12 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
     let plot = args.plot.as_deref().map(PlotFile::at).transpose()?;
     let mut all = Vec::new();
     for families in &args.families {
-        rest(&all).await;
+        wait_until_idle(&all).await;
         all.push(SizedCluster::filled(&args, *families).await?);
     }
     for turn in 1..=args.turns {
         for place in 0..all.len() {
-            rest(&all).await;
+            wait_until_idle(&all).await;
             let sized = &mut all[place];
             let figures = sized.rotate(&args).await?;
             let (families, speed) = (grouped(sized.families as u64), figures.ops_per_s);
@@ -123,12 +123,12 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
     let durability = all.first().map(|sized| args.nodes.durability(&sized.cluster));
     let mut sizes = Vec::new();
     while !all.is_empty() {
-        rest(&all).await;
+        wait_until_idle(&all).await;
         sizes.push(all.remove(0).recover().await?);
     }
     let report = SizesReport { sizes, durability: durability.unwrap_or_default() };
     // Print first, since a full disk can't prevent that: the results took long.
-    format.print(&report.answer())?;
+    format.print(&report.printout())?;
     if let Some(file) = plot {
         file.write(&report.plot())?;
     }
@@ -136,7 +136,7 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
 }
 
 /// Waits until the nodes use almost no CPU time, but not for ever.
-async fn rest(all: &[SizedCluster]) {
+async fn wait_until_idle(all: &[SizedCluster]) {
     if all.is_empty() {
         return;
     }
@@ -175,7 +175,7 @@ impl SizedCluster {
         let created = Figures::of(&Measurement { latencies: filled.latencies()?, spent });
         let callers = args.in_flight.min(u32::try_from(made)?);
         Ok(Self {
-            callers: Caller::deal(&tenants, Family::all(filled), callers),
+            callers: Caller::distribute(&tenants, Family::all(filled), callers),
             cluster,
             tenants,
             families: made,

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::nodes::{self, PATIENCE, TENANT};
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format, say};
+use crate::output::{Format, Printout, say};
 
 /// Concurrent calls.
 const CONCURRENCY: usize = 1_024;
@@ -48,13 +48,13 @@ pub struct StatusListArgs {
 }
 
 /// The names in a token, derived from its number.
-struct Names {
+struct TokenNames {
     jti: String,
     user: String,
     client: String,
 }
 
-impl Names {
+impl TokenNames {
     fn of(number: usize) -> Self {
         Self {
             jti: format!("{number:08x}"),
@@ -95,7 +95,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     let first_s = started.elapsed().as_secs_f64();
     let mut shown = Vec::new();
     for (what, token) in [("one token", placed[tokens / 2]), ("one user", placed[tokens / 3])] {
-        let names = Names::of(token.number);
+        let names = TokenNames::of(token.number);
         let started = Instant::now();
         match what {
             "one token" => {
@@ -126,12 +126,12 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     let tracked_per_s = (tokens as f64 / tracked_s).round();
     let shown = shown.iter().map(|(what, took)| {
         let took = rounded(*took);
-        Answer::default()
+        Printout::default()
             .row(what, format!("published after {took:.2} s"))
             .json("what", *what)
             .json("s", took)
     });
-    let answer = Answer::default()
+    let answer = Printout::default()
         .fact("tokens", tokens)
         .fact("revoked", revoked)
         .labelled("wrong", "bits that are wrong", wrong)
@@ -153,28 +153,29 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
 
 /// A token with a place in the list.
 #[derive(Clone, Copy)]
-struct Placed {
+struct TrackedToken {
     index: u32,
     number: usize,
     position: Position,
 }
 
 /// Gives every token a place.
-async fn track(tenant: &Tenant, tokens: usize) -> Result<Vec<Placed>> {
+async fn track(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
     let tracked = (0..tokens).map(|number| async move {
-        let names = Names::of(number);
+        let names = TokenNames::of(number);
         let claims = Claims { position: None, ..names.claims(Position::default()) };
         let answer = tenant.track_access_token(&claims, None, PATIENCE).await?;
         let (index, position) = (answer.value.index, answer.position);
-        Ok::<_, anyhow::Error>(Placed { index, number, position })
+        Ok::<_, anyhow::Error>(TrackedToken { index, number, position })
     });
     futures::stream::iter(tracked).buffer_unordered(CONCURRENCY).try_collect().await
 }
 
 /// Counts the bits that differ from the answers of `CheckAccess`.
-async fn compare(tenant: &Tenant, placed: &[Placed], bits: &[u8]) -> Result<usize> {
+async fn compare(tenant: &Tenant, placed: &[TrackedToken], bits: &[u8]) -> Result<usize> {
     let chunks = placed.chunks(CHECKED_AT_ONCE).map(|tokens| async move {
-        let names: Vec<_> = tokens.iter().map(|it| (Names::of(it.number), it.position)).collect();
+        let names: Vec<_> =
+            tokens.iter().map(|it| (TokenNames::of(it.number), it.position)).collect();
         let claims: Vec<_> = names.iter().map(|(names, at)| names.claims(*at)).collect();
         let answers = tenant.check_access(&claims, Consistency::Linearizable, PATIENCE).await?;
         let answers = answers.value.into_iter().zip(tokens);
@@ -185,7 +186,7 @@ async fn compare(tenant: &Tenant, placed: &[Placed], bits: &[u8]) -> Result<usiz
     futures::stream::iter(chunks).buffer_unordered(64).try_fold(0, async |a, b| Ok(a + b)).await
 }
 
-fn is_set(bits: &[u8], token: &Placed) -> bool {
+fn is_set(bits: &[u8], token: &TrackedToken) -> bool {
     bits[token.index as usize / 8] & (1 << (token.index % 8)) != 0
 }
 
@@ -197,7 +198,7 @@ struct List {
 
 impl List {
     /// Waits until the list shows a token as revoked. Returns the seconds since `since`.
-    async fn wait_for(&self, token: Placed, since: Instant) -> Result<f64> {
+    async fn wait_for(&self, token: TrackedToken, since: Instant) -> Result<f64> {
         loop {
             let (_, bits) = self.fetch().await?;
             if is_set(&bits, &token) {

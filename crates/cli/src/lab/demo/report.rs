@@ -3,7 +3,7 @@
 use jeton_harness::check::Rule;
 use jeton_harness::workload::Drill;
 
-use crate::output::Answer;
+use crate::output::Printout;
 use crate::output::duration::millis;
 
 /// Returns whether every guarantee held, including those without a number in the answer. A run in
@@ -14,11 +14,11 @@ pub fn is_ok(drill: &Drill) -> bool {
 }
 
 /// Formats the results of a run.
-pub fn answer(drill: &Drill) -> Answer {
+pub fn printout(drill: &Drill) -> Printout {
     let (verdict, totals) = (&drill.verdict, drill.totals);
     let (unavailable, slowest) = (millis(drill.unavailable), millis(totals.slowest_denial));
     let kills = drill.leader_kills;
-    Answer::default()
+    Printout::default()
         .fact("rotated", totals.rotated)
         .labelled("replayed", "replayed, identical successor", totals.replayed)
         .labelled("reused", "thefts caught", totals.reused)
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn the_result_is_one_object_with_the_promised_keys_in_order() {
-        let json = serde_json::to_string(&answer(&good())).unwrap();
+        let json = serde_json::to_string(&printout(&good())).unwrap();
         assert_eq!(
             json,
             "{\"rotated\":9,\"replayed\":5,\"reused\":2,\"revoked\":3,\"lost\":0,\

@@ -12,14 +12,14 @@ use crate::output::exit::Usage;
 
 /// The option with the backup's passphrase.
 #[derive(Debug, Args)]
-pub struct Under {
+pub struct PassphraseArgs {
     /// The file with the passphrase that encrypts the backup, without the line end; - reads it from
     /// standard input.
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }
 
-impl Under {
+impl PassphraseArgs {
     /// Reads the passphrase.
     pub fn read(&self) -> anyhow::Result<TypedPassphrase> {
         let Some(path) = &self.passphrase_file else {

@@ -8,22 +8,22 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::passphrase::Under;
+use super::passphrase::PassphraseArgs;
 use crate::output::exit::Usage;
 
 /// The name that stands for standard input and output.
 pub const STANDARD: &str = "-";
 
 /// A backup that can be read more than once, even if it came from a pipe.
-pub struct Source {
+pub struct BackupSource {
     path: PathBuf,
     /// Data from a pipe. It is deleted when this is dropped.
     _kept: Option<File>,
 }
 
-impl Source {
+impl BackupSource {
     /// Opens the backup.
-    pub fn open(path: &Path, under: &Under) -> anyhow::Result<Self> {
+    pub fn open(path: &Path, under: &PassphraseArgs) -> anyhow::Result<Self> {
         let standard = path == Path::new(STANDARD);
         if standard && under.passphrase_file.as_deref() == Some(path) {
             return Err(Usage::error(

@@ -11,7 +11,7 @@ use jeton_client::{Error, NewRecord, Refusal, Tenant};
 use jeton_core::backup::LastingRecord;
 use jeton_server::offline::TenantRecords;
 
-use crate::output::Answer;
+use crate::output::Printout;
 
 /// Number of records that are put at the same time.
 const AT_ONCE: usize = 64;
@@ -31,7 +31,7 @@ pub async fn restore(
     tenant: &Tenant,
     replace: bool,
     timeout: Duration,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<Printout> {
     let mut counts = [0_u64; 4];
     while let Some(page) = records.next_records()? {
         let puts = stream::iter(page).map(|record| put(tenant, record, replace, timeout));
@@ -43,7 +43,7 @@ pub async fn restore(
         }
     }
     let [restored, replaced, there, ended] = counts;
-    Ok(Answer::result("RESTORED")
+    Ok(Printout::result("RESTORED")
         .fact("restored", restored)
         .fact("replaced", replaced)
         .labelled("there_before", "there before", there)

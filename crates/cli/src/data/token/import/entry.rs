@@ -5,6 +5,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use jeton_client::{FamilyId, NewFamily, OpaqueDigest, OpaqueToken, TenantId, UnixMs};
+use jeton_core::hex;
 use sha2::{Digest as _, Sha256};
 
 use super::rows::{Field, Row};
@@ -46,7 +47,7 @@ pub enum RowResult {
 
 impl Defaults {
     /// Checks a row. An error message never contains the token.
-    pub fn judge(&self, row: &Row) -> Result<RowResult, String> {
+    pub fn check_row(&self, row: &Row) -> Result<RowResult, String> {
         let value = |field: Field| row.values.get(&field).map(String::as_str);
         let digest = digest(value(Field::Token), value(Field::Digest))?;
         let subject = value(Field::Subject).ok_or("it names no subject")?;
@@ -82,15 +83,18 @@ impl Defaults {
     /// Returns when the token expires, if the row contains that.
     fn ends(&self, ends: Option<&str>, issued: Option<&str>) -> Result<Option<UnixMs>, String> {
         if let Some(ends) = ends {
-            return self.moment(ends).map(Some).map_err(|why| format!("when it expires: {why}"));
+            return self
+                .parse_time(ends)
+                .map(Some)
+                .map_err(|why| format!("when it expires: {why}"));
         }
         let (Some(issued), Some(lifetime)) = (issued, self.lifetime) else { return Ok(None) };
-        let issued = self.moment(issued).map_err(|why| format!("when it was issued: {why}"))?;
+        let issued = self.parse_time(issued).map_err(|why| format!("when it was issued: {why}"))?;
         let lifetime = duration::millis(lifetime);
         Ok(Some(UnixMs(issued.0.saturating_add(lifetime))))
     }
 
-    fn moment(&self, text: &str) -> Result<UnixMs, String> {
+    fn parse_time(&self, text: &str) -> Result<UnixMs, String> {
         // Some programs write seconds with a fraction.
         let whole = text.split_once('.').filter(|(number, fraction)| {
             let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
@@ -148,18 +152,12 @@ fn digest(token: Option<&str>, hash: Option<&str>) -> Result<OpaqueDigest, Strin
 fn first_of_hash(text: &str) -> Option<OpaqueDigest> {
     let text = text.trim_start_matches("sha256:").trim_start_matches("\\x");
     let bytes = match text.len() {
-        64 | 32 => hex(text)?,
+        64 | 32 => hex::decode(text)?,
         _ => of_base64(text.trim_end_matches('='))?,
     };
     let whole = bytes.len() == 32 || bytes.len() == 16;
     let first = bytes.first_chunk::<16>().filter(|_| whole)?;
     Some(OpaqueDigest::new(*first))
-}
-
-fn hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|it| u8::try_from(it).ok());
-    let pair = |pair: &[u8]| Some(digit(&pair[0])? << 4 | digit(&pair[1])?);
-    text.as_bytes().chunks_exact(2).map(pair).collect()
 }
 
 /// Decodes either base64 alphabet (RFC 4648 §4 and §5), without padding.
@@ -200,7 +198,7 @@ mod tests {
 
     fn judged(defaults: &Defaults, more: &[(Field, &str)]) -> Result<Option<Box<Entry>>, String> {
         let who = [(Field::Subject, "alice"), (Field::Client, "web")];
-        defaults.judge(&row(&[&who, more].concat())).map(|judged| match judged {
+        defaults.check_row(&row(&[&who, more].concat())).map(|judged| match judged {
             RowResult::Good(entry) => Some(entry),
             RowResult::Expired => None,
         })
@@ -265,7 +263,7 @@ mod tests {
             (vec![(Field::Token, "short"), (Field::Subject, "a")], "at least 22 bytes"),
             (vec![(Field::Token, "jrt_0123456789012345678901")], "native"),
         ] {
-            let why = it.judge(&row(&values)).unwrap_err();
+            let why = it.check_row(&row(&values)).unwrap_err();
             assert!(why.contains(words) && !why.contains(TOKEN), "{why}");
         }
     }

@@ -73,9 +73,9 @@ struct Record {
 }
 
 impl Item for Record {
-    type Aside = ();
+    type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, (): &mut ()) -> Result<()> {
+    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
         ensure!(!self.is_consumed, "the records ran out: they are consumed faster than made");
         self.is_consumed = true;
         consume(tenant, &self.number.to_string()).await

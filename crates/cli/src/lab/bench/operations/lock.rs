@@ -41,9 +41,9 @@ struct Lock {
 }
 
 impl Item for Lock {
-    type Aside = ();
+    type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, (): &mut ()) -> Result<()> {
+    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
         match tenant.acquire(NewLease::new(self.name.as_str()), PATIENCE).await? {
             Acquisition::Granted(lease) => {
                 ensure!(lease.release(PATIENCE).await?, "a lease was lost while it was held");

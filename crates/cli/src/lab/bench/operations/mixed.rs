@@ -14,14 +14,14 @@ use crate::output::exit::Exit;
 
 /// Runs `jeton bench mixed`.
 pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
-    super::over_families(args, format, "operations", Busy, |busy| busy.0).await
+    super::over_families(args, format, "operations", MixedItem, |busy| busy.0).await
 }
 
 /// Number of codes so far. It makes their names unique across all callers and steps.
 static CODES: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug)]
-struct Busy(Family);
+struct MixedItem(Family);
 
 /// The families and codes that a caller has created.
 #[derive(Debug, Default)]
@@ -54,8 +54,8 @@ fn kind(turn: usize) -> Kind {
     }
 }
 
-impl Item for Busy {
-    type Aside = CreatedItems;
+impl Item for MixedItem {
+    type CallerState = CreatedItems;
 
     async fn visit(&mut self, tenant: &Tenant, turn: usize, made: &mut CreatedItems) -> Result<()> {
         match kind(turn) {

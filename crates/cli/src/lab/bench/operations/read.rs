@@ -18,9 +18,9 @@ pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
 struct ReadItem(Family);
 
 impl Item for ReadItem {
-    type Aside = ();
+    type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, (): &mut ()) -> Result<()> {
+    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
         let Family { token, rotations } = &self.0;
         let read = tenant.get_family(token.family(), Consistency::Linearizable, PATIENCE).await?;
         ensure!(read.value.generation.0 == *rotations, "a read has another generation");

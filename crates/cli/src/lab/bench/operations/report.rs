@@ -3,10 +3,10 @@
 use anyhow::Result;
 
 use crate::lab::bench::footprint::Footprint;
-use crate::lab::bench::plot::{Line, Panel, Plot, PlotFile};
+use crate::lab::bench::plot::{Panel, Plot, PlotFile, Series};
 use crate::lab::bench::report::{Figures, as_f64};
 use crate::output::exit::Exit;
-use crate::output::{Answer, Format, Json, or_dash};
+use crate::output::{Format, Json, Printout, or_dash};
 
 /// A step with a fixed number of callers, or a fixed number of operations per second.
 #[derive(Debug)]
@@ -18,9 +18,9 @@ pub struct Step {
 }
 
 impl Step {
-    fn answer(&self, done: &str) -> Answer {
-        let answer = Answer::default().json("in_flight", self.in_flight);
-        answer.json_if("rate", self.rate).and(self.figures.answer(done))
+    fn printout(&self, done: &str) -> Printout {
+        let printout = Printout::default().json("in_flight", self.in_flight);
+        printout.json_if("rate", self.rate).and(self.figures.printout(done))
     }
 }
 
@@ -41,28 +41,28 @@ pub struct LoadReport {
 impl LoadReport {
     /// Prints the results, and draws them if requested.
     pub fn print(self, format: Format, plot: Option<PlotFile>) -> Result<Exit> {
-        let footprint = self.footprint.as_ref().map(Footprint::answer).unwrap_or_default();
-        let around = Answer::default()
+        let footprint = self.footprint.as_ref().map(Footprint::printout).unwrap_or_default();
+        let around = Printout::default()
             .json("durability", &*self.durability)
             .json(self.stock.0, self.stock.1);
-        let answer = match &self.steps[..] {
+        let printout = match &self.steps[..] {
             [step] => {
-                let answer = step.answer(self.done).and(around).and(footprint);
-                answer.row("durability", &*self.durability)
+                let printout = step.printout(self.done).and(around).and(footprint);
+                printout.row("durability", &*self.durability)
             }
-            _ => self.steps_answer().and(around).and(footprint.for_programs()),
+            _ => self.steps_printout().and(around).and(footprint.for_programs()),
         };
-        format.print(&answer)?;
+        format.print(&printout)?;
         if let Some(file) = plot {
             file.write(&self.plot())?;
         }
         Ok(Exit::Ok)
     }
 
-    fn steps_answer(&self) -> Answer {
+    fn steps_printout(&self) -> Printout {
         let headings = ["IN FLIGHT", "ASKED/S", "DONE/S", "P50", "P99", "P99.9", "CPU/1,000"];
         let latency = |micros: u64| format!("{:.1} ms", as_f64(micros) / 1_000.0);
-        let table = self.steps.iter().fold(Answer::under(headings), |table, step| {
+        let table = self.steps.iter().fold(Printout::under(headings), |table, step| {
             let Step { in_flight, rate, figures } = step;
             table.cells([
                 in_flight.to_string(),
@@ -74,7 +74,7 @@ impl LoadReport {
                 format!("{:.4} s", figures.server_cpu_s_per_1k),
             ])
         });
-        let steps: Json = self.steps.iter().map(|step| step.answer(self.done)).collect();
+        let steps: Json = self.steps.iter().map(|step| step.printout(self.done)).collect();
         table.json("steps", steps).note(format!("{}; durability: {}", self.done, self.durability))
     }
 
@@ -87,7 +87,7 @@ impl LoadReport {
                 let speed = (figures.ops_per_s / unit).round() * unit;
                 (speed, as_f64(latency(figures)) / 1_000.0)
             };
-            Line { name, points: self.steps.iter().map(point).collect() }
+            Series { name, points: self.steps.iter().map(point).collect() }
         };
         let lines = vec![
             line("99.9 %", |figures| figures.p999_us),

@@ -57,9 +57,9 @@ impl Family {
 }
 
 impl Item for Family {
-    type Aside = ();
+    type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, (): &mut ()) -> Result<()> {
+    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
         self.rotate(tenant).await
     }
 }

@@ -18,9 +18,9 @@ pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
 struct ValidationItem(Family);
 
 impl Item for ValidationItem {
-    type Aside = ();
+    type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, (): &mut ()) -> Result<()> {
+    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
         validate(&self.0, tenant).await
     }
 }

@@ -142,7 +142,7 @@ pub struct Sample {
 
 /// The results of a caller.
 #[derive(Debug)]
-pub struct Share {
+pub struct Rotations {
     /// The caller's families.
     pub families: Vec<Family>,
     /// The caller's successful rotations.
@@ -150,7 +150,11 @@ pub struct Share {
 }
 
 /// Rotates families outside in turn, until the run ends.
-pub async fn rotate(tenant: Tenant, mut families: Vec<Family>, stage: Arc<Stage>) -> Result<Share> {
+pub async fn rotate(
+    tenant: Tenant,
+    mut families: Vec<Family>,
+    stage: Arc<Stage>,
+) -> Result<Rotations> {
     let mut samples = Vec::new();
     for (turn, number) in (0..families.len()).cycle().enumerate() {
         if stage.is_over() {
@@ -167,7 +171,7 @@ pub async fn rotate(tenant: Tenant, mut families: Vec<Family>, stage: Arc<Stage>
             family.moved_in |= moves_in;
         }
     }
-    Ok(Share { families, samples })
+    Ok(Rotations { families, samples })
 }
 
 /// Rotates families inside in turn, slowly, until the run ends.

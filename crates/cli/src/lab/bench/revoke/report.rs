@@ -5,17 +5,17 @@ use std::time::Duration;
 use anyhow::Result;
 use hdrhistogram::Histogram;
 
-use super::Ran;
+use super::RunResult;
 use super::load::Sample;
 use crate::lab::bench::report::{as_f64, per, rounded};
-use crate::output::Answer;
+use crate::output::Printout;
 
 /// How many wrong answers are printed one by one.
 const PRINTED_MAX: usize = 10;
 
 /// When each step happened, since the run began.
 #[derive(Debug, Clone, Copy)]
-pub struct Moments {
+pub struct Timeline {
     /// The measurement began.
     pub clock: Duration,
     /// The revocation was sent.
@@ -30,7 +30,7 @@ pub struct Moments {
 
 /// The errors that the benchmark found.
 #[derive(Debug, Default)]
-pub struct Verdict {
+pub struct Findings {
     /// Number of answers that reported a family as revoked.
     pub refused: u64,
     /// Families from outside that rotated from inside after the revocation.
@@ -44,7 +44,7 @@ pub struct Verdict {
     others: u64,
 }
 
-impl Verdict {
+impl Findings {
     /// Records the check of a family from inside.
     pub fn saved(&mut self, wrong: Option<String>) {
         self.wrongly_saved += u64::from(wrong.is_some());
@@ -110,8 +110,8 @@ impl Window {
         })
     }
 
-    fn answer(&self, name: &str) -> Answer {
-        Answer::default()
+    fn printout(&self, name: &str) -> Printout {
+        Printout::default()
             .cells([
                 name.to_owned(),
                 format!("{:.1}", self.seconds),
@@ -131,30 +131,30 @@ impl Window {
 }
 
 /// Formats the results of a run.
-pub fn answer(ran: &Ran, verdict: &Verdict, durability: String) -> Result<Answer> {
-    let mut samples = ran.samples.clone();
+pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> Result<Printout> {
+    let mut samples = result.samples.clone();
     samples.sort_unstable_by_key(|sample| sample.at);
-    let Moments { clock, asked, answered, swept, end } = ran.moments;
+    let Timeline { clock, asked, answered, swept, end } = result.timeline;
     let before = Window::of(&samples, clock, asked)?;
     // From the request for the revocation until its sweep ended.
     let during = Window::of(&samples, asked, swept)?;
     let after = Window::of(&samples, swept, end)?;
     let during_per_before = per(during.rotations_per_s, before.rotations_per_s);
     let after_per_before = per(after.rotations_per_s, before.rotations_per_s);
-    let (revoked, families) = (ran.inside.len(), ran.inside.len() + ran.outside.len());
+    let (revoked, families) = (result.inside.len(), result.inside.len() + result.outside.len());
     // Duration of the call itself.
     let revoke_ms = rounded((answered - asked).as_secs_f64() * 1_000.0);
     // By the cluster's clock.
-    let sweep_s = rounded(ran.swept_in.as_secs_f64());
-    let swept_per_s = per(as_f64(ran.sweep.families), ran.swept_in.as_secs_f64());
-    let Verdict { refused, moved_in, wrongly_saved, wrongly_killed, .. } = verdict;
+    let sweep_s = rounded(result.swept_in.as_secs_f64());
+    let swept_per_s = per(as_f64(result.sweep.families), result.swept_in.as_secs_f64());
+    let Findings { refused, moved_in, wrongly_saved, wrongly_killed, .. } = findings;
     let headings = ["", "SECONDS", "ROTATIONS/S", "P50", "P99", "LONGEST", "GAP"];
-    Ok(Answer::under(headings)
+    Ok(Printout::under(headings)
         .json("families", families)
         .json("revoked", revoked)
-        .part("before", before.answer("before"))
-        .part("during", during.answer("during"))
-        .part("after", after.answer("after"))
+        .part("before", before.printout("before"))
+        .part("during", during.printout("during"))
+        .part("after", after.printout("after"))
         .json("during_per_before", during_per_before)
         .json("after_per_before", after_per_before)
         .note(format!(
@@ -194,7 +194,7 @@ mod tests {
         let window =
             Window::of(&samples, Duration::from_millis(10), Duration::from_millis(100)).unwrap();
         assert_eq!(
-            serde_json::to_string(&window.answer("before")).unwrap(),
+            serde_json::to_string(&window.printout("before")).unwrap(),
             "{\"seconds\":0.09,\"rotations_per_s\":33.3333,\"p50_us\":2,\"p99_us\":3,\
              \"max_us\":3,\"longest_gap_ms\":40.0}"
         );
@@ -206,16 +206,16 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_counts_all_errors_and_keeps_the_first() {
-        let mut verdict = Verdict::default();
-        verdict.saved(None);
-        assert!(verdict.is_right());
+    fn findings_count_all_errors_and_keep_the_first() {
+        let mut findings = Findings::default();
+        findings.saved(None);
+        assert!(findings.is_right());
         for number in 0..20 {
-            verdict.killed(Some(format!("{number}")));
+            findings.killed(Some(format!("{number}")));
         }
-        verdict.saved(Some("saved".to_owned()));
-        assert!(!verdict.is_right());
-        assert_eq!((verdict.wrongly_saved, verdict.wrongly_killed), (1, 20));
-        assert_eq!(verdict.wrong.len(), PRINTED_MAX);
+        findings.saved(Some("saved".to_owned()));
+        assert!(!findings.is_right());
+        assert_eq!((findings.wrongly_saved, findings.wrongly_killed), (1, 20));
+        assert_eq!(findings.wrong.len(), PRINTED_MAX);
     }
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::recovery::JoinReport;
 use crate::lab::bench::footprint::Footprint;
-use crate::lab::bench::plot::{Line, Panel, Plot};
+use crate::lab::bench::plot::{Panel, Plot, Series};
 use crate::lab::bench::report::{Figures, as_f64, per, rounded};
-use crate::output::{Answer, Json, or_dash};
+use crate::output::{Json, Printout, or_dash};
 use crate::runtime::progress::grouped;
 
 /// The results.
@@ -105,8 +105,8 @@ fn mebibytes(bytes: u64) -> f64 {
 }
 
 impl SizeReport {
-    fn answer(&self) -> Answer {
-        Answer::default()
+    fn printout(&self) -> Printout {
+        Printout::default()
             .json("families", self.families)
             .json("created_per_s", self.created_per_s)
             .json("created_last_tenth_per_s", self.created_last_tenth_per_s)
@@ -119,7 +119,7 @@ impl SizeReport {
             .json("server_cpu_s_per_1k", self.server_cpu_s_per_1k)
             .json("checkpoints", self.checkpoints)
             .json("bases", self.bases)
-            .and(self.footprint.answer())
+            .and(self.footprint.printout())
             .json("restart_s", self.restart_s)
             .json("join_s", self.join_s)
             .json("join_peak_bytes", self.join_peak_bytes)
@@ -128,7 +128,7 @@ impl SizeReport {
 
 impl SizesReport {
     /// Formats the results.
-    pub fn answer(&self) -> Answer {
+    pub fn printout(&self) -> Printout {
         let headings = [
             "FAMILIES",
             "CREATED/S",
@@ -145,7 +145,7 @@ impl SizesReport {
         let whole =
             |bytes: Option<u64>| or_dash(bytes.map(|bytes| format!("{:.0} MiB", mebibytes(bytes))));
         let seconds = |time: Option<f64>| or_dash(time.map(|time| format!("{time:.1} s")));
-        let table = self.sizes.iter().fold(Answer::under(headings), |table, size| {
+        let table = self.sizes.iter().fold(Printout::under(headings), |table, size| {
             let memory = size.footprint.memory_bytes_per_family;
             table.cells([
                 grouped(size.families),
@@ -173,7 +173,7 @@ impl SizesReport {
         table
             .notes(compared)
             .note(format!("Durability: {}.", self.durability))
-            .json("sizes", self.sizes.iter().map(SizeReport::answer).collect::<Json>())
+            .json("sizes", self.sizes.iter().map(SizeReport::printout).collect::<Json>())
             .json("durability", &*self.durability)
     }
 
@@ -184,7 +184,7 @@ impl SizesReport {
                 self.sizes.iter().filter_map(|size| Some((as_f64(size.families), value(size)?)));
             let mut points: Vec<_> = points.collect();
             points.sort_by(|one, other| one.0.total_cmp(&other.0));
-            Line { name, points }
+            Series { name, points }
         };
         let panel = |title: &str, y_log, lines| Panel {
             title: title.to_owned(),
