@@ -10,27 +10,36 @@
 use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der};
 use aws_lc_rs::rsa::{KeyPair, KeySize};
 use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair,
+    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair,
+    EcdsaSigningAlgorithm, Ed25519KeyPair,
 };
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use jeton_core::ids::UnixMs;
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
-use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse, ThumbprintHash};
+use jsonwebtoken::jwk::{Jwk, PublicKeyUse, ThumbprintHash};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use pkcs8::der::asn1::{AnyRef, OctetStringRef, UintRef};
+use pkcs8::der::{self, Decode as _, Encode as _, Reader as _, SliceReader};
+use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef};
+use rustls_pki_types::PrivateKeyDer;
+use rustls_pki_types::pem::{self, PemObject as _};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-/// The beginning of the algorithm in a PKCS #8 key: its object identifier, and that of a curve.
-const KINDS: [(Algorithm, &[u8]); 5] = [
-    (Algorithm::RS256, &[6, 9, 42, 134, 72, 134, 247, 13, 1, 1, 1]),
-    (Algorithm::PS256, &[6, 9, 42, 134, 72, 134, 247, 13, 1, 1, 10]),
-    (Algorithm::ES256, &[6, 7, 42, 134, 72, 206, 61, 2, 1, 6, 8, 42, 134, 72, 206, 61, 3, 1, 7]),
-    (Algorithm::ES384, &[6, 7, 42, 134, 72, 206, 61, 2, 1, 6, 5, 43, 129, 4, 0, 34]),
-    (Algorithm::EdDSA, &[6, 3, 43, 101, 112]),
-];
-/// Size of the smallest accepted modulus, in bytes.
-const MODULUS_MIN: usize = 256;
+// The object identifiers of algorithms and curves in a PKCS #8 key.
+const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
+const RSASSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
+const ELLIPTIC_CURVE: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
+const P256: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
+const P384: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.34");
+const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
+
+const ALGORITHMS: [Algorithm; 5] =
+    [Algorithm::RS256, Algorithm::PS256, Algorithm::ES256, Algorithm::ES384, Algorithm::EdDSA];
+const CURVES: [&EcdsaSigningAlgorithm; 2] =
+    [&ECDSA_P256_SHA256_FIXED_SIGNING, &ECDSA_P384_SHA384_FIXED_SIGNING];
+/// The sizes of RSA keys that the signing library accepts.
+const RSA_BITS_MIN: usize = 2_048;
+const RSA_BITS_MAX: usize = 8_192;
 
 /// Why something can't be signed, or why a key can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -47,9 +56,17 @@ fn unusable(words: &str) -> SigningError {
     SigningError(words.to_owned())
 }
 
+/// An error about a key file, which also says what to write instead.
+fn refused(cause: &str) -> SigningError {
+    SigningError(format!(
+        "{cause}: write a private key in PEM, as `openssl genpkey` does: RSA with 2048 bits or \
+         more, P-256, P-384 or Ed25519"
+    ))
+}
+
 /// The algorithm with this name. `None` if there is none.
 pub(crate) fn named(name: &str) -> Option<Algorithm> {
-    KINDS.into_iter().map(|(algorithm, _)| algorithm).find(|it| format!("{it:?}") == name)
+    ALGORITHMS.into_iter().find(|it| format!("{it:?}") == name)
 }
 
 /// Creates a key. For RSA this takes much processor time, since it looks for two primes.
@@ -71,11 +88,7 @@ pub(crate) fn draw(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningEr
         _ => {
             let key = KeyPair::generate(KeySize::Rsa2048).map_err(failed)?;
             let der: Pkcs8V1Der<'_> = key.as_der().map_err(failed)?;
-            let (_, key) = pkcs8(der.as_ref()).ok_or_else(|| unusable("no key could be made"))?;
-            if algorithm == Algorithm::PS256 {
-                return Ok(with_pss(key));
-            }
-            key.to_vec()
+            return stored_form(der.as_ref(), Some(algorithm));
         }
     };
     Ok(Zeroizing::new(made))
@@ -86,109 +99,153 @@ pub(crate) fn from_pem(
     text: &str,
     wanted: Option<Algorithm>,
 ) -> Result<Zeroizing<Vec<u8>>, SigningError> {
-    const WANT: &str = "write a private key in PEM, as `openssl genpkey` does: RSA with 2048 bits \
-                        or more, P-256, P-384 or Ed25519";
-    let begins = |line: &&str| line.trim_start().starts_with("-----BEGIN ");
-    let Some(label) = text.lines().find(begins) else {
-        return Err(SigningError(format!("is not PEM: {WANT}")));
-    };
-    if label.contains("ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(unusable("has a passphrase: remove it with `openssl pkey`"));
-    }
-    let body = text.lines().skip_while(|line| !begins(line)).skip(1);
-    let body = body.take_while(|line| !line.trim_start().starts_with("-----"));
-    let body: Zeroizing<String> = Zeroizing::new(body.map(str::trim).collect());
-    let der = STANDARD.decode(body.as_bytes());
-    let der = Zeroizing::new(der.map_err(|_| unusable("is damaged: it contains no base64"))?);
-    let found = match label {
-        _ if label.contains("BEGIN RSA PRIVATE KEY") => Some((Algorithm::RS256, &der[..])),
-        _ if label.contains("BEGIN PRIVATE KEY") => {
-            pkcs8(&der).and_then(|(kind, key)| Some((algorithm_of(kind)?, key)))
+    let pem = Zeroizing::new(read_pem(text)?);
+    let key = match &*pem {
+        PrivateKeyDer::Pkcs1(key) => stored_rsa(key.secret_pkcs1_der(), Algorithm::RS256, wanted)?,
+        PrivateKeyDer::Sec1(key) => {
+            let read =
+                |curve| EcdsaKeyPair::from_private_key_der(curve, key.secret_sec1_der()).ok();
+            let key = CURVES.into_iter().find_map(|curve| read(curve)?.to_pkcs8v1().ok());
+            let key = key.ok_or_else(|| refused("is damaged, or on an unsupported curve"))?;
+            stored_form(key.as_ref(), wanted)?
         }
-        _ => None,
+        key => stored_form(key.secret_der(), wanted)?,
     };
-    let (own, inside) = found.ok_or_else(|| SigningError(format!("can't sign: {WANT}")))?;
-    let key = match (own, wanted.unwrap_or(own)) {
-        (Algorithm::RS256, Algorithm::RS256) => Zeroizing::new(inside.to_vec()),
-        (Algorithm::RS256 | Algorithm::PS256, Algorithm::PS256) => with_pss(inside),
-        (own, wanted) if own == wanted => der.clone(),
-        (own, wanted) => {
-            let problem = format!("is for {own:?}, and can't sign with {wanted:?}");
-            return Err(SigningError(problem));
-        }
-    };
-    let too_short = || unusable("is too short: RSA keys have 2048 bits or more today");
-    let made = public(&key).map_err(|error| match error.0.contains("TooSmall") {
-        true => too_short(),
-        false => error,
+    public(&key).map_err(|error| refused(&format!("is damaged ({error})")))?;
+    Ok(key)
+}
+
+/// Finds the first private key in a PEM file, and skips certificates and parameters.
+fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
+    // Editors add a byte order mark. A copied key may be indented, or lack some of its dashes.
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = lines.flat_map(|line| match line.starts_with("-----") {
+        true => [line.trim_end_matches('-'), "-----\n"],
+        false => [line, "\n"],
     });
-    match made?.algorithm {
-        AlgorithmParameters::RSA(key) if key.n.len() * 3 / 4 < MODULUS_MIN => Err(too_short()),
-        _ => Ok(key),
+    let text = Zeroizing::new(lines.collect::<Vec<_>>().concat());
+    let key = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
+        // The key is complete even if its last line was cut off when it was copied.
+        Err(pem::Error::MissingSectionEnd { end_marker: label }) => {
+            let key = text.split("\n-----END").next().unwrap_or_default().as_bytes();
+            let repaired = Zeroizing::new([key, b"\n-----END ", &label, b"-----"].concat());
+            PrivateKeyDer::from_pem_slice(&repaired)
+        }
+        key => key,
+    };
+    key.map_err(|error| match error {
+        _ if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") => {
+            unusable("has a passphrase: remove it with `openssl pkey`")
+        }
+        pem::Error::NoItemsFound if !text.contains("-----BEGIN ") => refused("is not PEM"),
+        pem::Error::NoItemsFound => refused("contains no private key in PKCS #8, PKCS #1 or SEC 1"),
+        pem::Error::Base64Decode(_) => unusable("is damaged: it contains no base64"),
+        _ => refused("has a damaged BEGIN or END line"),
+    })
+}
+
+/// Converts a PKCS #8 key to the form that is stored.
+fn stored_form(der: &[u8], wanted: Option<Algorithm>) -> Result<Zeroizing<Vec<u8>>, SigningError> {
+    let info = read_pkcs8(der).map_err(damaged)?;
+    let own =
+        algorithm_of(&info).ok_or_else(|| refused("has an unsupported algorithm or curve"))?;
+    match (own, wanted.unwrap_or(own)) {
+        (Algorithm::RS256 | Algorithm::PS256, _) => {
+            stored_rsa(info.private_key.as_bytes(), own, wanted)
+        }
+        (own, wanted) if own != wanted => Err(wrong_algorithm(own, wanted)),
+        // The JWT library reads an Ed25519 key only without its public key and attributes.
+        (Algorithm::EdDSA, _) => {
+            encode_pkcs8(info.algorithm, info.private_key.as_bytes()).map_err(damaged)
+        }
+        _ => Ok(Zeroizing::new(der.to_vec())),
     }
 }
 
-/// The content of the first value in DER if it has this tag, and what follows it.
-fn value(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
-    let (found, rest) = der.split_first()?;
-    let (first, rest) = rest.split_first()?;
-    let (len, rest) = match first {
-        0x81 => rest.split_first().map(|(len, rest)| (usize::from(*len), rest))?,
-        0x82 => {
-            let (len, rest) = rest.split_first_chunk()?;
-            (usize::from(u16::from_be_bytes(*len)), rest)
+/// Converts an RSA key in PKCS #1 to the form that is stored. Its file declared it for `own`.
+fn stored_rsa(
+    key: &[u8],
+    own: Algorithm,
+    wanted: Option<Algorithm>,
+) -> Result<Zeroizing<Vec<u8>>, SigningError> {
+    match modulus_bits(key).map_err(damaged)? {
+        ..RSA_BITS_MIN => {
+            return Err(unusable("is too short: RSA keys have 2048 bits or more today"));
         }
-        short => (usize::from(*short), rest),
-    };
-    rest.split_at_checked(len).filter(|_| *found == tag)
+        RSA_BITS_MIN..=RSA_BITS_MAX => {}
+        _ => return Err(unusable("is too long: use an RSA key with at most 8192 bits")),
+    }
+    match (own, wanted.unwrap_or(own)) {
+        (Algorithm::RS256, Algorithm::RS256) => Ok(Zeroizing::new(key.to_vec())),
+        (_, Algorithm::PS256) => {
+            let pss = AlgorithmIdentifierRef { oid: RSASSA_PSS, parameters: Some(AnyRef::NULL) };
+            encode_pkcs8(pss, key).map_err(damaged)
+        }
+        (own, wanted) => Err(wrong_algorithm(own, wanted)),
+    }
 }
 
-/// The algorithm and the key in a PKCS #8 key (RFC 5208 §5). `None`: it is in another form.
-fn pkcs8(key: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (inside, _) = value(key, 0x30)?;
-    let (_version, rest) = value(inside, 0x02)?;
-    let (algorithm, rest) = value(rest, 0x30)?;
-    let (key, _) = value(rest, 0x04)?;
-    Some((algorithm, key))
+fn damaged(error: der::Error) -> SigningError {
+    refused(&format!("is damaged ({error})"))
 }
 
-fn algorithm_of(kind: &[u8]) -> Option<Algorithm> {
-    let known = KINDS.into_iter().find(|(_, begin)| kind.starts_with(begin));
-    known.map(|(algorithm, _)| algorithm)
+fn wrong_algorithm(own: Algorithm, wanted: Algorithm) -> SigningError {
+    SigningError(format!("is for {own:?}, and can't sign with {wanted:?}"))
 }
 
-/// A PKCS #8 key for RSASSA-PSS with this RSA key in PKCS #1.
-fn with_pss(key: &[u8]) -> Zeroizing<Vec<u8>> {
-    let long = |tag: u8, content: &[u8]| {
-        // An RSA key has some hundred bytes to a few thousand.
-        let len = u16::try_from(content.len()).unwrap_or(u16::MAX).to_be_bytes();
-        Zeroizing::new([&[tag, 0x82, len[0], len[1]][..], content].concat())
-    };
-    let (_, kind) = KINDS[1];
-    let head = [&[0x02, 1, 0, 0x30, 13][..], kind, &[0x05, 0]].concat();
-    let content = Zeroizing::new([&head[..], &long(0x04, key)].concat());
-    long(0x30, &content)
+/// The size of an RSA key in PKCS #1, which begins with its version and modulus (RFC 8017 §A.1.2).
+fn modulus_bits(key: &[u8]) -> der::Result<usize> {
+    let mut fields = SliceReader::new(AnyRef::decode(&mut SliceReader::new(key)?)?.value())?;
+    let (_version, modulus): (u8, UintRef<'_>) = (fields.decode()?, fields.decode()?);
+    let unused = modulus.as_bytes().first().map_or(0, |first| first.leading_zeros() as usize);
+    Ok(modulus.as_bytes().len() * 8 - unused)
+}
+
+/// Parses a PKCS #8 key. It ignores bytes behind the key, which a stored key may have.
+fn read_pkcs8(key: &[u8]) -> der::Result<PrivateKeyInfoRef<'_>> {
+    SliceReader::new(key)?.decode()
+}
+
+fn encode_pkcs8(
+    algorithm: AlgorithmIdentifierRef<'_>,
+    key: &[u8],
+) -> der::Result<Zeroizing<Vec<u8>>> {
+    let info = PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(key)?);
+    let mut encoded = Zeroizing::new(vec![0; usize::try_from(info.encoded_len()?)?]);
+    info.encode_to_slice(&mut encoded)?;
+    Ok(encoded)
+}
+
+fn algorithm_of(key: &PrivateKeyInfoRef<'_>) -> Option<Algorithm> {
+    match (key.algorithm.oid, key.algorithm.parameters_oid().ok()) {
+        (RSA, _) => Some(Algorithm::RS256),
+        (RSASSA_PSS, _) => Some(Algorithm::PS256),
+        (ELLIPTIC_CURVE, Some(P256)) => Some(Algorithm::ES256),
+        (ELLIPTIC_CURVE, Some(P384)) => Some(Algorithm::ES384),
+        (ED25519, _) => Some(Algorithm::EdDSA),
+        _ => None,
+    }
 }
 
 /// How a stored key signs.
 fn signer(private: &[u8]) -> Result<(Algorithm, EncodingKey), SigningError> {
-    let Some((kind, inside)) = pkcs8(private) else {
+    let Ok(info) = read_pkcs8(private) else {
         return Ok((Algorithm::RS256, EncodingKey::from_rsa_der(private)));
     };
-    let algorithm = algorithm_of(kind);
+    let algorithm = algorithm_of(&info);
     let algorithm =
         algorithm.ok_or_else(|| unusable("a newer release created this key: upgrade this node"))?;
     let key = match algorithm {
         Algorithm::ES256 | Algorithm::ES384 => EncodingKey::from_ec_der(private),
         Algorithm::EdDSA => EncodingKey::from_ed_der(private),
-        _ => EncodingKey::from_rsa_der(inside),
+        _ => EncodingKey::from_rsa_der(info.private_key.as_bytes()),
     };
     Ok((algorithm, key))
 }
 
 /// Whether every release with issuers can sign with this key.
 pub(crate) fn is_known_to_all(private: &[u8]) -> bool {
-    pkcs8(private).is_none()
+    read_pkcs8(private).is_err()
 }
 
 fn public(private: &[u8]) -> Result<Jwk, SigningError> {
@@ -235,6 +292,9 @@ pub(crate) fn sign(
 
 #[cfg(test)]
 mod tests {
+    use aws_lc_rs::encoding::EcPrivateKeyRfc5915Der;
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
     use jsonwebtoken::{DecodingKey, Validation, decode};
 
     use super::*;
@@ -247,7 +307,7 @@ mod tests {
 
     #[test]
     fn what_is_signed_is_checked_with_what_is_published() {
-        for (algorithm, _) in KINDS {
+        for algorithm in ALGORITHMS {
             let private = draw(algorithm).expect("a key");
             let first = key(&private, UnixMs(5)).expect("a key");
             let (url, endpoints) = ("https://i".into(), "https://j".into());
@@ -302,5 +362,31 @@ mod tests {
         assert!(error_of(&pem("EC PRIVATE KEY", &private)).contains("openssl genpkey"));
         assert!(error_of("-----BEGIN PRIVATE KEY-----\n§§\n").contains("damaged"));
         assert!(from_pem(&pem("RSA PRIVATE KEY", &private[..99]), None).is_err());
+    }
+
+    #[test]
+    fn a_key_is_found_in_a_file_that_was_edited_or_has_other_blocks() {
+        let key = draw(Algorithm::ES384).expect("a key");
+        let text = pem("PRIVATE KEY", &key);
+        let pair = EcdsaKeyPair::from_pkcs8(CURVES[1], &key).expect("a key");
+        let sec1: EcPrivateKeyRfc5915Der<'_> = pair.private_key().as_der().expect("DER");
+        for file in [
+            format!("\u{feff}{text}"),
+            format!("key: |\n  {}", text.replace('\n', "\n  ")),
+            text.trim_end().trim_end_matches('-').to_owned(),
+            text.replace("-----END PRIVATE KEY-----", ""),
+            pem("CERTIFICATE", b"other") + &text,
+            pem("EC PARAMETERS", b"curve") + &pem("EC PRIVATE KEY", sec1.as_ref()),
+        ] {
+            assert_eq!(from_pem(&file, None).expect(&file), key);
+        }
+    }
+
+    #[test]
+    fn a_key_for_pss_is_stored_as_earlier_releases_read_it() {
+        let rsa = draw(Algorithm::RS256).expect("a key");
+        let stored = stored_rsa(&rsa, Algorithm::RS256, Some(Algorithm::PS256)).expect("a key");
+        let head = [2, 1, 0, 0x30, 13, 6, 9, 42, 134, 72, 134, 247, 13, 1, 1, 10, 5, 0, 4, 0x82];
+        assert_eq!((&stored[4..24], &stored[26..]), (&head[..], &rsa[..]));
     }
 }
