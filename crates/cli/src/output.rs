@@ -3,7 +3,13 @@
 //! Results go to standard output, and everything else (progress, logs, errors) to standard error.
 //! Positions are strings in JSON, since not every reader can represent them as numbers.
 
-mod answer;
+pub mod duration;
+pub mod errors;
+pub mod escape;
+pub mod exit;
+mod printout;
+pub mod refusal;
+pub mod time;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
@@ -11,8 +17,7 @@ use std::os::fd::AsFd as _;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
-use crate::harmless;
-pub use answer::{Answer, Json, or_dash};
+pub use printout::{Json, Printout, or_dash};
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -25,21 +30,21 @@ pub enum Format {
 }
 
 impl Format {
-    /// Prints an answer. It is no error if the reader has gone (`| head`).
-    pub fn print(self, answer: &Answer) -> anyhow::Result<()> {
-        self.print_next(answer).map(drop)
+    /// Prints a result. It is no error if the reader has gone (`| head`).
+    pub fn print(self, printout: &Printout) -> anyhow::Result<()> {
+        self.print_next(printout).map(drop)
     }
 
-    /// Prints one of many answers. Returns whether the output still has a reader.
-    pub fn print_next(self, answer: &Answer) -> anyhow::Result<bool> {
-        write(&self.text(answer)?)
+    /// Prints one of many results. Returns whether the output still has a reader.
+    pub fn print_next(self, printout: &Printout) -> anyhow::Result<bool> {
+        write(&self.text(printout)?)
     }
 
-    /// Formats an answer.
-    pub fn text(self, answer: &Answer) -> anyhow::Result<String> {
+    /// Formats a result.
+    pub fn text(self, printout: &Printout) -> anyhow::Result<String> {
         Ok(match self {
-            Self::Table => answer.render(),
-            Self::Json => harmless::json(&serde_json::to_string(answer)?).into_owned() + "\n",
+            Self::Table => printout.render(),
+            Self::Json => escape::json(&serde_json::to_string(printout)?).into_owned() + "\n",
         })
     }
 }
@@ -69,7 +74,7 @@ pub async fn reader_gone() {
 
 /// Writes a line to standard error. It is no error if the terminal has gone.
 pub fn say(line: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", harmless::lines(line));
+    let _ = writeln!(io::stderr().lock(), "{}", escape::lines(line));
 }
 
 /// Writes a progress message, but only if standard error is a terminal.

@@ -1,0 +1,392 @@
+//! Finds out how an audit log was changed, from its genuine lines and the last number that the
+//! cluster knows.
+//!
+//! The numbers of genuine lines are right. If numbers are missing between two genuine lines, a line
+//! there that isn't genuine was one of the missing ones, and was changed. If there are more such
+//! lines than missing numbers, the surplus lines were inserted.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+
+use jeton_client::admin::AuditChain;
+use jeton_core::audit::ChainId;
+use jeton_core::ids::Mac;
+
+/// A line of an audit log.
+#[derive(Debug, Clone, Copy)]
+pub struct LogLine {
+    pub file: usize,
+    pub number: u64,
+    /// The chain and number in the line, which may be wrong.
+    pub chain: Option<ChainId>,
+    pub sequence: Option<u64>,
+    /// The line's code, and the code that it names for the line before.
+    pub code: Option<Mac>,
+    pub after: Option<Mac>,
+    /// The last of the lines that were removed, if this line reports a removal.
+    pub removed: Option<u64>,
+    /// Whether a node wrote the line exactly like this.
+    pub genuine: bool,
+}
+
+/// The place of a line: its file, and its number there.
+pub type Place = (usize, u64);
+
+/// A change to a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// This line replaced the one with this number.
+    Changed { place: Place, sequence: u64 },
+    /// This line was never written there.
+    Inserted { place: Place },
+    /// The line with this number appears twice, or in a wrong place.
+    Repeated { place: Place, sequence: u64 },
+    /// A node wrote this line and another one with the same number, and the log continued after the
+    /// other one: the end of the log was once cut off.
+    Rewritten { place: Place, sequence: u64 },
+    /// These lines are missing.
+    Missing { node: u64, first: u64, last: u64 },
+    /// These lines are missing at the end of the log.
+    CutOff { node: u64, first: u64, last: u64 },
+}
+
+impl Fault {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Changed { .. } => "CHANGED",
+            Self::Inserted { .. } => "INSERTED",
+            Self::Repeated { .. } => "REPEATED",
+            Self::Rewritten { .. } => "REWRITTEN",
+            Self::Missing { .. } => "MISSING",
+            Self::CutOff { .. } => "CUT_OFF",
+        }
+    }
+
+    pub fn place(&self) -> Option<Place> {
+        match self {
+            Self::Changed { place, .. }
+            | Self::Inserted { place }
+            | Self::Rewritten { place, .. }
+            | Self::Repeated { place, .. } => Some(*place),
+            Self::Missing { .. } | Self::CutOff { .. } => None,
+        }
+    }
+
+    /// Returns the first and last number of the lines concerned.
+    pub fn numbers(&self) -> Option<(u64, u64)> {
+        match self {
+            Self::Changed { sequence, .. }
+            | Self::Rewritten { sequence, .. }
+            | Self::Repeated { sequence, .. } => Some((*sequence, *sequence)),
+            Self::Missing { first, last, .. } | Self::CutOff { first, last, .. } => {
+                Some((*first, *last))
+            }
+            Self::Inserted { .. } => None,
+        }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lines = |first: &u64, last: &u64| match first == last {
+            true => format!("line {first} is"),
+            false => format!("lines {first} to {last} are"),
+        };
+        match self {
+            Self::Changed { sequence, .. } => {
+                write!(f, "this was line {sequence}, and was changed")
+            }
+            Self::Inserted { .. } => f.write_str("no node wrote this line: it was inserted"),
+            Self::Repeated { sequence, .. } => {
+                write!(f, "line {sequence} is duplicated or out of order")
+            }
+            Self::Rewritten { sequence, .. } => {
+                write!(
+                    f,
+                    "the log did not continue after this line {sequence}: its end was cut off"
+                )
+            }
+            Self::Missing { node, first, last } => {
+                write!(f, "{} missing from the log of node {node}", lines(first, last))
+            }
+            Self::CutOff { node, first, last } => {
+                write!(
+                    f,
+                    "{} missing at the end of the log of node {node}, unless this copy is older",
+                    lines(first, last)
+                )
+            }
+        }
+    }
+}
+
+/// Lines of one log in one file, as long as their numbers increase.
+struct LineRun<'l> {
+    begin: u64,
+    lines: Vec<&'l LogLine>,
+}
+
+impl<'l> LineRun<'l> {
+    fn of(lines: Vec<&'l LogLine>) -> Self {
+        let genuine = lines.iter().find(|line| line.genuine).and_then(|line| line.sequence);
+        let claimed = lines.iter().filter_map(|line| line.sequence).min();
+        Self { begin: genuine.or(claimed).unwrap_or(u64::MAX), lines }
+    }
+
+    /// Splits a log into parts that were joined in another order.
+    fn split(lines: Vec<&'l LogLine>) -> Vec<Self> {
+        let (mut runs, mut run, mut last) = (Vec::new(), Vec::new(), 0);
+        for line in lines {
+            if let Some(sequence) = line.sequence.filter(|_| line.genuine) {
+                if sequence < last {
+                    runs.push(Self::of(std::mem::take(&mut run)));
+                }
+                last = sequence;
+            }
+            run.push(line);
+        }
+        runs.push(Self::of(run));
+        runs
+    }
+}
+
+/// Returns the changes to the logs of these chains.
+pub fn find_faults(lines: &[LogLine], chains: &[AuditChain], older_are_gone: bool) -> Vec<Fault> {
+    let mut logs: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
+    let mut faults = Vec::new();
+    for file in lines.chunk_by(|one, other| one.file == other.file) {
+        let first = file.iter().find(|line| line.genuine).and_then(|line| line.chain);
+        let mut current = first.or_else(|| file.iter().find_map(|line| line.chain));
+        let mut parts: BTreeMap<ChainId, Vec<&LogLine>> = BTreeMap::new();
+        for line in file {
+            current = if line.genuine { line.chain } else { current };
+            match current {
+                Some(chain) => parts.entry(chain).or_default().push(line),
+                None => faults.push(Fault::Inserted { place: (line.file, line.number) }),
+            }
+        }
+        for (chain, part) in parts {
+            logs.entry(chain).or_default().extend(LineRun::split(part));
+        }
+    }
+    for chain in chains {
+        let mut runs = logs.remove(&chain.chain).unwrap_or_default();
+        if runs.is_empty() && older_are_gone {
+            continue;
+        }
+        runs.sort_by_key(|run| run.begin);
+        let begin = runs.first().map_or(1, |run| run.begin);
+        // Lines that the node removed, according to a genuine line, may be missing or still exist.
+        let own = runs.iter().flat_map(|run| &run.lines).filter(|line| line.genuine);
+        let removed = own.filter_map(|line| line.removed).max().unwrap_or(0);
+        let next = if older_are_gone { begin } else { begin.min(removed + 1) };
+        let mut walk =
+            ChainCheck { chain, next, last: None, odd: VecDeque::new(), faults: &mut faults };
+        for line in runs.into_iter().flat_map(|run| run.lines) {
+            walk.check_line(line);
+        }
+        walk.report_gaps((chain.sequence + 1).max(walk.next), true);
+    }
+    // In chains that the cluster doesn't know, no line is genuine.
+    for line in logs.into_values().flatten().flat_map(|run| run.lines) {
+        faults.push(Fault::Inserted { place: (line.file, line.number) });
+    }
+    faults
+}
+
+/// The state while checking one log.
+struct ChainCheck<'f> {
+    chain: &'f AuditChain,
+    /// The next expected number.
+    next: u64,
+    /// The last genuine line.
+    last: Option<LogLine>,
+    /// Lines since the last genuine one.
+    odd: VecDeque<LogLine>,
+    faults: &'f mut Vec<Fault>,
+}
+
+impl ChainCheck<'_> {
+    fn check_line(&mut self, line: &LogLine) {
+        let Some(sequence) = line.sequence.filter(|_| line.genuine) else {
+            self.odd.push_back(*line);
+            return;
+        };
+        if sequence < self.next {
+            self.faults.push(Fault::Repeated { place: (line.file, line.number), sequence });
+            return;
+        }
+        self.report_gaps(sequence, false);
+        self.next = sequence + 1;
+        let follows = |before: &LogLine| before.sequence == Some(sequence - 1);
+        if let Some(before) = self.last.filter(follows)
+            && before.code != line.after
+        {
+            self.rewritten(&before);
+        }
+        if sequence == self.chain.sequence && line.code != Some(self.chain.code) {
+            self.rewritten(line);
+        }
+        self.last = Some(*line);
+    }
+
+    fn rewritten(&mut self, line: &LogLine) {
+        let (place, sequence) = ((line.file, line.number), line.sequence.unwrap_or_default());
+        self.faults.push(Fault::Rewritten { place, sequence });
+    }
+
+    /// Reports the numbers before `until` as missing or changed, and surplus lines as inserted.
+    fn report_gaps(&mut self, until: u64, at_end: bool) {
+        let mut gap: Option<(u64, u64)> = None;
+        let node = self.chain.node;
+        let report = |faults: &mut Vec<Fault>, gap: Option<(u64, u64)>| {
+            faults.extend(gap.map(|(first, last)| match at_end {
+                true => Fault::CutOff { node, first, last },
+                false => Fault::Missing { node, first, last },
+            }));
+        };
+        while self.next < until && !self.odd.is_empty() {
+            // A changed line usually still has its number. A line that claims another place was
+            // inserted.
+            let own = self.odd.iter().position(|line| line.sequence == Some(self.next));
+            let vague = self.odd.iter().position(|line| {
+                line.sequence.is_none_or(|claimed| !(self.next..until).contains(&claimed))
+            });
+            let sequence = self.next;
+            self.next += 1;
+            match own.or(vague).and_then(|at| self.odd.remove(at)) {
+                Some(line) => {
+                    report(self.faults, gap.take());
+                    let place = (line.file, line.number);
+                    self.faults.push(Fault::Changed { place, sequence });
+                }
+                None => gap = Some((gap.map_or(sequence, |(first, _)| first), sequence)),
+            }
+        }
+        if self.next < until {
+            gap = Some((gap.map_or(self.next, |(first, _)| first), until - 1));
+            self.next = until;
+        }
+        report(self.faults, gap);
+        for line in self.odd.drain(..) {
+            self.faults.push(Fault::Inserted { place: (line.file, line.number) });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_client::UnixMs;
+
+    use super::*;
+
+    const CHAIN: ChainId = ChainId([7; 8]);
+
+    fn code(sequence: u64) -> Mac {
+        Mac([sequence as u8; 16])
+    }
+
+    fn chain(sequence: u64) -> AuditChain {
+        AuditChain { chain: CHAIN, node: 3, sequence, told_at: UnixMs(1), code: code(sequence) }
+    }
+
+    /// Notation: `5` is line 5; `5!` is another genuine line with this number; `x5` claims to be
+    /// line 5 but isn't genuine; `x` claims nothing; `7-5` is line 7, which reports that lines up
+    /// to 5 were removed; `|` begins the next file.
+    fn faults_in(log: &str, known: u64) -> Vec<String> {
+        faults_after_removal(log, known, false)
+    }
+
+    fn faults_after_removal(log: &str, known: u64, older_are_gone: bool) -> Vec<String> {
+        let (mut lines, mut file, mut number) = (Vec::new(), 0, 0);
+        for word in log.split_whitespace() {
+            if word == "|" {
+                (file, number) = (file + 1, 0);
+                continue;
+            }
+            number += 1;
+            let other = word.ends_with('!');
+            let (word, removed) = match word.trim_end_matches('!').split_once('-') {
+                Some((word, removed)) => (word, removed.parse().ok()),
+                None => (word.trim_end_matches('!'), None),
+            };
+            let (genuine, sequence) = match word.strip_prefix('x') {
+                Some(claim) => (false, claim.parse().ok()),
+                None => (true, word.parse().ok()),
+            };
+            let chain = (genuine || sequence.is_some()).then_some(CHAIN);
+            let code_of = |sequence: u64| code(if other { sequence + 100 } else { sequence });
+            let after = sequence.filter(|it| *it > 1).map(|sequence| code(sequence - 1));
+            let code = sequence.map(code_of);
+            lines.push(LogLine { file, number, chain, sequence, code, after, removed, genuine });
+        }
+        let faults = find_faults(&lines, &[chain(known)], older_are_gone);
+        let place = |fault: &Fault| fault.place().map(|(file, line)| format!(" {file}:{line}"));
+        let numbers = |fault: &Fault| fault.numbers().map(|(a, b)| format!(" {a}-{b}"));
+        let shown = |fault: &Fault| {
+            let (place, numbers) = (place(fault), numbers(fault));
+            fault.name().to_owned() + &place.unwrap_or_default() + &numbers.unwrap_or_default()
+        };
+        faults.iter().map(shown).collect()
+    }
+
+    #[test]
+    fn a_whole_log_has_no_fault() {
+        assert_eq!(faults_in("1 2 3", 3), [""; 0]);
+        assert_eq!(faults_in("3 4 | 1 2", 4), [""; 0], "files come in any order");
+        assert_eq!(faults_in("5 6 1 2 3 4", 6), [""; 0], "and joined in any order");
+        assert_eq!(faults_in("1 2 3 4", 2), [""; 0], "the cluster learns of lines a little later");
+        assert_eq!(faults_in("", 0), [""; 0]);
+    }
+
+    #[test]
+    fn what_was_done_is_named() {
+        for (log, fault) in [
+            ("1 x2 3 4", "CHANGED 0:2 2-2"),
+            ("1 x 3 4", "CHANGED 0:2 2-2"),
+            ("1 x9 3 4", "CHANGED 0:2 2-2"),
+            ("x 2 3 4", "CHANGED 0:1 1-1"),
+            ("1 2 3 x4", "CHANGED 0:4 4-4"),
+            ("1 3 4", "MISSING 2-2"),
+            ("1 4", "MISSING 2-3"),
+            ("2 3 4", "MISSING 1-1"),
+            ("1 2 x2 3 4", "INSERTED 0:3"),
+            ("1 2 x 3 4", "INSERTED 0:3"),
+            ("1 2 3 4 x5", "INSERTED 0:5"),
+            ("1 2 2 3 4", "REPEATED 0:3 2-2"),
+            ("1 2", "CUT_OFF 3-4"),
+            ("", "CUT_OFF 1-4"),
+            ("1 | 3 4", "MISSING 2-2"),
+            ("1 2! 3 4", "REWRITTEN 0:2 2-2"),
+            ("1 2 3 4!", "REWRITTEN 0:4 4-4"),
+        ] {
+            assert_eq!(faults_in(log, 4), [fault], "{log}");
+        }
+    }
+
+    #[test]
+    fn several_faults_are_distinguished() {
+        assert_eq!(
+            faults_in("1 x3 4 x 5", 7),
+            ["MISSING 2-2", "CHANGED 0:2 3-3", "INSERTED 0:4", "CUT_OFF 6-7"]
+        );
+        assert_eq!(faults_in("1 3 2 4", 4), ["MISSING 2-2", "REPEATED 0:3 2-2"]);
+        assert_eq!(faults_in("1 2 | x3 x4 | 5", 5), ["CHANGED 1:1 3-3", "CHANGED 1:2 4-4"]);
+        assert_eq!(faults_in("x1 x2", 0), ["INSERTED 0:1", "INSERTED 0:2"]);
+    }
+
+    #[test]
+    fn old_files_may_be_gone_if_that_is_said() {
+        assert_eq!(faults_after_removal("7 8 9", 9, true), [""; 0]);
+        assert_eq!(faults_after_removal("7 9", 9, true), ["MISSING 8-8"]);
+        // Or if the node reports that it has removed them.
+        assert_eq!(faults_in("6 7-5 8", 8), [""; 0]);
+        assert_eq!(
+            faults_in("4 5 6 7-5 8", 8),
+            [""; 0],
+            "a crash came before the file was removed"
+        );
+        assert_eq!(faults_in("7-5 8", 8), ["MISSING 6-6"]);
+        assert_eq!(faults_in("6 x7-5 8", 8), ["MISSING 1-5", "CHANGED 0:2 7-7"], "nobody else may");
+    }
+}

@@ -1,0 +1,45 @@
+//! Formats records.
+
+use jeton_client::{RecordPage, RecordView};
+use jeton_core::hex;
+
+use crate::output::Printout;
+
+/// Formats bytes as text, or as hexadecimal digits if they aren't text.
+pub fn text_of(value: &[u8]) -> String {
+    match std::str::from_utf8(value) {
+        Ok(text) => text.to_owned(),
+        Err(_) => format!("hex:{}", hex::encode(value)),
+    }
+}
+
+/// Formats a record, with its digests as hexadecimal digits.
+pub fn record(view: RecordView) -> Printout {
+    let state = match (view.consumed_at, view.expired) {
+        (Some(_), _) => "consumed",
+        (None, true) => "expired",
+        (None, false) => "live",
+    };
+    Printout::default()
+        .fact("kind", view.kind.as_str())
+        .fact("key_digest", hex::encode(&view.key.0))
+        .row("state", state)
+        .fact("value", text_of(&view.value))
+        .fact("version", view.version)
+        .fact("created_position", view.created.to_string())
+        .json("created_at_unix_ms", view.created_at.0)
+        .time("expires_at_unix_ms", "expires at", view.expires_at.map(|at| at.0))
+        .json("expired", view.expired)
+        .json("consumed_at_unix_ms", view.consumed_at.map(|at| at.0))
+        .fact("family", view.family.map(|family| family.to_string()))
+        .fact("grant", view.roots.grant.map(|grant| grant.to_string()))
+        .json("idle_ms", view.idle.map(|idle| idle.0))
+}
+
+/// Formats a page of records, with the token of the next page.
+pub fn page(page: RecordPage) -> Printout {
+    let headings = ["KEY DIGEST", "STATE", "VERSION", "VALUE"];
+    Printout::listing("records", headings, page.records.into_iter().map(record))
+        .notes(page.next.as_ref().map(|next| format!("More: --page {next}")))
+        .json("next_page", page.next)
+}

@@ -1,0 +1,154 @@
+//! Measures what the nodes did and used between two moments.
+//!
+//! Most values are counters, which are read at both moments. Nodes don't count their checkpoints
+//! and base files. But their status names the newest ones, so it is read repeatedly.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use jeton_client::Client;
+use jeton_client::admin::ClusterStatus;
+use jeton_harness::cluster::{Cluster, status_of};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::nodes::PATIENCE;
+
+/// How often the status is read for new checkpoints. Writing one takes longer.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The nodes that are measured.
+pub trait Nodes {
+    /// One client for each node, which uses that node only.
+    fn clients(&self) -> Result<Vec<Client>>;
+
+    /// CPU time of all nodes. `None` if only their status has it.
+    fn cpu_time(&self) -> Option<Duration>;
+}
+
+impl Nodes for Cluster {
+    fn clients(&self) -> Result<Vec<Client>> {
+        self.pinned()
+    }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        Some(self.cpu_time())
+    }
+}
+
+/// Measures from its start until it is stopped.
+#[derive(Debug)]
+pub struct Clock {
+    clients: Vec<Client>,
+    before: Vec<ClusterStatus>,
+    upkeep: Arc<Mutex<Vec<FileCounts>>>,
+    /// Ends when this is dropped.
+    _watch: JoinSet<()>,
+    cpu: Duration,
+    at: Instant,
+}
+
+/// What happened during a measurement.
+#[derive(Debug, Clone, Default)]
+pub struct ResourceUsage {
+    /// Duration of the measurement.
+    pub time: Duration,
+    /// CPU time of all nodes.
+    pub cpu: Duration,
+    /// Syncs of all nodes' logs.
+    pub log_syncs: u64,
+    /// Entries of one node's log.
+    pub entries: u64,
+    /// Commands that one node applied.
+    pub commands: u64,
+    /// The files that each node wrote.
+    pub upkeep: Vec<FileCounts>,
+}
+
+/// The files that a node wrote so that it can purge its log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FileCounts {
+    /// Number of checkpoints.
+    pub checkpoints: u32,
+    /// Number of base files.
+    pub bases: u32,
+}
+
+impl Clock {
+    /// Starts the measurement.
+    pub async fn start(nodes: &impl Nodes) -> Result<Self> {
+        let clients = nodes.clients()?;
+        let before = statuses(&clients).await?;
+        let upkeep = Arc::new(Mutex::new(vec![FileCounts::default(); clients.len()]));
+        let mut watch = JoinSet::new();
+        for (node, client) in clients.iter().cloned().enumerate() {
+            watch.spawn(count_files(client, before[node].clone(), node, Arc::clone(&upkeep)));
+        }
+        // Read last, so that the requests above don't count.
+        let cpu = nodes.cpu_time().map_or_else(|| reported_cpu_time(&before), Ok)?;
+        Ok(Self { clients, before, upkeep, _watch: watch, cpu, at: Instant::now() })
+    }
+
+    /// Ends the measurement.
+    pub async fn stop(self, nodes: &impl Nodes) -> Result<ResourceUsage> {
+        let (time, cpu) = (self.at.elapsed(), nodes.cpu_time());
+        let upkeep = self.upkeep.lock().clone();
+        let after = statuses(&self.clients).await?;
+        let cpu = cpu.map_or_else(|| reported_cpu_time(&after), Ok)?.saturating_sub(self.cpu);
+        let pairs = || self.before.iter().zip(&after);
+        let grown = |counter: fn(&ClusterStatus) -> u64| {
+            pairs().map(move |(before, after)| counter(after).saturating_sub(counter(before)))
+        };
+        let of_first = |counter| grown(counter).next().unwrap_or_default();
+        Ok(ResourceUsage {
+            time,
+            cpu,
+            log_syncs: grown(|status| status.log_syncs).sum(),
+            entries: of_first(|status| status.log_entries),
+            commands: of_first(|status| status.commands_applied),
+            upkeep,
+        })
+    }
+}
+
+async fn statuses(clients: &[Client]) -> Result<Vec<ClusterStatus>> {
+    let mut statuses = Vec::new();
+    for client in clients {
+        statuses.push(client.admin().status(PATIENCE).await?);
+    }
+    Ok(statuses)
+}
+
+/// Adds up what each node reports about itself.
+fn reported_cpu_time(statuses: &[ClusterStatus]) -> Result<Duration> {
+    let mut all = Duration::ZERO;
+    for ClusterStatus { node_id, members, .. } in statuses {
+        let own = members.iter().find(|member| member.node_id == *node_id);
+        let cpu_ms = own.and_then(|member| member.report.cpu_ms);
+        let older = || format!("node {node_id} doesn't report its CPU time: upgrade it first");
+        all += Duration::from_millis(cpu_ms.with_context(older)?);
+    }
+    Ok(all)
+}
+
+/// Counts the files that one node writes, until the task is aborted.
+async fn count_files(
+    client: Client,
+    first: ClusterStatus,
+    node: usize,
+    counts: Arc<Mutex<Vec<FileCounts>>>,
+) {
+    let mut last = (first.checkpoint_index, first.base_index);
+    loop {
+        sleep(LOOK_EVERY).await;
+        // If the node is too busy to answer, ask again.
+        let Ok(status) = status_of(&client).await else { continue };
+        let now = (status.checkpoint_index, status.base_index);
+        let count = &mut counts.lock()[node];
+        count.checkpoints += u32::from(now.0 != last.0);
+        count.bases += u32::from(now.1 != last.1);
+        last = now;
+    }
+}

@@ -1,0 +1,87 @@
+//! Makes text from others safe to print on a terminal. Escapes characters that control the terminal
+//! or change how the rest looks. So an attribute can't colour a table, begin a new line, or reverse
+//! the text beside it.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+/// Returns whether a character controls the terminal, or is invisible.
+fn is_unsafe(character: char) -> bool {
+    match character {
+        // Joiners are needed to spell some languages.
+        '\u{200c}' | '\u{200d}' => false,
+        '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{feff}' => true,
+        '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' => true,
+        '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}' => true,
+        other => other.is_control(),
+    }
+}
+
+/// Escapes a text for one line.
+pub fn line(text: &str) -> Cow<'_, str> {
+    escape_where(text, is_unsafe)
+}
+
+/// Escapes a text, but keeps its line ends.
+pub fn lines(text: &str) -> Cow<'_, str> {
+    escape_where(text, |character| character != '\n' && is_unsafe(character))
+}
+
+fn escape_where(text: &str, wrong: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&wrong) {
+        return text.into();
+    }
+    let mut escaped = String::with_capacity(text.len() + 8);
+    for character in text.chars() {
+        match wrong(character) {
+            true => escaped.extend(character.escape_default()),
+            false => escaped.push(character),
+        }
+    }
+    escaped.into()
+}
+
+/// Escapes JSON on one line. Its meaning as JSON stays the same.
+pub fn json(text: &str) -> Cow<'_, str> {
+    if !text.contains(is_unsafe) {
+        return text.into();
+    }
+    let mut escaped = String::with_capacity(text.len() + 8);
+    for character in text.chars() {
+        if !is_unsafe(character) {
+            escaped.push(character);
+            continue;
+        }
+        // Only strings can contain such characters: serde_json writes none between them.
+        for unit in character.encode_utf16(&mut [0; 2]) {
+            // Writing to a String can't fail.
+            let _ = write!(escaped, "\\u{unit:04x}");
+        }
+    }
+    escaped.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_terminal_acts_on_is_spelled_out_and_languages_stay() {
+        let shown = line("a\u{1b}[31mRED\nstate \u{202e}daed\u{9b}2J\r\u{7f}");
+        assert_eq!(shown, "a\\u{1b}[31mRED\\nstate \\u{202e}daed\\u{9b}2J\\r\\u{7f}");
+        for plain in ["", "café, שלום, नमस्ते", "می\u{200c}خواهم", "👩\u{200d}💻", "C:\\new"]
+        {
+            assert_eq!(line(plain), plain);
+        }
+        assert_eq!(lines("one\ntwo\u{7}"), "one\ntwo\\u{7}");
+    }
+
+    #[test]
+    fn json_stays_the_same_json() {
+        let value = serde_json::json!({ "a": "x\u{9b}\u{202e}\u{e0041}\n\u{1b}" });
+        let text = value.to_string();
+        let shown = json(&text);
+        assert!(!shown.contains(is_unsafe), "{shown}");
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), value);
+    }
+}

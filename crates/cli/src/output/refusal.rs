@@ -1,0 +1,87 @@
+//! Formats refusals of the cluster as results, for people and programs.
+
+use jeton_client::{Refusal, ReuseClass, RevocationCause};
+use jeton_wire::pb::v1::refusal::Code;
+use jeton_wire::refusal::{encode, message};
+
+use crate::output::Printout;
+
+/// Formats a refusal: the rule that refused, with its name in the API, and what to do.
+pub fn refused(refusal: Refusal) -> Printout {
+    let (reason, message) = (reason(&refusal), message(&refusal));
+    let printout = Printout::default()
+        .json("result", "REFUSED")
+        .json("reason", reason)
+        .row("result", format!("REFUSED ({reason})"))
+        .labelled("message", "why", message);
+    match refusal {
+        // The root that is revoked or suspended, and the position of the revocation or suspension.
+        Refusal::Revoked(by) | Refusal::Suspended(by) | Refusal::SessionDead { by: Some(by) } => {
+            printout.json("cause", cause(by.cause)).json("position", by.position.to_string())
+        }
+        Refusal::Reused(reuse) => {
+            let class = match reuse.class {
+                ReuseClass::Predecessor => "PREDECESSOR",
+                ReuseClass::Recent => "RECENT",
+                ReuseClass::Ancestor => "ANCESTOR",
+            };
+            printout.json("class", class).json("family_revoked", reuse.revoked)
+        }
+        _ => printout,
+    }
+}
+
+/// Returns a refusal's name in the API.
+pub fn reason(refusal: &Refusal) -> &'static str {
+    match refusal {
+        // In the API, these are failures.
+        Refusal::RateLimited { .. } => "RATE_LIMITED",
+        Refusal::SweepsPending { .. } => "SWEEPS_PENDING",
+        Refusal::Invalid { .. } => "INVALID",
+        refusal => match encode(refusal.clone()).map(|refusal| refusal.code()) {
+            Ok(Code::Unspecified) | Err(_) => "OTHER",
+            Ok(code) => code.as_str_name().strip_prefix("CODE_").unwrap_or("OTHER"),
+        },
+    }
+}
+
+/// Returns a cause's name in the API.
+pub fn cause(cause: RevocationCause) -> &'static str {
+    match cause {
+        RevocationCause::Family => "FAMILY",
+        RevocationCause::Token => "TOKEN",
+        RevocationCause::Reuse => "REUSE",
+        RevocationCause::Cutoff => "CUTOFF",
+        RevocationCause::Reauthentication => "REAUTHENTICATION",
+        RevocationCause::CodeReplay => "CODE_REPLAY",
+        RevocationCause::Evicted => "EVICTED",
+        RevocationCause::Session => "SESSION",
+        RevocationCause::Suspension => "SUSPENSION",
+        RevocationCause::AccessToken => "ACCESS_TOKEN",
+        RevocationCause::Predicate => "PREDICATE",
+        _ => "OTHER",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_client::{Position, RevokedBy, UnixMs};
+
+    use super::*;
+
+    #[test]
+    fn a_revocation_names_its_cause_and_its_position_as_a_string() {
+        let by = RevokedBy {
+            cause: RevocationCause::Cutoff,
+            position: Position(1 << 60),
+            at: UnixMs(5),
+            reason: None,
+        };
+        let json = serde_json::to_value(refused(Refusal::Revoked(by))).unwrap();
+        assert_eq!(json["result"], "REFUSED");
+        assert_eq!(json["reason"], "REVOKED");
+        assert_eq!(json["cause"], "CUTOFF");
+        assert_eq!(json["position"], "1152921504606846976");
+        assert!(json.get("class").is_none());
+    }
+}
