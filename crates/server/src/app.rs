@@ -20,21 +20,21 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use jeton_raft::{Clock, Incoming, Seams, Starting};
+use jeton_server_base::access::Access;
+use jeton_server_base::connections::accept;
+use jeton_server_base::limits::Limits;
+use jeton_server_base::metrics::Metrics;
+use jeton_server_base::operations::event_fanout::NodeEvents;
+use jeton_server_base::traces::otlp::SpanExporter;
+use jeton_server_oauth::jwt::verify::AllTokenKeys;
 use jeton_storage::disk::{Disk, RealDisk};
 use tokio::sync::watch;
 
-use crate::access::Access;
 use crate::backups::Backups;
 use crate::certificates::Certificates;
-use crate::clock;
 use crate::config::Config;
-use crate::connections;
-use crate::limits::Limits;
-use crate::metrics::Metrics;
-use crate::node_events::NodeEvents;
-use crate::spans::SpanExporter;
+use crate::process::clock;
 use crate::start_error::StartError;
-use crate::token_keys::AllTokenKeys;
 
 /// Settings that a running node reloads. The process that sets up logging reloads `log_filter`.
 pub const TAKEN_ANEW: [&str; 2] = ["limits", "access_operators"];
@@ -43,7 +43,7 @@ pub const TAKEN_ANEW: [&str; 2] = ["limits", "access_operators"];
 pub struct App {
     parts: Parts,
     starting: Starting,
-    incoming: connections::Incoming,
+    incoming: accept::Incoming,
     client_addr: SocketAddr,
     /// Why the node does not serve; `None` while it does.
     why_not: watch::Sender<Option<String>>,

@@ -12,6 +12,8 @@
 
 mod bucket;
 mod name;
+pub mod offline;
+pub mod passphrase;
 mod place;
 mod settings;
 mod steps;
@@ -27,6 +29,10 @@ use jeton_core::backup::PROOFS_LIVE;
 use jeton_core::causes::in_words;
 use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_raft::{Clock as _, SystemClock};
+use jeton_server_base::calls::local_state::catch_up;
+use jeton_server_base::files::text;
+use jeton_server_base::metrics::Metrics;
+use jeton_server_base::services::Services;
 use jeton_storage::background;
 use jeton_storage::disk::{Disk as _, RealDisk, check_room};
 use jeton_tls::waiting::aside;
@@ -34,12 +40,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::metrics::Metrics;
-use crate::offline::{self, Incoming, OfflineError, OperatorKeys, Passphrase, Restore};
-use crate::passphrase::TypedPassphrase;
-use crate::services::Services;
-use crate::state::catch_up;
-use crate::text;
+use crate::backups::offline::{Incoming, OfflineError, OperatorKeys, Passphrase, Restore};
+use crate::backups::passphrase::TypedPassphrase;
 use name::Name;
 use place::Place;
 use steps::Steps;

@@ -2,13 +2,14 @@
 //! replace the files. If new files can't be used, this is logged once, and the old certificate
 //! stays.
 
-use crate::reread;
-use jeton_tls::{Oldest, TlsError};
+pub(crate) mod checks;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use jeton_core::causes;
-use jeton_tls::{Callers, Certificate, Files, Mode, Port};
+use jeton_server_base::files::reread;
+use jeton_tls::{Callers, Certificate, Files, Mode, Oldest, Port, TlsError};
 use tracing::{error, info};
 
 /// The settings of TLS for both ports.

@@ -25,20 +25,20 @@ mod token_keys;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-pub use crate::address::address_problem;
-pub use crate::http::oauth::settings::{GatewayClient, SecretHash};
-pub use crate::logging::LogFormat;
-pub use crate::token_keys::TokenKeys;
+pub use crate::process::logging::LogFormat;
 pub use check::Fault;
 pub(crate) use check::cluster_id;
 pub use explain::{Explained, Source};
 pub use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
+pub use jeton_server_api::grpc::admin::address::address_problem;
+pub use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash};
+pub use jeton_server_oauth::jwt::verify::TokenKeys;
 use jeton_tls::{Mode, Oldest};
 pub use layers::{ConfigError, Layers};
 pub use setting::{Setting, SettingError};
 pub use timing::Timing;
 
-pub use crate::limits::{Limit, Limited};
+pub use jeton_server_base::limits::{Limit, Limited};
 
 /// A key of the configuration, for references and `--help`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -356,7 +356,7 @@ settings! {
     /// Levels of the messages to log, by target if needed ("info,jeton_raft=debug").
     /// Default "info". Messages of openraft below warnings are logged only if it is named
     /// ("info,openraft=info"). A running node rereads this setting at SIGHUP.
-    log_filter: String = crate::logging::DEFAULT_FILTER.to_owned();
+    log_filter: String = crate::process::logging::DEFAULT_FILTER.to_owned();
 
     /// Format of log lines, "text" or "json". Default "text".
     log_format: LogFormat = LogFormat::Text;

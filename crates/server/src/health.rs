@@ -8,6 +8,9 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use jeton_raft::{Clock as _, Problem, Status, SystemClock, Trouble};
+use jeton_server_base::calls::descriptors::API;
+use jeton_server_base::services::Services;
+use jeton_server_oauth::signals::Transmitter;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response};
@@ -18,10 +21,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
 use tracing::{info, warn};
 
-use crate::api::API;
-use crate::services::Services;
-use crate::signals::Transmitter;
-use crate::troubles;
+use crate::certificates::checks;
 
 /// How often the node's status is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -126,7 +126,7 @@ pub(crate) async fn follow(
         let status = services.status();
         if let Some(protection) = services.metrics.protection.get() {
             let now = SystemClock.wall();
-            let mut troubles = troubles::of(&(protection.served)(), &status, now);
+            let mut troubles = checks::of(&(protection.served)(), &status, now);
             troubles.extend(services.metrics.backup_trouble.lock().clone());
             troubles.extend(transmitter.trouble());
             services.node.set_troubles(troubles);

@@ -6,19 +6,22 @@
 //!                                                                    └─ else ─▶ JSON, OAuth, …
 //! ```
 
+pub(crate) mod gate;
 pub(crate) mod http_server;
+pub(crate) mod relayed_calls;
 
-use crate::http::{Web, events, json, probes, services};
-use crate::routes::Routes;
-use crate::service::local::Answering;
-use crate::service::reflection::REFLECTION;
-use crate::{deadline, failures};
-use axum::response::IntoResponse;
-use jeton_raft::bootstrap::Lobby;
-use jeton_wire::Failure;
-use jeton_wire::decode::DEADLINE_MS_MAX;
 use std::borrow::Cow;
 use std::time::Duration;
+
+use axum::response::IntoResponse;
+use jeton_raft::bootstrap::Lobby;
+use jeton_server_api::grpc::in_process::Answering;
+use jeton_server_api::grpc::reflection::REFLECTION;
+use jeton_server_api::grpc::routes::Routes;
+use jeton_server_api::http::{Web, json, paths, probes, server_sent_events};
+use jeton_server_base::calls::{deadline, failures};
+use jeton_wire::Failure;
+use jeton_wire::decode::DEADLINE_MS_MAX;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -64,7 +67,7 @@ pub(crate) fn before_start<B>(lobby: &Lobby, request: &Request<B>) -> Response<B
     let response = match request.uri().path() {
         "/livez" => "ok\n".into_response(),
         "/readyz" => probes::not_ready(&lobby.why()),
-        _ => events::trouble(request, failures::not_started(lobby)),
+        _ => server_sent_events::trouble(request, failures::not_started(lobby)),
     };
     response.map(Body::new)
 }
@@ -73,7 +76,7 @@ pub(crate) fn before_start<B>(lobby: &Lobby, request: &Request<B>) -> Response<B
 pub(crate) fn refuse(request: &Request<Body>, failure: Failure) -> Response<Body> {
     match is_grpc(request) {
         true => Status::from(failure).into_http(),
-        false => events::trouble(request, failure).map(Body::new),
+        false => server_sent_events::trouble(request, failure).map(Body::new),
     }
 }
 
@@ -96,7 +99,9 @@ pub(crate) fn method(request: &Request<Body>) -> Option<Cow<'_, str>> {
     let path = request.uri().path();
     match is_grpc(request) {
         true => (!path.starts_with(REFLECTION)).then_some(path.into()),
-        false if path == events::PATH => Some(events::method(request).into()),
-        false => services::method_at(path).map(Cow::Owned),
+        false if path == server_sent_events::PATH => {
+            Some(server_sent_events::method(request).into())
+        }
+        false => paths::method_at(path).map(Cow::Owned),
     }
 }

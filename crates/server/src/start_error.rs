@@ -4,12 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use jeton_server_oauth::jwt::verify::KeysError;
 use jeton_tls::TlsError;
 
 use crate::config::ConfigError;
 use crate::config::encryption_keys::KeyError;
-use crate::logging::LoggingError;
-use crate::token_keys::KeysError;
+use crate::process::logging::LoggingError;
 
 /// Why a server did not start.
 #[derive(Debug, thiserror::Error)]

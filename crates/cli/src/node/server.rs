@@ -58,7 +58,8 @@ pub struct ServerArgs {
 /// Runs the command, and logs the warnings about the environment.
 pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit> {
     let config = args.layers().and_then(|layers| layers.load()).map_err(StartError::from)?;
-    let logging = jeton_server::logging::init(&config.log_filter, config.log_format).map_err(StartError::from)?;
+    let logging = jeton_server::logging::init(&config.log_filter, config.log_format)
+        .map_err(StartError::from)?;
     for warning in warnings {
         warn!("{warning}");
     }

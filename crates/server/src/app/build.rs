@@ -1,26 +1,28 @@
 //! Checks the configuration, takes the ports and the data directory, and begins to start the node.
 
+use std::sync::Arc;
+
+use jeton_raft::{Clock, Incoming, Node, Seams};
+use jeton_server_base::access::Access;
+use jeton_server_base::audit::security_events::EventLog;
+use jeton_server_base::audit::{self, Audit};
+use jeton_server_base::connections::accept;
+use jeton_server_base::limits::Limits;
+use jeton_server_base::logins::history::History;
+use jeton_server_base::metrics::{Metrics, Protection};
+use jeton_server_base::operations::event_fanout::NodeEvents;
+use jeton_server_base::traces::otlp::SpanExporter;
+use jeton_server_oauth::jwt::verify::AllTokenKeys;
+use jeton_storage::disk::Disk;
+use jeton_tls::waiting::{Wait, aside};
+use tokio::sync::watch;
+use tracing::{info, warn};
+
 use super::{App, Parts};
-use crate::access::Access;
-use crate::audit::{self, Audit};
 use crate::backups::Backups;
 use crate::certificates::Certificates;
 use crate::config::{self, Config};
-use crate::connections;
-use crate::events::EventLog;
-use crate::history::History;
-use crate::limits::Limits;
-use crate::metrics::{Metrics, Protection};
-use crate::node_events::NodeEvents;
-use crate::spans::SpanExporter;
 use crate::start_error::StartError;
-use crate::token_keys::AllTokenKeys;
-use jeton_raft::{Clock, Incoming, Node, Seams};
-use jeton_storage::disk::Disk;
-use jeton_tls::waiting::{Wait, aside};
-use std::sync::Arc;
-use tokio::sync::watch;
-use tracing::{info, warn};
 
 impl App {
     pub(super) async fn open(
@@ -48,10 +50,10 @@ impl App {
         let (mut client_addr, mut peer_addr) = (config.client_listen, config.peer_listen);
         let (mut socket, mut peers) = (None, None);
         if simulated.is_none() {
-            let bound = connections::bind(client_addr).map_err(client)?;
+            let bound = accept::bind(client_addr).map_err(client)?;
             client_addr = bound.local_addr().map_err(client)?;
             socket = Some(bound);
-            let listening = connections::bind(peer_addr).and_then(connections::listen);
+            let listening = accept::bind(peer_addr).and_then(accept::listen);
             let listening = listening.map_err(peer)?;
             peer_addr = listening.local_addr().map_err(peer)?;
             peers = Some(listening);
@@ -94,10 +96,10 @@ impl App {
         let operators = config.access_control.then(|| config.access_operators.clone());
         let access = Access::new(operators, Arc::clone(&clock), audit);
         let incoming = match (simulated, socket) {
-            (Some(connections), _) => connections::Incoming::Simulated(connections),
+            (Some(connections), _) => accept::Incoming::Simulated(connections),
             (None, socket) => {
                 let socket = socket.expect("it was bound above");
-                connections::Incoming::Tcp(connections::listen(socket).map_err(client)?)
+                accept::Incoming::Tcp(accept::listen(socket).map_err(client)?)
             }
         };
         info!(client = %client_addr, peer = %peer_addr, "starting");

@@ -1,23 +1,26 @@
 //! Puts the services and paths of all protocols together.
 
-use crate::config::Config;
-use crate::dispatcher::Dispatcher;
-use crate::health::HealthChecks;
-use crate::http::oauth::{self, Endpoints};
-use crate::http::{JsonApi, Web};
-use crate::logging;
-use crate::port::Port;
-use crate::request_room::{RequestRoom, SMALL_BYTES};
-use crate::routes::Routes;
-use crate::service::local::LocalService;
-use crate::service::methods::Methods;
-use crate::service::pipeline::Pipelines;
-use crate::service::watch::Watches;
-use crate::signals::{self, Transmitter};
-use crate::{memory, service};
-use jeton_wire::pb::v1::watch_service_server::WatchServiceServer;
 use std::sync::Arc;
+
+use jeton_server_api::grpc;
+use jeton_server_api::grpc::in_process::LocalService;
+use jeton_server_api::grpc::method_table::Methods;
+use jeton_server_api::grpc::pipeline::Pipelines;
+use jeton_server_api::grpc::routes::Routes;
+use jeton_server_api::grpc::watch::Watches;
+use jeton_server_api::http::{JsonApi, Web};
+use jeton_server_api::request_room::{RequestRoom, SMALL_BYTES};
+use jeton_server_base::operations::dispatcher::Dispatcher;
+use jeton_server_base::resources::memory;
+use jeton_server_oauth::endpoints::{self, Endpoints};
+use jeton_server_oauth::signals::{self, Transmitter};
+use jeton_wire::pb::v1::watch_service_server::WatchServiceServer;
 use tonic_health::pb::health_server::HealthServer;
+
+use crate::config::Config;
+use crate::health::HealthChecks;
+use crate::port::Port;
+use crate::process::logging;
 
 /// Everything that a started node serves.
 pub(super) fn open(
@@ -38,16 +41,16 @@ pub(super) fn open(
         room: room.clone(),
     };
     let sized = Methods::new(services, Some(bytes_max))
-        .of(service::revocation::methods)
-        .of(service::tenants::methods);
+        .of(grpc::wait_for_all::methods)
+        .of(grpc::admin::tenants::methods);
     let others = Methods::new(services, None)
-        .of(service::access::methods)
-        .of(service::audit::methods)
-        .of(service::backup::methods)
-        .of(|table| service::cluster::methods(table, logging::newest))
-        .of(service::oauth_clients::methods)
+        .of(grpc::admin::access::methods)
+        .of(grpc::admin::audit::methods)
+        .of(grpc::admin::backup::methods)
+        .of(|table| grpc::admin::cluster::methods(table, logging::newest))
+        .of(jeton_server_oauth::endpoints::admin::methods)
         .of(|table| signals::admin::methods(table, Arc::clone(transmitter)))
-        .of(service::subjects::methods);
+        .of(grpc::subjects::methods);
     let watches = WatchServiceServer::new(Watches(services.clone()));
     let streams = [
         LocalService::named(health),
@@ -56,7 +59,7 @@ pub(super) fn open(
     ];
     let grpc = Routes::new(dispatcher, bytes_max, &room)
         .with(streams)
-        .with(config.reflection.then(crate::service::reflection::reflection))
+        .with(config.reflection.then(jeton_server_api::grpc::reflection::reflection))
         .with(sized.services())
         .with(others.services());
     let own = grpc.clone();
@@ -67,6 +70,6 @@ pub(super) fn open(
         json_bytes_max: bytes_max,
         room,
     };
-    let others = oauth::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
+    let others = endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
     Port { grpc, web: Web::new(api, config.console, others) }
 }

@@ -1,45 +1,48 @@
 //! Starts the node, serves until it is stopped or fails, and drains.
 
-use super::{App, Parts, RunError, routes};
-use crate::admission::Admission;
-use crate::budget::Account;
-use crate::calling::Calling;
-use crate::config::Config;
-use crate::connection_limit::{ConnectionLimit, ConnectionSizes};
-use crate::connections::{self, ClientPort};
-use crate::dispatcher::Dispatcher;
-use crate::gate::Gate;
-use crate::health::HealthChecks;
-use crate::http::Clients;
-use crate::http::oauth::Endpoints;
-use crate::login_counts::LoginCounts;
-use crate::port::Port;
-use crate::port::http_server::serve;
-use crate::proxies::Proxies;
-use crate::redis::{self, Door};
-use crate::service::for_others::ForOthers;
-use crate::service::local::LocalService;
-use crate::services::Services;
-use crate::signals::Transmitter;
-use crate::signals::delivery::Deliveries;
-use crate::start_error::StartError;
-use crate::threads::Threads;
-use crate::{descriptors, health, memory, service};
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use jeton_raft::bootstrap::Lobby;
 use jeton_raft::{Health as NodeHealth, Node};
+use jeton_server_api::grpc;
+use jeton_server_api::grpc::in_process::LocalService;
+use jeton_server_base::admission::Admission;
+use jeton_server_base::connections::accept::{self, ClientPort};
+use jeton_server_base::connections::limit::{ConnectionLimit, ConnectionSizes};
+use jeton_server_base::connections::proxies::Proxies;
+use jeton_server_base::http_client::Calling;
+use jeton_server_base::logins::counts::LoginCounts;
+use jeton_server_base::operations::dispatcher::Dispatcher;
+use jeton_server_base::resources::accounts::Account;
+use jeton_server_base::resources::memory;
+use jeton_server_base::resources::threads::Threads;
+use jeton_server_base::services::Services;
+use jeton_server_oauth::endpoints::{Clients, Endpoints};
+use jeton_server_oauth::signals::Transmitter;
+use jeton_server_oauth::signals::push::Deliveries;
+use jeton_server_redis;
+use jeton_server_redis::Door;
 use jeton_storage::disk::Disk;
-use std::convert::Infallible;
-use std::sync::Arc;
-use std::sync::OnceLock;
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 use tracing::{error, info, warn};
+
+use super::{App, Parts, RunError, routes};
+use crate::config::Config;
+use crate::health::{self, HealthChecks};
+use crate::port::Port;
+use crate::port::gate::Gate;
+use crate::port::http_server::serve;
+use crate::port::relayed_calls::ForOthers;
+use crate::process::open_files;
+use crate::start_error::StartError;
 
 /// Bytes that all callers may send together before they have identified themselves.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
@@ -62,7 +65,7 @@ impl App {
         let (lobby, disk) = (starting.lobby(), Arc::clone(starting.disk()));
         let gate = Gate {
             health: LocalService::named(health_service.clone()).1,
-            waiting: service::waiting::service(starting.lobby(), metrics.started),
+            waiting: grpc::before_start::service(starting.lobby(), metrics.started),
             lobby: starting.lobby(),
             access: Arc::clone(access),
             proxies: Proxies::new(&config.trusted_proxies),
@@ -74,19 +77,19 @@ impl App {
         let _ = metrics.limit.set(Arc::clone(&limit));
         let account = Arc::clone(&limit.node);
         let connections = match incoming {
-            connections::Incoming::Tcp(listener) => {
+            accept::Incoming::Tcp(listener) => {
                 let proxies = Proxies::new(&config.trusted_proxies);
                 let port = ClientPort { listener, limit, tls: certificates.client(), proxies };
-                connections::accept(port).left_stream()
+                accept::accept(port).left_stream()
             }
-            connections::Incoming::Simulated(connections) => {
-                connections::accept_simulated(connections, limit).right_stream()
+            accept::Incoming::Simulated(connections) => {
+                accept::accept_simulated(connections, limit).right_stream()
             }
         };
         let (lobby_of_door, access_of_door) = (starting.lobby(), Arc::clone(access));
         let door =
             Door::new(lobby_of_door, access_of_door, closing.clone(), &config.redis_subjects);
-        let connections = redis::divert(connections, Arc::clone(&door));
+        let connections = jeton_server_redis::divert(connections, Arc::clone(&door));
         certificates.follow();
         parts.token_keys.follow();
         parts.client_keys.follow();
@@ -237,8 +240,8 @@ impl Parts {
 
 /// The configured number of connections, or fewer if this process may not open enough files.
 fn connection_limit(config: &Config) -> ConnectionLimit {
-    let (wanted, files) = (config.connections_max, descriptors::raise());
-    let connections_max = descriptors::connections(wanted, files);
+    let (wanted, files) = (config.connections_max, open_files::raise());
+    let connections_max = open_files::connections(wanted, files);
     if connections_max < wanted {
         warn!(
             connections_max,
@@ -248,7 +251,7 @@ fn connection_limit(config: &Config) -> ConnectionLimit {
     }
     ConnectionLimit::new(&ConnectionSizes {
         connections_max,
-        excess_max: descriptors::excess(files),
+        excess_max: open_files::excess(files),
         // Without access control, a first request of the largest size must fit.
         unidentified_bytes_max: config
             .message_bytes_max

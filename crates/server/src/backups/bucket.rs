@@ -11,6 +11,7 @@ use axum::http::header::{CONTENT_LENGTH, HOST};
 use axum::http::{Method, Request, Response, Uri};
 use futures::StreamExt as _;
 use jeton_raft::pieces;
+use jeton_server_base::http_client;
 use jeton_storage::disk::{Disk as _, RealDisk};
 use jeton_tls::{ClientTls, Dial, Files, Oldest};
 use rusty_s3::actions::{ListObjectsV2, S3Action};
@@ -20,7 +21,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::BackupSettings;
-use crate::calling;
 
 /// How long a request and its signature are valid, beside the time for its bytes.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
@@ -206,12 +206,12 @@ impl Bucket {
         let request = Request::builder().method(method).uri(path).header(HOST, host);
         let request = request.header(CONTENT_LENGTH, bytes).body(body).map_err(io::Error::other)?;
         let answered = timeout(time, async {
-            let response = calling::send(&self.dial, uri, request).await?;
+            let response = http_client::send(&self.dial, uri, request).await?;
             let status = response.status();
             if status.is_success() {
                 return Ok(response);
             }
-            let why = calling::why(response).await;
+            let why = http_client::why(response).await;
             Err(io::Error::other(format!("the storage refuses it with {status}: {why}")))
         });
         answered.await.map_err(|_| late())?

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_raft::{Trouble, TroubleKind};
+use jeton_server_base::metrics::Metrics;
 use jeton_tls::waiting::aside;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::bucket::BYTES_PER_SECOND_MIN;
 use super::{Why, explain};
-use crate::metrics::Metrics;
 
 /// The kind of all threads of backups. Only a few of them may be stuck.
 pub(super) const THREADS: &str = "backups";

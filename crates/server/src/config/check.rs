@@ -8,11 +8,12 @@ use jeton_core::ids::ClusterId;
 use jeton_core::ip::IpRange;
 use jeton_raft::resolver::{SERVICE, stand_for_all};
 use jeton_raft::{CommandId, has_place};
+use jeton_server_api::grpc::admin::address::address_problem;
+use jeton_server_base::http_client;
+use jeton_server_base::traces::otlp;
 use jeton_tls::Mode;
 
 use super::{Config, ConfigError, MIB};
-use crate::address::address_problem;
-use crate::{calling, spans};
 
 /// A setting that is out of bounds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,17 +79,17 @@ impl Config {
                 faults.add("skip_commands", format!("names \"{id}\", which {problem}"));
             }
         }
-        let hosts = self.receiver_hosts.iter().filter_map(|host| calling::problem(host));
+        let hosts = self.receiver_hosts.iter().filter_map(|host| http_client::problem(host));
         faults.all("receiver_hosts", hosts);
         faults.range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
         faults.range("backup_keep", self.backup_keep as u64, 1, 1_000_000);
         if let Some((key, problem)) = self.backups().problem() {
             faults.add(key, problem);
         }
-        faults.all("trace_collector", spans::problem(&self.trace_collector));
+        faults.all("trace_collector", otlp::problem(&self.trace_collector));
         faults.range("login_history_days", self.login_history_days, 0, 366);
         faults.range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
-        faults.all("log_filter", crate::logging::problem(&self.log_filter));
+        faults.all("log_filter", crate::process::logging::problem(&self.log_filter));
         if faults.0.is_empty() { Ok(()) } else { Err(ConfigError::Invalid { faults: faults.0 }) }
     }
 

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jeton_server_base::files::text;
 use jeton_storage::encryption::OperatorKeys;
 use jeton_storage::sealed::Passphrase;
 use jeton_tls::waiting::{Wait, aside};
@@ -14,8 +15,6 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
-
-use crate::text;
 
 /// Stands for no key: files are written in clear.
 const OFF: &str = "off";

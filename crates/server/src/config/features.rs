@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jeton_raft::NodeConfig;
+use jeton_server_base::resources::memory;
 use jeton_tls::Files;
 
 use super::{Config, cluster_id};
 use crate::backups::BackupSettings;
 use crate::certificates::TlsSettings;
-use crate::memory;
 
 impl Config {
     pub(crate) fn backups(&self) -> BackupSettings {

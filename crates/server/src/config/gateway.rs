@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use jeton_core::hex;
 use jeton_core::ids::RecordKind;
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
+use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash};
 use toml::{Table, Value};
 
 use super::setting::{Entry, SettingError};
-
-use crate::http::oauth::settings::{GatewayClient, SecretHash};
 
 /// More clients than this are refused.
 const CLIENTS_MAX: usize = 1_000;

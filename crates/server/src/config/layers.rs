@@ -3,11 +3,12 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use jeton_server_base::files::text::{self, TextError};
+
 use super::check::Fault;
 use super::environment::damage;
 use super::explain::Explained;
 use super::{Config, KEYS, SettingError};
-use crate::text::{self, TextError};
 
 /// Why there is no configuration. Each names the place and what to do.
 #[derive(Debug, thiserror::Error)]

@@ -1,9 +1,9 @@
 //! How much an identity, or a tenant, may ask of a node, as it is configured.
 
+use jeton_server_base::limits::{Limit, Limited};
 use toml::{Table, Value};
 
 use super::setting::{Entry, SettingError};
-use crate::limits::{Limit, Limited};
 
 /// Stands for everybody who has no entry of its own.
 const EVERY: &str = "*";

@@ -8,7 +8,7 @@ use jeton_tls::{Mode, Oldest};
 use toml::Table;
 
 use super::timing::Timing;
-use crate::logging::LogFormat;
+use crate::process::logging::LogFormat;
 
 /// Why a value was not taken: what it must be, and what it is.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

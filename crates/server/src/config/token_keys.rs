@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use jeton_server_oauth::jwt::verify::TokenKeys;
 use toml::{Table, Value};
 
 use super::setting::{Entry, SettingError};
-use crate::token_keys::TokenKeys;
 
 impl Entry for TokenKeys {
     const WANT: &'static str = "an array of tables { tenant, file }, with an issuer if need be";

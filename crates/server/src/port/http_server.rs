@@ -1,11 +1,12 @@
 //! Serves HTTP/1 and HTTP/2 on the connections of the client port.
 
-use crate::redis::HttpConnection;
-use crate::service::local::LocalService;
-use futures::{Stream, StreamExt as _, stream};
-use jeton_wire::decode::DEADLINE_MS_MAX;
 use std::io;
 use std::time::Duration;
+
+use futures::{Stream, StreamExt as _, stream};
+use jeton_server_api::grpc::in_process::LocalService;
+use jeton_server_redis::HttpConnection;
+use jeton_wire::decode::DEADLINE_MS_MAX;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::transport::Server;

@@ -1,0 +1,16 @@
+//! The gRPC services. Their methods check the request, call the dispatcher or the node, and answer.
+//! One function in [`unary`] answers the calls of all operations. Other methods are in the table of
+//! [`methods`], and the pipeline and the watch are services of their own.
+
+pub mod admin;
+pub mod before_start;
+pub(crate) mod frames;
+pub mod in_process;
+pub mod login_history;
+pub mod method_table;
+pub mod pipeline;
+pub mod reflection;
+pub mod routes;
+pub mod subjects;
+pub mod wait_for_all;
+pub mod watch;

@@ -1,0 +1,8 @@
+//! The services for operators. Those for OAuth clients and Shared Signals are with their protocols.
+
+pub mod access;
+pub mod address;
+pub mod audit;
+pub mod backup;
+pub mod cluster;
+pub mod tenants;

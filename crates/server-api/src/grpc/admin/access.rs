@@ -1,0 +1,88 @@
+//! `AccessService`: manages identities, for operators.
+
+use jeton_core::command::{Operation, SetIdentity};
+use jeton_core::identity::{self, ApiKey, Identity, KeptIdentity};
+use jeton_core::reply::Refusal;
+use jeton_raft::Node;
+use jeton_server_base::access::leader;
+use jeton_server_base::calls::local_state::look;
+use jeton_wire::check::Violation;
+use jeton_wire::identity::AskedKey;
+use jeton_wire::pb::admin_v1 as pb;
+use jeton_wire::{Failure, identity as wire, refusal};
+
+use crate::grpc::method_table::{Answer, Call, Methods};
+
+pub fn methods(table: Methods) -> Methods {
+    table.method(set_identity).method(remove_identity).method(list_identities).method(who_am_i)
+}
+
+async fn set_identity(call: Call<pb::SetIdentityRequest>) -> Answer<pb::SetIdentityResponse> {
+    let asked = wire::asked(call.asked.identity.as_ref())?;
+    let all = call.look(|rows, _| identity::identities(rows)).await?;
+    let before = all.into_iter().find(|(name, _)| *name == asked.name);
+    let before = before.map(|(_, kept)| kept);
+    let version = before.as_ref().map_or(0, |kept| kept.version);
+    if version != asked.version {
+        return Err(refusal::failure(Refusal::VersionMismatch { version }));
+    }
+    let keys = before.map(|kept| kept.identity.keys).unwrap_or_default();
+    let identity = Identity {
+        keys: merged(&call.services.node, "identity.keys", &keys, &asked.keys)?,
+        certificates: asked.certificates,
+        grants: asked.grants,
+    };
+    let set = SetIdentity { name: asked.name.clone(), identity: Some(identity.clone()), version };
+    let set = Operation::SetIdentity(Box::new(set));
+    let version = call.change(set).await?;
+    let identity = wire::to_pb(&asked.name, &KeptIdentity { identity, version });
+    Ok(pb::SetIdentityResponse { identity: Some(identity) })
+}
+
+async fn remove_identity(
+    call: Call<pb::RemoveIdentityRequest>,
+) -> Answer<pb::RemoveIdentityResponse> {
+    let name = wire::name("name", &call.asked.name)?;
+    let set = SetIdentity { name, identity: None, version: call.asked.version };
+    call.change(Operation::SetIdentity(Box::new(set))).await?;
+    Ok(pb::RemoveIdentityResponse {})
+}
+
+async fn list_identities(
+    call: Call<pb::ListIdentitiesRequest>,
+) -> Answer<pb::ListIdentitiesResponse> {
+    if let Some(answer) = call.relayed().await {
+        return answer;
+    }
+    let all = call.look(|rows, _| identity::identities(rows)).await?;
+    let identities = all.iter().map(|(name, kept)| wire::to_pb(name, kept)).collect();
+    Ok(pb::ListIdentitiesResponse { identities })
+}
+
+async fn who_am_i(call: Call<pb::WhoAmIRequest>) -> Answer<pb::WhoAmIResponse> {
+    Ok(leader::response(call.services.access.who(&call.caller)?))
+}
+
+/// The API keys of a changed identity or client: those that are kept, and new ones with the next
+/// numbers.
+pub fn merged(
+    node: &Node,
+    field: &str,
+    before: &[ApiKey],
+    asked: &[AskedKey],
+) -> Result<Vec<ApiKey>, Failure> {
+    let made_at = look(node, |_, meta| Ok(meta.clock))?;
+    let mut next = before.iter().map(|key| key.number).max().unwrap_or(0);
+    let keys = asked.iter().map(|key| match *key {
+        AskedKey::New { hash, ends_at } => {
+            next += 1;
+            Ok(ApiKey { number: next, hash, made_at, ends_at })
+        }
+        AskedKey::Kept { number, ends_at } => {
+            let kept = before.iter().find(|key| key.number == number);
+            let problem = || Violation::new(field, format!("has no number {number}"));
+            Ok(ApiKey { ends_at, ..kept.ok_or_else(problem)?.clone() })
+        }
+    });
+    keys.collect()
+}

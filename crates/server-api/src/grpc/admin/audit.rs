@@ -1,0 +1,145 @@
+//! `AuditService`: returns this node's audit log as a stream, and checks whether lines of any node
+//! are genuine.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use jeton_core::audit::{self, ChainId};
+use jeton_core::command::KeyMaterial;
+use jeton_core::ids::Mac;
+use jeton_server_base::audit::{files, sealed};
+use jeton_server_base::calls::failures::unexecuted;
+use jeton_storage::background;
+use jeton_storage::disk::{Disk as _, DiskFile, RealDisk};
+use jeton_wire::Failure;
+use jeton_wire::check::Violation;
+use jeton_wire::failure::reason;
+use jeton_wire::pb::admin_v1 as pb;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status};
+
+use crate::grpc::method_table::{Answer, Call, Methods, Parts};
+
+/// Lines that one call may check.
+const LINES_MAX: usize = 4_096;
+/// Bytes in one message of a log.
+const PART_BYTES: usize = 256 * 1024;
+/// Messages that wait for the transport.
+const PARTS_WAITING: usize = 2;
+
+pub fn methods(table: Methods) -> Methods {
+    let table = table.method(check_audit_lines);
+    table.stream("/jeton.admin.v1.AuditService/ReadAuditLog", read_audit_log)
+}
+
+async fn check_audit_lines(
+    call: Call<pb::CheckAuditLinesRequest>,
+) -> Answer<pb::CheckAuditLinesResponse> {
+    let lines = &call.asked.lines;
+    if lines.len() > LINES_MAX {
+        let problem = format!("has {} entries: the limit is {LINES_MAX}", lines.len());
+        return Err(Violation::new("lines", problem).into());
+    }
+    let chains = call.look(|rows, _| audit::chains(rows)).await?;
+    let known: BTreeMap<_, _> = chains.iter().map(|(id, chain)| (*id, &chain.key)).collect();
+    let genuine = |line: &pb::AuditLine| {
+        let chain = <[u8; 8]>::try_from(&*line.chain).ok().map(ChainId)?;
+        let (key, sha256) = (known.get(&chain)?, <[u8; 32]>::try_from(&*line.sha256).ok()?);
+        let code = Mac(<[u8; 16]>::try_from(&*line.code).ok()?);
+        Some(audit::code(key, &sha256) == code)
+    };
+    let chain = |(id, chain): &(ChainId, audit::Chain)| pb::AuditChain {
+        chain: Bytes::copy_from_slice(&id.0),
+        node_id: chain.node,
+        sequence: chain.sequence,
+        told_at_unix_ms: chain.at.0,
+        code: Bytes::copy_from_slice(&chain.code.0),
+    };
+    Ok(pb::CheckAuditLinesResponse {
+        genuine: lines.iter().map(|line| genuine(line).unwrap_or(false)).collect(),
+        chains: chains.iter().map(chain).collect(),
+    })
+}
+
+/// Opens all files of a log. A file that is renamed meanwhile stays open under its new name.
+fn open(log: &Path) -> io::Result<Vec<Arc<dyn DiskFile>>> {
+    loop {
+        let names = files(&RealDisk, log)?;
+        let opened: io::Result<Vec<_>> = names.iter().map(|file| RealDisk.open(file)).collect();
+        if files(&RealDisk, log)? == names {
+            return opened;
+        }
+    }
+}
+
+/// Decrypts the encrypted ones among these lines.
+fn in_clear(lines: &[u8], key: &KeyMaterial) -> Bytes {
+    let mut clear = Vec::with_capacity(lines.len());
+    for line in lines.split_inclusive(|byte| *byte == b'\n') {
+        match sealed::open(line.strip_suffix(b"\n").unwrap_or(line), key) {
+            Some(opened) => {
+                clear.extend_from_slice(&opened);
+                clear.push(b'\n');
+            }
+            None => clear.extend_from_slice(line),
+        }
+    }
+    clear.into()
+}
+
+/// Sends all files of a log, until they end or the caller has gone.
+fn send(
+    log: &Path,
+    key: &KeyMaterial,
+    parts: &mpsc::Sender<Result<pb::ReadAuditLogResponse, Status>>,
+) -> io::Result<()> {
+    for file in open(log)? {
+        let (mut at, mut read, mut rest) = (0, 1, Vec::new());
+        while read > 0 {
+            let mut data = vec![0; PART_BYTES];
+            read = file.read_at(&mut data, at)?;
+            at += read as u64;
+            rest.extend_from_slice(&data[..read]);
+            // Only whole lines, unless there is nothing else.
+            let whole = match rest.iter().rposition(|byte| *byte == b'\n') {
+                Some(end) if read > 0 => end + 1,
+                None if read > 0 => 0,
+                _ => rest.len(),
+            };
+            let data = in_clear(&rest[..whole], key);
+            rest.drain(..whole);
+            if !data.is_empty()
+                && parts.blocking_send(Ok(pb::ReadAuditLogResponse { data })).is_err()
+            {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn read_audit_log(
+    call: Call<pb::ReadAuditLogRequest>,
+) -> Answer<Parts<pb::ReadAuditLogResponse>> {
+    let audit = &call.services.access.audit;
+    let Some((file, key)) = audit.file().map(Path::to_owned).zip(audit.key()) else {
+        let words = "this node keeps no audit log: set audit_log";
+        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
+    };
+    let (parts, taken) = mpsc::channel(PARTS_WAITING);
+    let started = background::thread("jeton-audit-read", move || {
+        if let Err(error) = send(&file, &key, &parts) {
+            let words = format!("the audit log can't be read: {error}");
+            let failure = Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words);
+            // The caller may have gone.
+            let _ = parts.blocking_send(Err(failure.into()));
+        }
+    });
+    started.map_err(|error| Failure::from(&Status::unavailable(error.to_string())))?;
+    Ok(ReceiverStream::new(taken).boxed())
+}

@@ -1,0 +1,55 @@
+//! `BackupService`: returns the state of this node as one file, in a stream.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use jeton_server_base::calls::local_state::catch_up;
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use jeton_wire::pb::admin_v1 as pb;
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Code;
+use tracing::{error, info};
+
+use crate::grpc::method_table::{Answer, Call, Methods, Parts};
+
+/// How long the read barrier may take. It makes sure that the backup contains every acknowledged
+/// change.
+const BARRIER_TIME: Duration = Duration::from_secs(10);
+
+pub fn methods(table: Methods) -> Methods {
+    table.stream("/jeton.admin.v1.BackupService/CreateBackup", create_backup)
+}
+
+async fn create_backup(
+    call: Call<pb::CreateBackupRequest>,
+) -> Answer<Parts<pb::CreateBackupResponse>> {
+    let deadline = Instant::now() + BARRIER_TIME;
+    let at = catch_up(&call.services.node, deadline).await?;
+    let backup = call.services.node.backup(call.asked.encrypt).await;
+    let backup = backup.map_err(|source| failed(&source))?;
+    let (total_bytes, position) = (backup.bytes, backup.header.meta.position.0);
+    info!(position, bytes = total_bytes, "sending a backup");
+    let pieces = ReceiverStream::new(backup.stream().map_err(|source| failed(&source))?);
+    let (metrics, mut sent_bytes) = (Arc::clone(&call.services.metrics), 0);
+    let parts = pieces.map(move |piece| match piece {
+        Ok(data) => {
+            sent_bytes += data.len() as u64;
+            if sent_bytes == total_bytes {
+                metrics.backup_ms.store(at.0, Ordering::Relaxed);
+            }
+            Ok(pb::CreateBackupResponse { data, total_bytes })
+        }
+        Err(source) => Err(failed(&source).into()),
+    });
+    Ok(parts.boxed())
+}
+
+fn failed(source: &std::io::Error) -> Failure {
+    error!(error = %source, "a backup failed");
+    let words = format!("the backup failed: {source}; check the disk, and try again");
+    Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words)
+}

@@ -1,0 +1,269 @@
+//! `ClusterService`: the cluster and its members, for operators.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_core::release;
+use jeton_raft::{Member, MemberStatus, MembersError, Problem, Severity, Status};
+use jeton_server_base::calls::failures::{of_members, unexecuted};
+use jeton_server_base::calls::local_state::look;
+use jeton_server_base::resources::memory;
+use jeton_server_base::services::Services;
+use jeton_wire::Failure;
+use jeton_wire::check::Violation;
+use jeton_wire::codec::decode_message;
+use jeton_wire::failure::reason;
+use jeton_wire::pb::admin_v1 as pb;
+use jeton_wire::rpc::client::Asks;
+use rustix::time::{ClockId, clock_gettime};
+use tokio::time::Instant;
+use tonic::Code;
+use tracing::error;
+
+use crate::grpc::admin::address::address_problem;
+use crate::grpc::method_table::{Answer, Call, Methods};
+
+/// How often a learner that is catching up is checked.
+const PROMOTE_EVERY: Duration = Duration::from_millis(100);
+/// Time that is reserved for the answer if a learner has not caught up by the deadline.
+const ANSWER_TIME: Duration = Duration::from_millis(100);
+
+/// `recent_log` returns the newest lines of the log of this process.
+pub fn methods(table: Methods, recent_log: fn() -> String) -> Methods {
+    let table = table.method(get_status).method(init_cluster).method(add_member);
+    let table = table.method(promote_member).method(remove_member).method(transfer_leader);
+    table
+        .method(set_clock_back)
+        .method(checkpoint)
+        .method(move |call| get_diagnostics(call, recent_log))
+}
+
+async fn get_status(call: Call<pb::GetStatusRequest>) -> Answer<pb::GetStatusResponse> {
+    let status = call.services.status();
+    let clock = look(&call.services.node, |_, meta| Ok(meta.clock))?;
+    let why_not_ready = status.why_not_ready().map(ToString::to_string);
+    let digests = status.digests.iter().map(|(position, digest)| pb::PositionDigest {
+        position: position.0,
+        digest: digest.to_string(),
+    });
+    let (base_index, base_bytes) = status.base.unwrap_or_default();
+    let protection = call.services.metrics.protection.get();
+    let unprotected = protection.map(|it| it.missing.as_slice()).unwrap_or_default();
+    Ok(pb::GetStatusResponse {
+        cluster_id: Bytes::copy_from_slice(&status.cluster.0),
+        node_id: status.node,
+        leader_id: status.leader.unwrap_or(0),
+        term: status.term,
+        last_log_index: status.last_log,
+        committed_index: status.committed,
+        applied_index: status.applied,
+        position: status.position.0,
+        members: status.members.iter().map(|m| member(m, status.leader)).collect(),
+        digests: digests.collect(),
+        log_syncs: status.log.syncs,
+        log_entries: status.log.entries,
+        commands_applied: status.commands_applied,
+        rotations_collapsed: status.collapsed,
+        commands_waiting: status.waiting as u64,
+        overlay_bytes: status.overlay_bytes as u64,
+        checkpoint_index: status.checkpoint,
+        base_index,
+        base_bytes,
+        ready: why_not_ready.is_none(),
+        why_not_ready: why_not_ready.unwrap_or_default(),
+        version: release::name().to_owned(),
+        started_at_unix_ms: call.services.metrics.started.0,
+        clock_unix_ms: clock.0,
+        clock_skew_ms: status.clock_skew_ms,
+        state: pb::NodeState::Running.into(),
+        missing_members: Vec::new(),
+        level: status.level.0,
+        cluster_clock_ahead_ms: status.cluster_clock_ahead_ms,
+        clock_jump_ms: status.clock_jump.0,
+        problems: status.problems.iter().map(problem).collect(),
+        unprotected: unprotected.iter().map(|(_, words)| (*words).to_owned()).collect(),
+    })
+}
+
+async fn get_diagnostics(
+    call: Call<pb::GetDiagnosticsRequest>,
+    recent_log: fn() -> String,
+) -> Answer<pb::GetDiagnosticsResponse> {
+    let metrics = &call.services.metrics;
+    let processors = std::thread::available_parallelism().map_or(0, usize::from);
+    Ok(pb::GetDiagnosticsResponse {
+        settings: metrics.settings.get().cloned().unwrap_or_default(),
+        metrics: metrics.page(&call.services.status(), false),
+        log: recent_log(),
+        machine: format!(
+            "{} {}, {processors} processors, {} MiB of memory for the state by default\n",
+            std::env::consts::OS,
+            std::env::consts::ARCH,
+            memory::for_state() >> 20
+        ),
+    })
+}
+
+async fn init_cluster(call: Call<pb::InitClusterRequest>) -> Answer<pb::InitClusterResponse> {
+    // A running node belongs to a cluster, which it formed or joined at its start.
+    let cluster = call.services.node.cluster();
+    if call.services.node.status().members.is_empty() {
+        let words = format!(
+            "this node belongs to cluster {cluster}, which is not formed yet: continue at the node \
+             where you started it, or empty this node's data directory and start it again"
+        );
+        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
+    }
+    let cluster_id = Bytes::copy_from_slice(&cluster.0);
+    Ok(pb::InitClusterResponse { cluster_id, created: false })
+}
+
+async fn add_member(call: Call<pb::AddMemberRequest>) -> Answer<pb::AddMemberResponse> {
+    if let Some(problem) = address_problem(&call.asked.peer_address) {
+        return Err(Violation::new("peer_address", problem).into());
+    }
+    let member = Member { peer_addr: call.asked.peer_address.clone(), ..Member::default() };
+    let node = &call.services.node;
+    let added = match call.asked.voter {
+        true => node.add_voter(member, call.until).await,
+        false => node.add_learner(member, call.until).await,
+    };
+    let node_id = added.map_err(of_members)?;
+    if call.asked.voter {
+        promote_when_caught_up(&call, node_id).await?;
+    }
+    Ok(pb::AddMemberResponse { node_id })
+}
+
+/// Promotes a learner as soon as it has caught up.
+async fn promote_when_caught_up(call: &Call<impl Asks>, node: u64) -> Result<(), Failure> {
+    loop {
+        match call.services.node.promote(node, call.until).await {
+            Ok(()) => return Ok(()),
+            Err(MembersError::Lagging { .. } | MembersError::InProgress)
+                if Instant::now() + PROMOTE_EVERY + ANSWER_TIME < call.until =>
+            {
+                tokio::time::sleep(PROMOTE_EVERY).await;
+            }
+            Err(error) => return Err(not_promoted(node, error)),
+        }
+    }
+}
+
+async fn promote_member(call: Call<pb::PromoteMemberRequest>) -> Answer<pb::PromoteMemberResponse> {
+    let (node, member) = (&call.services.node, named(call.asked.node_id)?);
+    node.promote(member, call.until).await.map_err(of_members)?;
+    Ok(pb::PromoteMemberResponse {})
+}
+
+async fn remove_member(call: Call<pb::RemoveMemberRequest>) -> Answer<pb::RemoveMemberResponse> {
+    let (node, member) = (&call.services.node, named(call.asked.node_id)?);
+    node.remove(member, call.until).await.map_err(of_members)?;
+    Ok(pb::RemoveMemberResponse {})
+}
+
+async fn transfer_leader(
+    call: Call<pb::TransferLeaderRequest>,
+) -> Answer<pb::TransferLeaderResponse> {
+    let node = &call.services.node;
+    let heir = if call.asked.node_id == 0 { node.heir().await } else { Ok(call.asked.node_id) };
+    let leader_id = heir.map_err(of_members)?;
+    node.transfer_leader(leader_id, call.until).await.map_err(of_members)?;
+    Ok(pb::TransferLeaderResponse { leader_id })
+}
+
+async fn set_clock_back(call: Call<pb::SetClockBackRequest>) -> Answer<pb::SetClockBackResponse> {
+    let by = call.services.node.set_clock_back(call.until).await.map_err(of_members)?;
+    Ok(pb::SetClockBackResponse { by_ms: by.0 })
+}
+
+/// A checkpoint continues after the deadline, since a retry would start it anew. The deadline is
+/// still required, so that no caller waits for ever.
+async fn checkpoint(call: Call<pb::CheckpointRequest>) -> Answer<pb::CheckpointResponse> {
+    let node = &call.services.node;
+    let made = if call.asked.base { node.rebase().await } else { node.checkpoint().await };
+    made.map_err(|source| {
+        error!(error = %source, "the requested checkpoint failed");
+        let words = format!("the checkpoint failed: {source}; check the disk and the node's log");
+        Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words)
+    })?;
+    let status = node.status();
+    let base_index = if call.asked.base { status.base.unwrap_or_default().0 } else { 0 };
+    Ok(pb::CheckpointResponse { checkpoint_index: status.checkpoint, base_index })
+}
+
+/// The failure if a node was added but not promoted. So the call was partly executed.
+fn not_promoted(node: u64, error: MembersError) -> Failure {
+    let words =
+        format!("node {node} is a learner, but not a voter yet ({error}): promote it later");
+    let mut failure = of_members(error);
+    failure.message = words.into();
+    if failure.reason == reason::NOT_LEADER {
+        // The new leader has the learner, too: the same call there would add it again.
+        failure.code = Code::FailedPrecondition;
+        failure.reason = reason::NOT_POSSIBLE_NOW.into();
+    }
+    failure.metadata.insert("node_id".to_owned(), node.to_string());
+    failure.not_executed = false;
+    failure
+}
+
+fn problem(problem: &Problem) -> pb::Problem {
+    let severity = match problem.severity() {
+        Severity::Warning => pb::Severity::Warning,
+        Severity::Critical => pb::Severity::Critical,
+    };
+    pb::Problem {
+        severity: severity.into(),
+        kind: problem.kind().to_owned(),
+        what: problem.to_string(),
+        advice: problem.advice(),
+        node_id: problem.node().unwrap_or(0),
+    }
+}
+
+/// What this node reports about itself: new columns of `cluster status`. Every node shows them.
+pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
+    let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+    let backup = services.metrics.backup_ms.load(Ordering::Relaxed);
+    pb::MemberReport {
+        up_ms: Some(status.up.as_millis() as u64),
+        cpu_ms: Some(cpu.as_millis() as u64),
+        encrypted: Some(status.encrypted),
+        files_to_replace: Some(status.files_to_replace as u64),
+        disk_free_bytes: status.disk_free,
+        backup_at_unix_ms: Some(backup).filter(|at| *at > 0),
+    }
+}
+
+fn member(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
+    let health = status.health.clone();
+    pb::Member {
+        node_id: status.id,
+        peer_address: status.member.peer_addr.clone(),
+        client_address: status.member.client_addr.clone(),
+        voter: status.voter,
+        leader: leader == Some(status.id),
+        lag_entries: health.lag_entries,
+        clock_skew_ms: health.clock_skew_ms,
+        reachable: status.reachable,
+        level: health.level,
+        silent_ms: health.silent_ms,
+        disk_full: health.disk_full,
+        name: status.name.as_ref().map_or_else(String::new, ToString::to_string),
+        version: health.release,
+        // An older release sends none.
+        report: Some(health.report)
+            .filter(|report| !report.is_empty())
+            .and_then(|report| decode_message(report).ok()),
+    }
+}
+
+/// Checks a member's number. Numbers begin at 1.
+fn named(node_id: u64) -> Result<u64, Failure> {
+    if node_id == 0 {
+        return Err(Violation::new("node_id", "is 0: name the member by its number").into());
+    }
+    Ok(node_id)
+}

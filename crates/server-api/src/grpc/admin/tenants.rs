@@ -1,0 +1,151 @@
+//! `TenantService`: tenants, their settings and keys, for operators.
+
+use jeton_core::command::{Command, KeyMaterial};
+use jeton_core::ids::{Position, TenantId};
+use jeton_core::read;
+use jeton_core::reply::{Done, Refusal, TenantView};
+use jeton_raft::Consistency;
+use jeton_server_base::calls::failures;
+use jeton_server_base::calls::local_state::{look, reach};
+use jeton_server_base::resources::random::random;
+use jeton_wire::check::{self, Violation};
+use jeton_wire::pb::admin_v1 as pb;
+use jeton_wire::rpc::client::Asks;
+use jeton_wire::{Failure, admin, refusal, reply};
+
+use crate::grpc::method_table::{Answer, Call, Methods};
+
+/// Rows of a page if the request contains no size.
+const PAGE_DEFAULT: u32 = 100;
+
+pub fn methods(table: Methods) -> Methods {
+    let table = table
+        .method(create_tenant)
+        .method(set_tenant)
+        .method_in_tenant(|it| Some(&it.tenant), get_tenant);
+    let table = table.method(list_tenants).method(rotate_tenant_key).method(mark_key_compromised);
+    table.method(set_record_kind).method_in_tenant(|it| Some(&it.tenant), list_record_kinds)
+}
+
+/// Proposes a command. Refusals become failures, since these responses have no field for them.
+async fn propose(call: &Call<impl Asks>, command: Command) -> Result<(Position, Done), Failure> {
+    let reply = call.permit.propose(&call.services.node, command, call.until).await?;
+    Ok((reply.position, reply.outcome.map_err(refusal::failure)?))
+}
+
+/// Reads the tenant, at `consistency` or later.
+async fn read_tenant(
+    call: &Call<impl Asks>,
+    name: &str,
+    consistency: Consistency,
+) -> Result<TenantView, Failure> {
+    let tenant = check::tenant(name)?;
+    reach(&call.services.node, consistency, call.until).await?;
+    let view = look(&call.services.node, |rows, _| read::tenant(rows, &tenant))?;
+    let view = view.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
+    Ok(TenantView { logins: call.services.metrics.logins.of(&view.tenant), ..view })
+}
+
+/// Changes a tenant, and returns it in the state after the change or in a later one.
+async fn change(
+    call: &Call<impl Asks>,
+    name: &str,
+    command: Command,
+) -> Result<Option<pb::Tenant>, Failure> {
+    let (position, _) = propose(call, command).await?;
+    let seen = read_tenant(call, name, Consistency::AtLeast(position)).await;
+    seen.map(|view| Some(admin::tenant(&view))).map_err(|why| failures::unshown(&why))
+}
+
+async fn create_tenant(call: Call<pb::CreateTenantRequest>) -> Answer<pb::CreateTenantResponse> {
+    let command = admin::create_tenant(&call.asked, KeyMaterial(random()?))?;
+    Ok(pb::CreateTenantResponse { tenant: change(&call, &call.asked.tenant, command).await? })
+}
+
+async fn set_tenant(call: Call<pb::SetTenantRequest>) -> Answer<pb::SetTenantResponse> {
+    let command = admin::set_tenant(&call.asked)?;
+    Ok(pb::SetTenantResponse { tenant: change(&call, &call.asked.tenant, command).await? })
+}
+
+async fn get_tenant(call: Call<pb::GetTenantRequest>) -> Answer<pb::GetTenantResponse> {
+    if let Some(answer) = call.relayed().await {
+        return answer;
+    }
+    let view = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?;
+    Ok(pb::GetTenantResponse { tenant: Some(admin::tenant(&view)) })
+}
+
+async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> Answer<pb::ListTenantsResponse> {
+    if let Some(answer) = call.relayed().await {
+        return answer;
+    }
+    let size = page_size(call.asked.page_size)?;
+    let after = match call.asked.page_token.as_str() {
+        "" => None,
+        token => Some(TenantId::new(token).map_err(|_| {
+            Violation::new("page_token", "is invalid: send the last page's next_page_token")
+        })?),
+    };
+    let mut views = call.look(|rows, _| read::tenants(rows, after.as_ref(), size + 1)).await?;
+    let more = views.len() > size;
+    views.truncate(size);
+    let next_page_token = match views.last() {
+        Some(last) if more => last.tenant.as_str().to_owned(),
+        _ => String::new(),
+    };
+    let logins = call.services.metrics.logins.newest();
+    for view in &mut views {
+        view.logins = logins.as_ref().and_then(|counts| counts.get(&view.tenant).cloned());
+    }
+    let tenants = views.iter().map(admin::tenant).collect();
+    Ok(pb::ListTenantsResponse { tenants, next_page_token })
+}
+
+async fn rotate_tenant_key(
+    call: Call<pb::RotateTenantKeyRequest>,
+) -> Answer<pb::RotateTenantKeyResponse> {
+    let command = admin::rotate_tenant_key(&call.asked, KeyMaterial(random()?))?;
+    match propose(&call, command).await? {
+        (_, Done::TenantKeyRotated { kid }) => {
+            Ok(pb::RotateTenantKeyResponse { kid: u32::from(kid.0) })
+        }
+        _ => Err(reply::bug("the reply does not fit the request")),
+    }
+}
+
+async fn mark_key_compromised(
+    call: Call<pb::MarkKeyCompromisedRequest>,
+) -> Answer<pb::MarkKeyCompromisedResponse> {
+    propose(&call, admin::mark_key_compromised(&call.asked)?).await?;
+    Ok(pb::MarkKeyCompromisedResponse {})
+}
+
+async fn set_record_kind(
+    call: Call<pb::SetRecordKindRequest>,
+) -> Answer<pb::SetRecordKindResponse> {
+    propose(&call, admin::set_record_kind(&call.asked)?).await?;
+    Ok(pb::SetRecordKindResponse {})
+}
+
+async fn list_record_kinds(
+    call: Call<pb::ListRecordKindsRequest>,
+) -> Answer<pb::ListRecordKindsResponse> {
+    if let Some(answer) = call.relayed().await {
+        return answer;
+    }
+    let tenant = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?.tenant;
+    let kinds = look(&call.services.node, |rows, _| read::record_kinds(rows, &tenant))?;
+    let kinds = kinds.iter().map(|(kind, settings)| admin::record_kind(kind, settings));
+    Ok(pb::ListRecordKindsResponse { kinds: kinds.collect() })
+}
+
+fn page_size(asked: u32) -> Result<usize, Violation> {
+    let max = jeton_core::limits::PAGE_ROWS_MAX;
+    match asked {
+        0 => Ok(PAGE_DEFAULT as usize),
+        size if size > max => {
+            Err(Violation::new("page_size", format!("is {size}: the limit is {max}")))
+        }
+        size => Ok(size as usize),
+    }
+}

@@ -1,0 +1,264 @@
+//! Messages in the bodies of gRPC: one byte that marks compression, four of length, the message.
+//!
+//! tonic reserves the length that a caller announces without asking, and keeps the buffers of a
+//! stream's largest messages as long as it is open. Here a large message first takes its
+//! [room](crate::request_room), and a stream that is idle holds nothing.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use futures::{Stream, StreamExt as _};
+use http_body::{Body as _, Frame};
+use jeton_server_base::calls::failures::unexecuted;
+use jeton_wire::failure::reason;
+use prost::Message;
+use tokio::time::timeout;
+use tonic::body::Body;
+use tonic::codegen::http::header::CONTENT_TYPE;
+use tonic::codegen::http::{HeaderMap, Response};
+use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::{Code, Status};
+
+use crate::request_room::{RequestRoom, SMALL_BYTES, TakenRoom};
+
+/// The bytes before each message.
+const HEAD_BYTES: usize = 5;
+/// How long a message that has taken room may take to arrive.
+const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Reads the messages of a request.
+pub(crate) struct Incoming {
+    body: Body,
+    /// What is left of the last frame.
+    rest: Bytes,
+    bytes_max: usize,
+    room: Arc<RequestRoom>,
+    caller: u64,
+}
+
+/// A message with its head.
+pub(crate) struct Framed {
+    pub(crate) bytes: Bytes,
+    pub(crate) room: Option<TakenRoom>,
+}
+
+impl AsRef<[u8]> for Framed {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Framed {
+    /// The message alone. It keeps its room as long as any part of it is in use.
+    pub(crate) fn into_message(self) -> Bytes {
+        let bytes = if self.room.is_some() { Bytes::from_owner(self) } else { self.bytes };
+        bytes.slice(HEAD_BYTES..)
+    }
+}
+
+impl Incoming {
+    /// Reads messages of up to `bytes_max` from the caller with this number.
+    pub(crate) fn new(body: Body, bytes_max: usize, room: Arc<RequestRoom>, caller: u64) -> Self {
+        Self { body, rest: Bytes::new(), bytes_max, room, caller }
+    }
+
+    /// The next message; `None` after the last one. Part of a message is lost if this is cancelled.
+    pub(crate) async fn next(&mut self) -> Result<Option<Framed>, Status> {
+        if !self.has_more().await? {
+            return Ok(None);
+        }
+        let mut bytes = Vec::with_capacity(self.rest.len().clamp(HEAD_BYTES, 256));
+        self.fill(&mut bytes, HEAD_BYTES).await?;
+        let len = self.length(&bytes)?;
+        let room = match len > SMALL_BYTES {
+            true => Some(self.room.take(self.caller, len).await?),
+            false => None,
+        };
+        bytes.reserve_exact(len);
+        let arrival = self.fill(&mut bytes, HEAD_BYTES + len);
+        match room {
+            Some(_) => timeout(ARRIVAL_TIME_MAX, arrival).await.map_err(|_| too_slow())??,
+            None => arrival.await?,
+        }
+        Ok(Some(Framed { bytes: bytes.into(), room }))
+    }
+
+    /// The message of a call that has only one.
+    pub(crate) async fn only(mut self) -> Result<Option<Framed>, Status> {
+        let message = self.next().await?;
+        match message.is_some() && self.has_more().await? {
+            true => Err(Status::invalid_argument("this method takes one message, not a stream")),
+            false => Ok(message),
+        }
+    }
+
+    /// The length that a head announces.
+    fn length(&self, mut head: &[u8]) -> Result<usize, Status> {
+        let (is_compressed, len, max) =
+            (head.get_u8() != 0, head.get_u32() as usize, self.bytes_max);
+        if is_compressed {
+            return Err(Status::unimplemented("messages can't be compressed: turn that off"));
+        }
+        if len > max {
+            return Err(Status::out_of_range(format!(
+                "Error, decoded message length too large: found {len} bytes, the limit is: {max} \
+                 bytes"
+            )));
+        }
+        Ok(len)
+    }
+
+    /// Waits for at least one more byte. `false`: the request has ended.
+    async fn has_more(&mut self) -> Result<bool, Status> {
+        while self.rest.is_empty() {
+            // Even an empty rest would keep the connection's buffer.
+            self.rest = Bytes::new();
+            match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
+                Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
+                Some(Err(status)) if status.code() != Code::Cancelled => return Err(status),
+                Some(Err(_)) | None => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Reads until there are `len` bytes.
+    async fn fill(&mut self, bytes: &mut Vec<u8>, len: usize) -> Result<(), Status> {
+        while bytes.len() < len {
+            if !self.has_more().await? {
+                return Err(Status::internal("the request ends in the middle of a message"));
+            }
+            let more = self.rest.len().min(len - bytes.len());
+            bytes.extend_from_slice(&self.rest[..more]);
+            self.rest.advance(more);
+        }
+        Ok(())
+    }
+}
+
+fn too_slow() -> Status {
+    let words = format!(
+        "a message did not arrive within {} s, and was not executed: send smaller ones",
+        ARRIVAL_TIME_MAX.as_secs()
+    );
+    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words).into()
+}
+
+/// Encodes a message with its head.
+pub(crate) fn framed(message: &impl Message) -> Bytes {
+    let len = message.encoded_len();
+    let mut bytes = Vec::with_capacity(HEAD_BYTES + len);
+    bytes.push(0);
+    bytes.extend(u32::try_from(len).expect("answers are far below 4 GiB").to_be_bytes());
+    message.encode_raw(&mut bytes);
+    bytes.into()
+}
+
+/// The response that sends these [framed] messages. An error ends it.
+pub(crate) fn respond(
+    messages: impl Stream<Item = Result<Bytes, Status>> + Send + Unpin + 'static,
+) -> Response<Body> {
+    let mut response = Response::new(Body::new(Outgoing(Some(messages))));
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
+}
+
+/// Messages, then the status. `None` after that.
+struct Outgoing<S>(Option<S>);
+
+impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> http_body::Body for Outgoing<S> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(messages) = &mut self.0 else { return Poll::Ready(None) };
+        let status = match ready!(messages.poll_next_unpin(cx)) {
+            Some(Ok(message)) => return Poll::Ready(Some(Ok(Frame::data(message)))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        self.0 = None;
+        let mut trailers = HeaderMap::new();
+        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures::stream;
+
+    use super::*;
+
+    const LARGEST: usize = 1 << 20;
+
+    /// A request that sends these bytes in pieces. Then it ends, or stays open.
+    fn sent(room: &Arc<RequestRoom>, bytes: &[u8], piece_bytes: usize, ends: bool) -> Incoming {
+        let pieces: Vec<_> = bytes.chunks(piece_bytes).map(<[u8]>::to_vec).collect();
+        let pieces = stream::iter(pieces).chain(stream::pending().take(usize::from(!ends)));
+        let body = axum::body::Body::from_stream(pieces.map(Ok::<_, Infallible>));
+        Incoming::new(Body::new(body), LARGEST, Arc::clone(room), 0)
+    }
+
+    fn room() -> Arc<RequestRoom> {
+        Arc::new(RequestRoom::new(0, LARGEST))
+    }
+
+    #[tokio::test]
+    async fn messages_arrive_whole_however_they_are_cut() {
+        let texts = ["first".to_owned(), String::new(), "x".repeat(SMALL_BYTES)];
+        let bytes = texts.iter().map(framed).collect::<Vec<_>>().concat();
+        for piece_bytes in [1, 4, 7, 1_000, bytes.len()] {
+            let mut incoming = sent(&room(), &bytes, piece_bytes, true);
+            for text in &texts {
+                let message = incoming.next().await.unwrap().unwrap().into_message();
+                assert_eq!(String::decode(message).unwrap(), *text);
+            }
+            assert!(incoming.next().await.unwrap().is_none());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_is_not_one_whole_message_is_refused() {
+        for (bytes, ends, code) in [
+            (&[0, 0, 0][..], true, Code::Internal),
+            (&[0, 0, 0, 0, 2, 8], true, Code::Internal),
+            (&[1, 0, 0, 0, 0], true, Code::Unimplemented),
+            (&[0, 0, 16, 0, 1], false, Code::OutOfRange),
+            (&[0, 0, 16, 0, 0], false, Code::DeadlineExceeded),
+            (&[0; 10], true, Code::InvalidArgument),
+        ] {
+            let refused = sent(&room(), bytes, 100, ends).only().await.err();
+            assert_eq!(refused.map(|status| status.code()), Some(code), "{bytes:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_holds_room_while_a_part_of_it_lives_and_an_idle_stream_none() {
+        let (room, large) = (room(), framed(&"x".repeat(LARGEST - 4)));
+        let (mut streams, mut parts) = (Vec::new(), Vec::new());
+        let refusal = loop {
+            streams.push(sent(&room, &large, 16_384, false));
+            match streams.last_mut().unwrap().next().await {
+                Ok(message) => parts.push(message.unwrap().into_message().slice(..1)),
+                Err(refusal) => break refusal,
+            }
+        };
+        assert_eq!((parts.len(), refusal.code()), (8, Code::ResourceExhausted));
+        assert!(sent(&room, &framed(&"small".to_owned()), 100, true).only().await.is_ok());
+        parts.pop();
+        assert!(sent(&room, &large, 16_384, true).only().await.is_ok());
+    }
+}

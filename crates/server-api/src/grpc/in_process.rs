@@ -1,0 +1,86 @@
+//! Any gRPC service of this process. It is called by its path, also for requests that arrive over
+//! HTTP.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use jeton_server_base::access;
+use jeton_wire::Failure;
+use jeton_wire::rpc::client::Calls;
+use tokio::time::Instant;
+use tonic::body::Body;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::codegen::http::{self, Extensions};
+use tonic::codegen::{BoxFuture, Service};
+use tonic::server::NamedService;
+
+/// A service of this process, called without a connection.
+#[derive(Clone)]
+pub struct LocalService(Arc<Called>);
+
+/// A pending answer.
+pub type Answering = BoxFuture<http::Response<Body>, Infallible>;
+
+type Called = dyn Fn(http::Request<Body>) -> Answering + Send + Sync;
+
+impl LocalService {
+    /// Wraps a generated service. Also returns its name.
+    pub fn named<S>(service: S) -> (&'static str, Self)
+    where
+        S: NamedService + Service<http::Request<Body>, Future = Answering>,
+        S: Clone + Send + Sync + 'static,
+    {
+        (S::NAME, Self::from_fn(move |request| service.clone().call(request)))
+    }
+
+    /// Wraps a function.
+    pub fn from_fn(
+        answer: impl Fn(http::Request<Body>) -> Answering + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(answer))
+    }
+
+    pub fn answer(&self, request: http::Request<Body>) -> Answering {
+        (self.0)(request)
+    }
+
+    /// The service, called for the sender of a request: the caller has the same permissions as in a
+    /// direct call.
+    pub fn on_behalf_of(&self, request: &Extensions) -> Self {
+        let (service, caller) = (self.clone(), access::caller(request));
+        Self::from_fn(move |mut request| {
+            request.extensions_mut().insert(Arc::clone(&caller));
+            service.answer(request)
+        })
+    }
+
+    /// Calls a method with an encoded message, and returns the encoded response.
+    pub async fn unary(
+        self,
+        path: &PathAndQuery,
+        message: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, Failure> {
+        let mut request = tonic::Request::new(message);
+        request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+        let calls = Calls::new(self).max_decoding_message_size(usize::MAX);
+        let answered = calls.send(path.clone(), request).await;
+        Ok(answered.map_err(|status| Failure::from(&status))?.into_inner())
+    }
+}
+
+impl Service<http::Request<Body>> for LocalService {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Answering;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        self.answer(request)
+    }
+}

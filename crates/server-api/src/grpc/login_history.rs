@@ -1,0 +1,166 @@
+//! `SubjectService.GetLoginHistory`: asks all members for their history of a subject's logins, and
+//! joins it with what the replicated state knows of them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join;
+use jeton_core::ids::{FamilyId, SessionId, SubjectId, TenantId};
+use jeton_core::reply::Refusal;
+use jeton_core::{hex, read};
+use jeton_server_base::audit;
+use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::calls::{local_state, relay};
+use jeton_server_base::logins::history::EVENTS_MAX;
+use jeton_server_base::services::Services;
+use jeton_wire::codec::decode_message;
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::get_login_history_request::Whose;
+use jeton_wire::{Failure, Violation, check, refusal, token};
+use prost::Message as _;
+use tokio::time::{Instant, timeout};
+
+use super::method_table::{Answer, Call};
+
+/// How long the other members may take.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+pub(super) async fn get_login_history(
+    call: Call<v1::GetLoginHistoryRequest>,
+) -> Answer<v1::GetLoginHistoryResponse> {
+    let tenant = check::tenant(&call.asked.tenant)?;
+    let whose = check::required("whose", call.asked.whose.clone())?;
+    let node = &call.services.node;
+    let now = local_state::catch_up(node, call.until).await?;
+    // A login whose row is gone has no subject any more, by which its history could be found.
+    let known = |family: FamilyId| {
+        let asked = node.ask(|rows, _| read::past_family(rows, now, &tenant, family));
+        match asked.map_err(|error| unreadable(&error))? {
+            Ok(view) => Ok(Some(view)),
+            Err(Refusal::NotFound) => Ok(None),
+            Err(refused) => Err(refusal::failure(refused)),
+        }
+    };
+    let subject = match &whose {
+        Whose::Reuses(_) => {
+            let subject = subject_of(&whose)?;
+            let mut all = of_all(&call.services, &tenant, subject, call.until).await;
+            all.events.drain(..all.events.len().saturating_sub(EVENTS_MAX));
+            return Ok(all);
+        }
+        Whose::Subject(_) => subject_of(&whose)?,
+        Whose::FamilyId(family) => known(check::family("family_id", family)?)?.map(|it| it.subject),
+        Whose::Session(session) => {
+            let session = SessionId::new(session)
+                .map_err(|error| Violation::new("session", error.to_string()))?;
+            local_state::look(node, |rows, _| read::subject_of_session(rows, &tenant, &session))?
+        }
+    };
+    let Some(subject) = subject else { return Ok(v1::GetLoginHistoryResponse::default()) };
+    let mut all = of_all(&call.services, &tenant, Some(subject), call.until).await;
+    all.events.retain(|event| match &whose {
+        Whose::Subject(_) | Whose::Reuses(_) => true,
+        Whose::FamilyId(family) => event.family_id == *family,
+        Whose::Session(session) => event.session == *session,
+    });
+    all.events.drain(..all.events.len().saturating_sub(EVENTS_MAX));
+    let families: BTreeSet<_> = all.events.iter().map(|event| event.family_id.clone()).collect();
+    for family in families {
+        if let Some(mut view) = known(check::family("family_id", &family)?)? {
+            (view.payload, view.attributes) = (Bytes::new(), Vec::new());
+            all.logins.push(token::family::encode(view)?);
+        }
+    }
+    Ok(all)
+}
+
+/// Whose events to look for; `None`: the reuses of all.
+fn subject_of(whose: &Whose) -> Result<Option<SubjectId>, Failure> {
+    let wrong = |field, why: &str| Err(Violation::new(field, why.to_owned()).into());
+    match whose {
+        Whose::Subject(subject) => match SubjectId::new(subject) {
+            Ok(subject) => Ok(Some(subject)),
+            Err(error) => wrong("subject", &error.to_string()),
+        },
+        Whose::Reuses(true) => Ok(None),
+        Whose::Reuses(false) => wrong("reuses", "is false: ask for a subject, session or family"),
+        Whose::Session(_) | Whose::FamilyId(_) => wrong("whose", "names no subject"),
+    }
+}
+
+/// The events of a subject as exported rows: JSON objects.
+pub(super) async fn exported(
+    services: &Services,
+    tenant: &TenantId,
+    subject: SubjectId,
+    until: Instant,
+) -> impl Iterator<Item = v1::KeptRow> {
+    let all = of_all(services, tenant, Some(subject), until).await;
+    all.events.into_iter().filter_map(|event| {
+        let mut row = audit::shown("jeton.v1.LoginEvent", &event.encode_to_vec())?;
+        row.as_object_mut()?.remove("familyId");
+        row["kind"] = "login_event".into();
+        row["family"] = hex::encode(&event.family_id).into();
+        Some(v1::KeptRow { json: row.to_string(), payload: Bytes::new() })
+    })
+}
+
+/// Asks all members, and joins their events.
+async fn of_all(
+    services: &Services,
+    tenant: &TenantId,
+    subject: Option<SubjectId>,
+    until: Instant,
+) -> v1::GetLoginHistoryResponse {
+    let until = until.min(Instant::now() + PATIENCE);
+    let asked = v1::GetLoginHistoryRequest {
+        tenant: tenant.to_string(),
+        whose: Some(match &subject {
+            Some(subject) => Whose::Subject(subject.to_string()),
+            None => Whose::Reuses(true),
+        }),
+    };
+    let own = own(services, tenant.clone(), subject);
+    let (mut all, others) = join(own, relay::ask_others(&services.node, &asked, until)).await;
+    for (node_id, part) in others {
+        let part = part.unwrap_or_default();
+        all.events.extend(part.events);
+        let member = part.members.into_iter().next();
+        all.members.push(member.unwrap_or(v1::MemberHistory { node_id, ..Default::default() }));
+    }
+    all.members.sort_by_key(|member| member.node_id);
+    // All members have the same events, except for those that they have missed.
+    all.events.sort_by_cached_key(|event| (event.position, event.encode_to_vec()));
+    all.events.dedup();
+    all
+}
+
+/// This node's part of an answer, for the member that asks.
+pub async fn part(services: &Services, message: Bytes) -> Result<Bytes, Failure> {
+    let asked: v1::GetLoginHistoryRequest = decode_message(message)?;
+    let subject = subject_of(&check::required("whose", asked.whose)?)?;
+    let part = own(services, check::tenant(&asked.tenant)?, subject).await;
+    Ok(part.encode_to_vec().into())
+}
+
+async fn own(
+    services: &Services,
+    tenant: TenantId,
+    subject: Option<SubjectId>,
+) -> v1::GetLoginHistoryResponse {
+    let found = match &services.history {
+        Some(history) => timeout(PATIENCE, history.find((tenant, subject))).await.ok().flatten(),
+        None => None,
+    };
+    let found = found.unwrap_or_default();
+    let mut since_unix_ms = found.since_unix_ms;
+    // Older events are left out.
+    if since_unix_ms > 0 && found.events.len() >= EVENTS_MAX {
+        let oldest = found.events.iter().map(|event| event.at_unix_ms).min();
+        since_unix_ms = since_unix_ms.max(oldest.unwrap_or(0) + 1);
+    }
+    let member = v1::MemberHistory { node_id: services.node.id(), since_unix_ms, lost: found.lost };
+    let (events, members) = (found.events, vec![member]);
+    v1::GetLoginHistoryResponse { events, members, logins: Vec::new() }
+}

@@ -1,0 +1,184 @@
+//! The table of unary and streaming methods that are not operations. It does what all of them need:
+//! sizes, deadlines and admission.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use jeton_core::command::Operation;
+use jeton_core::ids::TenantId;
+use jeton_core::machine::Meta;
+use jeton_core::tables::TablesError;
+use jeton_server_base::access::{self, CATCH_UP, Caller};
+use jeton_server_base::admission::{Action, Permit};
+use jeton_server_base::calls::{deadline, local_state, relay};
+use jeton_server_base::services::Services;
+use jeton_storage::state::View;
+use jeton_wire::pb::admin_v1 as pb;
+use jeton_wire::rpc::client::Asks;
+use jeton_wire::rpc::server::{Limits, unknown_method};
+use jeton_wire::{Failure, check};
+use prost::{Message, Name};
+use tokio::time::Instant;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::{Request, Response, Status};
+
+use super::in_process::{Answering, LocalService};
+
+/// Methods that never wait. Their callers need no deadline.
+const AT_ONCE: [&str; 3] =
+    [pb::GetStatusRequest::PATH, pb::InitClusterRequest::PATH, pb::WhoAmIRequest::PATH];
+
+/// The result of a method.
+pub type Answer<R> = Result<R, Failure>;
+
+/// The messages of a stream.
+pub(crate) type Parts<R> = BoxStream<'static, Result<R, Status>>;
+
+/// A call of a method.
+pub struct Call<Q> {
+    pub asked: Q,
+    pub services: Arc<Services>,
+    pub(crate) caller: Arc<Caller>,
+    pub permit: Permit,
+    /// When the call must be answered.
+    pub until: Instant,
+}
+
+impl<Q: Asks> Call<Q> {
+    /// Changes something that has versions, and returns its new version.
+    pub async fn change(&self, operation: Operation) -> Result<u64, Failure> {
+        self.permit.change(&self.services.node, operation, self.until).await
+    }
+
+    /// The leader's answer to a read, if this node can't keep up.
+    pub async fn relayed(&self) -> Option<Answer<Q::Response>> {
+        relay::call(&self.services.node, &self.asked, self.until).await
+    }
+
+    /// Reads the state after a read barrier.
+    pub async fn look<T>(
+        &self,
+        look: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
+    ) -> Result<T, Failure> {
+        local_state::catch_up(&self.services.node, self.until).await?;
+        local_state::look(&self.services.node, look)
+    }
+}
+
+/// See the module.
+pub struct Methods {
+    services: Arc<Services>,
+    limits: Limits,
+    by_path: HashMap<&'static str, LocalService>,
+}
+
+impl Methods {
+    /// Creates an empty table. `message_bytes_max` limits the size of requests; the default is 4
+    /// MiB.
+    pub fn new(services: &Arc<Services>, message_bytes_max: Option<usize>) -> Self {
+        let (services, limits) = (Arc::clone(services), Limits { message_bytes_max });
+        Self { services, limits, by_path: HashMap::new() }
+    }
+
+    /// Adds the methods of a service.
+    pub fn of(self, service: impl FnOnce(Self) -> Self) -> Self {
+        service(self)
+    }
+
+    /// Adds a unary method that is about no single tenant, or only for operators.
+    pub fn method<Q, A>(self, answer: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static) -> Self
+    where
+        Q: Asks + Name + Default + 'static,
+        A: Future<Output = Answer<Q::Response>> + Send + 'static,
+    {
+        self.method_in_tenant(|_| None, answer)
+    }
+
+    /// Adds a unary method that needs a permission in the tenant that its request names.
+    pub fn method_in_tenant<Q, A>(
+        self,
+        tenant: fn(&Q) -> Option<&str>,
+        answer: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static,
+    ) -> Self
+    where
+        Q: Asks + Name + Default + 'static,
+        A: Future<Output = Answer<Q::Response>> + Send + 'static,
+    {
+        let limits = self.limits;
+        self.add(Q::PATH, move |services, request| {
+            let answer = answer.clone();
+            limits.unary(request, move |request: Request<Q>| async move {
+                let (metadata, extensions, asked) = request.into_parts();
+                let until = match AT_ONCE.contains(&Q::PATH) {
+                    true => Instant::now(),
+                    false => deadline::of_unary(&metadata, Instant::now())?,
+                };
+                let tenant =
+                    tenant(&asked).map(check::tenant).transpose().map_err(Failure::from)?;
+                let caller = access::caller(&extensions);
+                let permit = admit(&services, &caller, tenant.as_ref(), Q::PATH).await?;
+                Ok(Response::new(answer(Call { asked, services, caller, permit, until }).await?))
+            })
+        })
+    }
+
+    /// Adds a method that returns a stream. The stream ends when the server closes.
+    pub(crate) fn stream<Q, R, A>(self, path: &'static str, answer: fn(Call<Q>) -> A) -> Self
+    where
+        Q: Message + Name + Default + 'static,
+        R: Message + 'static,
+        A: Future<Output = Answer<Parts<R>>> + Send + 'static,
+    {
+        let limits = self.limits;
+        self.add(path, move |services, request| {
+            limits.server_streaming(request, move |request: Request<Q>| async move {
+                let (_, extensions, asked) = request.into_parts();
+                let (caller, mut closing) = (access::caller(&extensions), services.closing.clone());
+                let permit = admit(&services, &caller, None, path).await?;
+                let call = Call { asked, services, caller, permit, until: Instant::now() };
+                let parts = answer(call).await?;
+                Ok(Response::new(parts.take_until(async move {
+                    // If the sender is gone, nobody can request the end any more: end, too.
+                    let _ = closing.wait_for(|closing| *closing).await;
+                })))
+            })
+        })
+    }
+
+    fn add(
+        mut self,
+        path: &'static str,
+        answer: impl Fn(Arc<Services>, http::Request<Body>) -> Answering + Send + Sync + 'static,
+    ) -> Self {
+        let services = Arc::clone(&self.services);
+        let answer = move |request| answer(Arc::clone(&services), request);
+        self.by_path.insert(path, LocalService::from_fn(answer));
+        self
+    }
+
+    /// The services with these methods, by their names.
+    pub fn services(self) -> Vec<(&'static str, LocalService)> {
+        let names: Vec<_> = self.by_path.keys().filter_map(|path| path.split('/').nth(1)).collect();
+        let all =
+            LocalService::from_fn(move |request| match self.by_path.get(request.uri().path()) {
+                Some(method) => method.answer(request),
+                None => unknown_method(),
+            });
+        names.into_iter().map(|name| (name, all.clone())).collect()
+    }
+}
+
+/// Admits a call when its message has arrived: its caller may have lost its access meanwhile.
+pub(crate) fn admit<'a>(
+    services: &'a Services,
+    caller: &'a Arc<Caller>,
+    tenant: Option<&'a TenantId>,
+    path: &'static str,
+) -> BoxFuture<'a, Result<Permit, Failure>> {
+    let (action, until) = (Action::method(path), Instant::now() + CATCH_UP);
+    Box::pin(services.admission.admit_after_catch_up(caller, tenant, action, until))
+}

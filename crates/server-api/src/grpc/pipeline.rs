@@ -1,0 +1,207 @@
+//! `PipelineService`: many operations in one message, in both directions. Each stream has two
+//! tasks, an operation has none.
+//!
+//! Limits apply to the operations in a message, to its bytes (by the transport), and to the
+//! outstanding operations. If too many are outstanding, the next message is not read until answers
+//! have been sent. So flow control slows the caller down. An invalid message ends the stream, after
+//! all earlier operations were answered.
+
+use std::iter::Peekable;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use jeton_server_base::operations::dispatcher::Dispatcher;
+use jeton_server_base::operations::response_queue::ResponseQueue;
+use jeton_server_base::resources::accounts::Holding;
+use jeton_wire::codec::decode_message;
+use jeton_wire::pb::v1;
+use jeton_wire::rpc::server::unknown_method;
+use jeton_wire::{Failure, Violation};
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio::task::yield_now;
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
+
+use super::in_process::{Answering, LocalService};
+use crate::grpc::frames::{self, Incoming};
+use crate::request_room::RequestRoom;
+
+/// The path of the service's only method.
+pub(crate) const PIPELINE: &str = "/jeton.v1.PipelineService/Pipeline";
+/// Maximum of operations in one message, and of results in one message.
+const OPERATIONS_MAX: usize = 1_024;
+/// Operations that are accepted before the queue's room is checked again.
+const AT_ONCE: usize = 256;
+/// Approximate maximum of bytes of results in one message. A larger result is sent alone.
+const RESULT_BYTES_MAX: usize = 1024 * 1024;
+/// Messages that wait for the transport. Results that become ready meanwhile share the next one.
+const MESSAGES_WAITING: usize = 2;
+
+/// See the module.
+pub struct Pipelines {
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) outstanding_max: usize,
+    pub(crate) message_bytes_max: usize,
+    pub(crate) room: Arc<RequestRoom>,
+}
+
+/// A message that waits for the transport, and the memory that it takes.
+type Waiting = (Result<Bytes, Status>, Holding);
+type Outgoing = mpsc::Sender<Waiting>;
+
+impl Pipelines {
+    /// The service, with its name.
+    pub fn named(self) -> (&'static str, LocalService) {
+        ("jeton.v1.PipelineService", LocalService::from_fn(move |request| self.open(request)))
+    }
+
+    fn open(&self, request: Request<Body>) -> Answering {
+        if request.uri().path() != PIPELINE {
+            return unknown_method();
+        }
+        let queue = self.dispatcher.queue(self.outstanding_max, request.extensions());
+        let (body, room) = (request.into_body(), Arc::clone(&self.room));
+        let incoming = Incoming::new(body, self.message_bytes_max, room, queue.who.number());
+        let (outgoing, responses) = mpsc::channel(MESSAGES_WAITING);
+        tokio::spawn(read(self.dispatcher.clone(), incoming, queue.clone()));
+        tokio::spawn(write(self.dispatcher.clone(), queue, outgoing));
+        let response = frames::respond(ReceiverStream::new(responses).map(|(it, _)| it));
+        Box::pin(async { Ok(response) })
+    }
+}
+
+async fn next_request(incoming: &mut Incoming) -> Result<Option<v1::PipelineRequest>, Status> {
+    let message = incoming.next().await?;
+    Ok(message.map(|framed| decode_message(framed.into_message())).transpose()?)
+}
+
+async fn read(dispatcher: Arc<Dispatcher>, mut incoming: Incoming, queue: Arc<ResponseQueue>) {
+    let mut closing = dispatcher.services().closing.clone();
+    let end = loop {
+        if !queue.room().await {
+            break None;
+        }
+        let message = tokio::select! {
+            biased;
+            _ = closing.wait_for(|closing| *closing) => break None,
+            message = next_request(&mut incoming) => message,
+        };
+        match message {
+            Ok(Some(message)) if message.operations.len() > OPERATIONS_MAX => {
+                break Some(too_many(message.operations.len()).into());
+            }
+            Ok(Some(message)) => {
+                let received = Instant::now();
+                let take = |operations: Vec<_>| {
+                    queue.who().forget();
+                    // The headers of the stream belong to the call that opened it.
+                    queue.traced.begin(&operations, received, None);
+                    dispatcher.take(operations, received, &queue);
+                };
+                let mut operations = message.operations;
+                // Most messages are small enough to be accepted as a whole.
+                while operations.len() > AT_ONCE {
+                    let rest = operations.split_off(AT_ONCE);
+                    take(std::mem::replace(&mut operations, rest));
+                    yield_now().await;
+                    queue.room().await;
+                }
+                take(operations);
+            }
+            Ok(None) => break None,
+            Err(status) => break Some(status),
+        }
+    };
+    end.iter().for_each(|status| dispatcher.services().metrics.over_limit.count_status(status));
+    queue.close(end);
+}
+
+async fn write(dispatcher: Arc<Dispatcher>, queue: Arc<ResponseQueue>, outgoing: Outgoing) {
+    loop {
+        let ready = tokio::select! {
+            biased;
+            () = outgoing.closed() => break,
+            ready = queue.next() => ready,
+        };
+        let Some(mut ready) = ready else {
+            if let Some(end) = queue.take_end() {
+                // The caller may have gone.
+                let _ = outgoing.send((Err(end), queue.unread.hold(0))).await;
+            }
+            break;
+        };
+        let mut room = std::mem::take(&mut ready.room);
+        let mut results = dispatcher.results(ready, &queue).into_iter().peekable();
+        while results.peek().is_some() {
+            let (results, bytes) = message_of(&mut results);
+            let message = Ok(frames::framed(&v1::PipelineResponse { results }));
+            let held = room.bytes(&queue.unread).part(bytes);
+            if outgoing.send((message, held)).await.is_err() {
+                queue.abandon();
+                return;
+            }
+        }
+        drop(room);
+    }
+    queue.abandon();
+}
+
+/// Takes as many results as fit into one message, at least one. Also returns their approximate
+/// size.
+fn message_of(
+    results: &mut Peekable<impl Iterator<Item = v1::OperationResult>>,
+) -> (Vec<v1::OperationResult>, usize) {
+    let (mut message, mut bytes) = (Vec::new(), 0);
+    while message.len() < OPERATIONS_MAX {
+        let Some(next) = results.peek() else { break };
+        let more = next.encoded_len();
+        if bytes + more > RESULT_BYTES_MAX && !message.is_empty() {
+            break;
+        }
+        bytes += more;
+        message.extend(results.next());
+    }
+    (message, bytes)
+}
+
+/// The failure for a message with too many operations. None of them was executed, and earlier
+/// messages are still answered.
+fn too_many(len: usize) -> Failure {
+    let problem = format!("has {len} entries: the limit is {OPERATIONS_MAX}; send more messages");
+    Violation::new("operations", problem).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_wire::pb::v1::operation_result::Response as Answer;
+
+    use super::*;
+
+    fn result(bytes: usize) -> v1::OperationResult {
+        let failure = v1::Failure { message: "x".repeat(bytes), ..v1::Failure::default() };
+        v1::OperationResult { tag: 1, response: Some(Answer::Failure(failure)) }
+    }
+
+    fn messages(results: Vec<v1::OperationResult>) -> Vec<usize> {
+        let mut results = results.into_iter().peekable();
+        let mut sizes = Vec::new();
+        while results.peek().is_some() {
+            sizes.push(message_of(&mut results).0.len());
+        }
+        sizes
+    }
+
+    #[test]
+    fn results_share_messages_up_to_both_limits() {
+        assert_eq!(messages(vec![result(10); 3]), [3]);
+        assert_eq!(messages(vec![result(1); OPERATIONS_MAX + 5]), [OPERATIONS_MAX, 5]);
+        assert_eq!(messages(vec![result(600 * 1024); 3]), [1, 1, 1]);
+        assert_eq!(messages(vec![result(400 * 1024); 3]), [2, 1]);
+        assert_eq!(messages(vec![result(3 * RESULT_BYTES_MAX); 2]), [1, 1]);
+    }
+}

@@ -1,0 +1,122 @@
+//! The gRPC services of the client port, by their paths. Operations have no services here:
+//! [`unary`] answers all of them.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use jeton_server_base::access;
+use jeton_server_base::connections::limit::Admission;
+use jeton_server_base::operations::dispatcher::Dispatcher;
+use jeton_server_base::operations::unary;
+use jeton_wire::operation::Kind;
+use jeton_wire::rpc::server::Limits;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, http};
+
+use crate::grpc::frames::Incoming;
+use crate::grpc::in_process::{Answering, LocalService};
+use crate::grpc::{pipeline, watch};
+use crate::request_room::RequestRoom;
+
+/// The size of requests that services accept unless they have a limit of their own.
+const USUAL_BYTES_MAX: usize = 4 << 20;
+
+/// Passes each call to the service in its path.
+#[derive(Clone)]
+pub struct Routes {
+    dispatcher: Arc<Dispatcher>,
+    /// The size of an operation's largest request.
+    bytes_max: usize,
+    room: Arc<RequestRoom>,
+    services: Arc<HashMap<&'static str, LocalService>>,
+}
+
+/// Whether the caller of a method sends any number of messages.
+fn takes_stream(path: &str) -> bool {
+    [pipeline::PIPELINE, watch::WATCH].contains(&path)
+        || path.starts_with(crate::grpc::reflection::REFLECTION)
+}
+
+impl Routes {
+    /// Creates routes for operations only. `bytes_max` limits the size of their requests.
+    pub fn new(dispatcher: &Arc<Dispatcher>, bytes_max: usize, room: &Arc<RequestRoom>) -> Self {
+        let (dispatcher, room) = (Arc::clone(dispatcher), Arc::clone(room));
+        Self { dispatcher, bytes_max, room, services: Arc::default() }
+    }
+
+    /// Adds other services, by their names.
+    pub fn with(
+        mut self,
+        services: impl IntoIterator<Item = (&'static str, LocalService)>,
+    ) -> Self {
+        Arc::make_mut(&mut self.services).extend(services);
+        self
+    }
+
+    /// The service for a path that is not an operation's.
+    pub fn service(&self, path: &str) -> Option<LocalService> {
+        self.services.get(path.split('/').nth(1)?).cloned()
+    }
+
+    /// Answers a call whose caller was checked. The node's own calls need no room: the request that
+    /// they serve has it.
+    pub fn answer(&self, request: http::Request<Body>) -> Answering {
+        let is_own = request.extensions().get::<Arc<Admission>>().is_none();
+        match is_own || takes_stream(request.uri().path()) {
+            true => self.pass_on(request),
+            false => Box::pin(self.clone().answer_when_read(request)),
+        }
+    }
+
+    /// Reads the message of a call, and keeps its room until the answer begins.
+    async fn answer_when_read(
+        self,
+        request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, Infallible> {
+        let (head, body) = request.into_parts();
+        let least = if Kind::at(head.uri.path()).is_some() { 0 } else { USUAL_BYTES_MAX };
+        let caller = self
+            .dispatcher
+            .services()
+            .admission
+            .requester(&access::caller(&head.extensions))
+            .number();
+        let incoming =
+            Incoming::new(body, self.bytes_max.max(least), Arc::clone(&self.room), caller);
+        let (bytes, _room) = match incoming.only().await {
+            Ok(message) => message.map(|it| (it.bytes, it.room)).unwrap_or_default(),
+            Err(status) => {
+                self.dispatcher.services().metrics.over_limit.count_status(&status);
+                return Ok(status.into_http());
+            }
+        };
+        let body = Body::new(axum::body::Body::from(bytes));
+        self.pass_on(http::Request::from_parts(head, body)).await
+    }
+
+    /// Calls the service in question. Only that one is cloned.
+    fn pass_on(&self, request: http::Request<Body>) -> Answering {
+        let path = request.uri().path();
+        if let Some(kind) = Kind::at(path) {
+            let dispatcher = Arc::clone(&self.dispatcher);
+            let call = move |request| -> BoxFuture<_, _> {
+                Box::pin(unary::call(dispatcher, kind, request))
+            };
+            return Limits { message_bytes_max: Some(self.bytes_max) }
+                .bytes(request, Box::new(call));
+        }
+        let Some(service) = self.service(path) else {
+            return Box::pin(async {
+                let words = "there is no such service here; see the .proto files of this version";
+                Ok(Status::unimplemented(words).into_http())
+            });
+        };
+        let caller = access::caller(request.extensions());
+        self.dispatcher
+            .services()
+            .access
+            .audited(&caller, request, move |request| service.answer(request))
+    }
+}

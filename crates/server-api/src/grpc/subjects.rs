@@ -1,0 +1,113 @@
+//! `SubjectService`: exports and erases the personal data of a subject.
+//!
+//! Each call works for a limited time, in steps of few rows, and returns where the next call must
+//! continue.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_core::command::{EraseSubject, Operation};
+use jeton_core::ids::{SubjectId, TenantId};
+use jeton_core::limits::SWEEP_ROWS_MAX;
+use jeton_core::reply::{Done, Refusal};
+use jeton_core::subject::{self, Place};
+use jeton_core::{codec, read, rows};
+use jeton_server_base::calls::local_state::look;
+use jeton_wire::pb::v1;
+use jeton_wire::{Failure, Violation, check, refusal, reply};
+use tokio::time::Instant;
+
+use super::login_history;
+use super::method_table::{Answer, Call, Methods};
+
+/// How long one call works.
+const CALL_TIME: Duration = Duration::from_millis(500);
+/// Rows that one look reads. Applying commands waits meanwhile.
+const LOOK_ROWS: usize = 64;
+/// A page is full when its rows have this many bytes.
+const PAGE_BYTES: usize = 1 << 20;
+/// Longest page token: a kind, a tenant, and the key of a row.
+const PLACE_BYTES_MAX: usize = 2_048;
+
+pub fn methods(table: Methods) -> Methods {
+    table
+        .method_in_tenant(|it| Some(&it.tenant), export_subject)
+        .method_in_tenant(|it| Some(&it.tenant), erase_subject)
+        .method_in_tenant(|it| Some(&it.tenant), login_history::get_login_history)
+}
+
+/// Checks a request, and returns its subject and where to continue.
+fn parse_request(
+    tenant: &str,
+    subject: &str,
+    place: &Bytes,
+) -> Result<(TenantId, SubjectId, Option<Place>), Failure> {
+    let tenant = check::tenant(tenant)?;
+    let subject = SubjectId::new(subject);
+    let subject = subject.map_err(|error| Violation::new("subject", error.to_string()))?;
+    let place = (!place.is_empty()).then(|| codec::decode(place, PLACE_BYTES_MAX));
+    let problem = "is not from this method: begin without one";
+    let place = place.transpose().map_err(|_| Violation::new("page_token", problem))?;
+    Ok((tenant, subject, place))
+}
+
+async fn export_subject(call: Call<v1::ExportSubjectRequest>) -> Answer<v1::ExportSubjectResponse> {
+    let v1::ExportSubjectRequest { tenant, subject, page_token } = &call.asked;
+    let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
+    if call.look(|rows, _| read::tenant(rows, &tenant)).await?.is_none() {
+        return Err(refusal::failure(Refusal::TenantUnknown));
+    }
+    let (mut kept, mut bytes) = (Vec::new(), 0);
+    let until = call.until.min(Instant::now() + CALL_TIME);
+    loop {
+        let (found, next) = look(&call.services.node, |tables, _| {
+            let (found, next) =
+                subject::page(tables, &tenant, &subject, place.as_ref(), LOOK_ROWS)?;
+            let row = |(key, value): &subject::Row| {
+                let payload = rows::payload(key, value)?.unwrap_or_default();
+                Ok(v1::KeptRow { json: rows::json(key, value), payload })
+            };
+            Ok((found.iter().map(row).collect::<Result<Vec<_>, _>>()?, next))
+        })?;
+        bytes += found.iter().map(|row| row.json.len() + row.payload.len()).sum::<usize>();
+        kept.extend(found);
+        place = next;
+        if place.is_none() || bytes >= PAGE_BYTES || Instant::now() >= until {
+            if place.is_none() {
+                let events = login_history::exported(&call.services, &tenant, subject, call.until);
+                kept.extend(events.await);
+            }
+            let next_page_token = token(place.as_ref());
+            return Ok(v1::ExportSubjectResponse { rows: kept, next_page_token });
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+async fn erase_subject(call: Call<v1::EraseSubjectRequest>) -> Answer<v1::EraseSubjectResponse> {
+    let v1::EraseSubjectRequest { tenant, subject, page_token } = &call.asked;
+    let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
+    let (begun, mut all) = (Instant::now(), 0);
+    loop {
+        let (tenant, subject) = (tenant.clone(), subject.clone());
+        let step = EraseSubject { tenant, subject, place, rows_max: SWEEP_ROWS_MAX };
+        let step = Operation::EraseSubject(Box::new(step));
+        let done = call.permit.execute_operation(&call.services.node, step, call.until).await?;
+        let Done::SubjectErased { next, erased, until: gone_at } = done else {
+            return Err(reply::bug("an erasure was answered as something else"));
+        };
+        all += u64::from(erased);
+        place = next;
+        if place.is_none() || begun.elapsed() >= CALL_TIME {
+            return Ok(v1::EraseSubjectResponse {
+                erased: all,
+                next_page_token: token(place.as_ref()),
+                gone_at_unix_ms: gone_at.0,
+            });
+        }
+    }
+}
+
+fn token(place: Option<&Place>) -> Bytes {
+    place.map_or_else(Bytes::new, |place| codec::encode(place).into())
+}

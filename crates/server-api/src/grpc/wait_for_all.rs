@@ -1,0 +1,38 @@
+//! `RevocationService` without its operations: waits until all members have applied a revocation.
+
+use std::time::Duration;
+
+use jeton_core::ids::Position;
+use jeton_core::limits;
+use jeton_wire::Violation;
+use jeton_wire::pb::v1;
+use tokio::time::Instant;
+
+use super::method_table::{Answer, Call, Methods};
+
+/// Longest wait for all members.
+const WAIT_MAX_MS: u64 = 60_000;
+/// Part of a deadline that is reserved for sending the answer.
+const WAY_BACK: Duration = Duration::from_millis(100);
+
+pub fn methods(table: Methods) -> Methods {
+    table.method(wait_for_all)
+}
+
+async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> Answer<v1::WaitForAllResponse> {
+    let v1::WaitForAllRequest { position, wait_ms } = call.asked;
+    if wait_ms == 0 || wait_ms > WAIT_MAX_MS {
+        let problem = format!("is {wait_ms}: give 1 to {WAIT_MAX_MS}");
+        return Err(Violation::new("wait_ms", problem).into());
+    }
+    let wanted = Instant::now() + Duration::from_millis(wait_ms);
+    let until = call.until.checked_sub(WAY_BACK).map_or(wanted, |latest| wanted.min(latest));
+    let pending = call.services.node.wait_for_all(Position(position), until).await;
+    let bounded_reads_safe_after_ms =
+        if pending.is_empty() { 0 } else { limits::BOUNDED_AGE_MAX.0 };
+    let pending = pending.into_iter();
+    let pending = pending
+        .map(|(node, member)| v1::PendingNode { node, client_addr: member.client_addr })
+        .collect();
+    Ok(v1::WaitForAllResponse { pending, bounded_reads_safe_after_ms })
+}

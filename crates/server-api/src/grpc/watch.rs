@@ -1,0 +1,351 @@
+//! `WatchService`: streams the feed of revocations. Each watcher has one task, which sleeps until
+//! there are new events.
+//!
+//! Events are never dropped, since they are read from rows. A watcher that reads nothing for
+//! [`SLOW_CONSUMER`] is disconnected with a failure, and continues from its position when it
+//! reconnects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::{self, BoxStream, FuturesUnordered};
+use jeton_core::ids::{Position, TenantId, UnixMs};
+use jeton_core::reply::Refusal;
+use jeton_core::{feed as core_feed, read};
+use jeton_raft::{Consistency, ReadError, ReadPoint};
+use jeton_server_base::access::{self, Caller};
+use jeton_server_base::calls::failures::{self, unreadable};
+use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_base::services::Services;
+use jeton_server_base::services::feed::{Feed, Next};
+use jeton_wire::failure::reason;
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::watch_service_server::WatchService;
+use jeton_wire::watch::FeedPlace;
+use jeton_wire::{Failure, Violation, check, watch as wire};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::yield_now;
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status, Streaming, async_trait};
+
+use super::method_table::admit;
+
+/// Messages that wait for the transport.
+const MESSAGES_WAITING: usize = 64;
+/// A watcher that reads nothing for this time is disconnected.
+const SLOW_CONSUMER: Duration = Duration::from_secs(10);
+/// Unanswered probes that one watcher may have.
+const PROBES_MAX: usize = 64;
+/// A probe gets no answer if its barrier takes longer.
+const PROBE_TIME: Duration = Duration::from_secs(5);
+/// How long the first barrier may take.
+const START_TIME: Duration = Duration::from_secs(10);
+/// Rows in one message of a snapshot.
+const ROWS_A_LOOK: usize = 64;
+
+pub(crate) const WATCH: &str = "/jeton.v1.WatchService/Watch";
+const SNAPSHOT: &str = "/jeton.v1.WatchService/SnapshotRevocations";
+
+/// See the module.
+pub struct Watches(pub Arc<Services>);
+
+type Responses<T> = BoxStream<'static, Result<T, Status>>;
+
+#[async_trait]
+impl WatchService for Watches {
+    type WatchStream = Responses<v1::WatchResponse>;
+    type SnapshotRevocationsStream = Responses<v1::SnapshotRevocationsResponse>;
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<v1::WatchRequest>>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let caller = access::caller(request.extensions());
+        let (incoming, services) = (request.into_inner(), self.0.clone());
+        Ok(Response::new(respond(self.0.closing.clone(), move |out| async move {
+            Watcher::run(services, caller, incoming, out).await
+        })))
+    }
+
+    async fn snapshot_revocations(
+        &self,
+        request: Request<v1::SnapshotRevocationsRequest>,
+    ) -> Result<Response<Self::SnapshotRevocationsStream>, Status> {
+        let tenant = check::tenant(&request.get_ref().tenant).map_err(Failure::from)?;
+        let caller = access::caller(request.extensions());
+        admit(&self.0, &caller, Some(&tenant), SNAPSHOT).await?;
+        let services = self.0.clone();
+        Ok(Response::new(respond(self.0.closing.clone(), move |out| async move {
+            snapshot(&services, &tenant, &out).await
+        })))
+    }
+}
+
+/// The stream of a task's messages, until the server closes. If the task fails, its failure comes
+/// last, however full the stream is.
+fn respond<T, F, W>(mut closing: watch::Receiver<bool>, work: W) -> Responses<T>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<(), Failure>> + Send + 'static,
+    W: FnOnce(Out<T>) -> F + Send + 'static,
+{
+    let (messages, waiting) = mpsc::channel(MESSAGES_WAITING);
+    let (last_words, end) = oneshot::channel();
+    let work = work(Out(messages));
+    tokio::spawn(async move {
+        let ended = tokio::select! {
+            biased;
+            _ = closing.wait_for(|closing| *closing) => Err(failures::shutting_down()),
+            ended = work => ended,
+        };
+        if let Err(failure) = ended {
+            // The caller may have gone.
+            let _ = last_words.send(Status::from(failure));
+        }
+    });
+    let end = stream::once(end).filter_map(|end| async move { end.ok().map(Err) });
+    ReceiverStream::new(waiting).map(Ok).chain(end).boxed()
+}
+
+/// Sends messages to the caller.
+struct Out<T>(mpsc::Sender<T>);
+
+impl<T> Out<T> {
+    /// Sends a message, unless the caller reads nothing for too long.
+    async fn send(&self, message: T) -> Result<(), Failure> {
+        match self.0.send_timeout(message, SLOW_CONSUMER).await {
+            Ok(()) => Ok(()),
+            // Nobody receives this failure.
+            Err(mpsc::error::SendTimeoutError::Closed(_)) => {
+                Err(Failure::from(&Status::cancelled("the caller has disconnected")))
+            }
+            Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
+                let words = format!(
+                    "no event was read for {} s, so the node ended this watch: continue from the \
+                     last position received, and read events faster",
+                    SLOW_CONSUMER.as_secs()
+                );
+                Err(Failure::new(Code::ResourceExhausted, reason::SLOW_CONSUMER, words))
+            }
+        }
+    }
+}
+
+fn place(services: &Services, position: Position, at: UnixMs) -> v1::FeedPosition {
+    wire::place(&FeedPlace { cluster: services.node.cluster(), position, at })
+}
+
+/// Checks after a barrier that the tenant exists.
+async fn known(services: &Services, tenant: &TenantId) -> Result<(), Failure> {
+    catch_up(&services.node, Instant::now() + START_TIME).await?;
+    match look(&services.node, |tables, _| read::tenant(tables, tenant))? {
+        Some(_) => Ok(()),
+        None => {
+            let words = jeton_wire::refusal::message(&Refusal::TenantUnknown);
+            Err(Failure::new(Code::NotFound, reason::NOT_FOUND, words))
+        }
+    }
+}
+
+/// Sends everything that is in force, in parts. The last part contains its position.
+async fn snapshot(
+    services: &Services,
+    tenant: &TenantId,
+    out: &Out<v1::SnapshotRevocationsResponse>,
+) -> Result<(), Failure> {
+    known(services, tenant).await?;
+    let cluster = services.node.cluster();
+    let mut snapshot = core_feed::Snapshot::default();
+    loop {
+        // A caller that reads fast never makes this wait.
+        yield_now().await;
+        let ((found, last), position, clock) = look(&services.node, |tables, meta| {
+            let part = snapshot.part(tables, meta, tenant, ROWS_A_LOOK)?;
+            Ok((part, meta.position, meta.clock))
+        })?;
+        if found.is_empty() && !last {
+            continue;
+        }
+        let events = found.iter().map(|entry| wire::event(cluster, entry)).collect();
+        let complete_at = last.then(|| place(services, position, clock));
+        let part = v1::SnapshotRevocationsResponse { events, complete_at };
+        out.send(part).await?;
+        if last {
+            return Ok(());
+        }
+    }
+}
+
+/// One watcher.
+struct Watcher {
+    services: Arc<Services>,
+    caller: Arc<Caller>,
+    tenant: TenantId,
+    feed: Arc<Feed>,
+    out: Out<v1::WatchResponse>,
+    /// Everything up to this position was sent. The time is the cluster's clock there.
+    at: (Position, UnixMs),
+}
+
+impl Watcher {
+    async fn run(
+        services: Arc<Services>,
+        caller: Arc<Caller>,
+        mut incoming: Streaming<v1::WatchRequest>,
+        out: Out<v1::WatchResponse>,
+    ) -> Result<(), Failure> {
+        let Some(start) = started(&mut incoming).await? else { return Ok(()) };
+        let watching = services.metrics.watching.clone();
+        let mut watcher = Self::start(services, caller, &start, out).await?;
+        let _open = watching.open();
+        let ended = watcher.follow(incoming).await;
+        if ended.as_ref().is_err_and(|failure| failure.reason == reason::SLOW_CONSUMER) {
+            watching.cut_off();
+        }
+        ended
+    }
+
+    async fn start(
+        services: Arc<Services>,
+        caller: Arc<Caller>,
+        start: &v1::WatchStart,
+        out: Out<v1::WatchResponse>,
+    ) -> Result<Self, Failure> {
+        let tenant = check::tenant(&start.tenant)?;
+        admit(&services, &caller, Some(&tenant), WATCH).await?;
+        let from = start.from.as_ref().map(|from| wire::place_from("start.from", from));
+        let from = from.transpose()?;
+        if from.is_some_and(|from| from.cluster != services.node.cluster()) {
+            let words = "the position is another cluster's: take a snapshot, and watch from its \
+                         position";
+            return Err(Failure::new(Code::FailedPrecondition, reason::WRONG_CLUSTER, words));
+        }
+        known(&services, &tenant).await?;
+        let feed = services.feed(&tenant)?;
+        let (position, clock) = look(&services.node, |_, meta| Ok((meta.position, meta.clock)))?;
+        let at = from.map_or((position, clock), |from| (from.position, from.at));
+        if at.0 > position {
+            let problem = "is in the future: this cluster has not reached it";
+            return Err(Violation::new("start.from.position", problem).into());
+        }
+        if !core_feed::reaches_back_to(at.1, clock) {
+            return Err(compacted());
+        }
+        let started = place(&services, at.0, at.1);
+        let watcher = Self { services, caller, tenant, feed, out, at };
+        watcher.send(v1::watch_response::Response::Started(started)).await?;
+        Ok(watcher)
+    }
+
+    /// Sends new events and answers probes, until the caller has gone.
+    async fn follow(&mut self, mut incoming: Streaming<v1::WatchRequest>) -> Result<(), Failure> {
+        let mut wakes = self.feed.wakes();
+        let mut probes = FuturesUnordered::new();
+        let mut speaks = true;
+        self.catch_up(Position::default()).await?;
+        loop {
+            let (services, gone) = (self.services.clone(), self.out.0.clone());
+            tokio::select! {
+                () = gone.closed() => return Ok(()),
+                // The sender exists, since this watcher holds the feed.
+                _ = wakes.changed() => self.catch_up(Position::default()).await?,
+                message = incoming.message(), if speaks => match message {
+                    Ok(Some(message)) => {
+                        let nonce = probe(&message)?;
+                        if probes.len() >= PROBES_MAX {
+                            let problem = format!("{PROBES_MAX} probes are unanswered: wait for \
+                                                   their echoes");
+                            return Err(Violation::new("probe", problem).into());
+                        }
+                        probes.push(async move {
+                            let until = Instant::now() + PROBE_TIME;
+                            let node = &services.node;
+                            (nonce, node.read_point(Consistency::Linearizable, until).await)
+                        });
+                    }
+                    // The watcher sends nothing more, but may continue to read.
+                    Ok(None) => {
+                        speaks = false;
+                        probes.clear();
+                    }
+                    Err(_) => return Ok(()),
+                },
+                Some((nonce, point)) = probes.next(), if !probes.is_empty() => {
+                    self.echo(nonce, point).await?;
+                }
+            }
+        }
+    }
+
+    /// Answers a probe, after all events up to its barrier.
+    async fn echo(
+        &mut self,
+        nonce: u64,
+        point: Result<ReadPoint, ReadError>,
+    ) -> Result<(), Failure> {
+        // Without a quorum there is no answer. So the watcher notices that its data gets stale.
+        let Ok(point) = point else { return Ok(()) };
+        self.catch_up(point.position).await?;
+        let at = place(&self.services, self.at.0, self.at.1);
+        self.send(v1::watch_response::Response::Echo(v1::WatchEcho { nonce, at: Some(at) })).await
+    }
+
+    /// Sends all events that this node has applied, at least up to `seen`.
+    async fn catch_up(&mut self, seen: Position) -> Result<(), Failure> {
+        // The caller's permissions may have changed since the stream began.
+        self.caller.forget();
+        let access = &self.services.access;
+        let still = access.check(WATCH, &self.caller, Some(&self.tenant));
+        still.map_err(|no| access.refused(WATCH, &self.caller, Some(&self.tenant), no))?;
+        loop {
+            let next = self.feed.next(&self.services.node, self.at.0, self.at.1, seen);
+            match next.map_err(|error| unreadable(&error))? {
+                Next::Entries(entries) => {
+                    for entry in entries {
+                        let event = wire::event(self.services.node.cluster(), &entry);
+                        self.at = (entry.position, entry.at);
+                        if event.changes.is_empty() {
+                            continue;
+                        }
+                        self.send(v1::watch_response::Response::Event(event)).await?;
+                    }
+                    yield_now().await;
+                }
+                Next::Nothing(position, clock) => {
+                    self.at = (position, clock.max(self.at.1));
+                    return Ok(());
+                }
+                Next::Compacted => return Err(compacted()),
+            }
+        }
+    }
+
+    async fn send(&self, response: v1::watch_response::Response) -> Result<(), Failure> {
+        self.out.send(v1::WatchResponse { response: Some(response) }).await
+    }
+}
+
+/// The first message of a watcher; `None` if it disconnected before.
+async fn started(
+    incoming: &mut Streaming<v1::WatchRequest>,
+) -> Result<Option<v1::WatchStart>, Failure> {
+    let Ok(Some(message)) = incoming.message().await else { return Ok(None) };
+    match message.request {
+        Some(v1::watch_request::Request::Start(start)) => Ok(Some(start)),
+        _ => Err(Violation::new("start", "is missing: it must come first").into()),
+    }
+}
+
+fn probe(message: &v1::WatchRequest) -> Result<u64, Failure> {
+    match &message.request {
+        Some(v1::watch_request::Request::Probe(probe)) => Ok(probe.nonce),
+        _ => Err(Violation::new("probe", "is missing: only probes come after the start").into()),
+    }
+}
+
+fn compacted() -> Failure {
+    let words = "the position is older than 24 hours: take a snapshot, and watch from its position";
+    Failure::new(Code::OutOfRange, reason::COMPACTED, words)
+}

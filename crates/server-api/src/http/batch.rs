@@ -1,0 +1,75 @@
+//! Several operations in one JSON request: `POST /v1/PipelineService/Pipeline`.
+//!
+//! Each operation is checked and answered separately, as in a gRPC pipeline. But here the answers
+//! are sent together, in the order of the operations. To limit their memory, the number of
+//! operations is limited, and listings need calls of their own.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use jeton_server_base::operations::dispatcher::Dispatcher;
+use jeton_server_base::operations::unary;
+use jeton_server_base::resources::unread_responses;
+use jeton_wire::operation::Kind;
+use jeton_wire::pb::v1;
+use jeton_wire::{Failure, Violation};
+
+use super::json::Call;
+use super::{empty_criteria, request_id};
+
+/// The method's full name.
+pub(super) const PIPELINE: &str = "jeton.v1.PipelineService.Pipeline";
+/// Most operations in one request.
+const OPERATIONS_MAX: usize = 32;
+
+/// Answers all operations of a request.
+pub(super) async fn call(
+    dispatcher: &Arc<Dispatcher>,
+    request: v1::PipelineRequest,
+    call: Call<'_>,
+) -> Result<v1::PipelineResponse, Failure> {
+    let mut operations = request.operations;
+    prepare(&mut operations, call.left()?)?;
+    empty_criteria::check_all(&operations, call.json)?;
+    for (operation, place) in operations.iter_mut().zip(0..) {
+        if let Some(request) = &mut operation.request {
+            request_id::fill(request, call.headers, place)?;
+        }
+    }
+    let places: HashMap<u64, usize> = operations.iter().map(|it| it.tag).zip(0..).collect();
+    let queue = dispatcher.queue(operations.len(), &call.extensions());
+    let mut results = unary::all(dispatcher, operations, call.received, &queue).await?;
+    results.sort_by_key(|result| places.get(&result.tag).copied());
+    Ok(v1::PipelineResponse { results })
+}
+
+/// Checks the operations, and fills in missing tags and deadlines.
+fn prepare(operations: &mut [v1::Operation], left_ms: u64) -> Result<(), Violation> {
+    let len = operations.len();
+    if !(1..=OPERATIONS_MAX).contains(&len) {
+        let problem = format!("has {len} entries: send 1 to {OPERATIONS_MAX}");
+        return Err(Violation::new("operations", problem));
+    }
+    let untagged = operations.iter().all(|operation| operation.tag == 0);
+    for (operation, place) in operations.iter_mut().zip(0..) {
+        if untagged {
+            operation.tag = place;
+        }
+        if operation.deadline_ms == 0 {
+            operation.deadline_ms = left_ms;
+        }
+        let asked = operation.request.as_ref().map(|request| Kind::of(request).path());
+        if asked.is_some_and(unread_responses::is_page) {
+            let field = format!("operations[{place}]");
+            return Err(Violation::new(&field, "asks for a list: send that as a call of its own"));
+        }
+    }
+    let mut tags: Vec<u64> = operations.iter().map(|operation| operation.tag).collect();
+    tags.sort_unstable();
+    tags.dedup();
+    if tags.len() != len {
+        let problem = "has a tag twice: give each operation its own, or none to any";
+        return Err(Violation::new("operations", problem));
+    }
+    Ok(())
+}

@@ -1,0 +1,312 @@
+//! The OpenAPI 3.1 document of the HTTP interface. The API's part is made from the descriptors, the
+//! rest is written here. `docs/openapi.json` is a copy, and `/openapi.json` serves it.
+
+mod schema;
+mod signals;
+
+use std::sync::LazyLock;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use prost_reflect::MethodDescriptor;
+use serde_json::{Map, Value, json};
+
+pub use self::schema::Comments;
+use self::schema::Schemas;
+use super::json::DEADLINE_MS_DEFAULT;
+use super::paths;
+
+/// `GET /openapi.json`. Any stranger may ask for it, so it is made only once.
+pub(super) async fn serve() -> Response {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(document);
+    ([(CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response()
+}
+
+/// The document as text, with a line for each member.
+///
+/// # Panics
+/// Never: the build has checked the descriptors.
+#[must_use]
+pub fn document() -> String {
+    let mut schemas = Schemas::default();
+    let mut paths = fixed_paths();
+    let mut tags = Map::new();
+    for (path, method) in paths::methods() {
+        let comments = Comments::of(&method.parent_file());
+        let service = method.parent_service();
+        tags.entry(service.name().to_owned()).or_insert_with(|| json!(comments.at(service.path())));
+        paths.insert(path, json!({ "post": operation(&method, &comments, &mut schemas) }));
+    }
+    let tags: Vec<Value> = tags
+        .into_iter()
+        .map(|(name, description)| json!({ "name": name, "description": description }))
+        .collect();
+    schemas.insert("Problem", problem());
+    let document = json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Jeton",
+            "version": env!("CARGO_PKG_VERSION"),
+            "summary": "A replicated store for OAuth refresh tokens and revocations",
+            "description": "What holds for all operations: docs/reference/requests.md and \
+                            docs/reference/http.md. 64-bit numbers are strings, bytes are base64. \
+                            Refusals are data, with status 200.",
+            "license": { "name": "MIT OR Apache-2.0" },
+        },
+        "servers": [{ "url": "http://127.0.0.1:7401", "description": "jeton dev" }],
+        "tags": tags,
+        "paths": paths,
+        "components": {
+            "schemas": schemas.into_value(),
+            "parameters": { "Deadline": deadline(), "IdempotencyKey": idempotency_key() },
+            "responses": { "Problem": {
+                "description": "It failed: see reason, and docs/reference/requests.md.",
+                "content": { "application/problem+json": { "schema": reference("Problem") } },
+            } },
+            "securitySchemes": {
+                "client_secret_basic": { "type": "http", "scheme": "basic" },
+                "bearer": {
+                    "type": "http",
+                    "scheme": "bearer",
+                    "description": "An API key: see docs/reference/callers.md.",
+                },
+            },
+        },
+    });
+    let text = serde_json::to_string_pretty(&document).expect("plain values");
+    text + "\n"
+}
+
+fn reference(schema: &str) -> Value {
+    json!({ "$ref": format!("#/components/schemas/{schema}") })
+}
+
+fn operation(method: &MethodDescriptor, comments: &Comments, schemas: &mut Schemas) -> Value {
+    let service = method.parent_service();
+    let mut parameters = vec![json!({ "$ref": "#/components/parameters/Deadline" })];
+    if method.input().get_field_by_name("request").is_some() {
+        parameters.push(json!({ "$ref": "#/components/parameters/IdempotencyKey" }));
+    }
+    let request = schemas.message(&method.input());
+    let response = schemas.message(&method.output());
+    json!({
+        "operationId": format!("{}_{}", service.name(), method.name()),
+        "tags": [service.name()],
+        "description": comments.at(method.path()),
+        "security": [{ "bearer": [] }, {}],
+        "parameters": parameters,
+        "requestBody": {
+            "required": true,
+            "content": { "application/json": { "schema": request } },
+        },
+        "responses": {
+            "200": {
+                "description": "The response, which may be a refusal.",
+                "content": { "application/json": { "schema": response } },
+            },
+            "default": { "$ref": "#/components/responses/Problem" },
+        },
+    })
+}
+
+fn idempotency_key() -> Value {
+    json!({
+        "name": "Idempotency-Key",
+        "in": "header",
+        "description": "Calls with the same one are one request, for 20 minutes. Without it, and \
+                        without a request.id, each call is a request of its own.",
+        "schema": { "type": "string", "minLength": 1, "maxLength": 255 },
+    })
+}
+
+fn deadline() -> Value {
+    json!({
+        "name": "Jeton-Deadline-Ms",
+        "in": "header",
+        "description": "How long the caller waits, in milliseconds.",
+        "schema": {
+            "type": "integer",
+            "minimum": 1,
+            "maximum": jeton_wire::decode::DEADLINE_MS_MAX,
+            "default": DEADLINE_MS_DEFAULT,
+        },
+    })
+}
+
+/// The schema of problem details (RFC 9457).
+fn problem() -> Value {
+    json!({
+        "type": "object",
+        "description": "Problem details (RFC 9457).",
+        "required": ["type", "title", "status", "detail", "reason", "notExecuted"],
+        "properties": {
+            "type": { "type": "string" },
+            "title": { "type": "string" },
+            "status": { "type": "integer" },
+            "detail": { "type": "string", "description": "What was wrong and what to do." },
+            "reason": { "type": "string", "description": "For programs; stable." },
+            "notExecuted": {
+                "type": "boolean",
+                "description": "Whether nothing was executed: a retry with a new id is safe.",
+            },
+            "retryAfterMs": { "type": "integer" },
+            "violations": { "type": "array", "items": {
+                "type": "object",
+                "properties": {
+                    "field": { "type": "string" },
+                    "description": { "type": "string" },
+                },
+            } },
+            "metadata": { "type": "object", "additionalProperties": { "type": "string" } },
+        },
+    })
+}
+
+fn fixed_paths() -> Map<String, Value> {
+    let text = |description: &str| {
+        let content = json!({ "text/plain": { "schema": { "type": "string" } } });
+        json!({ "description": description, "content": content })
+    };
+    let get = |id: &str, words: &str, responses: Value| {
+        let operation = json!({ "operationId": id, "description": words, "responses": responses });
+        json!({ "get": operation })
+    };
+    let live = json!({ "200": text("It answers.") });
+    let ready = json!({ "200": text("It serves."), "503": text("It doesn't serve, and why.") });
+    let page = json!({ "200": text("The page.") });
+    let this = json!({ "200": {
+        "description": "This document.",
+        "content": { "application/json": { "schema": { "type": "object" } } },
+    } });
+    let served = [
+        ("/livez", get("livez", "Whether this process answers; needs no quorum.", live)),
+        ("/readyz", get("readyz", "Whether this node serves, with a quorum behind it.", ready)),
+        ("/metrics", get("metrics", "Metrics, for Prometheus.", page)),
+        ("/openapi.json", get("openapi", "This document.", this)),
+        (super::server_sent_events::PATH, watched()),
+    ];
+    let served = served.into_iter().map(|(path, words)| (path.to_owned(), words));
+    let mut paths: Map<_, _> = served.collect();
+    let tenant = json!({
+        "name": "tenant", "in": "path", "required": true, "schema": { "type": "string" },
+    });
+    let deadline = json!({ "$ref": "#/components/parameters/Deadline" });
+    let revoked = json!({ "description": "Revoked, or never known." });
+    for (name, words, done) in [
+        ("revoke", "Token revocation, RFC 7009.", revoked),
+        ("introspect", "Token introspection, RFC 7662.", introspected()),
+    ] {
+        let alone = oauth(name, words, &done, json!([deadline]));
+        paths.insert(format!("/oauth2/{name}"), alone);
+        let id = format!("{name}_in_tenant");
+        let in_tenant = oauth(&id, words, &done, json!([tenant, deadline]));
+        paths.insert(format!("/t/{{tenant}}/oauth2/{name}"), in_tenant);
+    }
+    signals::add(&mut paths);
+    paths
+}
+
+/// The watch, as server-sent events.
+fn watched() -> Value {
+    let parameter = |name: &str, place: &str, schema: Value, words: &str| {
+        let required = name == "tenant";
+        json!({
+            "name": name, "in": place, "required": required, "schema": schema,
+            "description": words,
+        })
+    };
+    let text = json!({ "type": "string" });
+    let parameters = [
+        parameter("tenant", "query", text.clone(), "Whose revocations."),
+        parameter(
+            "snapshot",
+            "query",
+            json!({ "type": "boolean", "default": false }),
+            "Begin with all revocations in force, unless the stream resumes after an event.",
+        ),
+        parameter("from", "query", text.clone(), "The id of the last event that was received."),
+        parameter(
+            "Last-Event-ID",
+            "header",
+            text,
+            "The same, as browsers send it. Overrides `from`.",
+        ),
+    ];
+    json!({ "get": {
+        "operationId": "watch",
+        "description": "Revocations as they happen, as server-sent events: docs/reference/http.md.",
+        "parameters": parameters,
+        "responses": {
+            "200": {
+                "description": "Events: started, snapshot, revocation, complete, fresh, compacted, \
+                                end.",
+                "content": { "text/event-stream": { "schema": { "type": "string" } } },
+            },
+            "default": { "$ref": "#/components/responses/Problem" },
+        },
+    } })
+}
+
+/// The response of an introspection (RFC 7662 §2.2).
+fn introspected() -> Value {
+    let members = json!({
+        "type": "object",
+        "required": ["active"],
+        "properties": {
+            "active": { "type": "boolean" },
+            "client_id": { "type": "string" },
+            "sub": { "type": "string" },
+            "exp": { "type": "integer", "description": "Seconds since 1970." },
+            "iat": { "type": "integer", "description": "Seconds since 1970." },
+            "token_type": { "type": "string" },
+            "cnf": { "type": "object", "additionalProperties": { "type": "string" } },
+            "jeton_tenant": { "type": "string" },
+            "jeton_family": { "type": "string" },
+            "jeton_generation": { "type": "string" },
+            "jeton_family_exp": { "type": "integer", "description": "Seconds since 1970." },
+            "jeton_position": { "type": "string" },
+            "jeton_device": { "type": "string" },
+        },
+    });
+    json!({
+        "description": "Whether the token is active and, if so, its data.",
+        "content": { "application/json": { "schema": members } },
+    })
+}
+
+fn oauth(id: &str, words: &str, done: &Value, parameters: Value) -> Value {
+    let form = json!({
+        "type": "object",
+        "required": ["token"],
+        "properties": {
+            "token": { "type": "string" },
+            "token_type_hint": { "type": "string" },
+            "client_id": { "type": "string" },
+            "client_secret": { "type": "string" },
+            "client_assertion_type": { "type": "string" },
+            "client_assertion": { "type": "string" },
+        },
+    });
+    let error = json!({
+        "description": "An error as in RFC 6749 section 5.2.",
+        "content": { "application/json": { "schema": {
+            "type": "object",
+            "required": ["error"],
+            "properties": {
+                "error": { "type": "string" },
+                "error_description": { "type": "string" },
+            },
+        } } },
+    });
+    json!({ "post": {
+        "operationId": format!("oauth2_{id}"),
+        "description": words,
+        "security": [{ "client_secret_basic": [] }, {}],
+        "parameters": parameters,
+        "requestBody": {
+            "required": true,
+            "content": { "application/x-www-form-urlencoded": { "schema": form } },
+        },
+        "responses": { "200": done, "default": error },
+    } })
+}

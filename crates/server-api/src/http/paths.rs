@@ -1,0 +1,73 @@
+//! The HTTP paths of all unary methods, from their descriptors: a new method needs no code here.
+//! The pipeline has a path, too, for [several operations](super::batch) in one request.
+//!
+//! ```text
+//!  jeton.v1.TokenService.Rotate             /v1/TokenService/Rotate
+//!  jeton.admin.v1.ClusterService.GetStatus  /admin/v1/ClusterService/GetStatus
+//! ```
+
+use std::collections::BTreeMap;
+
+use jeton_server_base::access;
+use jeton_server_base::calls::descriptors::API;
+use prost_reflect::MethodDescriptor;
+
+use super::batch::PIPELINE;
+
+/// Prefix of the API's packages.
+const OWN: &str = "jeton.";
+
+/// The methods by their paths, sorted.
+pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
+    let mut methods = BTreeMap::new();
+    for service in API.services() {
+        let Some(package) = service.package_name().strip_prefix(OWN) else { continue };
+        for method in service.methods() {
+            // Streams need gRPC.
+            let is_stream = method.is_client_streaming() || method.is_server_streaming();
+            if is_stream && method.full_name() != PIPELINE {
+                continue;
+            }
+            let folder = package.replace('.', "/");
+            let path = format!("/{folder}/{}/{}", service.name(), method.name());
+            methods.insert(path, method);
+        }
+    }
+    methods
+}
+
+/// The gRPC name of the method at a path; `None`: there is no such method.
+pub fn method_at(path: &str) -> Option<String> {
+    let (package, method) = match path.strip_prefix("/v1/") {
+        Some(method) => ("jeton.v1", method),
+        None => ("jeton.admin.v1", path.strip_prefix("/admin/v1/")?),
+    };
+    let method = format!("/{package}.{method}");
+    access::is_method(&method).then_some(method)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_leads_to_the_method_that_its_caller_needs_access_to() {
+        for (path, method) in methods() {
+            let name = format!("/{}/{}", method.parent_service().full_name(), method.name());
+            assert_eq!(method_at(&path), Some(name));
+        }
+        for other in ["/livez", "/v1/TokenService/Nothing", "/t/acme/oauth2/revoke"] {
+            assert_eq!(method_at(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn unary_methods_have_paths_and_streams_have_none() {
+        let methods = methods();
+        let input = |path: &str| methods[path].input().full_name().to_owned();
+        assert_eq!(input("/v1/TokenService/Rotate"), "jeton.v1.RotateRequest");
+        let status = "/admin/v1/ClusterService/GetStatus";
+        assert_eq!(input(status), "jeton.admin.v1.GetStatusRequest");
+        assert!(!methods.keys().any(|path| path.contains("Watch")), "{:?}", methods.keys());
+    }
+}

@@ -1,0 +1,51 @@
+//! Endpoints for load balancers, orchestrators and Prometheus.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use jeton_server_base::admission::Action;
+use jeton_server_base::services::Services;
+use jeton_server_base::{access, metrics};
+use tokio::time::Instant;
+
+use super::problem::Problem;
+
+/// How long a request for metrics waits until this node can identify its caller.
+const CATCH_UP: Duration = Duration::from_secs(5);
+
+/// `GET /livez`: whether this process answers. It doesn't depend on the cluster, so that no
+/// orchestrator restarts nodes because a quorum is missing.
+pub(crate) async fn live() -> &'static str {
+    "ok\n"
+}
+
+/// `GET /readyz`: whether this node serves and has a quorum; if not, 503 and the reason.
+pub(crate) async fn ready(State(services): State<Arc<Services>>) -> Response {
+    match services.status().why_not_ready() {
+        None => "ok\n".into_response(),
+        Some(why) => not_ready(&why.to_string()),
+    }
+}
+
+/// The answer of `/readyz` for a node that does not serve.
+pub fn not_ready(why: &str) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response()
+}
+
+/// `GET /metrics`: see [`jeton_server_base::metrics`].
+pub(crate) async fn metrics(State(services): State<Arc<Services>>, request: Request) -> Response {
+    let caller = access::caller(request.extensions());
+    let until = Instant::now() + CATCH_UP;
+    let (access, action) = (&services.access, Action::method("/metrics"));
+    if let Err(failure) =
+        services.admission.admit_after_catch_up(&caller, None, action, until).await
+    {
+        return Problem::from(failure).into_response();
+    }
+    let names = access.check("/jeton.admin.v1.TenantService/ListTenants", &caller, None).is_ok();
+    let page = services.metrics.page(&services.status(), names);
+    ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page).into_response()
+}

@@ -1,0 +1,135 @@
+//! Request ids for mutations without one: in JSON, `request` may be left out, so that one call of
+//! `curl` is enough.
+//!
+//! The node then draws a random id, and a repeated call is another request. With the header
+//! `Idempotency-Key`, repeated calls are the same request: the id is derived from the header, from
+//! the method, and from the operation's place among several. An id in the request takes precedence.
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use jeton_server_base::resources::random::random;
+use jeton_wire::operation::{self, Kind};
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::{Failure, Violation};
+use sha2::{Digest as _, Sha256};
+
+use super::transcode::{Parsed, Shape};
+
+/// The header with the same value in all calls that are one request.
+pub(super) const HEADER: &str = "idempotency-key";
+/// Longest value of the header.
+const KEY_BYTES_MAX: usize = 255;
+/// The field with the request id in requests that are not operations.
+const ID: &str = "request_id";
+
+/// Adds a request id to an operation that needs one and has none. `place` is the operation's place
+/// among several.
+///
+/// # Errors
+/// If the header is needed, and can't be used.
+pub(super) fn fill(request: &mut Request, headers: &HeaderMap, place: u64) -> Result<(), Failure> {
+    let method = Kind::of(request).path().rsplit('/').next().unwrap_or_default();
+    if let Some(name @ None) = operation::name(request) {
+        *name = Some(name_of(&format!("jeton.v1.{method}Request"), headers, place)?);
+    }
+    Ok(())
+}
+
+/// The same for requests that are not operations.
+///
+/// # Errors
+/// If the header is needed, and can't be used.
+pub(super) fn add(shape: &Shape, sent: &mut Parsed, headers: &HeaderMap) -> Result<(), Failure> {
+    let Some(number) = shape.lacks(sent, ID) else { return Ok(()) };
+    let name = name_of(shape.name(), headers, 0)?;
+    prost::encoding::bytes::encode(number, &name.id, &mut sent.bytes);
+    Ok(())
+}
+
+/// The id for a request of the type `asked`, given by its full name.
+fn name_of(asked: &str, headers: &HeaderMap, place: u64) -> Result<v1::RequestName, Failure> {
+    let id = match key(headers)? {
+        None => Bytes::copy_from_slice(&random::<16>()?),
+        Some(key) => {
+            let digest = Sha256::new().chain_update(asked).chain_update([0]);
+            let digest = digest.chain_update(place.to_be_bytes()).chain_update(key).finalize();
+            Bytes::copy_from_slice(&digest[..16])
+        }
+    };
+    Ok(v1::RequestName { id, age_ms: 0 })
+}
+
+/// The header's value. Some clients write it in quotes, as a structured field.
+fn key(headers: &HeaderMap) -> Result<Option<&str>, Violation> {
+    let mut values = headers.get_all(HEADER).iter();
+    let Some(first) = values.next() else { return Ok(None) };
+    let text = first.to_str().ok().map(|text| text.trim().trim_matches('"'));
+    match text.filter(|text| !text.is_empty() && text.len() <= KEY_BYTES_MAX) {
+        Some(text) if values.next().is_none() => Ok(Some(text)),
+        _ => Err(Violation::new(
+            "Idempotency-Key",
+            "must be sent once, with 1 to 255 visible characters",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{paths, transcode};
+    use super::*;
+
+    fn headers(key: Option<&'static str>) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        if let Some(key) = key {
+            headers.insert(HEADER, key.parse().expect("a header value"));
+        }
+        headers
+    }
+
+    /// The request id that a request gets.
+    fn id(mut request: Request, key: Option<&'static str>) -> Result<Bytes, Failure> {
+        fill(&mut request, &headers(key), 0)?;
+        let name = operation::name(&mut request).expect("a mutation").take();
+        Ok(name.expect("a name").id)
+    }
+
+    #[test]
+    fn the_same_key_and_question_are_one_request_and_all_else_is_another() {
+        let cut = || Request::RevokeWhere(v1::RevokeWhereRequest::default());
+        let end = || Request::EndSession(v1::EndSessionRequest::default());
+        let of = |request, key| id(request, key).expect("a name");
+        assert_eq!(of(cut(), Some("a")), of(cut(), Some("\"a\"")));
+        assert_ne!(of(cut(), Some("a")), of(cut(), Some("b")));
+        assert_ne!(of(cut(), Some("a")), of(end(), Some("a")));
+        assert_ne!(of(cut(), None), of(cut(), None));
+        let own = v1::RequestName { id: Bytes::from_static(&[7; 16]), age_ms: 1 };
+        let request = Some(own.clone());
+        let named = v1::RevokeWhereRequest { request, ..v1::RevokeWhereRequest::default() };
+        let kept = of(Request::RevokeWhere(named), Some("a"));
+        assert_eq!(kept, own.id, "a name that is there is kept");
+        for bad in ["", "\"\"", "  "] {
+            assert_eq!(id(cut(), Some(bad)).expect_err(bad).reason, "INVALID_REQUEST");
+        }
+    }
+
+    #[test]
+    fn operations_and_all_else_are_named_by_one_rule() {
+        for kind in Kind::ALL {
+            let path = kind.path().trim_start_matches("/jeton.").replacen('.', "/", 1);
+            let input = paths::methods()[&format!("/{path}")].input();
+            let method = path.rsplit('/').next().expect("a method");
+            assert_eq!(input.full_name(), format!("jeton.v1.{method}Request"));
+        }
+        let shape = transcode::shape("jeton.admin.v1.CreateTenantRequest");
+        let named = |json: &[u8], key| {
+            let mut sent = transcode::parse(shape, json).expect("a request");
+            add(shape, &mut sent, &headers(key)).map(|()| sent.bytes)
+        };
+        let by_key = named(b"{}", Some("a")).expect("a name");
+        assert_eq!(named(b"{}", Some("a")).expect("a name"), by_key);
+        assert!(by_key.len() > 16);
+        let own = br#"{"requestId":"AAECAwQFBgcICQoLDA0ODw=="}"#;
+        assert_eq!(named(own, None).expect("kept"), named(own, Some("a")).expect("kept"));
+    }
+}

@@ -1,0 +1,73 @@
+//! The paths of the HTTP interface, and their handlers.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::routing::{get, post};
+use jeton_server_base::metrics::{Metrics, REQUEST_SIZE};
+use tonic::body::Body;
+use tonic::codegen::{Service, http};
+
+use super::json::{self, JsonApi};
+use super::problem::Problem;
+use super::{console, openapi, paths, probes, server_sent_events};
+use crate::grpc::in_process::Answering;
+
+/// The HTTP interface.
+#[derive(Clone)]
+pub struct Web {
+    router: Router,
+    metrics: Arc<Metrics>,
+}
+
+impl Web {
+    /// `others` has the paths of other protocols that use HTTP.
+    pub fn new(api: JsonApi, has_console: bool, others: Router) -> Self {
+        let services = Arc::clone(api.dispatcher.services());
+        let (api, metrics) = (Arc::new(api), Arc::clone(&services.metrics));
+        let mut router = Router::new()
+            .route("/livez", get(probes::live))
+            .route("/readyz", get(probes::ready))
+            .route("/metrics", get(probes::metrics))
+            .with_state(services)
+            .route("/openapi.json", get(openapi::serve))
+            .route(server_sent_events::PATH, get(server_sent_events::watch))
+            .with_state(api.grpc.clone())
+            .merge(others);
+        if has_console {
+            router = router.merge(console::routes());
+        }
+        for (path, method) in paths::methods() {
+            let method = json::Method::new(&method, &api);
+            let answer = move |request: Request| method.answer(request);
+            router = router.route(&path, post(answer));
+        }
+        let router = router
+            .fallback(async |it: Request| Problem::unknown_path(it.uri().path()))
+            .method_not_allowed_fallback(async |it: Request| {
+                Problem::method_not_allowed(it.method())
+            });
+        Self { router, metrics }
+    }
+
+    /// Answers a request.
+    pub fn answer(&self, request: http::Request<Body>) -> Answering {
+        let answering = self.router.clone().call(request.map(axum::body::Body::new));
+        let web = self.clone();
+        Box::pin(async move {
+            let response = answering.await?;
+            web.count(&response);
+            Ok(response.map(Body::new))
+        })
+    }
+
+    /// Counts an answer.
+    pub fn count<B>(&self, answer: &http::Response<B>) {
+        let (metrics, status) = (&self.metrics, answer.status());
+        metrics.http.count(status.as_u16());
+        if status == http::StatusCode::PAYLOAD_TOO_LARGE {
+            metrics.over_limit.count("", REQUEST_SIZE, &status);
+        }
+    }
+}

@@ -1,0 +1,390 @@
+//! Revocations as server-sent events (WHATWG HTML, "Server-sent events"): the watch for clients
+//! without gRPC.
+//!
+//! ```text
+//!  GET /v1/WatchService/Watch?tenant=acme ─▶ WatchService, in-process ─▶ text/event-stream
+//! ```
+//!
+//! The `id` of an event is its position in the feed. A client that reconnects with `Last-Event-ID`,
+//! as browsers do by themselves, continues there, at any node. This module buffers nothing: it
+//! requests the next message when the caller has read the last one, and the watch service
+//! disconnects callers that read nothing.
+//!
+//! An `EventSource` reconnects only after status 200. So it gets temporary failures as an event,
+//! whichever part of the node reports them: see [`trouble`].
+//!
+//! Callers can't send probes, so the node sends its own to the service, once a second. So a caller
+//! learns how old the node's data was, but not how long the message took. It learns that with a
+//! read of its own, whose position it waits for: see `docs/reference/http.md`.
+
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{self, HeaderMap, HeaderName};
+use axum::response::{IntoResponse as _, Response};
+use futures::{StreamExt as _, stream};
+use jeton_core::hex;
+use jeton_core::ids::ClusterId;
+use jeton_wire::failure::reason;
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::watch_service_client::WatchServiceClient;
+use jeton_wire::{Failure, Violation};
+use prost::Message as _;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+use v1::watch_response::Response as WatchReply;
+
+use super::form::Form;
+use super::problem::Problem;
+use super::{json, transcode};
+use crate::grpc::in_process::LocalService;
+
+/// The path of the stream.
+pub const PATH: &str = "/v1/WatchService/Watch";
+/// How often the node confirms that its data is fresh, or at least sends a sign of life.
+const FRESH_EVERY: Duration = Duration::from_secs(1);
+/// How long a client should wait before it reconnects, in milliseconds.
+const RETRY_MS: u64 = 1_000;
+/// The content type of the stream.
+const EVENTS: &str = "text/event-stream";
+/// Header with the id of the last event that a reconnecting client has received.
+const LAST_EVENT_ID: &str = "last-event-id";
+/// Probes that may be on their way to the service. Each is answered or dropped within seconds.
+const PROBES_WAITING: usize = 4;
+
+/// The parameters of a request.
+struct WatchParameters {
+    tenant: String,
+    snapshot: bool,
+    from: Option<v1::FeedPosition>,
+    /// The position is part of the address, so the client sends it again each time it reconnects.
+    is_in_address: bool,
+}
+
+/// The response with a stream. Without the last header, nginx would hold events back.
+fn streamed(body: Body) -> Response {
+    let unbuffered = HeaderName::from_static("x-accel-buffering");
+    let head = [(CONTENT_TYPE, EVENTS), (CACHE_CONTROL, "no-store"), (unbuffered, "no")];
+    (head, body).into_response()
+}
+
+/// The gRPC method that a request for a stream calls first.
+pub fn method<B>(request: &http::Request<B>) -> &'static str {
+    let asked = WatchParameters::of(request.uri().query().unwrap_or_default(), request.headers());
+    match asked.is_ok_and(|asked| asked.snapshot && asked.from.is_none()) {
+        true => "/jeton.v1.WatchService/SnapshotRevocations",
+        false => "/jeton.v1.WatchService/Watch",
+    }
+}
+
+/// Whether a request comes from an `EventSource`, or from another client that accepts its format.
+fn is_event_source<B>(request: &http::Request<B>) -> bool {
+    let mut wanted = request.headers().get_all(ACCEPT).iter();
+    request.uri().path() == PATH && wanted.any(|it| it.as_bytes().starts_with(EVENTS.as_bytes()))
+}
+
+/// The response to a failed request. An `EventSource` gets a temporary failure as a stream with one
+/// event, which then ends.
+pub fn trouble<B>(request: &http::Request<B>, failure: Failure) -> Response {
+    let passes = matches!(
+        failure.code,
+        Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::ResourceExhausted
+    );
+    if !passes || !is_event_source(request) {
+        return Problem::from(failure).into_response();
+    }
+    let wait = failure.retry_after.map_or(RETRY_MS, |wait| wait.as_millis().max(1) as u64);
+    let text = format!("retry: {wait}\n{}", end(&failure));
+    let body = Body::from_stream(stream::iter([Ok::<_, Status>(Bytes::from(text))]));
+    streamed(body)
+}
+
+/// `GET /v1/WatchService/Watch`.
+pub(crate) async fn watch(State(grpc): State<LocalService>, request: Request) -> Response {
+    let asked = WatchParameters::of(request.uri().query().unwrap_or_default(), request.headers());
+    let asked = match asked {
+        Ok(asked) => asked,
+        Err(failure) => return trouble(&request, failure),
+    };
+    let services = grpc.on_behalf_of(request.extensions());
+    let (out, texts) = mpsc::channel(1);
+    tokio::spawn(async move {
+        if let Err(status) = send_events(WatchServiceClient::new(services), asked, &out).await {
+            // The caller may have gone.
+            let _ = out.send(Err(status)).await;
+        }
+    });
+    let mut texts = ReceiverStream::new(texts);
+    let first = match texts.next().await.unwrap_or_else(|| Err(broken_off())) {
+        Ok(first) => first,
+        Err(status) => return trouble(&request, Failure::from(&status)),
+    };
+    // From here on a failure is sent as an event, too.
+    let rest = texts.map(|text| text.unwrap_or_else(|status| end(&Failure::from(&status))));
+    let texts = stream::iter([format!("retry: {RETRY_MS}\n{first}")]).chain(rest);
+    let body = Body::from_stream(texts.map(|text| Ok::<_, Status>(Bytes::from(text))));
+    streamed(body)
+}
+
+type Client = WatchServiceClient<LocalService>;
+/// Sends text to the caller. Holds one text while the next one is made.
+type Out = mpsc::Sender<Result<String, Status>>;
+
+/// Sends the requested events until the caller disconnects.
+async fn send_events(mut client: Client, asked: WatchParameters, out: &Out) -> Result<(), Status> {
+    let WatchParameters { tenant, snapshot, from, is_in_address } = asked;
+    let mut watching = None;
+    let mut text = String::new();
+    if !snapshot || from.is_some() {
+        match EventWatch::begin(&mut client, &tenant, from).await.map_err(|it| Failure::from(&it)) {
+            Ok((place, begun)) => {
+                watching = Some(begun);
+                text = message("started", Some(&id(&place)), &position(&place).to_string());
+            }
+            // Sent as an event: a browser doesn't reconnect after an error.
+            Err(failure) if must_begin_anew(&failure) => text = end(&failure),
+            Err(failure) => return Err(failure.into()),
+        }
+        // The client reconnects without its old position. If the address contained it, the same
+        // failure would repeat for ever, so a snapshot follows at once.
+        if watching.is_none() && !is_in_address {
+            return send(out, text).await;
+        }
+    }
+    let mut watching = match watching {
+        Some(watching) => watching,
+        None => {
+            text += &message("snapshot", None, "{}");
+            let request = v1::SnapshotRevocationsRequest { tenant: tenant.clone() };
+            let mut parts = client.snapshot_revocations(request).await?.into_inner();
+            let place = loop {
+                let part = parts.message().await?.ok_or_else(broken_off)?;
+                for event in &part.events {
+                    // Without an id, since nobody can resume within a snapshot.
+                    text += &message("revocation", None, &data(event)?);
+                }
+                if let Some(place) = part.complete_at {
+                    break place;
+                }
+                send(out, std::mem::take(&mut text)).await?;
+            };
+            text += &message("complete", Some(&id(&place)), &position(&place).to_string());
+            EventWatch::begin(&mut client, &tenant, Some(place)).await?.1
+        }
+    };
+    loop {
+        send(out, text).await?;
+        text = tokio::select! {
+            () = out.closed() => return Ok(()),
+            next = watching.next() => next?,
+        };
+    }
+}
+
+async fn send(out: &Out, text: String) -> Result<(), Status> {
+    out.send(Ok(text)).await.map_err(|_| Status::cancelled("the caller has disconnected"))
+}
+
+/// The last event of a stream. It clears the client's position if that can't be used any more.
+fn end(failure: &Failure) -> String {
+    let data = json!({ "reason": failure.reason, "detail": failure.message }).to_string();
+    match must_begin_anew(failure) {
+        true => message("compacted", Some(""), &data),
+        false => message("end", None, &data),
+    }
+}
+
+impl WatchParameters {
+    fn of(query: &str, headers: &HeaderMap) -> Result<Self, Failure> {
+        let broken = |_| Violation::new("query", "is malformed, or names a parameter twice");
+        let form = Form::parse(query.as_bytes()).map_err(broken)?;
+        if let Some(name) = form.other_than(&["tenant", "snapshot", "from"]) {
+            // The name may be anything, even a token: don't repeat it.
+            let problem = format!("has an unknown parameter of {} bytes", name.len());
+            return Err(Violation::new("query", problem).into());
+        }
+        let Some(tenant) = form.get("tenant") else {
+            return Err(Violation::new("tenant", "is missing: give it in the query").into());
+        };
+        let snapshot = match form.get("snapshot") {
+            None | Some("false") => false,
+            Some("true") => true,
+            Some(_) => return Err(Violation::new("snapshot", "must be true or false").into()),
+        };
+        // A reconnecting client sends both. The header has the newer position.
+        let last = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
+        let from = match last {
+            Some(last) => Some(("Last-Event-ID", last.to_str().unwrap_or_default())),
+            None => form.get("from").map(|from| ("from", from)),
+        };
+        let from = from.map(|(field, text)| {
+            let problem = "must be the id of an event of this stream, unchanged";
+            place_of(text).ok_or_else(|| Violation::new(field, problem))
+        });
+        let (tenant, is_in_address) = (tenant.to_owned(), last.is_none());
+        Ok(Self { tenant, snapshot, from: from.transpose()?, is_in_address })
+    }
+}
+
+/// A watch of new events.
+struct EventWatch {
+    requests: mpsc::Sender<v1::WatchRequest>,
+    responses: Streaming<v1::WatchResponse>,
+    /// When the stream began. A probe's nonce is the time from then until it was sent, in
+    /// milliseconds.
+    begun: Instant,
+    probe_at: Instant,
+    /// Something was sent to the caller since the last probe.
+    has_sent: bool,
+}
+
+impl EventWatch {
+    /// Starts to watch, after a position or now. Returns the position.
+    async fn begin(
+        client: &mut Client,
+        tenant: &str,
+        from: Option<v1::FeedPosition>,
+    ) -> Result<(v1::FeedPosition, Self), Status> {
+        let (requests, outgoing) = mpsc::channel(PROBES_WAITING);
+        let start = v1::WatchStart { tenant: tenant.to_owned(), from };
+        let start = v1::watch_request::Request::Start(start);
+        // The channel is new, so it has room and its receiver exists.
+        let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
+        let mut responses = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
+        let first = responses.message().await?.and_then(|message| message.response);
+        let Some(WatchReply::Started(place)) = first else { return Err(broken_off()) };
+        let begun = Instant::now();
+        let probe_at = begun + FRESH_EVERY;
+        Ok((place, Self { requests, responses, begun, probe_at, has_sent: false }))
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    async fn next(&mut self) -> Result<String, Status> {
+        loop {
+            let received = tokio::select! {
+                biased;
+                received = self.responses.message() => received?,
+                () = sleep_until(self.probe_at) => {
+                    self.probe_at = Instant::now() + FRESH_EVERY;
+                    let probe = v1::WatchProbe { nonce: self.elapsed_ms() };
+                    let probe = v1::watch_request::Request::Probe(probe);
+                    // If there is no room for another probe, enough are on their way.
+                    let _ = self.requests.try_send(v1::WatchRequest { request: Some(probe) });
+                    if !std::mem::take(&mut self.has_sent) {
+                        return Ok(": keep-alive\n\n".to_owned());
+                    }
+                    continue;
+                }
+            };
+            self.has_sent = true;
+            let text = match received.and_then(|message| message.response) {
+                Some(WatchReply::Event(event)) => {
+                    let place = event.at.as_ref().ok_or_else(broken_off)?;
+                    message("revocation", Some(&id(place)), &data(&event)?)
+                }
+                Some(WatchReply::Echo(echo)) => {
+                    let place = echo.at.as_ref().ok_or_else(broken_off)?;
+                    let mut data = position(place);
+                    let age_ms = self.elapsed_ms().saturating_sub(echo.nonce);
+                    data["ageMs"] = age_ms.to_string().into();
+                    message("fresh", Some(&id(place)), &data.to_string())
+                }
+                Some(WatchReply::Started(_)) | None => return Err(broken_off()),
+            };
+            return Ok(text);
+        }
+    }
+}
+
+/// Whether the caller's position can't be used any more.
+fn must_begin_anew(failure: &Failure) -> bool {
+    failure.reason == reason::COMPACTED || failure.reason == reason::WRONG_CLUSTER
+}
+
+fn broken_off() -> Status {
+    Status::unavailable("the stream was interrupted: continue from the last position received")
+}
+
+/// An event in the format of the stream. `data` must be one line.
+fn message(event: &str, id: Option<&str>, data: &str) -> String {
+    let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+    format!("{id}event: {event}\ndata: {data}\n\n")
+}
+
+fn data(event: &v1::RevocationEvent) -> Result<String, Status> {
+    let json = json::to_json(transcode::shape("jeton.v1.RevocationEvent"), &event.encode_to_vec())?;
+    String::from_utf8(json).map_err(|_| Status::internal("an event can't be JSON"))
+}
+
+fn position(place: &v1::FeedPosition) -> Value {
+    json!({ "position": place.position.to_string() })
+}
+
+/// A position as text: cluster, position and time.
+fn id(place: &v1::FeedPosition) -> String {
+    let cluster = hex::encode(&place.cluster_id);
+    format!("{cluster}.{}.{}", place.position, place.at_unix_ms)
+}
+
+fn place_of(text: &str) -> Option<v1::FeedPosition> {
+    let mut parts = text.split('.');
+    let (cluster, position, at) = (parts.next()?, parts.next()?, parts.next()?);
+    let cluster: [u8; size_of::<ClusterId>()] = hex::decode_array(cluster)?;
+    let is_plain = parts.next().is_none()
+        && [position, at].iter().all(|number| number.bytes().all(|b| b.is_ascii_digit()));
+    if !is_plain {
+        return None;
+    }
+    Some(v1::FeedPosition {
+        cluster_id: Bytes::copy_from_slice(&cluster),
+        position: position.parse().ok()?,
+        at_unix_ms: at.parse().ok()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_is_a_place_and_nothing_else_is_one() {
+        let cluster_id = Bytes::from_static(&[0xab; 16]);
+        let place = v1::FeedPosition { cluster_id, position: u64::MAX, at_unix_ms: 7 };
+        assert_eq!(place_of(&id(&place)), Some(place.clone()));
+        let good = id(&place);
+        for bad in ["", "..", "1.2.3", &good[2..], &format!("{good}.1"), &format!("{good}0x")] {
+            assert_eq!(place_of(bad), None, "{bad}");
+        }
+        let signed = good.replace(".7", ".+7");
+        assert_eq!(place_of(&signed), None);
+        assert_eq!(place_of(&good.replace("ab", "é")), None);
+    }
+
+    #[test]
+    fn a_query_is_read_strictly_and_the_header_says_where_one_was_last() {
+        let of = |query: &str, last: Option<&str>| {
+            let mut headers = HeaderMap::new();
+            if let Some(last) = last {
+                headers.insert(LAST_EVENT_ID, last.parse().expect("a header value"));
+            }
+            WatchParameters::of(query, &headers)
+        };
+        let place = |position| format!("{}.{position}.7", "ab".repeat(16));
+        let both = of(&format!("tenant=acme&from={}", place(1)), Some(&place(2))).expect("good");
+        assert_eq!(both.from.map(|place| place.position), Some(2));
+        let again = of("tenant=acme&snapshot=true", Some("")).expect("good");
+        assert!(again.snapshot && again.from.is_none());
+        for bad in ["", "tenant=", "tenant=a&tenant=b", "tenant=a&x=1", "tenant=a&snapshot=1"] {
+            assert_eq!(of(bad, None).err().expect(bad).reason, "INVALID_REQUEST", "{bad}");
+        }
+        assert!(of("tenant=a&from=1", None).is_err() && of("tenant=a", Some("1")).is_err());
+    }
+}

@@ -1,0 +1,183 @@
+//! Converts between JSON and encoded protobuf messages in one pass. It uses tables that are made
+//! once from the descriptors.
+//!
+//! ```text
+//!  JSON ──parse──▶ bytes ──prost──▶ message        message ──prost──▶ bytes ──print──▶ JSON
+//! ```
+//!
+//! There is no intermediate value with dynamic types: creating one costs more than everything else
+//! that a node does for a call. Tests compare both directions with `prost-reflect`, which works
+//! that way.
+
+mod field_names;
+mod parse;
+mod print;
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor, MessageDescriptor};
+
+pub(super) use self::field_names::as_json_names;
+pub(super) use self::parse::{Parsed, parse};
+pub(super) use self::print::{Garbled, print};
+use jeton_server_base::calls::descriptors::API;
+
+/// Prefix of the API's message names.
+const OWN: &str = "jeton.";
+/// Fields that a message may have: as many as fit into the parser's set of seen fields.
+const FIELDS_MAX: usize = 128;
+
+/// All messages of the API.
+static TABLES: LazyLock<Tables> = LazyLock::new(|| Tables::new(&API));
+
+struct Tables {
+    shapes: Vec<Shape>,
+    by_name: HashMap<String, usize>,
+    /// JSON names of the fields that are named differently in the `.proto` files.
+    json_names: HashMap<String, String>,
+}
+
+/// The description of a message for both directions.
+pub(super) struct Shape {
+    name: String,
+    /// By number, ascending.
+    fields: Vec<Field>,
+    /// Indexes into `fields`, by both names.
+    by_name: HashMap<String, usize>,
+}
+
+struct Field {
+    number: u32,
+    /// The JSON name, in quotes and with its colon.
+    label: String,
+    repeated: bool,
+    /// Whether the field may be absent. Other fields are printed even if they are 0 or empty.
+    presence: bool,
+    /// The oneof to which it belongs. Only one of its fields may be present.
+    oneof: Option<usize>,
+    kind: Kind,
+}
+
+enum Kind {
+    Bool,
+    Int32,
+    Uint32,
+    Uint64,
+    Sint64,
+    Text,
+    Bytes,
+    Enum(Enum),
+    /// Index into [`Tables::shapes`].
+    Message(usize),
+    /// `map<string, string>`, the only kind of map in the API.
+    Texts,
+}
+
+struct Enum {
+    /// The JSON names by number, in quotes.
+    names: HashMap<i32, String>,
+    numbers: HashMap<String, i32>,
+}
+
+/// The shape of a message, by its full name.
+///
+/// # Panics
+/// If the API has no such message.
+pub(super) fn shape(name: &str) -> &'static Shape {
+    let place = TABLES.by_name.get(name);
+    &TABLES.shapes[*place.expect("the name is one of a descriptor")]
+}
+
+impl Tables {
+    fn new(pool: &DescriptorPool) -> Self {
+        let messages = pool.all_messages().filter(|it| it.full_name().starts_with(OWN));
+        let messages: Vec<_> = messages.collect();
+        let by_name: HashMap<_, _> =
+            messages.iter().zip(0..).map(|(it, at)| (it.full_name().to_owned(), at)).collect();
+        let shapes = messages.iter().map(|message| Shape::new(message, &by_name)).collect();
+        let fields = messages.iter().flat_map(MessageDescriptor::fields);
+        let json_names = fields
+            .filter(|field| field.name() != field.json_name())
+            .map(|field| (field.name().to_owned(), field.json_name().to_owned()))
+            .collect();
+        Self { shapes, by_name, json_names }
+    }
+}
+
+impl Shape {
+    fn new(message: &MessageDescriptor, places: &HashMap<String, usize>) -> Self {
+        let mut fields: Vec<_> = message.fields().collect();
+        fields.sort_by_key(FieldDescriptor::number);
+        assert!(fields.len() <= FIELDS_MAX, "{} has too many fields", message.full_name());
+        let by_name = fields.iter().zip(0..).flat_map(|(field, at)| {
+            [(field.json_name().to_owned(), at), (field.name().to_owned(), at)]
+        });
+        Self {
+            name: message.full_name().to_owned(),
+            by_name: by_name.collect(),
+            fields: fields.iter().map(|field| Field::new(field, places)).collect(),
+        }
+    }
+
+    /// The field with this number. A message of a newer version may contain unknown numbers.
+    fn field(&self, number: u32) -> Option<usize> {
+        self.fields.binary_search_by_key(&number, |field| field.number).ok()
+    }
+
+    /// The message's full name.
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The number of the field `name`, if this shape has one and `sent` lacks it.
+    pub(super) fn lacks(&self, sent: &Parsed, name: &str) -> Option<u32> {
+        let place = self.by_name.get(name).filter(|at| !sent.has(**at));
+        place.map(|at| self.fields[*at].number)
+    }
+}
+
+impl Field {
+    fn new(field: &FieldDescriptor, places: &HashMap<String, usize>) -> Self {
+        use prost_reflect::Kind as Of;
+        let oneof = field.containing_oneof();
+        let oneofs = field.parent_message().oneofs().collect::<Vec<_>>();
+        let kind = match field.kind() {
+            Of::Message(entry) if entry.is_map_entry() => {
+                let value = entry.map_entry_value_field().kind();
+                assert!(value == Of::String, "{}: no map of texts", field.full_name());
+                Kind::Texts
+            }
+            Of::Message(message) => Kind::Message(places[message.full_name()]),
+            Of::Enum(values) => Kind::Enum(Enum::new(&values)),
+            Of::Bool => Kind::Bool,
+            Of::Int32 => Kind::Int32,
+            Of::Uint32 => Kind::Uint32,
+            Of::Uint64 => Kind::Uint64,
+            Of::Sint64 => Kind::Sint64,
+            Of::String => Kind::Text,
+            Of::Bytes => Kind::Bytes,
+            other => panic!("{}: {other:?} is not known here", field.full_name()),
+        };
+        Self {
+            number: field.number(),
+            label: format!("\"{}\":", field.json_name()),
+            repeated: field.is_list(),
+            presence: field.supports_presence(),
+            oneof: oneof.and_then(|it| oneofs.iter().position(|one| *one == it)),
+            kind,
+        }
+    }
+}
+
+impl Enum {
+    fn new(values: &EnumDescriptor) -> Self {
+        Self {
+            names: values.values().map(|it| (it.number(), format!("\"{}\"", it.name()))).collect(),
+            numbers: values.values().map(|it| (it.name().to_owned(), it.number())).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,484 @@
+//! Checks whether callers may make their requests.
+//!
+//! ```text
+//!  connection, header ─▶ Caller ─▶ its identity (directory.rs, from the replicated state)
+//!                              └─▶ its permission (needs.rs): for the method, then for the tenant
+//! ```
+//!
+//! Each call is checked when it arrives, before its message is decoded. If the permission depends
+//! on the tenant, it is checked again once the tenant is known: for each operation of a pipeline
+//! separately.
+//!
+//! The caller's identity is looked up when a call begins, and again for each message that has
+//! arrived. So a change takes effect as soon as this node has applied it, also on open streams and
+//! for calls whose message comes late. A node that lags may not know a caller yet: callers that
+//! present a certificate or key are refused only after a read barrier. A node that can't keep up
+//! asks its leader for the identity of each call. Methods that are not in the table are refused.
+//!
+//! OAuth's endpoints authenticate their clients themselves, and put them into the [`Caller`]. A
+//! call without any proof is a stranger's. Protocols don't ask this module, but the admission.
+
+mod directory;
+pub mod leader;
+pub(crate) mod login_throttle;
+mod oauth_client;
+mod permissions;
+
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use jeton_core::identity::KeyHash;
+use jeton_core::ids::{TenantId, UnixMs};
+use jeton_raft::{Clock, Consistency, Node};
+use jeton_tls::Names;
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+use tonic::Code;
+use tonic::body::Body;
+use tonic::codegen::BoxFuture;
+use tonic::codegen::http::{self, Extensions, HeaderMap, header};
+
+pub(crate) use directory::{CallerIdentity, Proof};
+use directory::{Directory, LeaderAnswer};
+pub use oauth_client::{AuthenticatedClient, ClientRight};
+use permissions::Needs;
+pub(crate) use permissions::REVOKE_WITHOUT_SUBJECT;
+
+use crate::access::login_throttle::Guesses;
+use crate::audit::{self, Actor, Audit};
+use crate::calls::failures;
+use crate::connections::limit::Line;
+use crate::traces::context::Trace;
+
+/// How long a node may take to catch up with the callers' permissions.
+pub const CATCH_UP: Duration = Duration::from_secs(5);
+/// Prefix of API keys.
+const KEY_PREFIX: &str = "jkey_";
+/// Longest API key that is accepted.
+const KEY_BYTES_MAX: usize = 256;
+
+/// A caller, with the proofs of its identity.
+#[derive(Default)]
+pub struct Caller {
+    /// Another node, which relays a call and has checked its caller.
+    is_relay: bool,
+    /// The OAuth client that an endpoint has authenticated.
+    client: Option<AuthenticatedClient>,
+    /// Its request revokes access, so the higher limits of revocations apply to all operations that
+    /// the request needs.
+    pub(crate) revokes: bool,
+    pub line: Arc<Line>,
+    pub(crate) trace: Option<Trace>,
+    key: PresentedKey,
+    identity: Mutex<CachedIdentity>,
+}
+
+/// The identity of a caller, as last looked up. It is behind a plain lock: an `ArcSwap` would visit
+/// every thread at each change, and when it is dropped.
+#[derive(Default)]
+struct CachedIdentity {
+    /// The last identity that the leader returned, on a node that can't keep up.
+    from_leader: Option<LeaderAnswer>,
+    /// `None`: it is looked up at its next use.
+    known: Option<Result<CallerIdentity, Failure>>,
+    /// How often it was forgotten. The result of a lookup that began before that is not kept.
+    forgotten: u64,
+}
+
+/// The API key in a header.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum PresentedKey {
+    #[default]
+    None,
+    /// A key that nobody else has read.
+    Key(KeyHash),
+    /// A key that was sent over a network without TLS. It proves nothing, since others may have
+    /// read it.
+    Open,
+}
+
+impl Caller {
+    /// Another node, which relays a call and has checked its caller.
+    pub fn relay() -> Self {
+        Self { is_relay: true, ..Self::default() }
+    }
+
+    /// The same caller at an endpoint of OAuth, which may have found it to be a client.
+    pub fn at_endpoint(&self, client: Option<AuthenticatedClient>, revokes: bool) -> Arc<Self> {
+        let (line, trace, key) = (Arc::clone(&self.line), self.trace, self.key);
+        Arc::new(Self { client, revokes, line, trace, key, ..Self::default() })
+    }
+
+    /// The OAuth client that an endpoint has authenticated.
+    pub fn oauth_client(&self) -> Option<&AuthenticatedClient> {
+        self.client.as_ref()
+    }
+
+    /// Whether it needs no identity of the cluster, because it was checked in another way.
+    fn is_checked(&self) -> bool {
+        self.is_relay || self.client.is_some()
+    }
+
+    /// The sender of these headers on a connection.
+    pub fn of(headers: &HeaderMap, line: &Arc<Line>) -> Self {
+        let mut key = PresentedKey::None;
+        // OAuth's paths use other kinds of this header.
+        for value in headers.get_all(header::AUTHORIZATION) {
+            let Some(text) = bearer(value.as_bytes()) else { continue };
+            key = PresentedKey::on(line, text);
+        }
+        Self { line: Arc::clone(line), trace: Trace::of(headers), key, ..Self::default() }
+    }
+
+    /// The sender of an API key by another protocol than HTTP. Any other text proves nothing.
+    pub fn with_key(text: &[u8], line: &Arc<Line>) -> Self {
+        let key = key(text).map_or(PresentedKey::None, |text| PresentedKey::on(line, text));
+        Self { line: Arc::clone(line), key, ..Self::default() }
+    }
+}
+
+impl PresentedKey {
+    /// The text of a key that came on this connection.
+    fn on(line: &Line, text: &[u8]) -> Self {
+        match line.shown.is_encrypted() || line.is_near {
+            true => Self::Key(KeyHash(Sha256::digest(text).into())),
+            false => Self::Open,
+        }
+    }
+}
+
+/// The caller of a request; a stranger if the request doesn't contain one.
+pub fn caller(request: &Extensions) -> Arc<Caller> {
+    request.get::<Arc<Caller>>().cloned().unwrap_or_default()
+}
+
+/// Whether there is a method with this path.
+pub fn is_method(path: &str) -> bool {
+    permissions::of(path).is_some()
+}
+
+/// The API key in a header.
+fn bearer(value: &[u8]) -> Option<&[u8]> {
+    let (scheme, text) = value.split_at_checked(7)?;
+    key(text).filter(|_| scheme.eq_ignore_ascii_case(b"bearer "))
+}
+
+/// An API key, without whitespace that was copied with it.
+fn key(text: &[u8]) -> Option<&[u8]> {
+    let key = text.trim_ascii();
+    let is_key = key.starts_with(KEY_PREFIX.as_bytes()) && key.len() <= KEY_BYTES_MAX;
+    is_key.then_some(key)
+}
+
+/// See the module.
+pub struct Access {
+    directory: Option<Directory>,
+    /// Where calls and refusals are logged.
+    pub audit: Arc<Audit>,
+    guesses: Guesses,
+}
+
+impl Access {
+    /// `operators` are names in certificates. Their holders are operators even before the cluster's
+    /// state contains any identity. `None`: access control is off, and every caller may do
+    /// everything.
+    pub fn new(
+        operators: Option<Vec<String>>,
+        clock: Arc<dyn Clock>,
+        audit: Arc<Audit>,
+    ) -> Arc<Self> {
+        let directory = operators.map(|operators| Directory::new(operators, clock));
+        Arc::new(Self { directory, audit, guesses: Guesses::default() })
+    }
+
+    /// Uses the state of the started node from now on to identify callers.
+    pub fn open(&self, node: Node) {
+        if let Some(directory) = &self.directory {
+            directory.open(node);
+        }
+    }
+
+    /// Replaces the names in certificates that make their holders operators.
+    pub fn name_operators(&self, operators: &[String]) {
+        if let Some(directory) = &self.directory {
+            directory.name_operators(operators);
+        }
+    }
+
+    pub fn is_on(&self) -> bool {
+        self.directory.is_some()
+    }
+
+    /// The caller as the audit log names it.
+    pub(crate) fn actor(&self, caller: &Caller) -> Actor {
+        Actor { name: self.name(caller), from: caller.line.from, trace: caller.trace }
+    }
+
+    /// The name of a caller that has proved who it is.
+    fn name(&self, caller: &Caller) -> Option<Arc<str>> {
+        match &caller.client {
+            Some(client) => Some(Arc::clone(&client.name)),
+            None if caller.is_relay => None,
+            None => Some(self.who(caller).ok()??.name),
+        }
+    }
+
+    /// Logs the failure if the caller was refused for lack of authentication or permission.
+    pub fn refused(
+        &self,
+        path: &str,
+        caller: &Caller,
+        tenant: Option<&TenantId>,
+        failure: Failure,
+    ) -> Failure {
+        self.refused_in(caller.trace, path, caller, tenant, failure)
+    }
+
+    /// The same for a call that belongs to this trace.
+    pub(crate) fn refused_in(
+        &self,
+        trace: Option<Trace>,
+        path: &str,
+        caller: &Caller,
+        tenant: Option<&TenantId>,
+        failure: Failure,
+    ) -> Failure {
+        if self.audit.is_on() && audit::is_refusal(&failure) {
+            let action = path.rsplit('/').next().unwrap_or_default();
+            let tenant = tenant.map(TenantId::as_str);
+            let actor = Actor { trace, ..self.actor(caller) };
+            self.audit.refused(&actor, action, tenant, &failure);
+        }
+        failure
+    }
+
+    /// Answers a call, and logs it if it belongs in the audit log.
+    pub fn audited(
+        &self,
+        caller: &Caller,
+        request: http::Request<Body>,
+        answer: impl FnOnce(http::Request<Body>) -> BoxFuture<http::Response<Body>, Infallible>
+        + Send
+        + 'static,
+    ) -> BoxFuture<http::Response<Body>, Infallible> {
+        match self.audit.is_on() && audit::is_audited(request.uri().path()) {
+            true => self.audit.call(self.actor(caller), request, answer),
+            false => answer(request),
+        }
+    }
+
+    /// Whether a caller may call a method, as far as this node knows now. The check is for
+    /// `tenant`, or for any tenant if the method is about one and none is given.
+    pub fn check(
+        &self,
+        path: &str,
+        caller: &Caller,
+        tenant: Option<&TenantId>,
+    ) -> Result<(), Failure> {
+        let needs = match permissions::of(path) {
+            _ if self.directory.is_none() || caller.is_checked() => return Ok(()),
+            Some(Needs::Nobody) => return Ok(()),
+            Some(needs) => needs,
+            None => return Err(denied(&format!("{path} is not available to any client"))),
+        };
+        let Some(known) = self.who(caller)? else { return Ok(()) };
+        if needs.met_by(&known.grants, tenant) {
+            return Ok(());
+        }
+        let method = path.rsplit('/').next().unwrap_or_default();
+        let place = tenant.map_or_else(String::new, |tenant| format!(" in the tenant {tenant}"));
+        Err(denied(&format!(
+            "{} may not call {method}{place}: that needs {}; an operator grants it with `jeton \
+             access grant`",
+            known.name,
+            needs.in_words()
+        )))
+    }
+
+    /// Like [`Access::check`], but conclusive: waits for this node to catch up if necessary.
+    pub async fn allow(
+        &self,
+        path: &str,
+        caller: &Caller,
+        tenant: Option<&TenantId>,
+        until: Instant,
+    ) -> Result<(), Failure> {
+        // The message may have arrived long after the call began.
+        caller.forget();
+        // A caller with a short deadline could end the check, and so guess without a trace.
+        let until = until.max(Instant::now() + CATCH_UP);
+        let judged = match self.check(path, caller, tenant) {
+            Ok(()) if self.knows(caller) => return Ok(()),
+            Err(failure) if caller.is_nobody() => Err(failure),
+            known => match self.identify(caller, until).await {
+                Ok(()) => self.check(path, caller, tenant),
+                Err(failure) => {
+                    let Err(unknown) = known else { return Ok(()) };
+                    if unknown.code == Code::Unauthenticated {
+                        self.slow_down(caller).await;
+                    }
+                    Err(failure)
+                }
+            },
+        };
+        let Err(failure) = judged else { return Ok(()) };
+        let failure = self.refused(path, caller, tenant, failure);
+        if failure.code == Code::Unauthenticated && !caller.is_nobody() {
+            self.slow_down(caller).await;
+        }
+        Err(failure)
+    }
+
+    /// Delays the answer to a caller with a wrong secret or key.
+    pub async fn slow_down(&self, caller: &Caller) {
+        self.guesses.wrong(caller.line.from).await;
+    }
+
+    fn node(&self) -> Option<&Node> {
+        self.directory.as_ref().and_then(Directory::node)
+    }
+
+    /// Whether this node can identify a caller without the leader.
+    pub fn knows(&self, caller: &Caller) -> bool {
+        !self.node().is_some_and(Node::lags) || caller.is_checked() || caller.is_nobody()
+    }
+
+    /// Waits until this node can identify a caller from all acknowledged changes. A node that has
+    /// not started only knows the operators in its settings.
+    pub(crate) async fn identify(&self, caller: &Caller, until: Instant) -> Result<(), Failure> {
+        let Some(directory) = &self.directory else { return Ok(()) };
+        let Some(node) = directory.node() else { return Ok(()) };
+        let mut from_leader = None;
+        if node.lags() {
+            let proof = caller.proof();
+            let proof = Proof { certificate: directory.valid(&proof), ..proof };
+            from_leader = leader::ask(node, &proof).await;
+        }
+        let identified = match from_leader {
+            Some(from_leader) => {
+                caller.identity.lock().from_leader = Some(from_leader);
+                Ok(())
+            }
+            // It won't catch up soon: what it has must do.
+            None if node.lags() => catch_up(node, Instant::now()).await,
+            None => catch_up(node, until).await,
+        };
+        caller.forget();
+        identified
+    }
+
+    /// Identifies the holder of a proof that was presented to another node, from all acknowledged
+    /// changes. `None`: access control is off.
+    pub(crate) async fn find(
+        &self,
+        proof: &Proof<'_>,
+        until: Instant,
+    ) -> Result<Option<CallerIdentity>, Failure> {
+        let Some(directory) = &self.directory else { return Ok(None) };
+        if let Some(node) = directory.node() {
+            catch_up(node, until).await?;
+        }
+        directory.find(proof, None).map(Some)
+    }
+
+    /// The identity of a caller; `None`: access control is off. The connection of a known caller
+    /// ends its probation here.
+    pub fn who(&self, caller: &Caller) -> Result<Option<CallerIdentity>, Failure> {
+        let Some(directory) = &self.directory else { return Ok(None) };
+        let (from_leader, forgotten) = {
+            let identity = caller.identity.lock();
+            if let Some(known) = &identity.known {
+                return known.clone().map(Some);
+            }
+            (identity.from_leader.clone(), identity.forgotten)
+        };
+        let from_leader = from_leader.filter(|_| directory.node().is_some_and(Node::lags));
+        let known = directory.find(&caller.proof(), from_leader.as_ref());
+        let mut identity = caller.identity.lock();
+        if identity.forgotten == forgotten {
+            identity.known = Some(known.clone());
+        }
+        drop(identity);
+        if known.is_ok() {
+            caller.line.identify();
+        }
+        known.map(Some)
+    }
+
+    /// Ends the probation of a caller's connection, if this node knows the caller.
+    pub fn recognize(&self, caller: &Caller) {
+        if !caller.is_nobody() {
+            // An unknown caller is refused when it needs a permission.
+            let _ = self.who(caller);
+        }
+    }
+
+    /// The name under which limits count a caller: its identity, or its address if access control
+    /// is off.
+    pub(crate) fn goes_by(&self, caller: &Caller) -> Option<Arc<str>> {
+        let name = self.name(caller).unwrap_or_else(|| Arc::clone(&caller.line.address));
+        Some(name).filter(|name| !name.is_empty())
+    }
+}
+
+impl Caller {
+    /// Looks up the identity again at its next use. It may have changed before the message arrived,
+    /// or while this node caught up.
+    pub fn forget(&self) {
+        let mut identity = self.identity.lock();
+        identity.known = None;
+        identity.forgotten += 1;
+    }
+
+    /// Whether it presents no proof: then no change in the cluster can give it more permissions.
+    pub fn is_nobody(&self) -> bool {
+        let Proof { certificate, key, .. } = self.proof();
+        !self.is_checked() && certificate.is_none() && key.is_none()
+    }
+
+    /// The names in the certificate that it presents, unless that has expired.
+    pub fn names(&self, now: UnixMs) -> Option<&Names> {
+        let certificate = self.line.shown.certificate();
+        certificate.filter(|it| it.ends_at > now.0 / 1_000).map(|it| &it.names)
+    }
+
+    fn proof(&self) -> Proof<'_> {
+        let certificate = self.line.shown.certificate();
+        match self.key {
+            PresentedKey::Key(hash) => Proof { certificate, key: Some(hash), open_key: false },
+            key => Proof { certificate, key: None, open_key: key == PresentedKey::Open },
+        }
+    }
+}
+
+/// Waits until a node has applied all acknowledged changes.
+async fn catch_up(node: &Node, until: Instant) -> Result<(), Failure> {
+    let point = node.read_point(Consistency::Linearizable, until).await;
+    point.map(drop).map_err(|error| failures::of_read(&error, failures::leader(node)))
+}
+
+fn denied(words: &str) -> Failure {
+    Failure::new(Code::PermissionDenied, reason::PERMISSION_DENIED, words.to_owned()).not_executed()
+}
+
+/// The node of a [`Directory`], once it has started.
+type Started = OnceLock<Node>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_found_in_its_header_and_nothing_else_is_one() {
+        assert_eq!(bearer(b"Bearer jkey_abc"), Some(&b"jkey_abc"[..]));
+        assert_eq!(bearer(b"bearer  jkey_abc \r"), Some(&b"jkey_abc"[..]));
+        for none in ["", "Bearer", "Bearer ", "Bearer jrt_abc", "Basic jkey_abc", "jkey_abc"] {
+            assert_eq!(bearer(none.as_bytes()), None, "{none}");
+        }
+        assert_eq!(bearer(format!("Bearer jkey_{}", "a".repeat(300)).as_bytes()), None);
+    }
+}

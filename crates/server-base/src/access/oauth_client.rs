@@ -1,0 +1,46 @@
+//! OAuth clients as callers. The endpoint that authenticates one says which rights it has.
+
+use std::sync::Arc;
+
+use jeton_wire::Failure;
+
+use super::denied;
+
+/// What an OAuth client may do. Clients have no roles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientRight {
+    Revoke,
+    /// Revoke the tokens of other clients, too.
+    RevokeAny,
+    Introspect,
+    /// Read and poll its streams of Shared Signals.
+    ReadStreams,
+    /// Create, change and delete them.
+    ManageStreams,
+}
+
+/// An OAuth client that has proved who it is.
+#[derive(Clone)]
+pub struct AuthenticatedClient {
+    /// `tenant/client`, as limits and the audit log name it.
+    pub name: Arc<str>,
+    pub rights: Vec<ClientRight>,
+}
+
+impl AuthenticatedClient {
+    /// Fails unless the client has this right.
+    pub(crate) fn check(&self, right: ClientRight) -> Result<(), Failure> {
+        if self.rights.contains(&right) {
+            return Ok(());
+        }
+        Err(denied(match right {
+            ClientRight::Revoke => "this client may not revoke tokens",
+            ClientRight::RevokeAny => {
+                "this client may not revoke the tokens of others: set its revoke to \"any\""
+            }
+            ClientRight::Introspect => "this client may not introspect tokens",
+            ClientRight::ReadStreams => "the access token needs the scope ssf.read or ssf.manage",
+            ClientRight::ManageStreams => "the access token needs the scope ssf.manage",
+        }))
+    }
+}

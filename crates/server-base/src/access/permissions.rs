@@ -1,0 +1,226 @@
+//! The table of the permissions that each method needs. A method that is missing here is refused
+//! for everybody, and fails a test.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use jeton_core::identity::{Grant, Role};
+use jeton_core::ids::TenantId;
+
+/// Permission that a call needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Needs {
+    /// No identity.
+    Nobody,
+    /// Any known identity.
+    Anyone,
+    /// One of these roles, in the request's tenant.
+    InTenant(&'static [Role]),
+    /// One of these roles, for the whole cluster.
+    Everywhere(&'static [Role]),
+}
+
+use Needs::{Anyone, Everywhere, InTenant, Nobody};
+use Role::{Auditor, AuthServer, Backup, Operator, ResourceServer, Support};
+
+/// All methods for a tenant's tokens, sessions, records and locks.
+const AUTH: Needs = InTenant(&[AuthServer]);
+/// Listings and counts. They leave out what callers keep secret here.
+const LIST: Needs = InTenant(&[AuthServer, Auditor]);
+/// Finds users and their logins.
+const FIND: Needs = InTenant(&[AuthServer, Auditor, Support]);
+/// Ends logins of a user.
+const END: Needs = InTenant(&[AuthServer, Support]);
+/// Checks whether access tokens may be used.
+const CHECK: Needs = InTenant(&[AuthServer, ResourceServer]);
+/// Reads the settings of a tenant.
+const SETTINGS: Needs = InTenant(&[AuthServer, Auditor, Operator]);
+const OPERATE: Needs = Everywhere(&[Operator]);
+
+/// What `RevokeWhere` needs if it names no subject.
+pub(crate) const REVOKE_WITHOUT_SUBJECT: &str =
+    "/jeton.v1.RevocationService/RevokeWhere without a subject";
+
+const METHODS: &[(&str, Needs)] = &[
+    ("/jeton.v1.TokenService/Rotate", AUTH),
+    ("/jeton.v1.TokenService/CreateFamily", AUTH),
+    ("/jeton.v1.TokenService/Touch", AUTH),
+    ("/jeton.v1.TokenService/UpdateFamily", AUTH),
+    ("/jeton.v1.TokenService/Validate", AUTH),
+    ("/jeton.v1.TokenService/GetFamily", AUTH),
+    ("/jeton.v1.TokenService/ListFamilies", FIND),
+    ("/jeton.v1.TokenService/CountFamilies", LIST),
+    ("/jeton.v1.RevocationService/RevokeFamily", END),
+    ("/jeton.v1.RevocationService/RevokeToken", AUTH),
+    ("/jeton.v1.RevocationService/RevokeWhere", END),
+    (REVOKE_WITHOUT_SUBJECT, AUTH),
+    ("/jeton.v1.RevocationService/RevokeAccessToken", AUTH),
+    ("/jeton.v1.RevocationService/TrackAccessToken", AUTH),
+    ("/jeton.v1.RevocationService/SendSignal", AUTH),
+    ("/jeton.v1.RevocationService/Suspend", AUTH),
+    ("/jeton.v1.RevocationService/Resume", AUTH),
+    ("/jeton.v1.RevocationService/RequireReauthentication", AUTH),
+    // Its request names positions, and no tenant.
+    ("/jeton.v1.RevocationService/WaitForAll", AUTH),
+    ("/jeton.v1.RevocationService/GetRevocation", FIND),
+    ("/jeton.v1.RevocationService/CheckAccess", CHECK),
+    ("/jeton.v1.SessionService/CreateSession", AUTH),
+    ("/jeton.v1.SessionService/TouchSession", AUTH),
+    ("/jeton.v1.SessionService/EndSession", END),
+    ("/jeton.v1.SessionService/GetSession", AUTH),
+    ("/jeton.v1.SessionService/ListSessions", FIND),
+    ("/jeton.v1.SessionService/ListSessionClients", FIND),
+    ("/jeton.v1.RecordService/PutRecord", AUTH),
+    ("/jeton.v1.RecordService/UpdateRecord", AUTH),
+    ("/jeton.v1.RecordService/DeleteRecord", AUTH),
+    ("/jeton.v1.RecordService/DeleteRecords", AUTH),
+    ("/jeton.v1.RecordService/Consume", AUTH),
+    ("/jeton.v1.RecordService/SeenOnce", AUTH),
+    ("/jeton.v1.RecordService/LookUpRecord", AUTH),
+    ("/jeton.v1.RecordService/CollectExpired", AUTH),
+    ("/jeton.v1.RecordService/GetRecord", AUTH),
+    ("/jeton.v1.RecordService/FindRecords", AUTH),
+    ("/jeton.v1.LockService/Acquire", AUTH),
+    ("/jeton.v1.LockService/Renew", AUTH),
+    ("/jeton.v1.LockService/Release", AUTH),
+    ("/jeton.v1.LockService/Withdraw", AUTH),
+    ("/jeton.v1.LockService/Publish", AUTH),
+    ("/jeton.v1.LockService/Await", AUTH),
+    ("/jeton.v1.LockService/GetLock", AUTH),
+    ("/jeton.v1.SubjectService/ExportSubject", AUTH),
+    ("/jeton.v1.SubjectService/EraseSubject", AUTH),
+    ("/jeton.v1.SubjectService/GetLoginHistory", FIND),
+    ("/jeton.v1.TransactionService/Transact", AUTH),
+    // Each of its operations is checked separately.
+    ("/jeton.v1.PipelineService/Pipeline", Anyone),
+    ("/jeton.v1.WatchService/Watch", CHECK),
+    ("/jeton.v1.WatchService/SnapshotRevocations", CHECK),
+    ("/jeton.admin.v1.TenantService/CreateTenant", OPERATE),
+    ("/jeton.admin.v1.TenantService/SetTenant", OPERATE),
+    ("/jeton.admin.v1.TenantService/GetTenant", SETTINGS),
+    ("/jeton.admin.v1.TenantService/ListTenants", Everywhere(&[Auditor, Operator])),
+    ("/jeton.admin.v1.TenantService/RotateTenantKey", OPERATE),
+    ("/jeton.admin.v1.TenantService/MarkKeyCompromised", OPERATE),
+    ("/jeton.admin.v1.TenantService/SetRecordKind", OPERATE),
+    ("/jeton.admin.v1.TenantService/ListRecordKinds", SETTINGS),
+    // Clients read the members' addresses there.
+    ("/jeton.admin.v1.ClusterService/GetStatus", Anyone),
+    ("/jeton.admin.v1.ClusterService/InitCluster", OPERATE),
+    ("/jeton.admin.v1.ClusterService/AddMember", OPERATE),
+    ("/jeton.admin.v1.ClusterService/PromoteMember", OPERATE),
+    ("/jeton.admin.v1.ClusterService/RemoveMember", OPERATE),
+    ("/jeton.admin.v1.ClusterService/TransferLeader", OPERATE),
+    ("/jeton.admin.v1.ClusterService/Checkpoint", OPERATE),
+    ("/jeton.admin.v1.ClusterService/SetClockBack", OPERATE),
+    ("/jeton.admin.v1.ClusterService/GetDiagnostics", OPERATE),
+    ("/jeton.admin.v1.BackupService/CreateBackup", Everywhere(&[Backup])),
+    ("/jeton.admin.v1.AccessService/SetIdentity", OPERATE),
+    ("/jeton.admin.v1.AccessService/RemoveIdentity", OPERATE),
+    ("/jeton.admin.v1.AccessService/ListIdentities", Everywhere(&[Auditor, Operator])),
+    ("/jeton.admin.v1.AccessService/WhoAmI", Anyone),
+    ("/jeton.admin.v1.OauthClientService/SetOauthClient", OPERATE),
+    ("/jeton.admin.v1.OauthClientService/RemoveOauthClient", OPERATE),
+    ("/jeton.admin.v1.OauthClientService/ListOauthClients", Everywhere(&[Auditor, Operator])),
+    ("/jeton.admin.v1.SignalService/SetIssuer", OPERATE),
+    ("/jeton.admin.v1.SignalService/RemoveIssuer", OPERATE),
+    ("/jeton.admin.v1.SignalService/ListIssuers", Everywhere(&[Auditor, Operator])),
+    ("/jeton.admin.v1.SignalService/SetStream", OPERATE),
+    ("/jeton.admin.v1.SignalService/RemoveStream", OPERATE),
+    ("/jeton.admin.v1.SignalService/ListStreams", SETTINGS),
+    ("/jeton.admin.v1.AuditService/ReadAuditLog", Everywhere(&[Auditor, Operator])),
+    ("/jeton.admin.v1.AuditService/CheckAuditLines", Everywhere(&[Auditor, Operator])),
+    // Load balancers and orchestrators present no proof.
+    ("/grpc.health.v1.Health/Check", Nobody),
+    ("/grpc.health.v1.Health/Watch", Nobody),
+    // Served over HTTP only. OAuth's paths and probes are answered before this check.
+    ("/metrics", Anyone),
+    // Streams of Shared Signals.
+    ("/ssf", CHECK),
+    ("/ssf of a stream's owner", Anyone),
+    // Commands of the Redis protocol.
+    ("/redis", AUTH),
+];
+
+static BY_PATH: LazyLock<HashMap<&str, Needs>> =
+    LazyLock::new(|| METHODS.iter().copied().collect());
+
+/// What a method needs; `None`: there is no such method.
+pub(super) fn of(path: &str) -> Option<Needs> {
+    BY_PATH.get(path).copied()
+}
+
+impl Needs {
+    /// Whether an identity with these grants may call, in this tenant if it is already known.
+    pub(super) fn met_by(self, grants: &[Grant], tenant: Option<&TenantId>) -> bool {
+        let here = |grant: &Grant| match (&grant.tenant, tenant) {
+            (Some(granted), Some(asked)) => granted == asked,
+            _ => true,
+        };
+        match self {
+            Nobody | Anyone => true,
+            InTenant(roles) => grants.iter().any(|it| roles.contains(&it.role) && here(it)),
+            Everywhere(roles) => {
+                grants.iter().any(|it| roles.contains(&it.role) && it.tenant.is_none())
+            }
+        }
+    }
+
+    /// The permission in words, for error messages.
+    pub(super) fn in_words(self) -> String {
+        let (roles, place) = match self {
+            Nobody | Anyone => return "nothing".to_owned(),
+            InTenant(roles) => (roles, " there"),
+            Everywhere(roles) => (roles, " for the whole cluster"),
+        };
+        let names: Vec<&str> = roles.iter().map(|role| role.name()).collect();
+        format!("the role {}{place}", names.join(" or "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_wire::operation::Kind;
+
+    use super::*;
+    use crate::calls::descriptors::API;
+
+    #[test]
+    fn every_method_has_its_line_and_every_line_a_method() {
+        let mut methods: Vec<String> = API
+            .services()
+            .flat_map(|service| {
+                let methods = service.methods().map(|it| it.name().to_owned());
+                let name = service.full_name().to_owned();
+                methods.map(move |method| format!("/{name}/{method}")).collect::<Vec<_>>()
+            })
+            .collect();
+        let health = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
+        methods.extend(
+            health
+                .into_iter()
+                .chain(["/metrics", "/redis", "/ssf", REVOKE_WITHOUT_SUBJECT])
+                .map(str::to_owned),
+        );
+        methods.sort();
+        let mut lines: Vec<&str> = METHODS.iter().map(|(path, _)| *path).collect();
+        lines.sort_unstable();
+        assert_eq!(lines, methods);
+    }
+
+    #[test]
+    fn what_a_transaction_may_hold_needs_no_more_than_it_does() {
+        macro_rules! parts {
+            (parts { $($name:ident $folder:ident::$label:ident $place:ident;)* } $($rest:tt)*) => {
+                [$(Kind::$name),*]
+            };
+        }
+        for part in jeton_wire::operations!(parts) {
+            let (Some(InTenant(part)), Some(InTenant(all))) =
+                (of(part.path()), of(Kind::Transact.path()))
+            else {
+                panic!("{part:?}")
+            };
+            assert!(all.iter().all(|role| part.contains(role)), "{part:?}");
+        }
+    }
+}

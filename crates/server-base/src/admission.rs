@@ -1,0 +1,163 @@
+//! The one way in: decides whether a caller may do something now. Every protocol asks here.
+//!
+//! ```text
+//!  gRPC, JSON ─────┐                  1. permission
+//!  OAuth ──────────┼─▶ Requester ─┐   2. limits of the caller and its tenant
+//!  Shared Signals ─┤              ├─▶ 3. the node is not draining              ─▶ Permit
+//!  Redis ──────────┘   Action ────┘   4. the audit log can take the action
+//! ```
+//!
+//! Permission comes first: callers without it learn nothing else, and use up nobody's limits. Only
+//! a [`Permit`] proposes commands, and it writes their line of the audit log. So a new protocol
+//! can't forget a rule, and a new rule reaches every protocol.
+
+mod action;
+mod permit;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use jeton_core::ids::TenantId;
+use jeton_raft::Node;
+use jeton_wire::{Failure, check};
+use tokio::time::Instant;
+
+pub use self::action::{Action, Counting};
+use self::permit::AuditEntry;
+pub use self::permit::{Permit, Submission};
+use crate::access::{Access, Caller};
+use crate::calls::failures;
+use crate::limits::{Asker, Limits};
+
+/// A caller with its share of the limits. It is looked up once for a call, or for a stream.
+#[derive(Default)]
+pub struct Requester {
+    pub(crate) caller: Arc<Caller>,
+    share: Asker,
+}
+
+impl Requester {
+    /// The number by which callers take turns. It is the same on all their connections.
+    pub fn number(&self) -> u64 {
+        self.share.number
+    }
+}
+
+/// Why an action was not admitted.
+pub enum Denial {
+    /// The caller is unknown, or lacks a permission, as far as this node knows. That is neither
+    /// conclusive nor logged yet: see [`Admission::admit_after_catch_up`].
+    Forbidden(Failure),
+    /// A limit is reached. The answer should wait until this time, to slow down retries.
+    Limited(Failure, Instant),
+    /// The node is draining, or can't write its audit log.
+    Unavailable(Failure),
+}
+
+impl From<Box<Denial>> for Failure {
+    fn from(denial: Box<Denial>) -> Self {
+        let (Denial::Forbidden(it) | Denial::Limited(it, _) | Denial::Unavailable(it)) = *denial;
+        it
+    }
+}
+
+/// Everything that decides on a caller's action.
+pub struct Admission {
+    node: Node,
+    access: Arc<Access>,
+    limits: Arc<Limits>,
+    draining: AtomicBool,
+}
+
+impl Admission {
+    pub fn new(node: Node, access: Arc<Access>, limits: Arc<Limits>) -> Self {
+        Self { node, access, limits, draining: AtomicBool::new(false) }
+    }
+
+    /// Looks up the limits of a caller.
+    pub fn requester(&self, caller: &Arc<Caller>) -> Requester {
+        let share = self.access.goes_by(caller).map(|name| self.limits.asker(&name));
+        Requester { caller: Arc::clone(caller), share: share.unwrap_or_default() }
+    }
+
+    /// Decides by what this node knows now, and never waits. `tenant` is as the caller names it;
+    /// `None`: the action is about no single tenant.
+    pub fn admit(
+        &self,
+        requester: &Requester,
+        tenant: Option<&str>,
+        action: Action,
+    ) -> Result<Permit, Box<Denial>> {
+        let caller = &*requester.caller;
+        self.check_permission(caller, tenant, action).map_err(Denial::Forbidden)?;
+        let counted = match action.counting {
+            Counting::Never => None,
+            counting => {
+                let (users, tenant) = (&caller.line.users, tenant.unwrap_or_default());
+                let revokes = caller.revokes || counting == Counting::AsRevocation;
+                let entered = self.limits.enter(&requester.share, users, tenant, revokes);
+                entered.map_err(|refusal| Denial::Limited(refusal.failure, refusal.until))?
+            }
+        };
+        if !action.is_served_while_draining {
+            self.check_not_draining().map_err(Denial::Unavailable)?;
+        }
+        let audit = &self.access.audit;
+        let entry = match action.audited_as.filter(|_| audit.is_on()) {
+            Some(name) => {
+                audit.check_writable().map_err(Denial::Unavailable)?;
+                let actor = self.access.actor(caller);
+                Some(AuditEntry::new(Arc::clone(audit), actor, name, tenant))
+            }
+            None => None,
+        };
+        Ok(Permit::new(requester.number(), counted, entry))
+    }
+
+    /// Like [`Admission::admit`], but conclusive: it looks up the caller's identity again, lets
+    /// this node catch up before it refuses the caller, and logs that refusal.
+    pub async fn admit_after_catch_up(
+        &self,
+        caller: &Arc<Caller>,
+        tenant: Option<&TenantId>,
+        action: Action,
+        until: Instant,
+    ) -> Result<Permit, Failure> {
+        self.access.allow(action.method, caller, tenant, until).await?;
+        let admitted = self.admit(&self.requester(caller), tenant.map(TenantId::as_str), action);
+        admitted.map_err(|denial| self.access.refused(action.method, caller, tenant, denial.into()))
+    }
+
+    fn check_permission(
+        &self,
+        caller: &Caller,
+        tenant: Option<&str>,
+        action: Action,
+    ) -> Result<(), Failure> {
+        if let Some(client) = caller.oauth_client() {
+            return action.client_needs.map_or(Ok(()), |right| client.check(right));
+        }
+        if !self.access.is_on() {
+            return Ok(());
+        }
+        let tenant = tenant.map(check::tenant).transpose()?;
+        self.access.check(action.method, caller, tenant.as_ref())
+    }
+
+    /// Fails once the node is draining. This is for what needs no caller, such as Redis' `INFO`.
+    pub fn check_not_draining(&self) -> Result<(), Failure> {
+        match self.is_draining() {
+            true => Err(failures::shutting_down().leader(failures::leader(&self.node))),
+            false => Ok(()),
+        }
+    }
+
+    /// From now on new actions are refused. Those that were admitted continue.
+    pub fn drain(&self) {
+        self.draining.store(true, Ordering::Release);
+    }
+
+    pub fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Acquire)
+    }
+}

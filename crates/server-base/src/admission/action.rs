@@ -1,0 +1,98 @@
+//! What a caller wants to do, as far as its admission depends on it.
+
+use jeton_wire::operation::Kind;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::{TransactOperation, transact_operation};
+
+use crate::access::{self, Caller, ClientRight};
+
+/// Methods that a draining node still answers: they show that it drains.
+const SERVED_WHILE_DRAINING: [&str; 4] = [
+    "/jeton.admin.v1.ClusterService/GetStatus",
+    "/jeton.admin.v1.ClusterService/GetDiagnostics",
+    "/jeton.admin.v1.AccessService/WhoAmI",
+    "/metrics",
+];
+
+/// How an action counts towards the limits of its caller and its tenant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Counting {
+    /// It is an operator's call, a stream, or its operations count one by one.
+    Never,
+    Always,
+    /// It is accepted up to twice each limit.
+    AsRevocation,
+}
+
+/// What a caller wants to do.
+#[derive(Debug, Clone, Copy)]
+pub struct Action {
+    /// Its row in the table of permissions.
+    pub(super) method: &'static str,
+    pub(super) client_needs: Option<ClientRight>,
+    pub(super) counting: Counting,
+    pub(super) audited_as: Option<&'static str>,
+    pub(super) is_served_while_draining: bool,
+}
+
+impl Action {
+    /// A call of this method that limits don't count, and whose permit logs nothing.
+    pub fn method(method: &'static str) -> Self {
+        let is_served_while_draining = SERVED_WHILE_DRAINING.contains(&method);
+        let (client_needs, counting, audited_as) = (None, Counting::Never, None);
+        Self { method, client_needs, counting, audited_as, is_served_while_draining }
+    }
+
+    /// An operation of this caller. It is logged if it ends logins, or undoes a suspension.
+    pub(crate) fn operation(request: &Request, caller: &Caller) -> Self {
+        let kind = Kind::of(request);
+        let revokes = matches!(
+            kind,
+            Kind::RevokeFamily
+                | Kind::RevokeToken
+                | Kind::RevokeWhere
+                | Kind::RevokeAccessToken
+                | Kind::EndSession
+                | Kind::Suspend
+                | Kind::RequireReauthentication
+        );
+        let is_audited = match request {
+            Request::Resume(_) => true,
+            Request::Transact(it) => it.then.iter().chain(&it.otherwise).any(ends_login),
+            // That is how OAuth's endpoint revokes a reference access token.
+            Request::DeleteRecord(_) => caller.revokes,
+            _ => revokes,
+        };
+        Self {
+            method: match request {
+                Request::RevokeWhere(it) if it.subject.is_empty() => access::REVOKE_WITHOUT_SUBJECT,
+                _ => kind.path(),
+            },
+            client_needs: None,
+            counting: if revokes { Counting::AsRevocation } else { Counting::Always },
+            audited_as: is_audited.then(|| kind.path().rsplit('/').next().unwrap_or_default()),
+            is_served_while_draining: false,
+        }
+    }
+
+    /// The same action, counted in this way.
+    pub fn counted(self, counting: Counting) -> Self {
+        Self { counting, ..self }
+    }
+
+    /// The same action, which the audit log lists under this name, if there is one.
+    pub fn audited_as(self, name: Option<&'static str>) -> Self {
+        Self { audited_as: name, ..self }
+    }
+
+    /// The same action, for which an OAuth client needs this right.
+    pub fn for_clients_with(self, right: ClientRight) -> Self {
+        Self { client_needs: Some(right), ..self }
+    }
+}
+
+/// Whether a part of a transaction ends a login.
+pub(super) fn ends_login(part: &TransactOperation) -> bool {
+    use transact_operation::Operation;
+    matches!(part.operation, Some(Operation::RevokeFamily(_) | Operation::EndSession(_)))
+}

@@ -1,0 +1,258 @@
+//! The result of an admission, and the only way to propose a command.
+
+use std::sync::Arc;
+
+use jeton_core::command::{Command, Operation};
+use jeton_core::reply::{Done, Refusal, Reply};
+use jeton_raft::{Node, ProposeError, ReplySink};
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::{Failure, refusal, reply};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::action::ends_login;
+use crate::audit::{self, Actor, Audit, Deed, Outcome};
+use crate::calls::failures::{self, nothing};
+use crate::limits::CountedOperation;
+use crate::traces::context::Trace;
+
+/// Actions that are as frequent as logouts. In a flood they share lines of the audit log, so that
+/// no caller can make it lose others.
+const FREQUENT: [&str; 6] =
+    ["RevokeFamily", "RevokeToken", "RevokeAccessToken", "EndSession", "DeleteRecord", "Transact"];
+
+/// An action that was admitted. It counts as in flight until the last clone is dropped. Then it
+/// also gets its line in the audit log, if it belongs there and was proposed.
+#[derive(Clone)]
+pub struct Permit {
+    /// The number by which its caller takes turns.
+    caller: u64,
+    _counted: Option<Arc<CountedOperation>>,
+    entry: Option<Arc<AuditEntry>>,
+}
+
+impl Permit {
+    pub(super) fn new(
+        caller: u64,
+        counted: Option<Arc<CountedOperation>>,
+        entry: Option<AuditEntry>,
+    ) -> Self {
+        Self { caller, _counted: counted, entry: entry.map(Arc::new) }
+    }
+
+    /// For what the node does by itself and for no caller, such as noting that a push has arrived.
+    pub fn of_node() -> Self {
+        Self::new(0, None, None)
+    }
+
+    /// Whether the action gets a line in the audit log.
+    pub fn is_audited(&self) -> bool {
+        self.entry.is_some()
+    }
+
+    /// Sets what the audit log shows of the request.
+    pub fn describe(&self, request: Value) {
+        if let Some(entry) = &self.entry {
+            entry.details.lock().request = Some(request);
+        }
+    }
+
+    /// The same for an operation, which may name a trace of its own.
+    pub(crate) fn describe_operation(&self, request: &Request, traceparent: &str) {
+        let Some(entry) = &self.entry else { return };
+        let mut request = request.clone();
+        if let Request::Transact(it) = &mut request {
+            it.compare.clear();
+            it.then.retain(ends_login);
+            it.otherwise.retain(ends_login);
+        }
+        let mut details = entry.details.lock();
+        (details.request, details.trace) = (audit::operation(request), Trace::parse(traceparent));
+    }
+
+    /// Submits a command. Its sink must pass the reply to [`Permit::note_reply`], or the audit log
+    /// calls the outcome unknown.
+    pub(crate) fn submit(&self, node: &Node, submission: Submission) {
+        if let Some(entry) = &self.entry {
+            entry.details.lock().result = Some(ProposalResult::Unknown);
+        }
+        let Submission { command, received, deadline, tag, sink } = submission;
+        node.submit(command, received, deadline, tag, sink);
+    }
+
+    /// Submits a command whose reply nobody waits for.
+    pub(crate) fn submit_and_forget(&self, node: &Node, command: Command, deadline: Instant) {
+        let sink = Arc::new(OneReply { sender: Mutex::new(None), caller: self.caller });
+        self.submit(node, Submission { command, received: Instant::now(), deadline, tag: 0, sink });
+    }
+
+    /// Keeps the outcome of a submitted command for the audit log.
+    pub(crate) fn note_reply(&self, replied: &Result<Reply, ProposeError>) {
+        let Some(entry) = &self.entry else { return };
+        let mut details = entry.details.lock();
+        details.position = replied.as_ref().ok().map(|reply| reply.position.0);
+        details.result = match replied.as_ref().map(|reply| &reply.outcome) {
+            // Nothing has ended. Anyone who knows a public client's id could cause such lines.
+            Ok(Ok(Done::NothingToRevoke)) => None,
+            Ok(Ok(Done::KeysRan(ran))) if ran.answers.is_none() => None,
+            Ok(Ok(_)) => Some(ProposalResult::Done),
+            Ok(Err(refused)) => Some(ProposalResult::Failed(refusal::failure(refused.clone()))),
+            Err(error) => Some(ProposalResult::Failed(failures::of_proposal(error, None))),
+        };
+    }
+
+    /// Proposes a command whose request arrived at `received`, and waits for its reply.
+    pub async fn propose_since(
+        &self,
+        node: &Node,
+        command: Command,
+        received: Instant,
+        deadline: Instant,
+    ) -> Result<Reply, ProposeError> {
+        let (sender, reply) = oneshot::channel();
+        let sink = Arc::new(OneReply { sender: Mutex::new(Some(sender)), caller: self.caller });
+        self.submit(node, Submission { command, received, deadline, tag: 0, sink });
+        let replied = reply.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }));
+        self.note_reply(&replied);
+        replied
+    }
+
+    /// Proposes a command, and waits for its reply.
+    pub async fn propose(
+        &self,
+        node: &Node,
+        command: Command,
+        until: Instant,
+    ) -> Result<Reply, Failure> {
+        let replied = self.propose_since(node, command, Instant::now(), until).await;
+        replied.map_err(|error| failures::of_proposal(&error, failures::leader(node)))
+    }
+
+    /// Checks and proposes a command. A refusal becomes a failure.
+    pub async fn execute(
+        &self,
+        node: &Node,
+        command: Command,
+        until: Instant,
+    ) -> Result<Done, Failure> {
+        command.operation.check()?;
+        self.propose(node, command, until).await?.outcome.map_err(|refused| match refused {
+            // The usual message is about tokens.
+            Refusal::NotFound => nothing("this name does not exist: nothing was changed"),
+            refused => refusal::failure(refused),
+        })
+    }
+
+    /// The same for an operation without a tenant and a request id.
+    pub async fn execute_operation(
+        &self,
+        node: &Node,
+        operation: Operation,
+        until: Instant,
+    ) -> Result<Done, Failure> {
+        self.execute(node, Command { tenant: None, request: None, operation }, until).await
+    }
+
+    /// Changes something that has versions, and returns its new version.
+    pub async fn change(
+        &self,
+        node: &Node,
+        operation: Operation,
+        until: Instant,
+    ) -> Result<u64, Failure> {
+        match self.execute_operation(node, operation, until).await? {
+            Done::IdentitySet { version }
+            | Done::OauthClientSet { version }
+            | Done::IssuerSet { version }
+            | Done::StreamSet { version } => Ok(version),
+            _ => Err(reply::bug("a change was answered as something else")),
+        }
+    }
+}
+
+/// A command, and where its reply goes.
+pub struct Submission {
+    pub(crate) command: Command,
+    /// When its request arrived.
+    pub(crate) received: Instant,
+    pub(crate) deadline: Instant,
+    /// What the sink gets with the reply.
+    pub(crate) tag: u64,
+    pub(crate) sink: Arc<dyn ReplySink>,
+}
+
+/// Receives the reply to one command.
+struct OneReply {
+    sender: Mutex<Option<oneshot::Sender<Result<Reply, ProposeError>>>>,
+    caller: u64,
+}
+
+impl ReplySink for OneReply {
+    fn reply(&self, _: u64, result: Result<Reply, ProposeError>) {
+        if let Some(sender) = self.sender.lock().take() {
+            // The caller may have gone.
+            let _ = sender.send(result);
+        }
+    }
+
+    fn caller(&self) -> u64 {
+        self.caller
+    }
+}
+
+/// A line of the audit log that is written when this is dropped, even if the caller has gone.
+pub(super) struct AuditEntry {
+    audit: Arc<Audit>,
+    actor: Actor,
+    action: &'static str,
+    tenant: Option<String>,
+    details: Mutex<AuditDetails>,
+}
+
+#[derive(Default)]
+struct AuditDetails {
+    request: Option<Value>,
+    trace: Option<Trace>,
+    position: Option<u64>,
+    /// `None`: nothing was proposed, or there was nothing to do. Then there is no line.
+    result: Option<ProposalResult>,
+}
+
+enum ProposalResult {
+    Done,
+    Failed(Failure),
+    Unknown,
+}
+
+impl AuditEntry {
+    pub(super) fn new(
+        audit: Arc<Audit>,
+        actor: Actor,
+        action: &'static str,
+        tenant: Option<&str>,
+    ) -> Self {
+        Self { audit, actor, action, tenant: tenant.map(str::to_owned), details: Mutex::default() }
+    }
+}
+
+impl Drop for AuditEntry {
+    fn drop(&mut self) {
+        let AuditDetails { request, trace, position, result } = self.details.get_mut();
+        let outcome = match result {
+            None => return,
+            Some(ProposalResult::Done) => Outcome::Success,
+            Some(ProposalResult::Failed(failure)) => audit::outcome_of(failure),
+            Some(ProposalResult::Unknown) => Outcome::Unknown,
+        };
+        self.actor.trace = trace.or(self.actor.trace);
+        let (tenant, request, position) = (self.tenant.as_deref(), request.as_ref(), *position);
+        let deed =
+            Deed { tenant, request, position, ..Deed::new(&self.actor, self.action, outcome) };
+        match FREQUENT.contains(&self.action) {
+            true => self.audit.note_logout(&deed),
+            false => self.audit.note(&deed),
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! The audit log: who did what. It consists of JSON lines in files of their own. Lines that were
+//! changed or removed are detected.
+//!
+//! ```text
+//!  calls of operators (calls.rs) ─┐
+//!  refusals ──────────────────────┼─▶ line.rs ─▶ keeper.rs, a thread ─▶ log.rs: number, code, file
+//!  permits of the admission ──────┘                    └─ once a second: its last line ─▶ cluster
+//! ```
+//!
+//! These are always logged: calls of operators, whatever their outcome; callers without
+//! authentication or permission; and operations that end or suspend logins. Rotations and checks
+//! are only counted, as metrics.
+//!
+//! No line contains a token, a digest or a key: fields of bytes are left out of requests.
+
+pub mod files;
+mod line;
+mod operator_calls;
+mod quota;
+mod request_json;
+pub mod sealed;
+pub mod security_events;
+mod writer;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use jeton_core::audit::{NoteAudit, chain};
+use jeton_core::command::{Command, KeyMaterial, Operation};
+use jeton_raft::{Clock, Node};
+use jeton_storage::disk::{Disk, RealDisk};
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+use tracing::{debug, error};
+
+use self::quota::LineQuota;
+use crate::metrics::AuditLines;
+use crate::traces::context::Trace;
+
+use self::files::Log;
+pub use self::files::{Limits, files};
+pub use self::line::{Deed, Outcome};
+pub(crate) use self::operator_calls::{is_audited, is_refusal, outcome_of};
+pub use self::request_json::{operation, shown};
+use self::writer::{Job, Keeper, Own};
+
+/// How often the node sends the log's last line to the cluster.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+
+/// See the module.
+pub struct Audit {
+    keeper: Option<Keeper>,
+    clock: Arc<dyn Clock>,
+    /// If the log can't be written, calls that belong in it are refused.
+    required: bool,
+    node: OnceLock<u64>,
+    refusals: Mutex<LineQuota>,
+    logouts: Mutex<LineQuota>,
+}
+
+/// The failure of calls that belong in the log while it can't be written.
+fn unwritable() -> Failure {
+    let words = "the audit log can't be written, and audit_log_required is true: check the disk, \
+                 and the node's own log";
+    Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words).not_executed()
+}
+
+/// A caller in the audit log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Actor {
+    /// The name of its identity. `None`: it is unknown, or access control is off.
+    pub name: Option<Arc<str>>,
+    /// Its address.
+    pub from: Option<SocketAddr>,
+    /// The trace that its call belongs to.
+    pub trace: Option<Trace>,
+}
+
+impl Audit {
+    /// An audit log that is off.
+    pub fn off(clock: Arc<dyn Clock>) -> Arc<Self> {
+        Self::with(None, clock, false)
+    }
+
+    /// An audit log that writes to a file. Its key is stored in the data directory.
+    pub fn open(
+        file: &Path,
+        data_disk: &dyn Disk,
+        data_dir: &Path,
+        limits: Limits,
+        required: bool,
+        counted: Arc<AuditLines>,
+        clock: Arc<dyn Clock>,
+    ) -> std::io::Result<Arc<Self>> {
+        let key = data_dir.join("AUDIT");
+        let log = Log::open(Arc::new(RealDisk), file, data_disk, &key, limits)?;
+        let now = Arc::clone(&clock);
+        let own = move |own| {
+            let nobody = Actor::default();
+            let deed = match own {
+                Own::Gap(count) => {
+                    let words = "this many lines before this one could not be written";
+                    let outcome = Outcome::Failure { reason: "LINES_LOST", words };
+                    Deed { count, ..Deed::new(&nobody, "AuditLogResumed", outcome) }
+                }
+                Own::Removed(count) => {
+                    Deed { count, ..Deed::new(&nobody, "RemoveAuditLines", Outcome::Success) }
+                }
+            };
+            line::line(&deed, now.wall(), None)
+        };
+        let audit = Self::with(Some(Keeper::start(log, counted, own)?), clock, required);
+        // This also shows at once whether the log can be written.
+        audit.note(&Deed::new(&Actor::default(), "StartNode", Outcome::Success));
+        Ok(audit)
+    }
+
+    fn with(keeper: Option<Keeper>, clock: Arc<dyn Clock>, required: bool) -> Arc<Self> {
+        let (node, refusals, logouts) = (OnceLock::new(), Mutex::default(), Mutex::default());
+        Arc::new(Self { keeper, clock, required, node, refusals, logouts })
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.keeper.is_some()
+    }
+
+    /// Its file, if it is on.
+    pub fn file(&self) -> Option<&Path> {
+        self.keeper.as_ref().map(|keeper| &*keeper.file)
+    }
+
+    /// The key of its lines, if it is on.
+    pub fn key(&self) -> Option<KeyMaterial> {
+        self.keeper.as_ref().map(Keeper::key)
+    }
+
+    /// Fails while what belongs in the log must be refused, because it can't be written.
+    pub(crate) fn check_writable(&self) -> Result<(), Failure> {
+        let is_failing = self.required && self.keeper.as_ref().is_some_and(Keeper::is_failing);
+        if is_failing { Err(unwritable()) } else { Ok(()) }
+    }
+
+    /// Writes a line, and returns whether it is on disk. Before the node belongs to a cluster,
+    /// lines wait in memory and this returns at once: the call that forms the cluster can't wait
+    /// for them.
+    async fn write(&self, deed: &Deed<'_>) -> bool {
+        match &self.keeper {
+            Some(keeper) if self.node.get().is_some() => keeper.write(self.line(deed)).await,
+            _ => {
+                self.note(deed);
+                true
+            }
+        }
+    }
+
+    /// Queues a line without waiting for it.
+    pub fn note(&self, deed: &Deed<'_>) {
+        if let Some(keeper) = &self.keeper {
+            keeper.send(Job::Line(self.line(deed), None));
+        }
+    }
+
+    /// The same for the end of a single login. In a flood, equal ones share a line.
+    pub(crate) fn note_logout(&self, deed: &Deed<'_>) {
+        if self.logouts.lock().take(deed) {
+            self.note(deed);
+        }
+    }
+
+    /// Logs that a caller was refused for lack of authentication or permission.
+    pub(crate) fn refused(
+        &self,
+        actor: &Actor,
+        action: &str,
+        tenant: Option<&str>,
+        failure: &Failure,
+    ) {
+        let deed = Deed { tenant, ..Deed::new(actor, action, outcome_of(failure)) };
+        if self.refusals.lock().take(&deed) {
+            self.note(&deed);
+        }
+    }
+
+    fn line(&self, deed: &Deed<'_>) -> String {
+        line::line(deed, self.clock.wall(), self.node.get().copied())
+    }
+
+    /// Writes the lines of what was only counted since the last time.
+    fn sum_up(&self) {
+        for quota in [&self.refusals, &self.logouts] {
+            let spent = std::mem::take(&mut *quota.lock());
+            spent.for_each_shared_line(|deed| self.note(deed));
+        }
+    }
+
+    /// Sends the log's last line to the cluster once a second, for as long as the node runs.
+    pub async fn follow(self: Arc<Self>, node: Node) {
+        // Set only here.
+        let _ = self.node.set(node.id());
+        if let Some(keeper) = &self.keeper {
+            let known = node.view(|rows, _| chain(rows, keeper.chain()));
+            let known = known.inspect_err(|error| error!(%error, "the state can't be read"));
+            let known = known.ok().flatten().map(|known| (known.sequence, known.code));
+            keeper.send(Job::Begin(known));
+        }
+        let mut reported = 0;
+        while self.is_on() {
+            sleep(REPORT_EVERY).await;
+            self.sum_up();
+            reported = self.report_last_line(&node, reported).await;
+        }
+    }
+
+    /// Sends the last line to the cluster unless its number is `reported`. Returns the last number
+    /// sent.
+    pub async fn report_last_line(&self, node: &Node, reported: u64) -> u64 {
+        let Some(head) = self.keeper.as_ref().and_then(Keeper::head) else { return reported };
+        if head.sequence == reported {
+            return reported;
+        }
+        let (sequence, code) = (head.sequence, head.code);
+        let note = NoteAudit { node: node.id(), key: head.key, sequence, code };
+        let operation = Operation::NoteAudit(note);
+        let command = Command { tenant: None, request: None, operation };
+        match node.propose(command, Instant::now() + REPORT_EVERY).await {
+            Ok(reply) if reply.outcome.is_ok() => sequence,
+            // Sent again a second later. The cluster may still have members of older releases.
+            Ok(reply) => {
+                debug!(outcome = ?reply.outcome, "the last audit line is not recorded in the \
+                                                  cluster yet");
+                reported
+            }
+            Err(error) => {
+                debug!(%error, "the last audit line is not recorded in the cluster yet");
+                reported
+            }
+        }
+    }
+}

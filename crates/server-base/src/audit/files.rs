@@ -1,0 +1,535 @@
+//! The audit log's files: lines with numbers and codes. `docs/reference/audit.md` has the format.
+//!
+//! ```text
+//!  {"@timestamp":…,"event.sequence":8,"jeton.chain":…,"jeton.after":code of 7,"jeton.code":…}
+//!  └──────────────── what the code is made of ──────────────────────────────┘
+//! ```
+//!
+//! A full file is renamed to the next free number, `audit.jsonl.000001`, and a new one is begun.
+//! The key is stored in the data directory. The cluster gets a copy, and keeps it when the node is
+//! gone.
+//!
+//! Each batch of lines is written to the end of the file that has the log's name at that time: an
+//! operator or a program may have replaced or shortened it. A crash leaves behind
+//!
+//! - after a new key was written, before its first line: an unused key. The next start creates
+//!   another one;
+//! - while lines were written: some of them. If the last one is incomplete, it is cut off, since it
+//!   was never acknowledged. Anything else that is not a line stays, and `verify` reports it;
+//! - after a full file was renamed: no file with the log's own name. Numbers continue after the
+//!   renamed file.
+//!
+//! If the number of files is limited, the oldest one beyond the limit is removed. A line reports
+//! that before: a crash in between leaves a file that is removed after the next batch of lines.
+//!
+//! Numbers continue after the last genuine line, and after the last one that the cluster knows. So
+//! no number is used twice, whatever was cut off the file.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use jeton_core::audit::{self, ChainId};
+use jeton_core::command::KeyMaterial;
+use jeton_core::hex;
+use jeton_core::ids::Mac;
+use jeton_storage::disk::{self, Disk, DiskFile};
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+use tracing::warn;
+
+use super::sealed;
+
+/// Digits in the number of a full file.
+const NUMBER_DIGITS: usize = 6;
+
+/// The last line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Head {
+    pub(super) key: KeyMaterial,
+    pub(super) sequence: u64,
+    pub(super) code: Mac,
+}
+
+/// How much of the log is kept.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// A file of this length is full.
+    pub(crate) file_bytes: u64,
+    /// Number of full files that are kept; 0: all.
+    pub(crate) files: usize,
+    /// Whether lines are encrypted: see [`super::sealed`].
+    pub(crate) encrypt: bool,
+}
+
+/// See the module.
+pub(super) struct Log {
+    disk: Arc<dyn Disk>,
+    pub(super) path: PathBuf,
+    limits: Limits,
+    /// There may be a file too many. Checked at the start, and whenever a file is full.
+    untidy: bool,
+    /// The full file could not be renamed, and that was logged.
+    overfull: bool,
+    /// Where the last batch ended; `None`: unknown.
+    end: Option<u64>,
+    /// The last line; its number is 0 before the first.
+    head: Head,
+    chain: ChainId,
+}
+
+/// The fields at the end of a line.
+#[derive(Deserialize)]
+struct End {
+    #[serde(rename = "event.sequence")]
+    sequence: u64,
+    #[serde(rename = "jeton.code")]
+    code: String,
+}
+
+impl Log {
+    /// Continues an existing log, or begins one. Its key may be on another disk, which encrypts it.
+    pub(super) fn open(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        key_disk: &dyn Disk,
+        key_file: &Path,
+        limits: Limits,
+    ) -> io::Result<Self> {
+        if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
+            disk.create_dir_all(dir)?;
+        }
+        let mut head = None;
+        if let Some(key) = key(key_disk, key_file)? {
+            for file in files(disk.as_ref(), path)?.into_iter().rev() {
+                head = last_genuine(&disk.open(&file)?.read_all()?, &key);
+                if head.is_some() {
+                    break;
+                }
+            }
+        }
+        let head = match head {
+            Some(head) => head,
+            None => {
+                let mut key = [0; 32];
+                getrandom::fill(&mut key).map_err(io::Error::other)?;
+                disk::replace(key_disk, key_file, hex::encode(&key).as_bytes())?;
+                Head { key: KeyMaterial(key), sequence: 0, code: Mac([0; 16]) }
+            }
+        };
+        let chain = ChainId::of(&head.key);
+        let path = path.to_owned();
+        let mut log =
+            Self { disk, path, limits, untidy: true, overfull: false, end: None, head, chain };
+        // A file that can't be written fails the start.
+        log.file()?;
+        Ok(log)
+    }
+
+    /// The last line.
+    pub(super) fn head(&self) -> &Head {
+        &self.head
+    }
+
+    /// Compares the log with the last line that the cluster knows. If lines are missing at the end
+    /// of the file, numbers continue after that line.
+    pub(super) fn known(&mut self, sequence: u64, code: Mac) {
+        if sequence > self.head.sequence {
+            warn!(
+                there = self.head.sequence,
+                known = sequence,
+                "lines are missing at the end of the audit log"
+            );
+            (self.head.sequence, self.head.code) = (sequence, code);
+        }
+    }
+
+    /// Writes lines durably. If that fails, none of them counts as written.
+    pub(super) fn append(&mut self, lines: &[String]) -> io::Result<()> {
+        let (mut file, mut at) = self.file()?;
+        if self.head.sequence == 0 && at > 0 {
+            // The file of another node is no part of this log.
+            self.put_aside()?;
+            (file, at) = self.file()?;
+        }
+        let (mut text, mut head) = (String::new(), self.head.clone());
+        for line in lines {
+            let after = match head.sequence {
+                0 => String::new(),
+                _ => hex::encode(&head.code.0),
+            };
+            head.sequence += 1;
+            let line = format!(
+                "{line},\"event.sequence\":{},\"jeton.chain\":\"{}\",\"jeton.after\":\"{after}\"",
+                head.sequence, self.chain
+            );
+            head.code = audit::code(&head.key, &Sha256::digest(&line).into());
+            text += &format!("{line},\"jeton.code\":\"{}\"}}\n", hex::encode(&head.code.0));
+        }
+        if self.limits.encrypt {
+            text = sealed::seal(&text, &head.key)?;
+        }
+        self.end = Some(at);
+        if let Err(error) = file.write_at(text.as_bytes(), at).and_then(|()| file.sync()) {
+            // Cuts off everything that was written. If that fails now, the next attempt does it.
+            let _ = file.set_len(at);
+            return Err(error);
+        }
+        let end = at + text.len() as u64;
+        (self.end, self.head) = (Some(end), head);
+        if end >= self.limits.file_bytes {
+            // The lines are written in any case. The next ones try it again.
+            let failed = self.put_aside().err();
+            if let Some(error) = failed.as_ref().filter(|_| !self.overfull) {
+                warn!(%error, "the full audit file can't be renamed: it keeps growing");
+            }
+            self.overfull = failed.is_some();
+        }
+        Ok(())
+    }
+
+    /// Returns the oldest file if it is one too many, and the number of the last line that is lost
+    /// with it. Only full files with lines of this log count, and only lines before the next such
+    /// file are lost. So files of other programs never cause the removal of lines.
+    pub(super) fn outdated(&mut self) -> io::Result<Option<(PathBuf, u64)>> {
+        if !self.untidy || self.limits.files == 0 {
+            return Ok(None);
+        }
+        let mut full = Vec::new();
+        for (_, file) in asides(self.disk.as_ref(), &self.path)? {
+            if self.disk.open(&file)?.len()? >= self.limits.file_bytes {
+                full.push(file);
+            }
+        }
+        let key = &self.head.key;
+        while full.len() > self.limits.files {
+            let oldest = full.remove(0);
+            if let Some(last) = last_genuine(&self.disk.open(&oldest)?.read_all()?, key) {
+                let next = first_genuine(&self.disk.open(&full[0])?.read_all()?, key);
+                let before = next.map_or(0, |next| next.sequence - 1);
+                return Ok(Some((oldest, last.sequence.min(before))));
+            }
+        }
+        self.untidy = false;
+        Ok(None)
+    }
+
+    /// Removes a file. If that fails, it is tried again when the next file is full.
+    pub(super) fn remove(&mut self, file: &Path) -> io::Result<()> {
+        self.disk.remove(file).inspect_err(|_| self.untidy = false)
+    }
+
+    /// The current file, and where its next line goes.
+    fn file(&mut self) -> io::Result<(Arc<dyn DiskFile>, u64)> {
+        let file = match self.disk.open(&self.path) {
+            // Readable for other users, since a log shipper may run as one.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.disk.create_new_readable(&self.path)?
+            }
+            other => other?,
+        };
+        let len = file.len()?;
+        if self.end == Some(len) {
+            return Ok((file, len));
+        }
+        if let Some(dir) = self.path.parent() {
+            self.disk.sync_dir(dir)?;
+        }
+        let bytes = file.read_all()?;
+        let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end as u64 + 1);
+        if let Some(end) = self.end
+            && whole != end
+        {
+            warn!(file = %self.path.display(), "another program has changed the audit log");
+        }
+        if len > whole {
+            file.set_len(whole)?;
+        }
+        self.end = Some(whole);
+        Ok((file, whole))
+    }
+
+    fn put_aside(&mut self) -> io::Result<()> {
+        let aside = asides(self.disk.as_ref(), &self.path)?;
+        let next = aside.last().map_or(1, |(number, _)| number + 1);
+        self.disk.rename(&self.path, &numbered(&self.path, next))?;
+        if let Some(dir) = self.path.parent() {
+            self.disk.sync_dir(dir)?;
+        }
+        (self.end, self.untidy) = (None, true);
+        Ok(())
+    }
+}
+
+/// The last line of a file that was written with this key.
+fn last_genuine(bytes: &[u8], key: &KeyMaterial) -> Option<Head> {
+    bytes.rsplit(|byte| *byte == b'\n').find_map(|line| genuine(line, key))
+}
+
+/// The first line of a file that was written with this key.
+fn first_genuine(bytes: &[u8], key: &KeyMaterial) -> Option<Head> {
+    bytes.split(|byte| *byte == b'\n').find_map(|line| genuine(line, key))
+}
+
+/// Parses a line; `None` if it wasn't written with this key.
+fn genuine(line: &[u8], key: &KeyMaterial) -> Option<Head> {
+    const CODE: &str = ",\"jeton.code\":\"";
+    let opened = sealed::open(line, key);
+    let line = std::str::from_utf8(opened.as_deref().unwrap_or(line)).ok()?;
+    let said = &line[..line.rfind(CODE)?];
+    let end: End = serde_json::from_str(line).ok()?;
+    let code = Mac(hex::decode_array(&end.code)?);
+    let genuine = audit::code(key, &Sha256::digest(said).into()) == code;
+    genuine.then(|| Head { key: key.clone(), sequence: end.sequence, code })
+}
+
+/// Reads the key from its file, if there is one.
+fn key(disk: &dyn Disk, file: &Path) -> io::Result<Option<KeyMaterial>> {
+    if !disk.exists(file)? {
+        return Ok(None);
+    }
+    let bytes = disk.open(file)?.read_all()?;
+    let text = std::str::from_utf8(&bytes).unwrap_or_default();
+    Ok(hex::decode_array(text.trim()).map(KeyMaterial))
+}
+
+/// All files of a log, the oldest first.
+pub fn files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files: Vec<_> = asides(disk, path)?.into_iter().map(|(_, file)| file).collect();
+    if disk.exists(path)? {
+        files.push(path.to_owned());
+    }
+    Ok(files)
+}
+
+/// The full files, by their numbers.
+fn asides(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let number = |file: &String| {
+        let number = file.strip_prefix(&name)?.strip_prefix('.')?;
+        let is_ours = number.len() >= NUMBER_DIGITS && number.bytes().all(|it| it.is_ascii_digit());
+        is_ours.then(|| number.parse().ok()).flatten()
+    };
+    let mut found: Vec<(u64, PathBuf)> = disk
+        .list(dir)?
+        .iter()
+        .filter_map(|file| number(file).map(|number| (number, path.with_file_name(file))))
+        .collect();
+    found.sort();
+    Ok(found)
+}
+
+fn numbered(path: &Path, number: u64) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.with_file_name(format!("{name}.{number:0NUMBER_DIGITS$}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_storage::disk::{Loss, MemDisk};
+
+    use super::*;
+
+    const PATH: &str = "/logs/audit.jsonl";
+    const KEY: &str = "/data/AUDIT";
+
+    fn open(disk: &MemDisk, file_bytes: u64) -> io::Result<Log> {
+        disk.create_dir_all(Path::new("/data"))?;
+        let limits = Limits { file_bytes, files: 0, encrypt: false };
+        Log::open(Arc::new(disk.clone()), Path::new(PATH), disk, Path::new(KEY), limits)
+    }
+
+    fn line(name: &str) -> String {
+        format!("{{\"event.action\":\"{name}\"")
+    }
+
+    /// Numbers and names of all genuine lines. Each must contain the code of the one before it.
+    fn lines(disk: &MemDisk, key: &KeyMaterial) -> Vec<(u64, String)> {
+        let mut before: Option<(u64, String)> = None;
+        let mut found = Vec::new();
+        for file in files(disk, Path::new(PATH)).unwrap() {
+            for line in disk.open(&file).unwrap().read_all().unwrap().split(|byte| *byte == b'\n') {
+                let Some(head) = last_genuine(line, key) else { continue };
+                let read: serde_json::Value = serde_json::from_slice(line).unwrap();
+                if let Some((sequence, code)) = before
+                    && sequence + 1 == head.sequence
+                {
+                    assert_eq!(read["jeton.after"], code);
+                }
+                before = Some((head.sequence, hex::encode(&head.code.0)));
+                let name = read["event.action"].as_str().unwrap().to_owned();
+                found.push((head.sequence, name));
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn numbers_go_on_over_restarts_and_files() {
+        let disk = MemDisk::new();
+        let mut log = open(&disk, 600).unwrap();
+        let key = log.head().key.clone();
+        for at in 1..=9 {
+            log.append(&[line(&format!("a{at}")), line(&format!("b{at}"))]).unwrap();
+            if at % 4 == 0 {
+                log = open(&disk, 600).unwrap();
+                assert_eq!(log.head().key, key, "the same chain");
+            }
+        }
+        let found = lines(&disk, &key);
+        assert_eq!(found.len(), 18);
+        assert!(found.iter().zip(1..).all(|((sequence, _), nth)| *sequence == nth), "{found:?}");
+        assert!(files(&disk, Path::new(PATH)).unwrap().len() > 2, "full ones are put aside");
+        disk.remove(Path::new(PATH)).unwrap();
+        log.append(&[line("later")]).unwrap();
+        assert_eq!(log.head().sequence, 19, "a file that was taken away takes no numbers along");
+    }
+
+    #[test]
+    fn encrypted_lines_are_read_with_the_key_and_the_log_goes_on() {
+        let disk = MemDisk::new();
+        let mut log = open(&disk, u64::MAX).unwrap();
+        log.append(&[line("in clear")]).unwrap();
+        for name in ["alice was here", "so was bob"] {
+            log = open(&disk, u64::MAX).unwrap();
+            log.limits.encrypt = true;
+            log.append(&[line(name), line(name)]).unwrap();
+        }
+        let key = log.head().key.clone();
+        let content = disk.content(Path::new(PATH)).unwrap();
+        let text = String::from_utf8(content).unwrap();
+        assert!(text.contains("in clear") && !text.contains("alice") && !text.contains("bob"));
+        let numbers = text.lines().map(|line| genuine(line.as_bytes(), &key).unwrap().sequence);
+        assert_eq!(numbers.collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
+        let opened = sealed::open(text.lines().nth(1).unwrap().as_bytes(), &key).unwrap();
+        assert!(String::from_utf8(opened).unwrap().contains("alice was here"));
+        assert_eq!(
+            sealed::open(text.lines().nth(1).unwrap().as_bytes(), &KeyMaterial([0; 32])),
+            None
+        );
+    }
+
+    /// Power fails at each call of the disk: every acknowledged line is there, and the log
+    /// continues.
+    #[test]
+    fn a_power_cut_takes_no_line_that_was_acknowledged() {
+        for calls in 1.. {
+            let disk = MemDisk::new();
+            disk.stop_after(calls);
+            let mut acknowledged = 0;
+            let mut write = || -> io::Result<()> {
+                let mut log = open(&disk, 1_500)?;
+                for _ in 0..4 {
+                    log.append(&[line("one"), line(&"two".repeat(300))])?;
+                    acknowledged += 2;
+                }
+                Ok(())
+            };
+            let done = write().is_ok();
+            disk.crash(match calls % 3 {
+                0 => Loss::Nothing,
+                1 => Loss::Unsynced,
+                _ => Loss::Some(calls),
+            });
+            let mut log = open(&disk, 1_500).unwrap();
+            log.append(&[line("behind it")]).unwrap();
+            let (key, found) = (log.head().key.clone(), log.head().sequence);
+            assert!(
+                found > acknowledged,
+                "{calls}: {acknowledged} were acknowledged, and {found} are there"
+            );
+            let lines: Vec<u64> =
+                lines(&disk, &key).into_iter().map(|(sequence, _)| sequence).collect();
+            assert!((1..=acknowledged).all(|line| lines.contains(&line)), "{calls}: {lines:?}");
+            assert!(lines.is_sorted_by(|one, other| one < other), "{calls}: {lines:?}");
+            if done {
+                break;
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_in_anothers_place_begins_its_own_file() {
+        let disk = MemDisk::new();
+        let path = Path::new(PATH);
+        let former = {
+            let mut log = open(&disk, u64::MAX).unwrap();
+            log.append(&[line("former"), line("cut off")]).unwrap();
+            log.head().key.clone()
+        };
+        disk.damage(path, |bytes| bytes.truncate(bytes.len() - 5));
+        disk.remove(Path::new(KEY)).unwrap();
+        for _ in 0..2 {
+            // Nothing is renamed before there is a line to write.
+            open(&disk, u64::MAX).unwrap();
+            assert_eq!(files(&disk, path).unwrap(), [path]);
+            disk.remove(Path::new(KEY)).unwrap();
+        }
+        let mut log = open(&disk, u64::MAX).unwrap();
+        log.append(&[line("own")]).unwrap();
+        assert_eq!(lines(&disk, &former), [(1, "former".to_owned())]);
+        assert_eq!(lines(&disk, &log.head().key), [(1, "own".to_owned())]);
+        let all = files(&disk, path).unwrap();
+        let last = |file: &PathBuf| disk.open(file).unwrap().read_all().unwrap().last().copied();
+        assert_eq!(all.iter().map(last).collect::<Vec<_>>(), [Some(b'\n'); 2], "two whole files");
+    }
+
+    #[test]
+    fn whatever_others_do_to_the_file_no_number_comes_twice() {
+        let disk = MemDisk::new();
+        let mut log = open(&disk, u64::MAX).unwrap();
+        log.append(&[line("one"), line("two"), line("three")]).unwrap();
+        let head = log.head().clone();
+        let path = Path::new(PATH);
+        // Its end is cut off while the node is down, and later while it runs.
+        disk.damage(path, |bytes| bytes.truncate(bytes.len() / 2));
+        let mut log = open(&disk, u64::MAX).unwrap();
+        assert_eq!(log.head().sequence, 1);
+        log.known(head.sequence, head.code);
+        log.append(&[line("four")]).unwrap();
+        disk.damage(path, Vec::clear);
+        log.append(&[line("five")]).unwrap();
+        disk.damage(path, |bytes| bytes[3] = 0);
+        log.append(&[line("six")]).unwrap();
+        assert_eq!(lines(&disk, &head.key), [(6, "six".to_owned())]);
+        assert!(disk.content(path).unwrap().contains(&0), "nothing is removed");
+        assert_eq!(open(&disk, u64::MAX).unwrap().head().sequence, 6);
+    }
+
+    #[test]
+    fn a_full_disk_loses_what_was_not_acknowledged_and_nothing_else() {
+        let disk = MemDisk::new();
+        let mut log = open(&disk, u64::MAX).unwrap();
+        log.append(&[line("before")]).unwrap();
+        disk.limit(Some(disk.used()));
+        assert!(log.append(&[line("lost")]).is_err());
+        disk.limit(None);
+        log.append(&[line("after")]).unwrap();
+        let names = lines(&disk, &log.head().key);
+        assert_eq!(names, [(1, "before".to_owned()), (2, "after".to_owned())]);
+    }
+
+    #[test]
+    fn the_oldest_file_is_outdated_when_there_is_one_too_many() {
+        let disk = MemDisk::new();
+        let mut log = open(&disk, 1).unwrap();
+        log.limits.files = 2;
+        for name in ["one", "two"] {
+            log.append(&[line(name)]).unwrap();
+            assert_eq!(log.outdated().unwrap(), None);
+        }
+        log.append(&[line("three"), line("four")]).unwrap();
+        // A copy of a later file, placed before the others, causes no other file to be removed.
+        let copied = disk.content(&numbered(Path::new(PATH), 3)).unwrap();
+        let forged = numbered(Path::new(PATH), 0);
+        disk.create_new(&forged).unwrap().write_at(&copied, 0).unwrap();
+        assert_eq!(log.outdated().unwrap(), Some((forged.clone(), 0)));
+        log.remove(&forged).unwrap();
+        let (oldest, last) = log.outdated().unwrap().unwrap();
+        assert_eq!(last, 1);
+        log.remove(&oldest).unwrap();
+        assert_eq!(log.outdated().unwrap(), None);
+        assert_eq!(lines(&disk, &log.head().key).len(), 3);
+    }
+}

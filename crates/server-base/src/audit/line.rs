@@ -1,0 +1,166 @@
+//! The fields of a line. Their names are those of the Elastic Common Schema, which OpenTelemetry
+//! shares. Names that neither defines begin with `jeton.`.
+
+use chrono::{DateTime, SecondsFormat, Utc};
+use jeton_core::ids::UnixMs;
+use serde_json::{Map, Value};
+
+use super::Actor;
+
+/// Longest text of one field, in bytes.
+const TEXT_BYTES_MAX: usize = 1_024;
+/// Longest request that is logged, in bytes.
+const REQUEST_BYTES_MAX: usize = 8 * 1_024;
+
+/// How an action ended.
+#[derive(Debug, Clone, Copy)]
+pub enum Outcome<'a> {
+    /// It was done.
+    Success,
+    /// It was not done.
+    Failure { reason: &'a str, words: &'a str },
+    /// It may have been done or not.
+    Unknown,
+}
+
+/// An action of a caller, whether it succeeded or not.
+#[derive(Debug, Clone)]
+pub struct Deed<'a> {
+    pub actor: &'a Actor,
+    /// The method.
+    pub action: &'a str,
+    pub outcome: Outcome<'a>,
+    pub tenant: Option<&'a str>,
+    /// The request, without fields that must not be logged.
+    pub request: Option<&'a Value>,
+    /// Its position in the replicated log.
+    pub position: Option<u64>,
+    /// The number of equal actions that this line stands for.
+    pub count: u64,
+    /// The action is about to begin: another line reports its outcome.
+    pub begins: bool,
+}
+
+impl<'a> Deed<'a> {
+    pub fn new(actor: &'a Actor, action: &'a str, outcome: Outcome<'a>) -> Self {
+        Self {
+            actor,
+            action,
+            outcome,
+            tenant: None,
+            request: None,
+            position: None,
+            count: 1,
+            begins: false,
+        }
+    }
+}
+
+/// The line without its end: number and code follow it.
+pub(super) fn line(deed: &Deed<'_>, at: UnixMs, node: Option<u64>) -> String {
+    let mut fields = Map::new();
+    let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
+    put("@timestamp", date_time(at).into());
+    put("event.dataset", "jeton.audit".into());
+    put("event.action", cut(deed.action).into());
+    put("service.name", "jeton".into());
+    if let Some(node) = node {
+        put("service.node.name", node.to_string().into());
+    }
+    let outcome = match deed.outcome {
+        Outcome::Success => "success",
+        Outcome::Unknown => "unknown",
+        Outcome::Failure { reason, words } => {
+            put("event.code", reason.into());
+            put("event.reason", cut(words).into());
+            "failure"
+        }
+    };
+    put("event.outcome", outcome.into());
+    if let Some(name) = &deed.actor.name {
+        put("user.name", (**name).into());
+    }
+    if let Some(from) = deed.actor.from {
+        put("source.ip", from.ip().to_canonical().to_string().into());
+        // Port 0: a proxy has reported only the address.
+        if from.port() != 0 {
+            put("source.port", from.port().into());
+        }
+    }
+    if let Some(trace) = deed.actor.trace {
+        put("trace.id", trace.to_string().into());
+    }
+    if let Some(tenant) = deed.tenant {
+        put("jeton.tenant", cut(tenant).into());
+    }
+    if let Some(position) = deed.position {
+        // A string, as everywhere in JSON: a double can't hold all its digits.
+        put("jeton.position", position.to_string().into());
+    }
+    if deed.begins {
+        put("event.type", "start".into());
+    }
+    if deed.count > 1 {
+        put("jeton.count", deed.count.into());
+    }
+    if let Some(request) = deed.request {
+        let bytes = request.to_string().len();
+        let shown = match bytes <= REQUEST_BYTES_MAX {
+            true => request.clone(),
+            false => format!("({bytes} bytes, which is too long for a line)").into(),
+        };
+        put("jeton.request", shown);
+    }
+    let mut line = Value::Object(fields).to_string();
+    line.pop();
+    line
+}
+
+fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
+}
+
+/// RFC 3339, in UTC.
+fn date_time(at: UnixMs) -> String {
+    let at = i64::try_from(at.0).ok().and_then(DateTime::from_timestamp_millis);
+    at.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn moments_are_dates() {
+        for (ms, text) in [
+            (0, "1970-01-01T00:00:00.000Z"),
+            (951_782_399_999, "2000-02-28T23:59:59.999Z"),
+            (951_782_400_000, "2000-02-29T00:00:00.000Z"),
+            (1_800_000_000_000, "2027-01-15T08:00:00.000Z"),
+            (4_107_542_400_000, "2100-03-01T00:00:00.000Z"),
+        ] {
+            assert_eq!(date_time(UnixMs(ms)), text);
+        }
+    }
+
+    #[test]
+    fn what_callers_send_stays_text() {
+        let from = "[::ffff:10.0.0.9]:55".parse().ok();
+        let actor = Actor { name: Some("o\"ps\n{".into()), from, trace: None };
+        let request = json!({ "reason": "\"}\n{\"event.outcome\":\"success\"" });
+        let outcome = Outcome::Failure { reason: "NOT_FOUND", words: "a\u{1b}[31m\nb" };
+        let deed = Deed { request: Some(&request), ..Deed::new(&actor, "SetTenant", outcome) };
+        let line = line(&deed, UnixMs(1), Some(3)) + "}";
+        assert!(!line.contains(['\n', '\u{1b}']), "{line}");
+        let read: Value = serde_json::from_str(&line).expect("JSON");
+        assert_eq!(read["user.name"], "o\"ps\n{");
+        assert_eq!(read["source.ip"], "10.0.0.9");
+        assert_eq!(read["event.outcome"], "failure");
+        assert_eq!(read["jeton.request"], request);
+        let long = json!({ "reason": "é".repeat(10_000) });
+        let line = super::line(&Deed { request: Some(&long), ..deed }, UnixMs(1), None);
+        assert!(line.len() < 1_000, "{line}");
+    }
+}

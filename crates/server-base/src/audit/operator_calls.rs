@@ -1,0 +1,108 @@
+//! Calls of operators: each gets a line with its request and its outcome, which is on disk before
+//! the call is answered.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use serde_json::Value;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, http};
+use tonic::{Code, Status};
+
+use super::{Actor, Audit, Deed, Outcome, request_json, unwritable};
+
+/// Prefixes of the paths that are logged: operators' methods, and those that read or erase all
+/// personal data of a subject.
+const AUDITED: [&str; 2] = ["/jeton.admin.v1.", "/jeton.v1.SubjectService/"];
+/// Exceptions. Any known caller may call the first two, and clients do so once a second. The last
+/// one would make each log longer than the lines that it has just checked.
+const LEFT_OUT: [&str; 3] = [
+    "/jeton.admin.v1.ClusterService/GetStatus",
+    "/jeton.admin.v1.AccessService/WhoAmI",
+    "/jeton.admin.v1.AuditService/CheckAuditLines",
+];
+/// Largest request of an operator, in bytes.
+const REQUEST_BYTES_MAX: usize = 1024 * 1024;
+/// Flag and length before a gRPC message.
+const HEAD_BYTES: usize = 5;
+
+/// Whether calls of this path get a line each.
+pub(crate) fn is_audited(path: &str) -> bool {
+    AUDITED.iter().any(|begin| path.starts_with(begin)) && !LEFT_OUT.contains(&path)
+}
+
+type Answering = BoxFuture<http::Response<Body>, Infallible>;
+
+impl Audit {
+    /// Answers a call and writes its line, even if the caller has gone meanwhile.
+    pub(crate) fn call(
+        self: &Arc<Self>,
+        actor: Actor,
+        request: http::Request<Body>,
+        answer: impl FnOnce(http::Request<Body>) -> Answering + Send + 'static,
+    ) -> Answering {
+        let answered = tokio::spawn(Arc::clone(self).answer(actor, request, answer));
+        Box::pin(async move {
+            Ok(answered.await.unwrap_or_else(|_| {
+                Status::internal("the call ended without an answer").into_http()
+            }))
+        })
+    }
+
+    async fn answer(
+        self: Arc<Self>,
+        actor: Actor,
+        request: http::Request<Body>,
+        answer: impl FnOnce(http::Request<Body>) -> Answering + Send + 'static,
+    ) -> http::Response<Body> {
+        let path = request.uri().path().to_owned();
+        let action = path.rsplit('/').next().unwrap_or_default();
+        let (parts, body) = request.into_parts();
+        let read = axum::body::to_bytes(axum::body::Body::new(body), REQUEST_BYTES_MAX).await;
+        let Ok(bytes) = read else {
+            let words =
+                format!("the request was cut off, or has more than {REQUEST_BYTES_MAX} bytes");
+            let failure = Failure::new(Code::InvalidArgument, reason::INVALID_REQUEST, words);
+            self.write(&Deed::new(&actor, action, outcome_of(&failure))).await;
+            return Status::from(failure.not_executed()).into_http();
+        };
+        let asked = bytes.get(HEAD_BYTES..).and_then(|it| request_json::of_call(&path, it));
+        let text = |name: &str| asked.as_ref()?.get(name)?.as_str();
+        let (tenant, request) = (text("tenant"), asked.as_ref().filter(|it| !is_empty(it)));
+        let deed = |outcome| Deed { tenant, request, ..Deed::new(&actor, action, outcome) };
+        if self.required {
+            let begins = Deed { begins: true, ..deed(Outcome::Unknown) };
+            if !self.write(&begins).await {
+                return Status::from(unwritable()).into_http();
+            }
+        }
+        let body = Body::new(axum::body::Body::from(bytes));
+        let Ok(answered) = answer(http::Request::from_parts(parts, body)).await;
+        // A caller without authentication or permission already has a line.
+        let failure = Status::from_header_map(answered.headers()).map(|it| Failure::from(&it));
+        let failure = failure.filter(|it| it.code != Code::Ok);
+        if !failure.as_ref().is_some_and(is_refusal) {
+            self.write(&deed(failure.as_ref().map_or(Outcome::Success, outcome_of))).await;
+        }
+        answered
+    }
+}
+
+/// Whether a caller was refused for lack of authentication or permission.
+pub(crate) fn is_refusal(failure: &Failure) -> bool {
+    matches!(failure.code, Code::Unauthenticated | Code::PermissionDenied)
+}
+
+/// The outcome of a failed call.
+pub(crate) fn outcome_of(failure: &Failure) -> Outcome<'_> {
+    match failure.code {
+        Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => Outcome::Unknown,
+        _ => Outcome::Failure { reason: &failure.reason, words: &failure.message },
+    }
+}
+
+fn is_empty(asked: &Value) -> bool {
+    asked.as_object().is_some_and(serde_json::Map::is_empty)
+}

@@ -1,0 +1,50 @@
+//! Encrypted lines of the audit log. Each is a JSON line, so log collectors can still carry it:
+//!
+//! ```text
+//!  {"jeton.sealed":"…"}     base64 of nonce 12 ‖ ciphertext ‖ tag 16, AES-256-GCM
+//! ```
+//!
+//! Their key is derived from that of the log's codes. The codes cover the lines in clear.
+
+use std::io;
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hmac;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jeton_core::command::KeyMaterial;
+
+const START: &str = "{\"jeton.sealed\":\"";
+const END: &str = "\"}";
+
+fn cipher(key: &KeyMaterial) -> LessSafeKey {
+    let secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.0), b"jeton/audit/lines/1");
+    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, secret.as_ref()).expect("it has 32 bytes"))
+}
+
+/// Encrypts each line.
+pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
+    let (cipher, mut sealed) = (cipher(key), String::new());
+    for line in lines.lines() {
+        let mut nonce = [0; NONCE_LEN];
+        getrandom::fill(&mut nonce).map_err(io::Error::other)?;
+        let mut piece = line.as_bytes().to_vec();
+        cipher
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut piece)
+            .map_err(io::Error::other)?;
+        sealed += START;
+        STANDARD.encode_string([&nonce[..], &piece].concat(), &mut sealed);
+        sealed += END;
+        sealed.push('\n');
+    }
+    Ok(sealed)
+}
+
+/// Decrypts a line; `None` if it is in clear, or was encrypted with another key.
+pub fn open(line: &[u8], key: &KeyMaterial) -> Option<Vec<u8>> {
+    let sealed = line.strip_prefix(START.as_bytes())?.strip_suffix(END.as_bytes())?;
+    let mut sealed = STANDARD.decode(sealed).ok()?;
+    let (nonce, rest) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
+    let nonce = Nonce::assume_unique_for_key(*nonce);
+    cipher(key).open_in_place(nonce, Aad::empty(), rest).ok().map(|line| line.to_vec())
+}

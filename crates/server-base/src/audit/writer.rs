@@ -1,0 +1,252 @@
+//! The thread that writes the log. Lines that arrive while it writes are synced together.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::time::Duration;
+
+use jeton_core::audit::ChainId;
+use jeton_core::command::KeyMaterial;
+use jeton_core::ids::Mac;
+use jeton_storage::background;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tracing::{error, info, warn};
+
+use super::files::{Head, Log};
+use crate::metrics::AuditLines;
+
+/// Lines that may wait for the disk. Further ones are lost, and counted.
+const WAITING_MAX: usize = 8_192;
+/// Lines that are synced together.
+const TOGETHER_MAX: usize = 256;
+/// How long a caller waits for its line to be written.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Jobs of the thread.
+pub(super) enum Job {
+    /// Writes a line, and notifies the sender of the result.
+    Line(String, Option<oneshot::Sender<bool>>),
+    /// Reports the last line that the cluster knows. No line is written before this job.
+    Begin(Option<(u64, Mac)>),
+    /// Tries whether the log can be written again.
+    Try,
+}
+
+/// Lines that the log writes about itself.
+pub(super) enum Own {
+    /// The number of lines before this one that could not be written.
+    Gap(u64),
+    /// The lines up to this number were removed, since they are old.
+    Removed(u64),
+}
+
+/// See the module.
+pub(super) struct Keeper {
+    pub(super) file: PathBuf,
+    jobs: SyncSender<Job>,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    counted: Arc<AuditLines>,
+    failing: AtomicBool,
+    head: Mutex<Head>,
+    chain: ChainId,
+}
+
+impl Keeper {
+    /// Starts the thread. `own` makes the lines that the log writes about itself.
+    pub(super) fn start(
+        log: Log,
+        counted: Arc<AuditLines>,
+        own: impl Fn(Own) -> String + Send + 'static,
+    ) -> std::io::Result<Self> {
+        let (file, (jobs, inbox)) = (log.path.clone(), sync_channel(WAITING_MAX));
+        let (head, failing) = (log.head().clone(), AtomicBool::new(false));
+        let (chain, head) = (ChainId::of(&head.key), Mutex::new(head));
+        let shared = Arc::new(Shared { counted, failing, head, chain });
+        let writing = Arc::clone(&shared);
+        background::thread("jeton-audit", move || run(log, &inbox, &writing, own))?;
+        Ok(Self { file, jobs, shared })
+    }
+
+    /// The chain that it writes.
+    pub(super) fn chain(&self) -> ChainId {
+        self.shared.chain
+    }
+
+    /// The key of its lines.
+    pub(super) fn key(&self) -> KeyMaterial {
+        self.shared.head.lock().key.clone()
+    }
+
+    /// Writes a line, and returns whether it was written in time.
+    pub(super) async fn write(&self, line: String) -> bool {
+        let (done, written) = oneshot::channel();
+        self.send(Job::Line(line, Some(done)));
+        matches!(timeout(PATIENCE, written).await, Ok(Ok(true)))
+    }
+
+    /// Queues a job without waiting for it.
+    pub(super) fn send(&self, job: Job) {
+        if let Err(TrySendError::Full(_)) = self.jobs.try_send(job) {
+            self.shared.counted.lost.fetch_add(1, Ordering::Relaxed);
+            if !self.shared.failing.swap(true, Ordering::Relaxed) {
+                error!("the audit log can't keep up: some lines are missing");
+            }
+        }
+    }
+
+    /// Whether the last lines could not be written. If so, the thread tries again.
+    pub(super) fn is_failing(&self) -> bool {
+        let failing = self.shared.failing.load(Ordering::Relaxed);
+        if failing {
+            // If the queue is full, the thread tries anyway.
+            let _ = self.jobs.try_send(Job::Try);
+        }
+        failing
+    }
+
+    /// The last line, if there is one.
+    pub(super) fn head(&self) -> Option<Head> {
+        Some(self.shared.head.lock().clone()).filter(|head| head.sequence > 0)
+    }
+}
+
+/// Writes lines until all senders are gone.
+fn run(mut log: Log, inbox: &Receiver<Job>, shared: &Shared, own: impl Fn(Own) -> String) {
+    let mut early = Vec::new();
+    loop {
+        match inbox.recv() {
+            Ok(Job::Begin(known)) => {
+                if let Some((sequence, code)) = known {
+                    log.known(sequence, code);
+                }
+                break;
+            }
+            Ok(Job::Line(..)) if early.len() >= WAITING_MAX => {
+                shared.counted.lost.fetch_add(1, Ordering::Relaxed);
+                if !shared.failing.swap(true, Ordering::Relaxed) {
+                    error!("the audit log waits for the cluster: some lines are missing");
+                }
+            }
+            Ok(Job::Try) => {}
+            Ok(job) => early.push(job),
+            Err(_) => return,
+        }
+    }
+    let mut early = early.into_iter();
+    while let Some(first) = early.next().or_else(|| inbox.recv().ok()) {
+        let mut jobs = vec![first];
+        jobs.extend(early.by_ref().chain(inbox.try_iter()).take(TOGETHER_MAX - 1));
+        write(&mut log, jobs, shared, &own);
+        if let Err(error) = tidy(&mut log, shared, &own) {
+            warn!(%error, "an old file of the audit log can't be removed");
+        }
+    }
+}
+
+/// Removes old files. A line reports each removal before it happens.
+fn tidy(log: &mut Log, shared: &Shared, own: &impl Fn(Own) -> String) -> std::io::Result<()> {
+    while let Some((file, last)) = log.outdated()? {
+        if last > 0 {
+            log.append(&[own(Own::Removed(last))])?;
+            *shared.head.lock() = log.head().clone();
+            shared.counted.written.fetch_add(1, Ordering::Relaxed);
+        }
+        log.remove(&file)?;
+    }
+    Ok(())
+}
+
+fn write(log: &mut Log, jobs: Vec<Job>, shared: &Shared, own: &impl Fn(Own) -> String) {
+    let (mut lines, mut waiting) = (Vec::new(), Vec::new());
+    for job in jobs {
+        if let Job::Line(line, done) = job {
+            lines.push(line);
+            waiting.extend(done);
+        }
+    }
+    let (asked, lost) = (lines.len() as u64, shared.counted.lost.load(Ordering::Relaxed));
+    let failing = shared.failing.load(Ordering::Relaxed);
+    if failing {
+        // Readers of the log must see that lines are missing.
+        lines.insert(0, own(Own::Gap(lost)));
+    }
+    if lines.is_empty() {
+        return;
+    }
+    let written = log.append(&lines);
+    match &written {
+        Ok(()) => {
+            *shared.head.lock() = log.head().clone();
+            shared.counted.written.fetch_add(lines.len() as u64, Ordering::Relaxed);
+            // Lines that were lost in the meantime are reported by the next one.
+            if failing && shared.counted.lost.load(Ordering::Relaxed) == lost {
+                shared.failing.store(false, Ordering::Relaxed);
+                info!("the audit log can be written again");
+            }
+        }
+        Err(error) => {
+            shared.counted.lost.fetch_add(asked, Ordering::Relaxed);
+            if !shared.failing.swap(true, Ordering::Relaxed) {
+                error!(%error, "the audit log can't be written: lines are lost");
+            }
+        }
+    }
+    for done in waiting {
+        // The caller may no longer wait.
+        let _ = done.send(written.is_ok());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::atomic::AtomicUsize;
+
+    use jeton_storage::disk::{Disk as _, MemDisk};
+    use tracing::Level;
+
+    use super::super::files::Limits;
+    use super::*;
+
+    #[test]
+    fn lines_beyond_the_limit_before_the_cluster_forms_are_counted_and_logged() {
+        let disk = MemDisk::new();
+        disk.create_dir_all(Path::new("/data")).unwrap();
+        let (path, key) = (Path::new("/logs/audit.jsonl"), Path::new("/data/AUDIT"));
+        let limits = Limits { file_bytes: u64::MAX, files: 0, encrypt: false };
+        let log = Log::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
+        let (head, failing, counted) = (log.head().clone(), AtomicBool::new(false), Arc::default());
+        let chain = ChainId::of(&head.key);
+        let shared = Shared { counted, failing, head: Mutex::new(head), chain };
+
+        let (jobs, inbox) = sync_channel(WAITING_MAX + 4);
+        for _ in 0..WAITING_MAX + 3 {
+            jobs.send(Job::Line("{\"event.action\":\"a\"".to_owned(), None)).unwrap();
+        }
+        jobs.send(Job::Begin(None)).unwrap();
+        drop(jobs);
+        let errors = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&errors);
+        let writer = move || {
+            counter.fetch_add(1, Ordering::Relaxed);
+            std::io::sink()
+        };
+        let lines = tracing_subscriber::fmt().with_max_level(Level::ERROR).with_writer(writer);
+        let own = |own| match own {
+            Own::Gap(lost) => format!("{{\"lost\":{lost}"),
+            Own::Removed(_) => panic!("no file is old"),
+        };
+        tracing::subscriber::with_default(lines.finish(), || run(log, &inbox, &shared, own));
+
+        assert_eq!(errors.load(Ordering::Relaxed), 1);
+        assert_eq!(shared.counted.lost.load(Ordering::Relaxed), 3);
+        let written = String::from_utf8(disk.content(path).unwrap()).unwrap();
+        assert!(written.starts_with("{\"lost\":3,"), "{}", &written[..80]);
+    }
+}

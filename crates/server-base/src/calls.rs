@@ -1,0 +1,8 @@
+//! What calls of every protocol have in common: deadlines, failures, reads of this node's state, and
+//! the relay to the leader.
+
+pub mod deadline;
+pub mod descriptors;
+pub mod failures;
+pub mod local_state;
+pub mod relay;

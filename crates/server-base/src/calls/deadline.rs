@@ -1,0 +1,132 @@
+//! Deadlines of unary calls, from the mandatory header `grpc-timeout`.
+
+use std::time::Duration;
+
+use jeton_wire::Failure;
+use jeton_wire::decode::DEADLINE_MS_MAX;
+use jeton_wire::failure::reason;
+use tokio::time::Instant;
+use tonic::Code;
+use tonic::codegen::http::HeaderMap;
+use tonic::metadata::MetadataMap;
+
+use crate::calls::failures::unexecuted;
+
+const HEADER: &str = "grpc-timeout";
+/// A shorter timeout counts as passed on arrival, since it leaves no time to do anything.
+const LEAST: Duration = Duration::from_millis(1);
+/// A tenth of the caller's time is reserved for sending the answer, at most this. It also keeps the
+/// transport's own timer from firing first, whose error has no details.
+const TRAVEL_MAX: Duration = Duration::from_millis(50);
+
+/// When a unary call that arrived at `received` must be answered.
+///
+/// # Errors
+/// [`Failure`] if the header is missing or malformed, or if the deadline has passed (below 1 ms).
+pub fn of_unary(metadata: &MetadataMap, received: Instant) -> Result<Instant, Failure> {
+    let Some(header) = metadata.get(HEADER) else {
+        let words = "the call has no deadline: set one in your gRPC client (it sends the header \
+                     grpc-timeout); 1 to 5 seconds are usual";
+        return Err(unexecuted(Code::InvalidArgument, reason::DEADLINE_MISSING, words));
+    };
+    let left = header.to_str().ok().and_then(parse).ok_or_else(|| {
+        let words = "the header grpc-timeout is malformed: send 1 to 8 digits and one of the \
+                     letters H, M, S, m, u, n";
+        unexecuted(Code::InvalidArgument, reason::INVALID_REQUEST, words)
+    })?;
+    if left < LEAST {
+        return Err(expired());
+    }
+    Ok(received + without_travel(left.min(Duration::from_millis(DEADLINE_MS_MAX))))
+}
+
+/// The time for the answer, without the part that is reserved for sending it.
+pub fn without_travel(left: Duration) -> Duration {
+    left - (left / 10).min(TRAVEL_MAX)
+}
+
+/// Whether the deadline has passed, by the headers alone. This can't wait for the body: the
+/// transport's own timer would end the call before, without details.
+pub fn is_passed(headers: &HeaderMap) -> bool {
+    left(headers).is_some_and(|left| left < LEAST)
+}
+
+/// When a call that arrives now must be answered: after `wait`, or earlier if its deadline requires
+/// it.
+pub fn within(headers: &HeaderMap, wait: Duration) -> Instant {
+    Instant::now() + left(headers).map_or(wait, without_travel).min(wait)
+}
+
+/// The deadline passed before anything was executed.
+pub fn expired() -> Failure {
+    let words = "the deadline had passed when the request came in; it was not executed: allow more \
+                 time";
+    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words)
+}
+
+/// The header's timeout, if it can be parsed.
+fn left(headers: &HeaderMap) -> Option<Duration> {
+    parse(headers.get(HEADER)?.to_str().ok()?)
+}
+
+/// Parses 1 to 8 digits and a unit (gRPC over HTTP/2, "Timeout").
+fn parse(header: &str) -> Option<Duration> {
+    let unit = header.chars().last()?;
+    let digits = header.strip_suffix(unit)?;
+    if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
+        return None;
+    }
+    let value: u64 = digits.parse().ok()?;
+    Some(match unit {
+        'H' => Duration::from_secs(value * 3_600),
+        'M' => Duration::from_secs(value * 60),
+        'S' => Duration::from_secs(value),
+        'm' => Duration::from_millis(value),
+        'u' => Duration::from_micros(value),
+        'n' => Duration::from_nanos(value),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn metadata(header: Option<&str>) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        if let Some(header) = header {
+            metadata.insert(HEADER, header.parse().expect("a header value"));
+        }
+        metadata
+    }
+
+    #[test]
+    fn a_timeout_is_kept_but_for_the_way_back() {
+        let now = Instant::now();
+        let at = |header| of_unary(&metadata(Some(header)), now).expect("valid") - now;
+        assert_eq!(at("100m"), Duration::from_millis(90));
+        assert_eq!(at("5S"), Duration::from_millis(4_950));
+        assert_eq!(at("99999999H"), Duration::from_millis(DEADLINE_MS_MAX) - TRAVEL_MAX);
+    }
+
+    #[test]
+    fn missing_malformed_and_passed_timeouts_are_distinguished() {
+        let now = Instant::now();
+        let fails = |header| of_unary(&metadata(header), now).expect_err("refused");
+        let missing = fails(None);
+        assert_eq!((missing.code, &*missing.reason), (Code::InvalidArgument, "DEADLINE_MISSING"));
+        for header in ["", "S", "5", "5s", "-5S", "123456789S", "5.0S", "+5S"] {
+            let bad = fails(Some(header));
+            assert_eq!(bad.code, Code::InvalidArgument, "{header}");
+            assert!(bad.message.contains("grpc-timeout"), "{header}");
+        }
+        for header in ["0m", "1n", "999u", "999999n"] {
+            let passed = fails(Some(header));
+            assert_eq!((passed.code, passed.not_executed), (Code::DeadlineExceeded, true));
+            assert!(is_passed(metadata(Some(header)).as_ref()), "{header}");
+        }
+        for header in [None, Some("1m"), Some("1000u"), Some("5"), Some("")] {
+            assert!(!is_passed(metadata(header).as_ref()), "{header:?}");
+        }
+    }
+}

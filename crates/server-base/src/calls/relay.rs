@@ -1,0 +1,127 @@
+//! Lets the leader answer calls if this node can't keep up, and asks all members for what each of
+//! them knows. The service `for_others` is the other end.
+//!
+//! ```text
+//!   0, length of the path, path, message   ──►   0, message; or 1, `Failure`
+//! ```
+//!
+//! Operations are sent without this header: no message begins with a zero. A leader of an earlier
+//! release can't answer, and this node answers itself.
+
+use bytes::Bytes;
+use jeton_raft::Node;
+use jeton_wire::Failure;
+use jeton_wire::codec::decode_message;
+use jeton_wire::pb::{admin_v1, v1};
+use jeton_wire::rpc::client::Asks;
+use prost::Message as _;
+use tokio::time::Instant;
+
+/// The methods that are relayed. All of them only read.
+const METHODS: [&str; 9] = [
+    admin_v1::WhoAmIRequest::PATH,
+    admin_v1::GetTenantRequest::PATH,
+    admin_v1::ListTenantsRequest::PATH,
+    admin_v1::ListRecordKindsRequest::PATH,
+    admin_v1::ListIdentitiesRequest::PATH,
+    admin_v1::ListOauthClientsRequest::PATH,
+    admin_v1::ListIssuersRequest::PATH,
+    admin_v1::ListStreamsRequest::PATH,
+    v1::GetLoginHistoryRequest::PATH,
+];
+
+/// Lets the leader answer one of [`METHODS`], if this node can't keep up. `None`: it can, or the
+/// leader gave no answer.
+pub async fn call<Q: Asks>(
+    node: &Node,
+    message: &Q,
+    deadline: Instant,
+) -> Option<Result<Q::Response, Failure>> {
+    if !node.lags() {
+        return None;
+    }
+    let answered = ask(node, Q::PATH, &message.encode_to_vec(), deadline).await?;
+    Some(answered.and_then(decode_message))
+}
+
+/// The same with encoded messages, and whether or not this node keeps up.
+pub(crate) async fn ask(
+    node: &Node,
+    path: &str,
+    message: &[u8],
+    deadline: Instant,
+) -> Option<Result<Bytes, Failure>> {
+    let answered = node.ask_leader(asked(path, message)?, deadline).await?;
+    Some(answer_in(answered))
+}
+
+/// Lets all other members answer one of [`METHODS`]. `None`: that member gave no answer.
+pub async fn ask_others<Q: Asks>(
+    node: &Node,
+    message: &Q,
+    deadline: Instant,
+) -> Vec<(u64, Option<Q::Response>)> {
+    let Some(call) = asked(Q::PATH, &message.encode_to_vec()) else { return Vec::new() };
+    let answers = node.ask_others(call, deadline).await.into_iter();
+    let answer = |answered| answer_in(answered).and_then(decode_message).ok();
+    answers.map(|(node, answered)| (node, answered.and_then(answer))).collect()
+}
+
+fn asked(path: &str, message: &[u8]) -> Option<Bytes> {
+    let head = [0, u8::try_from(path.len()).ok()?];
+    Some([&head[..], path.as_bytes(), message].concat().into())
+}
+
+fn answer_in(mut answered: Bytes) -> Result<Bytes, Failure> {
+    let message = answered.split_off(1);
+    match answered[0] {
+        0 => Ok(message),
+        _ => Err(decode_message::<v1::Failure>(message).map_or_else(|broken| broken, Into::into)),
+    }
+}
+
+/// The leader's side: the path and the message of a call of one of [`METHODS`].
+pub fn called(read: &Bytes) -> Option<(&'static str, Bytes)> {
+    let [0, len, rest @ ..] = &read[..] else { return None };
+    let path = rest.get(..usize::from(*len))?;
+    let path = METHODS.into_iter().find(|method| method.as_bytes() == path)?;
+    Some((path, read.slice(2 + path.len()..)))
+}
+
+/// The leader's side: encodes the answer.
+pub fn answered(answer: Result<Bytes, Failure>) -> Bytes {
+    let (kind, message) = match answer {
+        Ok(message) => (0, message),
+        Err(failure) => (1, v1::Failure::from(failure).encode_to_vec().into()),
+    };
+    [&[kind][..], &message].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::calls::failures;
+
+    #[test]
+    fn only_the_listed_methods_are_answered_for_others() {
+        let call = |path: &str| {
+            let head = [0, u8::try_from(path.len()).expect("short")];
+            Bytes::from([&head[..], path.as_bytes(), b"message"].concat())
+        };
+        for method in METHODS {
+            assert_eq!(called(&call(method)), Some((method, Bytes::from_static(b"message"))));
+        }
+        for other in ["/jeton.admin.v1.AccessService/SetIdentity", "/", ""] {
+            assert_eq!(called(&call(other)), None, "{other}");
+        }
+        assert!(called(&Bytes::new()).is_none() && called(&Bytes::from_static(&[0, 9])).is_none());
+    }
+
+    #[test]
+    fn an_answer_says_whether_it_is_one() {
+        assert_eq!(&answered(Ok(Bytes::from_static(b"done")))[..], b"\0done");
+        let refused = answered(Err(failures::overdue()));
+        let failure = decode_message::<v1::Failure>(refused.slice(1..)).expect("a failure");
+        assert_eq!((refused[0], failure.reason.is_empty()), (1, false));
+    }
+}

@@ -1,0 +1,334 @@
+//! Accepts client connections. [`ConnectionLimit`] decides what may be called on them.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt as _};
+use jeton_tls::{Accepted, Port, Probation};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::Sleep;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::Connected;
+use tracing::{debug, info, warn};
+
+use crate::connections::limit::{Admission, ConnectionLimit, Line, network};
+use crate::connections::proxies::{self, Proxies};
+use crate::resources::accounts::{Holding, Resource};
+use crate::resources::unread_responses::{LOOK_EVERY, TAKE_TIME, Taking};
+
+/// Connections that the system queues before they are accepted. Beyond them it drops a caller's
+/// first packet, which is resent after a second.
+const BACKLOG: u32 = 4_096;
+/// The pause after a failed accept (mostly for lack of descriptors), so that the loop doesn't spin.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Binds a socket without listening. Until the node serves, callers are refused instead of waiting.
+pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_reuseaddr(true)?;
+    // Accepted connections inherit it. Not all protocols find out that their client is lost.
+    socket.set_keepalive(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+/// Begins to listen.
+pub fn listen(socket: TcpSocket) -> io::Result<TcpListener> {
+    socket.listen(BACKLOG)
+}
+
+/// A port for clients.
+pub struct ClientPort {
+    pub(crate) listener: TcpListener,
+    pub(crate) limit: Arc<ConnectionLimit>,
+    pub(crate) tls: Option<Arc<Port>>,
+    pub(crate) proxies: Proxies,
+}
+
+/// Where clients' connections come from.
+pub enum Incoming {
+    Tcp(TcpListener),
+    Simulated(jeton_raft::Incoming),
+}
+
+/// The connections of a simulation.
+pub fn accept_simulated(
+    connections: jeton_raft::Incoming,
+    limit: Arc<ConnectionLimit>,
+) -> impl Stream<Item = io::Result<Connection>> {
+    ReceiverStream::new(connections).map(move |stream| {
+        let (stream, probation) = (stream?, limit.open.admit(None, None));
+        let line = Line::new(stream.shown(), None);
+        Ok(Connection::new(stream, line, probation, &limit))
+    })
+}
+
+/// An endless stream of accepted connections.
+pub fn accept(port: ClientPort) -> impl Stream<Item = io::Result<Connection>> {
+    // Proxies' connections whose header has not arrived yet.
+    let headers = FuturesUnordered::new();
+    futures::stream::unfold((port, headers), |(port, mut headers)| async move {
+        let connection = port.next(&mut headers).await;
+        Some((Ok(connection), (port, headers)))
+    })
+}
+
+/// An accepted connection. `caller` is its real origin if a proxy has reported one.
+struct NewConnection {
+    stream: TcpStream,
+    from: SocketAddr,
+    caller: Option<SocketAddr>,
+    probation: Arc<Probation>,
+}
+
+type ProxyHeaders = FuturesUnordered<BoxFuture<'static, Option<NewConnection>>>;
+
+impl ClientPort {
+    async fn next(&self, headers: &mut ProxyHeaders) -> Connection {
+        loop {
+            let new = tokio::select! {
+                Some(new) = headers.next() => new,
+                new = self.accept() => new,
+            };
+            match new {
+                Some(new) if new.caller.is_none() && self.proxies.are(new.from.ip()) => {
+                    headers.push(Box::pin(read_proxy_header(new)));
+                }
+                Some(new) => return self.connect(new),
+                None => {}
+            }
+        }
+    }
+
+    /// The next connection; `None` if it was lost.
+    async fn accept(&self) -> Option<NewConnection> {
+        let socket = self.limit.open.socket().await;
+        let new = self.listener.accept().await;
+        let new = new.and_then(|(stream, from)| stream.set_nodelay(true).map(|()| (stream, from)));
+        match new {
+            Ok((stream, from)) => {
+                let probation = self.limit.open.admit(Some(network(from.ip())), socket);
+                Some(NewConnection { stream, from, caller: None, probation })
+            }
+            Err(error) => {
+                warn!(%error, "a connection could not be accepted");
+                self.limit.open.make_room();
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                None
+            }
+        }
+    }
+
+    fn connect(&self, new: NewConnection) -> Connection {
+        let NewConnection { stream, from, caller, probation } = new;
+        let stream = match &self.tls {
+            Some(tls) => tls.accept(stream),
+            None => Accepted::plain(stream),
+        };
+        let mut line = Line::new(stream.shown(), Some(from));
+        line.is_proxys = self.proxies.are(from.ip());
+        if let Some(caller) = caller.filter(|caller| *caller != from) {
+            line = line.coming_from(Some(caller));
+            // The caller may report other addresses only if it is a trusted proxy, too.
+            line.is_proxys = self.proxies.are(caller.ip());
+            probation.set_address(network(caller.ip()));
+        }
+        Connection::new(stream, line, probation, &self.limit)
+    }
+}
+
+/// Reads the header in which a proxy reports the origin of a connection.
+async fn read_proxy_header(mut new: NewConnection) -> Option<NewConnection> {
+    let header = tokio::select! {
+        biased;
+        header = proxies::take_header(&mut new.stream) => header,
+        () = new.probation.closed() => Err(io::ErrorKind::TimedOut.into()),
+    };
+    match header {
+        Ok(caller) => Some(NewConnection { caller: caller.or(Some(new.from)), ..new }),
+        Err(error) => {
+            debug!(%error, from = %new.from, "a proxy's connection ended before its header");
+            new.probation.release();
+            None
+        }
+    }
+}
+
+/// A connection. Dropping it makes room for another.
+pub struct Connection {
+    stream: Accepted,
+    admission: Arc<Admission>,
+    /// Frees its place. It comes after `stream`, which ends the probation when it is dropped.
+    _place: ReleaseOnDrop,
+    /// Runs until the next check whether the caller reads its answers.
+    look: Option<Pin<Box<Sleep>>>,
+    /// Runs while the caller accepts no byte that is written.
+    blocked: Option<Pin<Box<Sleep>>>,
+    /// Counts it as open for the metrics.
+    _open: Holding,
+}
+
+struct ReleaseOnDrop(Arc<Admission>);
+
+impl Drop for ReleaseOnDrop {
+    fn drop(&mut self) {
+        self.0.release();
+    }
+}
+
+/// Whether a timer has run out. The first call starts it.
+fn is_over(timer: &mut Option<Pin<Box<Sleep>>>, time: Duration, cx: &mut Context<'_>) -> bool {
+    let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
+    timer.as_mut().poll(cx).is_ready()
+}
+
+impl Connection {
+    /// Whether the caller doesn't read its answers. Checked again as long as there are any.
+    fn is_ignored(&mut self, cx: &mut Context<'_>) -> bool {
+        loop {
+            match self.admission.unread.taking() {
+                Taking::Ignored => return true,
+                // A timer that already runs is kept for the next answer.
+                Taking::Nothing => return false,
+                Taking::Slowly => {}
+            }
+            if !is_over(&mut self.look, LOOK_EVERY, cx) {
+                return false;
+            }
+            self.look = None;
+        }
+    }
+
+    /// `written`, or an error if the caller has accepted nothing for too long.
+    fn unless_blocked(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        if written.is_ready() {
+            self.blocked = None;
+        } else if is_over(&mut self.blocked, TAKE_TIME, cx) {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        written
+    }
+
+    fn new(
+        stream: Accepted,
+        line: Line,
+        probation: Arc<Probation>,
+        limit: &ConnectionLimit,
+    ) -> Self {
+        let stream = stream.on_probation(Arc::clone(&probation));
+        let admission = limit.admit(line, probation);
+        let (_place, _open) =
+            (ReleaseOnDrop(Arc::clone(&admission)), limit.node.take(Resource::Connections, 1));
+        Self { stream, admission, _place, look: None, blocked: None, _open }
+    }
+
+    /// Waits until the handshake of TLS is over, if there is one.
+    pub async fn opened(&mut self) -> io::Result<()> {
+        self.stream.opened().await
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Arc<Admission>;
+
+    fn connect_info(&self) -> Arc<Admission> {
+        Arc::clone(&self.admission)
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if read.is_pending() && self.is_ignored(cx) {
+            info!("a connection was closed because the client does not read its answers");
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        read
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.unless_blocked(cx, written)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.unless_blocked(cx, written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    fn port(listener: TcpListener, limit: Arc<ConnectionLimit>, proxies: &[&str]) -> ClientPort {
+        let proxies: Vec<String> = proxies.iter().map(ToString::to_string).collect();
+        ClientPort { listener, limit, tls: None, proxies: Proxies::new(&proxies) }
+    }
+
+    async fn listening() -> (TcpListener, SocketAddr) {
+        let socket = bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port");
+        let listener = listen(socket).expect("it listens");
+        let address = listener.local_addr().expect("its address");
+        (listener, address)
+    }
+
+    /// A proxy that sends nothing delays no other connection.
+    #[tokio::test]
+    async fn a_proxy_says_whom_its_connection_comes_from_and_others_are_not_asked() {
+        let (listener, address) = listening().await;
+        let limit = Arc::new(ConnectionLimit::of(9));
+        let mut incoming = std::pin::pin!(accept(port(listener, limit, &["127.0.0.1"])));
+        let _silent = TcpStream::connect(address).await.expect("connected");
+        let mut proxy = TcpStream::connect(address).await.expect("connected");
+        proxy.write_all(b"PROXY TCP4 203.0.113.9 10.0.0.1 4711 7401\r\nx").await.expect("sent");
+        let mut passed_on = incoming.next().await.expect("endless").expect("accepted");
+        assert_eq!(&*passed_on.admission.line.address, "203.0.113.9");
+        assert!(passed_on.admission.line.is_near);
+        assert_eq!(passed_on.read_u8().await.expect("received"), b'x');
+        proxy = TcpStream::connect(address).await.expect("connected");
+        proxy.write_all(b"GET /").await.expect("sent");
+        let mut own = incoming.next().await.expect("endless").expect("accepted");
+        assert_eq!(&*own.admission.line.address, "127.0.0.1");
+        assert_eq!(own.read_u8().await.expect("received"), b'G');
+    }
+}

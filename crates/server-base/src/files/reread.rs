@@ -1,0 +1,24 @@
+//! Rereads files that others replace while the node runs, such as certificates and keys.
+
+use jeton_tls::waiting::aside;
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::error;
+
+/// How often the files are checked.
+const REREAD_EVERY: Duration = Duration::from_secs(30);
+
+/// Calls `reread` regularly, as long as `read` is in use elsewhere. It runs on another thread,
+/// since a file may hang, and the next call waits for it.
+pub fn regularly<T: ?Sized + Send + Sync + 'static>(read: &Arc<T>, reread: fn(Arc<T>)) {
+    let read = Arc::downgrade(read);
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(REREAD_EVERY).await;
+            let Some(read) = read.upgrade() else { return };
+            if let Err(error) = aside("rereading", move || reread(read)).await {
+                error!(%error, "files could not be reread: the old certificates and keys stay");
+            }
+        }
+    });
+}

@@ -1,0 +1,102 @@
+//! Reads text files as people save them: with a byte-order mark, or as UTF-16, as some editors and
+//! shells of Windows do. Anything else that is not UTF-8 is an error with its line: a code page
+//! can't be detected from the bytes.
+
+use std::borrow::Cow;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use jeton_tls::waiting::Wait;
+
+/// The largest file that an operator writes. A device or a pipe may have no end.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// Why bytes are not text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TextError {
+    /// Not UTF-8, and without the mark of another encoding.
+    #[error("line {line} is not UTF-8: save the file as UTF-8")]
+    Utf8 {
+        /// The line, from 1.
+        line: usize,
+    },
+    /// UTF-16 that is damaged.
+    #[error("it is UTF-16, and broken or cut off: save the file as UTF-8")]
+    Utf16,
+}
+
+/// Reads a file that an operator wrote.
+pub fn bytes_of(path: &Path) -> io::Result<Vec<u8>> {
+    let (_wait, mut bytes) = (Wait::for_file(path), Vec::new());
+    let file = std::fs::OpenOptions::new().read(true).open(path)?;
+    if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other("it has more than 16 MiB: check that it is the right file"));
+    }
+    Ok(bytes)
+}
+
+/// Decodes the text, without its byte-order mark.
+///
+/// # Errors
+/// [`TextError`] with the reason and the line.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
+    match bytes {
+        [0xef, 0xbb, 0xbf, text @ ..] => utf8(text),
+        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
+        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
+        // Text contains no zero bytes, so this is UTF-16 without a mark.
+        [1..=255, 0, ..] if bytes.len().is_multiple_of(2) => utf16(bytes, u16::from_le_bytes),
+        [0, 1..=255, ..] if bytes.len().is_multiple_of(2) => utf16(bytes, u16::from_be_bytes),
+        text => utf8(text),
+    }
+}
+
+fn utf8(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
+    std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
+        let before = &bytes[..error.valid_up_to()];
+        TextError::Utf8 { line: before.iter().filter(|byte| **byte == b'\n').count() + 1 }
+    })
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextError> {
+    let (pairs, rest) = bytes.as_chunks::<2>();
+    if !rest.is_empty() {
+        return Err(TextError::Utf16);
+    }
+    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
+    String::from_utf16(&units).map(Cow::Owned).map_err(|_| TextError::Utf16)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wide(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(unit).collect()
+    }
+
+    #[test]
+    fn a_text_is_the_same_however_it_was_saved() {
+        let text = "pass 1: é😀\n";
+        let marked = format!("\u{feff}{text}");
+        for bytes in [
+            text.as_bytes().to_vec(),
+            marked.as_bytes().to_vec(),
+            wide(&marked, u16::to_le_bytes),
+            wide(&marked, u16::to_be_bytes),
+            wide(text, u16::to_le_bytes),
+            wide(text, u16::to_be_bytes),
+        ] {
+            assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:02x?}");
+        }
+        assert_eq!(decode(b"").as_deref(), Ok(""));
+    }
+
+    #[test]
+    fn bytes_that_are_no_text_are_an_error() {
+        assert_eq!(decode(b"a\nb\ncaf\xe9\n"), Err(TextError::Utf8 { line: 3 }));
+        assert_eq!(decode(b"\xff\xfea"), Err(TextError::Utf16));
+        assert_eq!(decode(b"\xff\xfe\x00\xd8"), Err(TextError::Utf16), "half a character");
+    }
+}

@@ -1,0 +1,189 @@
+//! The share of one identity or one tenant: its limits, and how much of them it uses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::Code;
+use tracing::warn;
+
+use super::REFUSAL_PAUSE;
+use crate::resources::accounts::{Account, Holding, Resource, refuse_at};
+
+/// After a pause, as many operations are accepted at once as otherwise within this time.
+const BURST: Duration = Duration::from_secs(1);
+/// Time between two refusals of one share.
+const REFUSAL_EVERY: Duration = Duration::from_millis(1);
+/// How often the log repeats the same warning for one share.
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// Whom a limit applies to. `None`: each one without an entry of its own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Limited {
+    /// A caller: by its identity's name, or by its address if access control is off.
+    Identity(Option<String>),
+    /// The tenant of an operation.
+    Tenant(Option<String>),
+}
+
+/// The limits of one identity or tenant at one node. `None`: unlimited.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Limit {
+    /// Whom it applies to.
+    pub of: Limited,
+    /// Operations per second.
+    pub per_second: Option<u32>,
+    /// Operations that wait for their answer.
+    pub in_flight: Option<u32>,
+    /// Connections that an identity uses at once.
+    pub connections: Option<u32>,
+}
+
+/// One identity or tenant: its limits and what it uses.
+pub(super) struct Share {
+    /// "identity" or "tenant".
+    pub(super) what: &'static str,
+    name: String,
+    pub(super) limit: Limit,
+    pub(super) account: Arc<Account>,
+    pace: Mutex<Pace>,
+}
+
+/// Two leaky buckets: one at the limit, and one at four fifths of it.
+struct Pace {
+    /// When each is empty.
+    hard: Instant,
+    soft: Instant,
+    /// When the last refusal is sent.
+    refused: Instant,
+    /// When the log last reported that this is near its limit, and that it was refused.
+    logged: [Option<Instant>; 2],
+}
+
+/// The limit that was reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Met {
+    PerSecond,
+    InFlight,
+    Connections,
+}
+
+impl Met {
+    pub(super) fn word(self) -> &'static str {
+        self.words().0
+    }
+
+    /// Its name, its unit, and what the caller can do.
+    fn words(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::PerSecond => ("per_second", "operations a second", "repeat it after a pause"),
+            Self::InFlight => {
+                ("in_flight", "operations in flight", "repeat it when earlier ones have finished")
+            }
+            Self::Connections => {
+                ("connections", "connections", "use those that are open, or close some")
+            }
+        }
+    }
+}
+
+impl Pace {
+    /// Counts one operation. Returns whether it is within the limit, and whether it is within four
+    /// fifths of it.
+    fn take(&mut self, per_second: u32, now: Instant, times: u32) -> (bool, bool) {
+        let one = Duration::from_secs(1) / per_second / times;
+        let fits = |empty: &mut Instant, one: Duration| {
+            let next = (*empty).max(now) + one;
+            let fits = next <= now + BURST * times;
+            if fits {
+                *empty = next;
+            }
+            fits
+        };
+        (fits(&mut self.hard, one), fits(&mut self.soft, one * 5 / 4))
+    }
+}
+
+impl Share {
+    pub(super) fn new(what: &'static str, name: &str, limit: Limit) -> Self {
+        let now = Instant::now();
+        let pace = Mutex::new(Pace { hard: now, soft: now, refused: now, logged: [None, None] });
+        Self { what, name: name.to_owned(), limit, account: Arc::default(), pace }
+    }
+
+    /// Counts an operation, or returns the limit that it exceeds. Also returns a limit that is
+    /// nearly reached.
+    pub(super) fn enter(
+        &self,
+        now: Instant,
+        times: u32,
+    ) -> Result<(Option<Holding>, Option<Met>), Met> {
+        let (mut counted, mut near) = (None, None);
+        if let Some(max) = self.limit.in_flight {
+            let all = max.saturating_mul(times) as usize;
+            let one = self.account.take_one(Resource::Operations, all).ok_or(Met::InFlight)?;
+            let others = self.account.taken(Resource::Operations).saturating_sub(1);
+            near = (others * 5 >= max as usize * 4).then_some(Met::InFlight);
+            counted = Some(one);
+        }
+        if let Some(max) = self.limit.per_second {
+            let (fits, far) = self.pace.lock().take(max, now, times);
+            if !fits {
+                return Err(Met::PerSecond);
+            }
+            near = near.or((!far).then_some(Met::PerSecond));
+        }
+        Ok((counted, near))
+    }
+
+    /// When the next refusal is sent: after the previous ones, but within a bounded time.
+    pub(super) fn hold(&self, now: Instant) -> Instant {
+        let refused = &mut self.pace.lock().refused;
+        *refused = refuse_at(*refused, REFUSAL_EVERY, REFUSAL_PAUSE, now);
+        *refused
+    }
+
+    /// Whether it was busy recently or still holds something, and must be remembered.
+    pub(super) fn is_pressed(&self, now: Instant) -> bool {
+        Arc::strong_count(&self.account) > 1 || self.pace.lock().hard > now
+    }
+
+    /// The limit in words.
+    fn in_words(&self, met: Met) -> String {
+        let limit = match met {
+            Met::PerSecond => self.limit.per_second,
+            Met::InFlight => self.limit.in_flight,
+            Met::Connections => self.limit.connections,
+        };
+        format!("{} {}", limit.unwrap_or(u32::MAX), met.words().1)
+    }
+
+    /// Logs that it is near its limit or beyond it, at most once per [`LOG_EVERY`].
+    pub(super) fn log(&self, met: Met, refused: bool, now: Instant) {
+        let logged = &mut self.pace.lock().logged[usize::from(refused)];
+        if logged.is_some_and(|last| now < last + LOG_EVERY) {
+            return;
+        }
+        *logged = Some(now);
+        let (what, name, limit) = (self.what, &self.name, self.in_words(met));
+        match refused {
+            true => warn!(what, name, limit, "beyond its limit: operations are refused"),
+            false => warn!(what, name, limit, "near its limit: more than four fifths are used"),
+        }
+    }
+
+    pub(super) fn refusal(&self, met: Met) -> Failure {
+        let (what, name, limit) = (self.what, &self.name, self.in_words(met));
+        let then = met.words().2;
+        let words = format!(
+            "the {what} {name:?} has reached its limit of {limit} at this node; the request was \
+             not executed: {then}"
+        );
+        Failure::new(Code::ResourceExhausted, reason::OVERLOADED, words)
+            .not_executed()
+            .retry_after(REFUSAL_PAUSE)
+    }
+}

@@ -1,0 +1,180 @@
+//! The metrics of a node, and the page that Prometheus scrapes.
+//!
+//! ```text
+//!  answers ──▶ operations ─┐
+//!  events  ──▶ tally      ─┼─▶ page ──▶ GET /metrics
+//!  node    ──▶ status     ─┘
+//! ```
+//!
+//! Operations only add to atomic cells. Everything that the node knows anyway is read when the page
+//! is requested.
+
+mod latencies;
+pub mod list;
+mod logins;
+mod operations;
+mod over_limit;
+mod page;
+mod redis;
+mod status;
+mod tally;
+mod watching;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use jeton_core::ids::UnixMs;
+use jeton_core::release;
+use jeton_raft::{Status as NodeStatus, Trouble};
+use jeton_tls::Certificate;
+use parking_lot::Mutex;
+
+use crate::connections::limit::ConnectionLimit;
+use crate::logins::counts::LoginCounts;
+use crate::resources::accounts::Resource;
+
+pub(crate) use latencies::Latencies;
+pub(crate) use operations::Operations;
+pub use over_limit::{OverLimit, REQUEST_SIZE};
+pub use page::CONTENT_TYPE;
+use page::Page;
+pub(crate) use redis::RedisCommands;
+pub(crate) use tally::Tally;
+pub(crate) use watching::Watching;
+
+/// Responses of the HTTP interface, by class of status.
+#[derive(Debug, Default)]
+pub struct HttpResponses([AtomicU64; 4]);
+
+impl HttpResponses {
+    const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
+
+    /// Counts a response with this status.
+    pub fn count(&self, status: u16) {
+        let class = usize::from(status / 100).clamp(2, 5) - 2;
+        self.0[class].fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn show(&self, page: &mut Page) {
+        let counts = self.0.iter().map(|count| count.load(Ordering::Relaxed));
+        page.by(&list::HTTP_RESPONSES, Self::CLASSES.into_iter().zip(counts));
+    }
+}
+
+/// Lines of the audit log.
+#[derive(Debug, Default)]
+pub struct AuditLines {
+    pub(crate) written: AtomicU64,
+    /// Lines that could not be written.
+    pub(crate) lost: AtomicU64,
+}
+
+/// The certificate of a port, and whether its files contain a newer one that can't be used.
+pub type Served = (&'static str, Certificate, bool);
+
+/// How the node is protected.
+pub struct Protection {
+    /// Missing protections: a name for programs, and a description for people.
+    pub missing: Vec<(&'static str, &'static str)>,
+    /// Returns the certificates that are served now.
+    pub served: Box<dyn Fn() -> Vec<Served> + Send + Sync>,
+}
+
+/// All metrics of a server.
+#[derive(Default)]
+pub struct Metrics {
+    /// When this process started.
+    pub started: UnixMs,
+    pub(crate) operations: Operations,
+    pub(crate) latencies: Arc<Latencies>,
+    /// The time of the newest state that a backup from this node contains, in Unix milliseconds; 0:
+    /// there was no backup.
+    pub backup_ms: AtomicU64,
+    /// When this node last restored a backup as a trial, in Unix milliseconds; 0: never.
+    pub backup_trial_ms: AtomicU64,
+    /// Why this node can't make backups by itself.
+    pub backup_trouble: Mutex<Option<Trouble>>,
+    /// The limit of client connections, and what their callers use. Set when the port is served.
+    pub limit: OnceLock<Arc<ConnectionLimit>>,
+    /// Set at the start.
+    pub protection: OnceLock<Protection>,
+    pub http: HttpResponses,
+    pub audit: Arc<AuditLines>,
+    pub events: Arc<Tally>,
+    /// Operations that limits refused, and operations near a limit.
+    pub limited: Arc<Tally>,
+    pub near_limit: Arc<Tally>,
+    pub over_limit: Arc<OverLimit>,
+    pub watching: Arc<Watching>,
+    /// Results of calls to receivers.
+    pub signals: Tally,
+    /// Events that receivers refused, by reason.
+    pub signals_refused: Tally,
+    pub redis: RedisCommands,
+    pub logins: Arc<LoginCounts>,
+    /// Events that are missing in the history of logins.
+    pub login_events_lost: Arc<AtomicU64>,
+    /// The node's settings without secrets. Set at the start.
+    pub settings: OnceLock<String>,
+}
+
+impl Metrics {
+    fn show_protection(&self, page: &mut Page) {
+        let Some(protection) = self.protection.get() else { return };
+        page.by(&list::UNPROTECTED, protection.missing.iter().map(|(what, _)| (what, 1)));
+        let served = (protection.served)();
+        let ends = served.iter().map(|(port, certificate, _)| (port, certificate.ends_at));
+        page.by(&list::CERTIFICATE_END, ends);
+        let stale = served.iter().map(|(port, _, stale)| (port, u8::from(*stale)));
+        page.by(&list::CERTIFICATE_STALE, stale);
+        page.begin(&list::CERTIFICATE);
+        for (port, certificate, _) in &served {
+            page.sample(&list::CERTIFICATE, &[port, &certificate.fingerprint], 1);
+        }
+    }
+
+    /// The page for a node with this status. `names`: the reader may see the names of tenants and
+    /// clients.
+    pub fn page(&self, status: &NodeStatus, names: bool) -> String {
+        let mut page = Page::default();
+        page.begin(&list::BUILD_INFO);
+        page.sample(&list::BUILD_INFO, &[release::name()], 1);
+        page.one(&list::START_TIME, self.started.0 as f64 / 1_000.0);
+        page.one(&list::READY, u8::from(status.ready()));
+        status::problems(&mut page, &status.problems);
+        self.operations.show(&mut page);
+        self.latencies.show(&mut page);
+        let limit = self.limit.get();
+        let taken = |what| limit.map_or(0, |limit| limit.node.taken(what));
+        page.one(&list::OUTSTANDING, taken(Resource::Operations));
+        self.http.show(&mut page);
+        self.limited.show(&mut page, &list::LIMITED);
+        self.near_limit.show(&mut page, &list::NEAR_LIMIT);
+        self.over_limit.show(&mut page, names);
+        self.signals.show(&mut page, &list::SIGNALS);
+        self.signals_refused.show(&mut page, &list::SIGNALS_REFUSED);
+        self.redis.show(&mut page);
+        let lines = [("written", &self.audit.written), ("lost", &self.audit.lost)];
+        let lines = lines.map(|(what, count)| (what, count.load(Ordering::Relaxed)));
+        page.by(&list::AUDIT_LINES, lines);
+        let lost = self.login_events_lost.load(Ordering::Relaxed);
+        page.one(&list::LOGIN_EVENTS_LOST, lost);
+        page.one(&list::CONNECTIONS, taken(Resource::Connections));
+        page.one(&list::CONNECTIONS_OVER_LIMIT, limit.map_or(0, |limit| limit.excess()));
+        page.one(&list::CONNECTIONS_ACCEPTED, limit.map_or(0, |limit| limit.accepted()));
+        self.show_protection(&mut page);
+        self.watching.show(&mut page);
+        self.events.show(&mut page, &list::EVENTS);
+        logins::show(&mut page, self.logins.newest().as_deref(), names);
+        status::show(&mut page, status);
+        page.begin(&list::BACKUP_TIME);
+        if let ms @ 1.. = self.backup_ms.load(Ordering::Relaxed) {
+            page.sample(&list::BACKUP_TIME, &[], ms as f64 / 1_000.0);
+        }
+        page.begin(&list::BACKUP_TRIAL_TIME);
+        if let ms @ 1.. = self.backup_trial_ms.load(Ordering::Relaxed) {
+            page.sample(&list::BACKUP_TRIAL_TIME, &[], ms as f64 / 1_000.0);
+        }
+        page.text()
+    }
+}

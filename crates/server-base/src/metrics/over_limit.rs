@@ -1,0 +1,159 @@
+//! Counts refusals for size or cost by tenant and limit, and logs them now and then. Many libraries
+//! swallow such errors, so that the operator may be the only one who can notice them.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::Duration;
+
+use jeton_core::ids::TenantId;
+use jeton_core::reply::{Done, Ran, Refusal};
+use jeton_wire::failure::reason;
+use jeton_wire::{Failure, refusal};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::list;
+use super::page::Page;
+
+/// Pairs of tenant and limit. Further ones are counted without their tenant.
+const SERIES_MAX: usize = 4_096;
+/// Each pair is logged at most once in this time.
+const LOG_EVERY: Duration = Duration::from_secs(60);
+/// The limit of a request that is refused before its tenant is known.
+pub const REQUEST_SIZE: &str = "REQUEST_SIZE";
+
+/// Refusals by tenant and limit. The tenant is empty if it is not known.
+#[derive(Default)]
+pub struct OverLimit(Mutex<BTreeMap<(String, String), Series>>);
+
+#[derive(Default)]
+struct Series {
+    count: u64,
+    logged_at: Option<Instant>,
+}
+
+impl OverLimit {
+    /// Counts a refusal. `error` is what the caller was sent; it contains none of its values.
+    pub fn count(&self, tenant: &str, limit: &str, error: &dyn Display) {
+        let tenant = if TenantId::new(tenant).is_ok() { tenant } else { "" };
+        let (mut all, now) = (self.0.lock(), Instant::now());
+        let mut key = (tenant.to_owned(), limit.to_owned());
+        if all.len() >= SERIES_MAX && !all.contains_key(&key) {
+            key.0.clear();
+        }
+        let series = all.entry(key).or_default();
+        series.count += 1;
+        if series.logged_at.is_none_or(|at| at + LOG_EVERY <= now) {
+            series.logged_at = Some(now);
+            let refused = series.count;
+            drop(all);
+            tracing::warn!(
+                tenant, limit, refused, %error, "a request was refused for its size or cost"
+            );
+        }
+    }
+
+    /// Counts a failure, if its reason is size or cost. A field's limit has the name of the field.
+    pub fn count_failure(&self, tenant: &str, failure: &Failure) {
+        let too_large = failure.violations.iter().find(|violation| violation.is_too_large());
+        let limit = match (too_large, &*failure.reason) {
+            (Some(violation), _) => {
+                let name =
+                    violation.field.split('[').next().filter(|_| violation.field.ends_with(']'));
+                let path = name.unwrap_or(&violation.field);
+                path.rsplit('.').next().unwrap_or(path)
+            }
+            (None, reason::TOO_LARGE) => REQUEST_SIZE,
+            (None, reason::OVERLOADED) => reason::OVERLOADED,
+            _ => return,
+        };
+        self.count(tenant, limit, failure);
+    }
+
+    /// Counts the end of a gRPC call, if one of its messages was too large.
+    pub fn count_status(&self, status: &Status) {
+        match status.code() {
+            Code::OutOfRange => self.count("", REQUEST_SIZE, &status.message()),
+            _ => self.count_failure("", &status.clone().into()),
+        }
+    }
+
+    /// Counts a refusal of the state machine, if its reason is a limit.
+    pub(crate) fn count_refusal(&self, tenant: &str, refused: &Refusal) {
+        if let Refusal::LimitReached { limit, .. } = refused {
+            self.count(tenant, limit, &refusal::failure(refused.clone()));
+        }
+    }
+
+    /// The same for the outcome of a command, or of the operation that stopped a transaction.
+    pub(crate) fn count_outcome(&self, tenant: &str, outcome: &Result<Done, Refusal>) {
+        match outcome {
+            Err(refused) => self.count_refusal(tenant, refused),
+            Ok(Done::Transacted(transacted)) => {
+                if let Ran::Stopped { answer, .. } = &transacted.ran {
+                    self.count_outcome(tenant, &answer.outcome);
+                }
+            }
+            Ok(_) => {}
+        }
+    }
+
+    /// Writes the counts; their sums by limit, unless the reader may see `names`.
+    pub(super) fn show(&self, page: &mut Page, names: bool) {
+        let all = self.0.lock();
+        let mut shown: BTreeMap<[&str; 2], u64> = BTreeMap::new();
+        for ((tenant, limit), series) in &*all {
+            *shown.entry([if names { tenant } else { "" }, limit]).or_default() += series.count;
+        }
+        page.begin(&list::OVER_LIMIT);
+        for (labels, count) in shown {
+            page.sample(&list::OVER_LIMIT, &labels, count);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_core::command::Violation;
+
+    use super::*;
+
+    fn samples(counts: &OverLimit, names: bool) -> Vec<String> {
+        let mut page = Page::default();
+        counts.show(&mut page, names);
+        let text = page.text();
+        text.lines()
+            .filter_map(|it| it.strip_prefix(list::OVER_LIMIT.name))
+            .map(Into::into)
+            .collect()
+    }
+
+    #[test]
+    fn fields_are_named_without_their_place_and_tenants_only_for_those_who_may_see_them() {
+        let counts = OverLimit::default();
+        for (tenant, field, problem) in [
+            ("a", "then[3].put_record.value", "has 300000 bytes: the limit is 262144"),
+            ("b", "value", "has 300000 bytes: the limit is 262144"),
+            ("b", "attributes[7]", "has 300 bytes: the limit is 256"),
+            ("b", "value", "is missing"),
+        ] {
+            counts.count_failure(tenant, &Violation::new(field, problem).into());
+        }
+        assert_eq!(
+            samples(&counts, false),
+            [r#"{tenant="",limit="attributes"} 1"#, r#"{tenant="",limit="value"} 2"#]
+        );
+        assert_eq!(samples(&counts, true)[0], r#"{tenant="a",limit="value"} 1"#);
+    }
+
+    #[test]
+    fn invented_tenants_take_bounded_memory() {
+        let counts = OverLimit::default();
+        for number in 0..2 * SERIES_MAX {
+            counts.count(&format!("t{number}"), "WORK_MAX", &"too much");
+        }
+        assert_eq!(samples(&counts, true).len(), SERIES_MAX + 1);
+        assert_eq!(samples(&counts, false), [r#"{tenant="",limit="WORK_MAX"} 8192"#]);
+    }
+}

@@ -1,0 +1,137 @@
+//! Prometheus' text exposition format, version 0.0.4.
+
+use std::fmt::{Display, Write as _};
+
+use jeton_raft::Durations;
+
+use super::list::Metric;
+
+/// The content type of the page.
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// A page that is being written.
+#[derive(Debug, Default)]
+pub(crate) struct Page(String);
+
+impl Page {
+    /// Writes the header of a metric. Its samples must follow.
+    pub(crate) fn begin(&mut self, metric: &Metric) {
+        let (name, kind) = (metric.name, metric.kind.as_str());
+        self.0.push_str(&format!("# HELP {name} {}\n# TYPE {name} {kind}\n", metric.sentence()));
+    }
+
+    /// Writes a sample of `metric`, with the values of its labels in their order.
+    pub(crate) fn sample(&mut self, metric: &Metric, labels: &[&str], value: impl Display) {
+        assert_eq!(labels.len(), metric.labels.len(), "{} has other labels", metric.name);
+        let labels = metric.labels.iter().copied().zip(labels.iter().copied());
+        self.line(metric.name, labels, value);
+    }
+
+    /// Writes all samples of a histogram with these labels.
+    pub(crate) fn histogram(&mut self, metric: &Metric, labels: &[&str], durations: &Durations) {
+        assert_eq!(labels.len(), metric.labels.len(), "{} has other labels", metric.name);
+        let labels = || metric.labels.iter().copied().zip(labels.iter().copied());
+        let name = |part| format!("{}_{part}", metric.name);
+        // Read before the buckets, and used as their maximum: durations that are added meanwhile
+        // must not make a smaller bucket exceed a larger one.
+        let count = durations.count();
+        for (bound, up_to) in durations.up_to() {
+            let bound = bound.as_secs_f64().to_string();
+            self.line(&name("bucket"), labels().chain([("le", &*bound)]), up_to.min(count));
+        }
+        self.line(&name("bucket"), labels().chain([("le", "+Inf")]), count);
+        self.line(&name("sum"), labels(), durations.sum().as_secs_f64());
+        self.line(&name("count"), labels(), count);
+    }
+
+    fn line<'l>(
+        &mut self,
+        name: &str,
+        labels: impl Iterator<Item = (&'l str, &'l str)>,
+        value: impl Display,
+    ) {
+        self.0.push_str(name);
+        let mut before = '{';
+        for (label, text) in labels {
+            self.0.push_str(&format!("{before}{label}=\"{}\"", escaped(text)));
+            before = ',';
+        }
+        if before == ',' {
+            self.0.push('}');
+        }
+        // Writing to a string can't fail.
+        let _ = writeln!(self.0, " {value}");
+    }
+
+    /// Writes a metric with one sample and no labels.
+    pub(crate) fn one(&mut self, metric: &Metric, value: impl Display) {
+        self.begin(metric);
+        self.sample(metric, &[], value);
+    }
+
+    /// Writes a metric with one label, and its samples.
+    pub(crate) fn by<L: AsRef<str>, V: Display>(
+        &mut self,
+        metric: &Metric,
+        samples: impl IntoIterator<Item = (L, V)>,
+    ) {
+        self.begin(metric);
+        for (label, value) in samples {
+            self.sample(metric, &[label.as_ref()], value);
+        }
+    }
+
+    pub(crate) fn text(self) -> String {
+        self.0
+    }
+}
+
+fn escaped(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::list;
+    use super::*;
+
+    #[test]
+    fn samples_carry_their_labels_escaped() {
+        let mut page = Page::default();
+        page.begin(&list::OPERATIONS);
+        page.sample(&list::OPERATIONS, &["rotate", "a\"b\\c\nd"], 3);
+        page.one(&list::TERM, 7);
+        let text = page.text();
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(lines[0].starts_with("# HELP jeton_operations_total Operations answered"));
+        assert_eq!(lines[1], "# TYPE jeton_operations_total counter");
+        assert_eq!(
+            lines[2],
+            r#"jeton_operations_total{operation="rotate",outcome="a\"b\\c\nd"} 3"#
+        );
+        assert_eq!(lines[4..], ["# TYPE jeton_raft_term gauge", "jeton_raft_term 7"]);
+    }
+
+    #[test]
+    fn a_histogram_has_all_that_is_counted_in_its_last_bucket() {
+        let durations = Durations::default();
+        for ms in [2, 3, 60_000] {
+            durations.add(Duration::from_millis(ms));
+        }
+        let mut page = Page::default();
+        page.histogram(&list::STAGE_TIME, &["log"], &durations);
+        let text = page.text();
+        for line in [
+            r#"jeton_stage_seconds_bucket{stage="log",le="0.001"} 0"#,
+            r#"jeton_stage_seconds_bucket{stage="log",le="0.0025"} 1"#,
+            r#"jeton_stage_seconds_bucket{stage="log",le="10"} 2"#,
+            r#"jeton_stage_seconds_bucket{stage="log",le="+Inf"} 3"#,
+            r#"jeton_stage_seconds_sum{stage="log"} 60.005"#,
+            r#"jeton_stage_seconds_count{stage="log"} 3"#,
+        ] {
+            assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
+        }
+    }
+}

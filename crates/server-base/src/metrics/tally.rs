@@ -1,0 +1,67 @@
+//! Counters by name, for rare things: failures and security events.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+use super::list::Metric;
+use super::page::Page;
+
+/// Names beyond this many are counted together, since the number of labels must be bounded.
+const NAMES_MAX: usize = 64;
+/// The name under which those are counted.
+const OTHER: &str = "other";
+
+/// Counts names that the program itself chose.
+#[derive(Debug, Default)]
+pub struct Tally(Mutex<BTreeMap<String, u64>>);
+
+impl Tally {
+    /// Shows these names from now on, as 0. An alert doesn't see an increase if the first sample of
+    /// a series is 1.
+    pub fn begin(&self, names: &[&str]) {
+        let mut counts = self.0.lock();
+        for name in names {
+            counts.entry((*name).to_owned()).or_default();
+        }
+    }
+
+    pub fn add(&self, name: &str) {
+        let mut counts = self.0.lock();
+        if let Some(count) = counts.get_mut(name) {
+            *count += 1;
+            return;
+        }
+        let name = if counts.len() < NAMES_MAX { name } else { OTHER };
+        *counts.entry(name.to_owned()).or_default() += 1;
+    }
+
+    /// The sum of all counts.
+    #[cfg(test)]
+    pub(crate) fn total(&self) -> u64 {
+        self.0.lock().values().sum()
+    }
+
+    /// Writes all counts as samples of `metric`. The name is its only label.
+    pub(crate) fn show(&self, page: &mut Page, metric: &Metric) {
+        page.by(metric, self.0.lock().iter());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_bounded() {
+        let tally = Tally::default();
+        for number in 0..2 * NAMES_MAX {
+            tally.add(&format!("name{number}"));
+        }
+        tally.add("name0");
+        let counts = tally.0.lock();
+        assert_eq!(counts["name0"], 2);
+        assert_eq!(counts[OTHER], NAMES_MAX as u64);
+        assert_eq!(counts.len(), NAMES_MAX + 1);
+    }
+}

@@ -1,0 +1,17 @@
+//! The operations of the API, such as a rotation, from their message to their answer.
+//!
+//! The [`dispatcher`] takes them from every protocol that speaks in operations. Their answers wait
+//! in the caller's [`response_queue`].
+
+pub(crate) mod caep;
+pub mod dispatcher;
+pub mod event_fanout;
+pub(crate) mod lock_waiters;
+pub(crate) mod mac_keys;
+pub(crate) mod minting;
+pub(crate) mod pending;
+pub mod reads;
+pub mod response_queue;
+pub(crate) mod responses;
+pub(crate) mod revocation_counts;
+pub mod unary;

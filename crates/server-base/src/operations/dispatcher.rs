@@ -1,0 +1,425 @@
+//! Takes operations from connections to the node. Unary calls and pipelines both pass through here:
+//! a unary call is a pipeline of one operation.
+//!
+//! ```text
+//!  message ─▶ admit, decode, verify macs ─▶ Permit::submit ─────▶ queue ─▶ responses ─▶ message
+//!                 │                                                 ▲
+//!                 ├─ reads of one message share one barrier ────────┤
+//!                 └─ unknown tenant or key: barrier, second look ───┘
+//! ```
+//!
+//! Operations usually have no tasks of their own. The reads of a message get one together if they
+//! have to wait. So does the rare operation that this node can't check before it has caught up.
+//!
+//! Only forged tokens are refused here: the state machine decides everything else.
+
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use jeton_core::command::{Command, Operation};
+use jeton_core::ids::TenantId;
+use jeton_core::reply::{Done, Refusal, Reply};
+use jeton_raft::ReplySink;
+use jeton_wire::decode::{self, Asked, Write};
+use jeton_wire::operation::{self, Kind};
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::operation_result::Response;
+use jeton_wire::{Failure, check, reply};
+use prost::Message as _;
+use tokio::time::Instant;
+use tonic::codegen::http::Extensions;
+
+use crate::access::{self, CATCH_UP};
+use crate::admission::{Action, Denial, Permit, Submission};
+use crate::calls::failures;
+use crate::calls::local_state::{catch_up, look};
+use crate::connections::limit;
+use crate::limits::LimitRefusal;
+use crate::operations::lock_waiters::{AcquireName, AcquireReplies, LockWaiters};
+use crate::operations::mac_keys::{KeyCache, Verdict};
+use crate::operations::pending::{Needs, Pending};
+use crate::operations::reads::{Asking, Reader, relayed};
+use crate::operations::response_queue::{Gauge, Ready, Replied, ResponseQueue, Slot, result_of};
+use crate::operations::responses::{self, ResponseWriter, WriteResult};
+use crate::operations::{caep, minting, revocation_counts};
+use crate::services::Services;
+use crate::traces::context::{self, Trace};
+use crate::traces::otlp::SpanExporter;
+
+/// Executes the operations of all connections.
+pub struct Dispatcher {
+    services: Arc<Services>,
+    /// Exports traces of calls, if this node does.
+    spans: Option<Arc<SpanExporter>>,
+    keys: Arc<KeyCache>,
+    lock_waiters: Arc<LockWaiters>,
+    reader: Arc<Reader>,
+    responses: ResponseWriter,
+}
+
+impl Dispatcher {
+    pub fn new(
+        services: Arc<Services>,
+        lock_waiters: Arc<LockWaiters>,
+        spans: Option<Arc<SpanExporter>>,
+    ) -> Arc<Self> {
+        let keys = Arc::new(KeyCache::new(services.node.clone()));
+        let reader = Arc::new(Reader {
+            keys: keys.clone(),
+            lock_waiters: lock_waiters.clone(),
+            pacer: Arc::clone(&services.read_pacer),
+            over_limit: Arc::clone(&services.metrics.over_limit),
+        });
+        let responses = ResponseWriter { keys: Arc::clone(&keys) };
+        Arc::new(Self { services, spans, keys, lock_waiters, reader, responses })
+    }
+
+    pub fn services(&self) -> &Arc<Services> {
+        &self.services
+    }
+
+    /// Returns a queue for the sender of a request that has arrived. Its operations count as
+    /// outstanding on this node.
+    pub fn queue(&self, held_max: usize, request: &Extensions) -> Arc<ResponseQueue> {
+        let (caller, unread) = (access::caller(request), limit::unread(request));
+        // A unary call's message may have arrived long after the call began.
+        caller.forget();
+        let Services { admission, account, metrics, .. } = &*self.services;
+        let gauge = Gauge { node: Arc::clone(account), latencies: Arc::clone(&metrics.latencies) };
+        ResponseQueue::new(held_max, gauge, unread, admission.requester(&caller))
+    }
+
+    /// Accepts the operations of one message, received at `received`.
+    pub fn take(
+        self: &Arc<Self>,
+        operations: Vec<v1::Operation>,
+        received: Instant,
+        caller: &Arc<ResponseQueue>,
+    ) {
+        let mut doubtful = Vec::new();
+        match self.services.access.knows(caller.who()) {
+            true => self.take_all(operations, received, caller, |it, _| doubtful.push(it)),
+            false => doubtful = operations,
+        }
+        if !doubtful.is_empty() {
+            self.take_after_catch_up(doubtful, received, caller);
+        }
+    }
+
+    /// Takes operations whose caller this node would refuse, or can't identify: it may lag.
+    fn take_after_catch_up(
+        self: &Arc<Self>,
+        operations: Vec<v1::Operation>,
+        received: Instant,
+        caller: &Arc<ResponseQueue>,
+    ) {
+        // The open slot keeps the caller's queue from ending while this waits.
+        let until = received + CATCH_UP;
+        let (kind, own) = (Kind::Validate, Arc::clone(caller));
+        let call = Call { tag: 0, kind, received, deadline: until, caller: own };
+        let slot = caller.open(call.pending(Arc::default(), Permit::of_node()));
+        let bytes = |it: &v1::Operation| it.encoded_len() + size_of::<v1::Operation>();
+        let held = caller.unread.hold(operations.iter().map(bytes).sum());
+        let (dispatcher, caller) = (Arc::clone(self), Arc::clone(caller));
+        tokio::spawn(async move {
+            let access = &dispatcher.services.access;
+            let identified = access.identify(caller.who(), until).await;
+            let forbid = |operation: v1::Operation, failure| {
+                let failure = identified.clone().err().unwrap_or(failure);
+                let failure = dispatcher.log_refusal(&operation, &caller, failure);
+                caller.answer(operation.tag, Err(failure));
+            };
+            dispatcher.take_all(operations, received, &caller, forbid);
+            caller.withdraw(slot);
+            drop(held);
+        });
+    }
+
+    /// Writes the refusal of a caller to the audit log.
+    fn log_refusal(
+        &self,
+        operation: &v1::Operation,
+        caller: &ResponseQueue,
+        failure: Failure,
+    ) -> Failure {
+        let Some(request) = &operation.request else { return failure };
+        let tenant = check::tenant(operation::tenant(request)).ok();
+        let (path, who) = (Kind::of(request).path(), caller.who());
+        let trace = Trace::parse(&operation.traceparent).or(who.trace);
+        self.services.access.refused_in(trace, path, who, tenant.as_ref(), failure)
+    }
+
+    /// Admits and starts operations. Those that the caller may not run go to `forbid`. Nothing else
+    /// in them is checked before: callers without permission must not learn whether they are valid.
+    fn take_all(
+        self: &Arc<Self>,
+        operations: Vec<v1::Operation>,
+        received: Instant,
+        caller: &Arc<ResponseQueue>,
+        mut forbid: impl FnMut(v1::Operation, Failure),
+    ) {
+        let (mut asking, mut tenant) = (Vec::new(), Arc::<str>::default());
+        for operation in operations {
+            let tag = operation.tag;
+            // The operations of a message usually have the same tenant.
+            let named = operation.request.as_ref().map_or("", operation::tenant);
+            if *tenant != *named {
+                tenant = named.into();
+            }
+            let admitted = match &operation.request {
+                Some(request) => {
+                    let action = Action::operation(request, caller.who());
+                    self.services.admission.admit(&caller.who, Some(named), action)
+                }
+                // It fails below, for all callers.
+                None => Ok(Permit::of_node()),
+            };
+            let taken = match admitted.map_err(|denial| *denial) {
+                Ok(permit) => {
+                    self.take_one(operation, &tenant, permit, received, caller, &mut asking)
+                }
+                Err(Denial::Unavailable(failure)) => Err(failure),
+                Err(Denial::Limited(failure, until)) => {
+                    caller.hold_off(tag, LimitRefusal { failure, until });
+                    continue;
+                }
+                Err(Denial::Forbidden(failure)) => {
+                    forbid(operation, failure);
+                    continue;
+                }
+            };
+            if let Err(failure) = taken {
+                self.services.metrics.over_limit.count_failure(&tenant, &failure);
+                caller.answer(tag, Err(failure));
+            }
+        }
+        if !asking.is_empty() {
+            let (reader, caller) = (Arc::clone(&self.reader), Arc::clone(caller));
+            run(async move { reader.answer(asking, &caller).await });
+        }
+    }
+
+    fn take_one(
+        self: &Arc<Self>,
+        operation: v1::Operation,
+        tenant: &Arc<str>,
+        permit: Permit,
+        received: Instant,
+        caller: &Arc<ResponseQueue>,
+        asking: &mut Vec<Asking>,
+    ) -> Result<(), Failure> {
+        let v1::Operation { tag, deadline_ms, traceparent, request } = operation;
+        let deadline = received + decode::deadline(deadline_ms)?;
+        let mut request = check::required("request", request)?;
+        let minted = minting::mint(&self.keys, &mut request)?;
+        let kind = Kind::of(&request);
+        permit.describe_operation(&request, &traceparent);
+        let call = Call { tag, kind, received, deadline, caller: Arc::clone(caller) };
+        let pending = Pending { minted, ..call.pending(Arc::clone(tenant), permit) };
+        let relayed =
+            self.services.node.lags().then(|| relayed::handed_on(request.clone(), deadline));
+        match operation::decode(Some(request))? {
+            Asked::Read(read) => {
+                let slot = caller.open(pending);
+                let fresh = read.consistency == decode::Consistency::Linearizable;
+                let relayed = relayed.filter(|_| fresh);
+                asking.push(Asking { read, relayed, kind, slot, deadline });
+            }
+            Asked::Write(write) => {
+                if let Operation::SendSignal(signal) = &write.command.operation {
+                    caep::check(signal)?;
+                }
+                self.write(write, pending, call)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Verifies the tokens, if there are any, and submits the command to the node.
+    fn write(self: &Arc<Self>, write: Write, pending: Pending, call: Call) -> Result<(), Failure> {
+        let Some(tenant) = &write.command.tenant else {
+            return Err(reply::bug("a mutation names no tenant"));
+        };
+        let verdict = self.verify_macs(&write, tenant)?;
+        if verdict == Verdict::Forged {
+            call.caller.answer(call.tag, self.refuse(call.kind, Refusal::NotFound));
+            return Ok(());
+        }
+        let needs = Needs::of(&write.command, tenant, call.received);
+        let permit = pending.permit.clone();
+        let slot = call.caller.open(Pending { needs, ..pending });
+        if verdict == Verdict::Genuine {
+            self.submit(&permit, write.command, slot, call);
+            return Ok(());
+        }
+        let (dispatcher, tenant) = (Arc::clone(self), tenant.clone());
+        tokio::spawn(async move {
+            dispatcher.verify_after_catch_up(permit, write, tenant, slot, call).await
+        });
+        Ok(())
+    }
+
+    /// Whether the macs of the presented tokens are genuine. A transaction with one forged token is
+    /// refused as a whole.
+    fn verify_macs(&self, write: &Write, tenant: &TenantId) -> Result<Verdict, Failure> {
+        let mut worst = Verdict::Genuine;
+        for (token, mac) in write.presented() {
+            match self.keys.verify(tenant, token, mac)? {
+                Verdict::Forged => return Ok(Verdict::Forged),
+                Verdict::Unknown => worst = Verdict::Unknown,
+                Verdict::Genuine => {}
+            }
+        }
+        Ok(worst)
+    }
+
+    fn submit(&self, permit: &Permit, command: Command, slot: Slot, call: Call) {
+        let Call { received, deadline, caller, .. } = call;
+        let sink: Arc<dyn ReplySink> = match AcquireName::of(&command) {
+            None => caller,
+            Some(name) => {
+                let waiters = Arc::clone(&self.lock_waiters);
+                Arc::new(AcquireReplies { name, deadline, caller, waiters })
+            }
+        };
+        permit.submit(
+            &self.services.node,
+            Submission { command, received, deadline, tag: slot.0, sink },
+        );
+    }
+
+    /// Verifies a token again after this node has caught up, since its tenant or key was unknown.
+    /// However long that takes, the token counts as presented when its message arrived.
+    async fn verify_after_catch_up(
+        &self,
+        permit: Permit,
+        write: Write,
+        tenant: TenantId,
+        slot: Slot,
+        call: Call,
+    ) {
+        let caught_up = catch_up(&self.services.node, call.deadline).await;
+        match caught_up.and_then(|_| self.refusal_of(&write, &tenant)) {
+            Ok(None) => self.submit(&permit, write.command, slot, call),
+            Ok(Some(refusal)) => call.caller.complete(slot, self.refuse(call.kind, refusal)),
+            Err(failure) => call.caller.complete(slot, Err(failure)),
+        }
+    }
+
+    /// The refusal of a mutation whose tokens this node could verify only after a barrier.
+    fn refusal_of(&self, write: &Write, tenant: &TenantId) -> Result<Option<Refusal>, Failure> {
+        Ok(match self.verify_macs(write, tenant)? {
+            Verdict::Genuine => None,
+            Verdict::Forged => Some(Refusal::NotFound),
+            Verdict::Unknown => Some(self.keys.why_unknown(tenant)?),
+        })
+    }
+
+    /// A refusal that never entered the log. Its position is the last one that this node has
+    /// applied. Revoking a token that doesn't exist succeeds (RFC 7009 §2.2).
+    fn refuse(&self, kind: Kind, refusal: Refusal) -> Result<Response, Failure> {
+        let (position, at) = look(&self.services.node, |_, meta| Ok((meta.position, meta.clock)))?;
+        let outcome = match (kind, refusal) {
+            (Kind::RevokeToken, Refusal::NotFound) => Ok(Done::NothingToRevoke),
+            (_, refusal) => Err(refusal),
+        };
+        operation::reply(kind, Reply { position, at, outcome }, None)
+    }
+
+    /// Converts what is ready into results.
+    pub fn results(&self, ready: Ready, caller: &Arc<ResponseQueue>) -> Vec<v1::OperationResult> {
+        let applied =
+            |(pending, reply): &Replied| Some((pending.tag, reply.as_ref().ok()?.position));
+        caller.traced.applied(ready.replies.iter().filter_map(applied));
+        let mut results = ready.done;
+        results.reserve(ready.replies.len() + ready.overdue.len());
+        // If the leader is lost, all outstanding operations fail at once. The new leader is then
+        // looked up only once.
+        let mut leader = None;
+        for (pending, replied) in ready.replies {
+            let tag = pending.tag;
+            let response = match replied {
+                Ok(reply) => self.respond(pending, reply, caller),
+                Err(error) => {
+                    let leader =
+                        leader.get_or_insert_with(|| failures::leader(&self.services.node));
+                    let failure = failures::of_proposal(&error, leader.clone());
+                    self.services.metrics.over_limit.count_failure(&pending.tenant, &failure);
+                    Some(Err(failure))
+                }
+            };
+            results.extend(response.map(|response| result_of(tag, response)));
+        }
+        for pending in ready.overdue {
+            results.push(result_of(pending.tag, Err(failures::overdue())));
+        }
+        self.services.metrics.operations.count(&results);
+        for call in caller.traced.end(&results) {
+            let took = call.ended.duration_since(call.received);
+            context::note(call.trace, call.kind, took, call.failure.as_ref());
+            if let Some(spans) = &self.spans {
+                spans.add(call);
+            }
+        }
+        results
+    }
+
+    /// The response to a reply of the node. `None` if something has to be done first: then the
+    /// response passes through the queue again.
+    fn respond(
+        &self,
+        pending: Pending,
+        reply: Reply,
+        caller: &Arc<ResponseQueue>,
+    ) -> Option<Result<Response, Failure>> {
+        responses::audit(&pending, &reply);
+        self.services.metrics.over_limit.count_outcome(&pending.tenant, &reply.outcome);
+        let again = !self.services.admission.is_draining();
+        let reply = revocation_counts::settle(
+            &self.services.node,
+            &self.reader.pacer,
+            &pending,
+            reply,
+            caller,
+            again,
+        )?;
+        match self.responses.write(&pending, reply) {
+            Ok(WriteResult::Response(response)) => Some(Ok(response)),
+            Ok(WriteResult::KeyUnknown(reply)) => {
+                let responses = self.responses.clone();
+                caller.complete_later(pending.clone(), async move {
+                    responses.write_later(&pending, reply).await
+                });
+                None
+            }
+            Err(failure) => Some(Err(failure)),
+        }
+    }
+}
+
+/// Polls the work once here, and spawns a task only if it has to wait. Starting a task may wake
+/// another thread.
+fn run(work: impl Future<Output = ()> + Send + 'static) {
+    let mut work = Box::pin(work);
+    if work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+        tokio::spawn(work);
+    }
+}
+
+/// An operation that has arrived.
+struct Call {
+    /// Chosen by the caller.
+    tag: u64,
+    kind: Kind,
+    received: Instant,
+    deadline: Instant,
+    caller: Arc<ResponseQueue>,
+}
+
+impl Call {
+    fn pending(&self, tenant: Arc<str>, permit: Permit) -> Pending {
+        let Self { tag, kind, received, deadline, .. } = *self;
+        let (needs, minted) = (Needs::Nothing, None);
+        Pending { tag, kind, tenant, received, deadline, needs, minted, permit }
+    }
+}

@@ -1,0 +1,113 @@
+//! The tenants' keys on this node. They verify macs before a command is proposed, and make macs for
+//! tokens after it was applied.
+//!
+//! Keys are only ever added, and tenants never removed, so decoded keys stay valid. They are read
+//! from the state again only if a key is missing. A missing key proves nothing, since this node may
+//! lag: after [`Verdict::Unknown`] the caller must do a linearizable read and verify again.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use jeton_core::command::Presented;
+use jeton_core::ids::{Kid, Mac, SecretDigest, TenantId};
+use jeton_core::mac::TenantKeys;
+use jeton_core::read;
+use jeton_core::reply::{Refusal, Rotated};
+use jeton_raft::Node;
+use jeton_wire::Failure;
+use parking_lot::RwLock;
+
+use crate::calls::local_state::look;
+
+/// Whether a token is one of the tenant's: by its mac, or for opaque tokens by its digest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// Its mac is right, or its digest known.
+    Genuine,
+    /// Its mac is wrong, under a key that this node knows.
+    Forged,
+    /// This node doesn't know the tenant, the key, or the digest.
+    Unknown,
+}
+
+/// See the module.
+pub(crate) struct KeyCache {
+    pub(crate) node: Node,
+    tenants: RwLock<HashMap<TenantId, Arc<TenantKeys>>>,
+}
+
+impl KeyCache {
+    pub(crate) fn new(node: Node) -> Self {
+        Self { node, tenants: RwLock::default() }
+    }
+
+    /// Verifies a presented token, so that forged tokens cost no log entry.
+    pub(crate) fn verify(
+        &self,
+        tenant: &TenantId,
+        token: &Presented,
+        mac: Option<&Mac>,
+    ) -> Result<Verdict, Failure> {
+        let (token, mac) = match (token, mac) {
+            (Presented::Native(token), Some(mac)) => (token, mac),
+            (Presented::Native(_), None) => return Ok(Verdict::Forged),
+            (Presented::Opaque(digest), _) => {
+                let known = look(&self.node, |rows, _| read::may_know(rows, tenant, *digest))?;
+                return Ok(if known { Verdict::Genuine } else { Verdict::Unknown });
+            }
+        };
+        let own =
+            |keys: &TenantKeys| keys.mac(token.kid, token.family, token.generation, token.digest);
+        let own = self.with(tenant, own)?;
+        Ok(match own {
+            Some(own) if own == *mac => Verdict::Genuine,
+            Some(_) => Verdict::Forged,
+            None => Verdict::Unknown,
+        })
+    }
+
+    /// The mac of an issued token whose secret has this digest. `None` if this node doesn't know
+    /// the key yet.
+    pub(crate) fn mac(
+        &self,
+        tenant: &TenantId,
+        digest: SecretDigest,
+        kid: Kid,
+        token: &Rotated,
+    ) -> Result<Option<Mac>, Failure> {
+        self.with(tenant, |keys| keys.mac(kid, token.family, token.generation, digest))
+    }
+
+    /// The secret from which this node derives the tenant's families that it creates for callers.
+    /// `None` if it doesn't know the tenant.
+    pub(crate) fn pepper(&self, tenant: &TenantId) -> Result<Option<[u8; 32]>, Failure> {
+        self.with(tenant, TenantKeys::pepper)
+    }
+
+    /// The refusal of a token that is still [`Verdict::Unknown`] after a barrier: there is no such
+    /// tenant, or no such key.
+    pub(crate) fn why_unknown(&self, tenant: &TenantId) -> Result<Refusal, Failure> {
+        let known = self.with(tenant, |_| Some(()))?;
+        Ok(known.map_or(Refusal::TenantUnknown, |()| Refusal::NotFound))
+    }
+
+    /// Calls `ask` with the cached keys, then with those in the state.
+    fn with<R>(
+        &self,
+        tenant: &TenantId,
+        ask: impl Fn(&TenantKeys) -> Option<R>,
+    ) -> Result<Option<R>, Failure> {
+        let kept = self.tenants.read().get(tenant).cloned();
+        if let Some(answer) = kept.as_deref().and_then(&ask) {
+            return Ok(Some(answer));
+        }
+        let fresh = look(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
+        let Some(fresh) = fresh else { return Ok(None) };
+        let answer = ask(&fresh);
+        // Stored only if it contained the key: many tokens with unknown keys cause no writes.
+        if answer.is_some() {
+            self.tenants.write().insert(tenant.clone(), Arc::new(fresh));
+        }
+        Ok(answer)
+    }
+}

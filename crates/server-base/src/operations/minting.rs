@@ -1,0 +1,237 @@
+//! Creates tokens for callers without cryptography: the node mints the missing secrets, and returns
+//! whole tokens.
+//!
+//! ```text
+//!  mint: true      ─▶ family, secret ─────────┐
+//!  token.text, no  ─▶ successor, sealed for ──┼─▶ as any other operation ─▶ answer with the token
+//!  successor          the token's holder      │
+//!                                             └─ the secret stays in memory until then
+//! ```
+//!
+//! The replicated state contains only digests and seals, as always. All callers that present the
+//! same token get the same successor: the winner's own, or the one in its seal. The first token of
+//! a family is derived from the request id, so that a retry gets it, too. A retried rotation is
+//! answered like a concurrent one.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use jeton_core::ids::{ClientId, FamilyId, Generation, SecretDigest, TenantId};
+use jeton_core::token::{NativeToken, Secret, TokenText, opaque_digest, tenant_tag};
+use jeton_seal as seal;
+use jeton_seal::{NONCE_BYTES, SECRET_BYTES, SealContext, TextSealContext};
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
+use jeton_wire::{Failure, Violation, answer, check, reply};
+use tonic::Status;
+use zeroize::Zeroizing;
+
+use crate::operations::mac_keys::KeyCache;
+use crate::resources::random::random;
+
+/// The token that this node has minted for an operation.
+pub(crate) struct MintedToken {
+    tenant: TenantId,
+    token: Token,
+    /// For a rotation: the presented token, and its client.
+    presented: Option<(Token, ClientId)>,
+}
+
+/// The secret part of a token, which only its holder has.
+enum Token {
+    Native { secret: Secret, family: FamilyId, generation: Generation },
+    Opaque(Zeroizing<String>),
+}
+
+impl std::fmt::Debug for MintedToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MintedToken").field("tenant", &self.tenant).finish_non_exhaustive()
+    }
+}
+
+/// Mints the token that a request leaves to the node. The request then contains only what may be
+/// stored.
+pub(crate) fn mint(
+    keys: &KeyCache,
+    request: &mut Request,
+) -> Result<Option<Arc<MintedToken>>, Failure> {
+    let minted = match request {
+        Request::CreateFamily(create) if create.mint => first(keys, create)?,
+        Request::Rotate(rotate) if rotate.successor.is_none() => match successor(rotate)? {
+            Some(minted) => minted,
+            None => return Ok(None),
+        },
+        _ => return Ok(None),
+    };
+    Ok(Some(Arc::new(minted)))
+}
+
+/// Mints the first token of a family.
+fn first(keys: &KeyCache, create: &mut v1::CreateFamilyRequest) -> Result<MintedToken, Failure> {
+    let tenant = check::tenant(&create.tenant)?;
+    if !create.secret_digest.is_empty() {
+        let problem = "is set beside mint: send one of them";
+        return Err(Violation::new("secret_digest", problem).into());
+    }
+    let name = create.request.as_mut();
+    let name = name.ok_or_else(|| Violation::new("request", "is missing: name the request"))?;
+    let sent = check::request_id("request.id", &name.id)?;
+    // If this node doesn't know the tenant yet, there are no earlier attempts to repeat.
+    let pepper = keys.pepper(&tenant)?.map_or_else(random, Ok)?;
+    let seal::Drawn { request, family, secret } = seal::draw(&pepper, &tenant, sent);
+    name.id = Bytes::copy_from_slice(&request.0);
+    if create.family_id.is_empty() {
+        create.family_id = Bytes::copy_from_slice(&family.0);
+    }
+    create.mint = false;
+    let (token, digest) = if create.opaque {
+        opaque(secret.expose())
+    } else {
+        let family = check::family("family_id", &create.family_id)?;
+        let digest = secret.digest();
+        (Token::Native { secret, family, generation: Generation(0) }, digest)
+    };
+    create.secret_digest = Bytes::copy_from_slice(&digest.0);
+    Ok(MintedToken { tenant, token, presented: None })
+}
+
+/// Mints the successor of a token that was presented as text. `None` if there was no text, or if it
+/// can't be a token of this tenant: then the state machine answers.
+fn successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>, Failure> {
+    let Some(text) = rotate.token.as_ref().map(|token| &token.text).filter(|it| !it.is_empty())
+    else {
+        return Ok(None);
+    };
+    let tenant = check::tenant(&rotate.tenant)?;
+    let client = check::client(&rotate.client)?;
+    let secret = Zeroizing::new(random::<SECRET_BYTES>()?);
+    let nonce: [u8; NONCE_BYTES] = random()?;
+    let (presented, token, digest, sealed) = match NativeToken::parse(text) {
+        Ok(NativeToken { secret: presented, family, generation, .. }) => {
+            let secret = Secret::new(*secret);
+            let place = SealContext { tenant: &tenant, family, generation, client: &client };
+            let sealed = seal::seal(&presented, place, &secret, &nonce);
+            let digest = secret.digest();
+            let token = Token::Native { secret, family, generation: generation.next() };
+            (Token::Native { secret: presented, family, generation }, token, digest, sealed)
+        }
+        Err(_) => {
+            let known = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
+            let (token, digest) = opaque(&secret);
+            let Token::Opaque(minted) = &token else { unreachable!("it was just minted") };
+            let presented = text.as_bytes();
+            let place =
+                TextSealContext { tenant: &tenant, presented, digest: known, client: &client };
+            let sealed = seal::seal_text(place, minted.as_bytes(), &nonce);
+            (Token::Opaque(Zeroizing::new(text.clone())), token, digest, sealed)
+        }
+    };
+    let secret_digest = Bytes::copy_from_slice(&digest.0);
+    rotate.successor = Some(v1::Successor { secret_digest, seal: sealed });
+    Ok(Some(MintedToken { tenant, token, presented: Some((presented, client)) }))
+}
+
+fn opaque(secret: &[u8; SECRET_BYTES]) -> (Token, SecretDigest) {
+    let mut text = Zeroizing::new(String::with_capacity(SECRET_BYTES.div_ceil(3) * 4));
+    URL_SAFE_NO_PAD.encode_string(secret, &mut text);
+    let digest = opaque_digest(&text).expect("43 characters are enough for a token");
+    (Token::Opaque(text), digest)
+}
+
+impl MintedToken {
+    /// Writes the token into the answer, if the operation issued one.
+    pub(crate) fn add_token(&self, mut response: Response) -> Result<Response, Failure> {
+        match &mut response {
+            Response::CreateFamily(r) => {
+                if let Some(v1::create_family_response::Outcome::Created(issued)) = &r.outcome {
+                    r.token = self.text(&self.token, issued)?;
+                }
+            }
+            Response::Rotate(r) => {
+                use v1::rotate_response::Outcome;
+                match &r.outcome {
+                    Some(Outcome::Rotated(issued) | Outcome::Adopted(issued)) => {
+                        r.token = self.text(&self.token, issued)?;
+                    }
+                    Some(Outcome::Replayed(v1::ReplayedToken { token: Some(issued), seal })) => {
+                        r.token = self.text(&self.open(seal)?, issued)?;
+                    }
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+        Ok(response)
+    }
+
+    /// Opens the seal with the successor that an earlier call got.
+    fn open(&self, sealed: &[u8]) -> Result<Token, Failure> {
+        let Some((presented, client)) = &self.presented else {
+            return Err(reply::bug("a seal for a token that was not presented"));
+        };
+        let tenant = &self.tenant;
+        let opened = match presented {
+            &Token::Native { ref secret, family, generation } => {
+                let place = SealContext { tenant, family, generation, client };
+                let secret = seal::open(secret, place, sealed);
+                let generation = generation.next();
+                secret.map(|secret| Token::Native { secret, family, generation })
+            }
+            Token::Opaque(text) => {
+                let digest = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
+                let presented = text.as_bytes();
+                let place = TextSealContext { tenant, presented, digest, client };
+                seal::open_text(place, sealed).map(Token::Opaque)
+            }
+        };
+        opened.map_err(|error| {
+            let words = format!(
+                "another caller has exchanged the token, and its seal can't be opened here: {error}"
+            );
+            Failure::from(Status::failed_precondition(words))
+        })
+    }
+
+    fn text(&self, token: &Token, issued: &v1::IssuedToken) -> Result<String, Failure> {
+        let issued = answer::issued("token", issued).map_err(Failure::from)?;
+        let text: TokenText = match token {
+            Token::Opaque(text) => return Ok(text.to_string()),
+            Token::Native { secret, family, generation } => {
+                let Some(key) = issued.key else {
+                    return Err(reply::bug("a native token has no mac"));
+                };
+                NativeToken {
+                    kid: key.kid,
+                    tenant_tag: tenant_tag(&self.tenant),
+                    family: *family,
+                    generation: *generation,
+                    secret: secret.clone(),
+                    mac: key.mac,
+                }
+                .format()
+            }
+        };
+        Ok(text.expose().to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_of_a_token_is_printed() {
+        let (token, _) = opaque(&[7; 32]);
+        let minted = MintedToken { tenant: TenantId::new("acme").unwrap(), token, presented: None };
+        assert_eq!(format!("{minted:?}"), r#"MintedToken { tenant: acme, .. }"#);
+    }
+
+    #[test]
+    fn a_minted_opaque_token_is_one_that_any_client_takes() {
+        let (Token::Opaque(text), digest) = opaque(&[0xff; 32]) else { panic!("opaque") };
+        assert_eq!((text.len(), opaque_digest(&text)), (43, Some(digest)));
+    }
+}

@@ -1,0 +1,118 @@
+//! An operation that waits for its answer: its caller's tag, and what the answer needs beyond the
+//! node's reply.
+
+use std::sync::Arc;
+
+use jeton_core::command::{Command, Criteria, Operation, Part};
+use jeton_core::ids::{SecretDigest, TenantId};
+use jeton_wire::operation::Kind;
+use jeton_wire::transaction::part;
+use tokio::time::Instant;
+
+use crate::admission::Permit;
+
+/// See the module.
+#[derive(Clone)]
+pub(crate) struct Pending {
+    /// Chosen by the caller.
+    pub(crate) tag: u64,
+    pub(crate) kind: Kind,
+    /// The tenant as the caller named it, for metrics.
+    pub(crate) tenant: Arc<str>,
+    /// When the operation arrived.
+    pub(crate) received: Instant,
+    /// When the caller stops waiting.
+    pub(crate) deadline: Instant,
+    /// What the answer needs beyond the node's reply.
+    pub(crate) needs: Needs,
+    /// The token that this node has minted for the operation.
+    pub(crate) minted: Option<Arc<crate::operations::minting::MintedToken>>,
+    /// It counts towards the limits until it is answered, and is logged then.
+    pub(crate) permit: Permit,
+}
+
+/// What an answer needs beyond the node's reply.
+#[derive(Debug, Clone)]
+pub(crate) enum Needs {
+    Nothing,
+    /// The mac of the issued token.
+    Mac(IssuedSecret),
+    /// The macs of all tokens that a transaction issues.
+    Macs(Arc<Parts>),
+    /// The number of revoked items. If there was no room for the revocation, it is tried again.
+    Count(Arc<MatchingRevocation>),
+}
+
+impl Needs {
+    /// What the answer to a mutation needs that arrived at `received`.
+    pub(crate) fn of(command: &Command, tenant: &TenantId, received: Instant) -> Self {
+        let mac = |digest| Self::Mac(IssuedSecret { tenant: tenant.clone(), digest });
+        match &command.operation {
+            Operation::CreateFamily(create) => mac(create.digest),
+            Operation::Rotate(rotate) => mac(rotate.successor),
+            Operation::Transact(transact) => {
+                let parts = |parts: &[Part]| parts.iter().map(PendingPart::of).collect();
+                let (then, otherwise) = (parts(&transact.then), parts(&transact.otherwise));
+                Self::Macs(Arc::new(Parts { tenant: tenant.clone(), then, otherwise }))
+            }
+            Operation::RevokeWhere(revoke) => {
+                let (tenant, matching) = (tenant.clone(), revoke.matching.clone());
+                let command = command.clone();
+                Self::Count(Arc::new(MatchingRevocation { tenant, matching, command, received }))
+            }
+            _ => Self::Nothing,
+        }
+    }
+}
+
+/// The digest of a secret that a caller minted. The reply contains the rest of the token.
+#[derive(Debug, Clone)]
+pub(crate) struct IssuedSecret {
+    pub(crate) tenant: TenantId,
+    pub(crate) digest: SecretDigest,
+}
+
+/// What the answer to a transaction needs.
+#[derive(Debug)]
+pub(crate) struct Parts {
+    pub(crate) tenant: TenantId,
+    then: Vec<PendingPart>,
+    otherwise: Vec<PendingPart>,
+}
+
+impl Parts {
+    /// The operations that were to run. `held` is whether all comparisons held.
+    pub(crate) fn branch(&self, held: bool) -> &[PendingPart] {
+        if held { &self.then } else { &self.otherwise }
+    }
+}
+
+/// What the answer to one operation of a transaction needs.
+#[derive(Debug)]
+pub(crate) struct PendingPart {
+    pub(crate) kind: Kind,
+    /// The digest of the secret that its caller minted.
+    pub(crate) minted: Option<SecretDigest>,
+}
+
+impl PendingPart {
+    fn of(part: &Part) -> Self {
+        let minted = match part {
+            Part::CreateFamily(create) => Some(create.digest),
+            Part::Rotate(rotate) => Some(rotate.successor),
+            _ => None,
+        };
+        Self { kind: part::kind(part), minted }
+    }
+}
+
+/// A revocation by criteria.
+#[derive(Debug)]
+pub(crate) struct MatchingRevocation {
+    pub(crate) tenant: TenantId,
+    pub(crate) matching: Criteria,
+    /// The command as it arrived.
+    pub(crate) command: Command,
+    /// When it arrived. The request's age counts on while it waits for room.
+    pub(crate) received: Instant,
+}

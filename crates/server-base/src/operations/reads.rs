@@ -1,0 +1,224 @@
+//! Answers the reads of one message. Reads with the same consistency share one barrier. After it,
+//! they are answered from this node's own rows.
+
+pub(crate) mod queries;
+pub mod relayed;
+pub(crate) mod rows;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join, join_all, join3};
+use jeton_raft::{Consistency, ReadPoint};
+use jeton_wire::Failure;
+use jeton_wire::decode::{self, Query, Read};
+use jeton_wire::operation::{self, Kind};
+use jeton_wire::pb::v1::operation_result::Response;
+use tokio::time::Instant;
+
+use crate::calls::failures;
+use crate::calls::local_state::reach;
+use crate::metrics::OverLimit;
+use crate::operations::lock_waiters::LockWaiters;
+use crate::operations::mac_keys::KeyCache;
+use crate::operations::response_queue::{ResponseQueue, Slot};
+use crate::resources::read_pacing::{PacedReads, ReadPacer};
+use rows::{NoAnswer, RowReader};
+
+/// What is needed to answer reads.
+pub(crate) struct Reader {
+    pub(crate) keys: Arc<KeyCache>,
+    pub(crate) lock_waiters: Arc<LockWaiters>,
+    pub(crate) pacer: Arc<ReadPacer>,
+    pub(crate) over_limit: Arc<OverLimit>,
+}
+
+/// A read that waits for its barrier.
+#[derive(Debug)]
+pub(crate) struct Asking {
+    pub(crate) read: Read,
+    /// The encoded operation, if the leader must answer it.
+    pub(crate) relayed: Option<Bytes>,
+    pub(crate) kind: Kind,
+    pub(crate) slot: Slot,
+    pub(crate) deadline: Instant,
+}
+
+/// The response to a read, or why there is none.
+type ReadResult = Result<Response, NoAnswer>;
+
+/// How a read is answered.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it lives for a moment, and a box would be made anew"
+)]
+enum Answer<'a> {
+    /// Answered by one or two looks at the rows.
+    Now(ReadResult),
+    /// Needs many short looks.
+    Later(BoxFuture<'a, ReadResult>),
+    /// The same, for a page of a listing.
+    Page(BoxFuture<'a, ReadResult>),
+    /// Answered later: the caller waits for a flight, in [`LockWaiters`].
+    WhenLanded,
+}
+
+impl Reader {
+    /// Answers all reads of a message.
+    pub(crate) async fn answer(&self, mut asking: Vec<Asking>, caller: &Arc<ResponseQueue>) {
+        let relayed = asking.extract_if(.., |asking| asking.relayed.is_some());
+        let relayed: Vec<_> = relayed.map(|asking| self.relay(asking, caller)).collect();
+        let mut groups = Vec::new();
+        while let Some(first) = asking.last() {
+            let consistency = first.read.consistency;
+            let (group, rest): (Vec<_>, Vec<_>) =
+                asking.into_iter().partition(|asking| asking.read.consistency == consistency);
+            asking = rest;
+            let consistency = match consistency {
+                decode::Consistency::Linearizable => Consistency::Linearizable,
+                decode::Consistency::AtLeast(position) => Consistency::AtLeast(position),
+                decode::Consistency::Bounded(age) => Consistency::Bounded(age),
+            };
+            groups.push((consistency, group));
+        }
+        let groups = groups.iter().map(|(how, group)| self.answer_group(*how, group, caller));
+        join(join_all(groups), join_all(relayed)).await;
+    }
+
+    fn answer_group<'a>(
+        &'a self,
+        consistency: Consistency,
+        group: &'a [Asking],
+        caller: &'a Arc<ResponseQueue>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Some(deadline) = group.iter().map(|asking| asking.deadline).max() else { return };
+            let point = match reach(&self.keys.node, consistency, deadline).await {
+                Ok(point) => point,
+                Err(failure) => return refuse(group, &failure, caller),
+            };
+            let point = &point;
+            let (mut later, mut pages) = (Vec::new(), Vec::new());
+            let mut looked_at = 0;
+            for asking in group {
+                if caller.unread.is_full() {
+                    break;
+                }
+                looked_at += 1;
+                let reads = PacedReads {
+                    pacer: &self.pacer,
+                    node: &self.keys.node,
+                    tenant: &asking.read.tenant,
+                    caller: caller.who.number(),
+                    kind: asking.kind.label(),
+                };
+                let answer = match reads.turn(asking.deadline).await {
+                    Ok(_turn) => self.answer_one(asking, reads, point, caller),
+                    Err(failure) => Answer::Now(Err(failure.into())),
+                };
+                match answer {
+                    Answer::Now(shown) => {
+                        caller.complete(asking.slot, self.response_of(asking, point, shown))
+                    }
+                    Answer::Later(shown) => later.push(async move {
+                        caller.complete(asking.slot, self.response_of(asking, point, shown.await));
+                    }),
+                    Answer::Page(shown) => pages.push(async move {
+                        let room = caller.page(asking.deadline).await;
+                        let page = match room {
+                            Some(_) => self.response_of(asking, point, shown.await),
+                            None => Err(failures::not_taken("pages of listings")),
+                        };
+                        caller.complete_page(asking.slot, page, room);
+                    }),
+                    Answer::WhenLanded => {}
+                }
+            }
+            let rest = &group[looked_at..];
+            let rest = async move {
+                if rest.is_empty() {
+                    return;
+                }
+                // These reads get a barrier of their own, as if they had arrived only then.
+                match caller.has_room(deadline).await {
+                    true => self.answer_group(consistency, rest, caller).await,
+                    false => refuse(rest, &failures::not_taken("answers"), caller),
+                }
+            };
+            join3(join_all(later), join_all(pages), rest).await;
+        })
+    }
+
+    /// Answers one read. All kinds of queries are listed here, and only here.
+    fn answer_one<'a>(
+        &'a self,
+        asking: &'a Asking,
+        reads: PacedReads<'a>,
+        point: &ReadPoint,
+        caller: &Arc<ResponseQueue>,
+    ) -> Answer<'a> {
+        let rows = RowReader::new(reads, point, asking.deadline);
+        match &asking.read.query {
+            Query::Validate { token, mac, client, binding } => {
+                let shown = (token, mac.as_ref());
+                Answer::Now(queries::validate(&rows, &self.keys, shown, client.as_ref(), binding))
+            }
+            Query::Family(family) => Answer::Now(queries::family(&rows, *family)),
+            Query::FamilyOf { token, mac } => {
+                Answer::Now(queries::family_of(&rows, &self.keys, (token, mac.as_ref())))
+            }
+            Query::Access(tokens) if tokens.len() > 1 => {
+                Answer::Later(Box::pin(queries::check_many(rows, tokens)))
+            }
+            Query::Access(tokens) => Answer::Now(queries::check_access(&rows, tokens)),
+            Query::Revocation(at) => Answer::Now(queries::revocation(&rows, *at)),
+            Query::Record { kind, by } => Answer::Now(queries::record(&rows, kind, by)),
+            Query::Session(session) => Answer::Now(queries::session(&rows, session)),
+            Query::Lock(lock) => Answer::Now(queries::lock(&rows, lock)),
+            Query::Flight(asked) => match queries::flight(&rows, asked) {
+                Some(shown) => Answer::Now(shown),
+                None => {
+                    self.lock_waiters.enter_flight(queries::awaiting(asking, asked, caller));
+                    Answer::WhenLanded
+                }
+            },
+            Query::Families(asked) => Answer::Page(Box::pin(queries::families(rows, asked))),
+            Query::FamilyCount(query) => {
+                Answer::Later(Box::pin(queries::count_families(rows, query)))
+            }
+            Query::Records(asked) => Answer::Page(Box::pin(queries::records(rows, asked))),
+            Query::Sessions(asked) => Answer::Page(Box::pin(queries::sessions(rows, asked))),
+            Query::SessionClients(asked) => {
+                Answer::Page(Box::pin(queries::session_clients(rows, asked)))
+            }
+            Query::Matching(asked) => Answer::Later(Box::pin(queries::dry_run(rows, asked))),
+        }
+    }
+
+    /// Converts the result into the caller's response.
+    fn response_of(
+        &self,
+        asking: &Asking,
+        point: &ReadPoint,
+        shown: ReadResult,
+    ) -> Result<Response, Failure> {
+        let tenant = asking.read.tenant.as_str();
+        match shown {
+            Ok(response) => Ok(response),
+            Err(NoAnswer::Refused(refusal)) => {
+                self.over_limit.count_refusal(tenant, &refusal);
+                operation::refuse(asking.kind, rows::mark(point), refusal)
+            }
+            Err(NoAnswer::Failed(failure)) => {
+                self.over_limit.count_failure(tenant, &failure);
+                Err(failure)
+            }
+        }
+    }
+}
+
+fn refuse(group: &[Asking], failure: &Failure, caller: &ResponseQueue) {
+    for asking in group {
+        caller.complete(asking.slot, Err(failure.clone()));
+    }
+}

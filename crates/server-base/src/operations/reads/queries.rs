@@ -1,0 +1,275 @@
+//! Answers the different queries: each function reads rows, and converts them into a response.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_core::access::AccessClaims;
+use jeton_core::command::{
+    Binding, Command, Criteria, Except, Operation, Presented, RecordName, RequestName, UpdateRecord,
+};
+use jeton_core::ids::{
+    ClientId, DurationMs, FamilyId, LockName, Mac, Position, RecordKind, RequestId, SessionId,
+    TenantId,
+};
+use jeton_core::limits;
+use jeton_core::read::{self, Counted, FamilyQuery, MatchWalk};
+use jeton_core::reply::{
+    Flight, MatchCount, Page as Rows, RecordPage, RecordView, Refusal, SessionView,
+};
+use jeton_core::tables::ReadTables as _;
+use jeton_raft::Node;
+use jeton_wire::answer::Page;
+use jeton_wire::lock::r#await::{self, FlightAsked};
+use jeton_wire::lock::get_lock;
+use jeton_wire::pb::v1::operation_result::Response;
+use jeton_wire::record::find_records::{self, RecordsAsked};
+use jeton_wire::record::get_record;
+use jeton_wire::revocation::{check_access, get_revocation, revoke_where};
+use jeton_wire::session::get_session;
+use jeton_wire::session::list_session_clients::{self, ClientsAsked};
+use jeton_wire::session::list_sessions::{self, SessionsAsked};
+use jeton_wire::token::count_families::{self, Count};
+use jeton_wire::token::list_families::{self, FamiliesAsked};
+use jeton_wire::token::{get_family, validate};
+use tokio::time::Instant;
+
+use super::rows::{NoAnswer, ROWS_A_LOOK, RowReader};
+use super::{Asking, ReadResult};
+use crate::admission::Permit;
+use crate::operations::lock_waiters::{Awaiting, Patient};
+use crate::operations::mac_keys::{KeyCache, Verdict};
+use crate::operations::response_queue::ResponseQueue;
+use crate::resources::random::random;
+
+/// A presented token, with the mac of a native one. The mac is verified first, so that nobody can
+/// probe families without a genuine token.
+type Token<'a> = (&'a Presented, Option<&'a Mac>);
+
+pub(super) fn validate(
+    rows: &RowReader<'_>,
+    keys: &KeyCache,
+    token: Token<'_>,
+    client: Option<&ClientId>,
+    binding: &Binding,
+) -> ReadResult {
+    genuine(rows, keys, token)?;
+    // A resource server without a proof of possession sends no binding.
+    let binding = (*binding != Binding::default()).then_some(binding);
+    let family = rows.look(|tables, _| {
+        read::validate(tables, rows.now, rows.tenant, token.0, client, binding)
+    })?;
+    Ok(Response::Validate(validate::reply(rows.read, family)?))
+}
+
+pub(super) fn family(rows: &RowReader<'_>, family: FamilyId) -> ReadResult {
+    let family = rows.look(|tables, _| read::family(tables, rows.now, rows.tenant, family))?;
+    Ok(Response::GetFamily(get_family::reply(rows.read, family)?))
+}
+
+pub(super) fn family_of(rows: &RowReader<'_>, keys: &KeyCache, token: Token<'_>) -> ReadResult {
+    genuine(rows, keys, token)?;
+    let family = rows.look(|tables, _| read::family_of(tables, rows.now, rows.tenant, token.0))?;
+    Ok(Response::GetFamily(get_family::reply(rows.read, family)?))
+}
+
+/// Checks that a token is genuine. The requested barrier has passed, so the result is final.
+fn genuine(rows: &RowReader<'_>, keys: &KeyCache, (token, mac): Token<'_>) -> Result<(), NoAnswer> {
+    match keys.verify(rows.tenant, token, mac)? {
+        Verdict::Genuine => Ok(()),
+        Verdict::Forged => Err(Refusal::NotFound.into()),
+        Verdict::Unknown => Err(keys.why_unknown(rows.tenant)?.into()),
+    }
+}
+
+/// Access tokens that one look checks, unless its budget is spent. Most take a handful of rows.
+const CHECKS_A_LOOK: usize = 8;
+
+pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
+    let answers =
+        rows.look(|tables, _| read::check_access(tables, rows.now, rows.tenant, tokens))?;
+    Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))
+}
+
+/// Checks a few tokens at a time, since applying commands waits meanwhile. The results of later
+/// ones may be newer than the read point, never older.
+pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
+    let mut answers = Vec::with_capacity(tokens.len());
+    while answers.len() < tokens.len() {
+        let checked = rows.look_in_turn(|tables| {
+            let mut checked = Vec::new();
+            for token in tokens[answers.len()..].chunks(1).take(CHECKS_A_LOOK) {
+                checked.extend(read::check_access(tables, rows.now, rows.tenant, token)?);
+                if tables.is_spent() {
+                    break;
+                }
+            }
+            Ok(checked)
+        });
+        let checked = checked.await?;
+        answers.extend(checked);
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))
+}
+
+/// Rows of an index that a count reads at most. Beyond them, the result is "at least".
+const ROWS_A_COUNT: u32 = 100_000;
+
+pub(super) async fn families(rows: RowReader<'_>, asked: &FamiliesAsked) -> ReadResult {
+    let FamiliesAsked { query, after, families_max } = asked;
+    let page = rows.page(*after, *families_max, list_families::size, |tables, after, most| {
+        let slice =
+            read::families(tables, rows.now, rows.tenant, query, after.copied(), most as usize)?;
+        Ok(Rows { rows: slice.families, next: slice.next })
+    });
+    let Rows { rows: families, next } = page.await?;
+    let next = next.map(|after| list_families::token(rows.tenant, query, after));
+    let page = Page { rows: families, next };
+    Ok(Response::ListFamilies(list_families::reply(rows.read, page)?))
+}
+
+pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> ReadResult {
+    let (mut after, mut families, mut looked_at) = (None, 0, 0);
+    let count = loop {
+        let look = rows.next_look(|tables| {
+            read::families(tables, rows.now, rows.tenant, query, after, ROWS_A_LOOK as usize)
+        });
+        let slice = look.await?;
+        families += slice.families.len() as u64;
+        looked_at += ROWS_A_LOOK;
+        after = slice.next;
+        let exact = limits::COUNT_EXACT_MAX;
+        if families > exact {
+            break Count { families: exact, at_least: true };
+        }
+        if after.is_none() || looked_at >= ROWS_A_COUNT {
+            break Count { families, at_least: after.is_some() };
+        }
+    };
+    Ok(Response::CountFamilies(count_families::reply(rows.read, count)))
+}
+
+pub(super) fn session(rows: &RowReader<'_>, session: &SessionId) -> ReadResult {
+    let session = rows.look(|tables, _| read::session(tables, rows.now, rows.tenant, session))?;
+    Ok(Response::GetSession(get_session::reply(rows.read, session)?))
+}
+
+pub(super) async fn sessions(rows: RowReader<'_>, asked: &SessionsAsked) -> ReadResult {
+    let SessionsAsked { subject, ended, after, rows_max } = asked;
+    let page = rows.page(after.clone(), *rows_max, session_bytes, |tables, after, most| {
+        read::sessions(tables, rows.now, rows.tenant, subject, after, most, *ended)
+    });
+    Ok(Response::ListSessions(list_sessions::reply(rows.read, page.await?)?))
+}
+
+pub(super) async fn session_clients(rows: RowReader<'_>, asked: &ClientsAsked) -> ReadResult {
+    let ClientsAsked { session, after, rows_max } = asked;
+    let size = |client: &ClientId| client.as_str().len();
+    let page = rows.page(after.clone(), *rows_max, size, |tables, after, most| {
+        read::session_clients(tables, rows.now, rows.tenant, session, after, most)
+    });
+    Ok(Response::ListSessionClients(list_session_clients::reply(rows.read, page.await?)))
+}
+
+/// Approximate size of an encoded session without its payload, in bytes.
+fn session_bytes(view: &SessionView) -> usize {
+    let pairs = view.attributes.iter().map(|(name, value)| name.len() + value.len() + 8);
+    let device = view.device.as_ref().map_or(0, |device| device.as_str().len());
+    let names = view.session.as_str().len() + view.subject.as_str().len() + device;
+    256 + names + pairs.sum::<usize>()
+}
+
+/// How long the command that renews a record may take.
+const RENEW_WITHIN: Duration = Duration::from_secs(5);
+
+pub(super) fn record(rows: &RowReader<'_>, kind: &RecordKind, by: &RecordName) -> ReadResult {
+    let record = rows.look(|tables, _| match by {
+        RecordName::Key(key) => read::record(tables, rows.now, rows.tenant, kind, key),
+        RecordName::Index(index) => read::newest_record(tables, rows.now, rows.tenant, kind, index),
+    })?;
+    if record.to_renew {
+        renew(rows.reads.node, rows.tenant, &record);
+    }
+    Ok(Response::GetRecord(get_record::reply(rows.read, record)))
+}
+
+/// Renews the idle lifetime of a record that was read. Nothing waits for this: if the command is
+/// lost, the next read sends another one.
+fn renew(node: &Node, tenant: &TenantId, record: &RecordView) {
+    let Ok(id) = random() else { return };
+    let touch = UpdateRecord::touch(record.kind.clone(), record.key);
+    let command = Command {
+        tenant: Some(tenant.clone()),
+        request: Some(RequestName { id: RequestId(id), age: DurationMs(0) }),
+        operation: Operation::UpdateRecord(Box::new(touch)),
+    };
+    Permit::of_node().submit_and_forget(node, command, Instant::now() + RENEW_WITHIN);
+}
+
+pub(super) async fn records(rows: RowReader<'_>, asked: &RecordsAsked) -> ReadResult {
+    let RecordsAsked { kind, index, after, records_max } = asked;
+    let size = |record: &RecordView| record.value.len();
+    let page = rows.page(*after, *records_max, size, |tables, after, most| {
+        let page = read::records(tables, rows.now, rows.tenant, kind, index, after, most)?;
+        Ok(Rows { rows: page.records, next: page.next })
+    });
+    let Rows { rows: records, next } = page.await?;
+    Ok(Response::FindRecords(find_records::reply(rows.read, RecordPage { records, next })))
+}
+
+pub(super) fn lock(rows: &RowReader<'_>, lock: &LockName) -> ReadResult {
+    let lock = rows.look(|tables, meta| read::lock(tables, meta, rows.tenant, lock))?;
+    Ok(Response::GetLock(get_lock::reply(rows.read, &lock)))
+}
+
+/// The result of a flight. `None` if it is still in progress, and the caller wants to wait.
+pub(super) fn flight(rows: &RowReader<'_>, asked: &FlightAsked) -> Option<ReadResult> {
+    let FlightAsked { lock, after, wait } = asked;
+    let flight = rows.look(|tables, meta| read::flight(tables, meta, rows.tenant, lock, *after));
+    match flight {
+        Ok(Flight::Flying(_)) if wait.0 > 0 => None,
+        Ok(flight) => Some(Ok(Response::Await(r#await::reply(rows.read, flight)))),
+        Err(no) => Some(Err(no)),
+    }
+}
+
+/// The caller, as one that waits for the result.
+pub(super) fn awaiting(
+    asking: &Asking,
+    asked: &FlightAsked,
+    caller: &Arc<ResponseQueue>,
+) -> Awaiting {
+    let until = Instant::now() + Duration::from_millis(asked.wait.0);
+    Awaiting {
+        tenant: asking.read.tenant.clone(),
+        asked: asked.clone(),
+        by: Patient::new(caller, asking.slot, until.min(asking.deadline)),
+    }
+}
+
+pub(super) fn revocation(rows: &RowReader<'_>, at: Position) -> ReadResult {
+    let revocation = rows.look(|tables, _| read::revocation(tables, rows.now, rows.tenant, at))?;
+    Ok(Response::GetRevocation(get_revocation::reply(rows.read, &revocation)))
+}
+
+pub(super) async fn dry_run(rows: RowReader<'_>, asked: &(Criteria, Except)) -> ReadResult {
+    let (matching, except) = asked.clone();
+    let matched = count_matching(&rows, matching, Counted::Would(except)).await?;
+    Ok(Response::RevokeWhere(revoke_where::reply_dry_run(rows.read, matched)))
+}
+
+/// Counts everything that matches the criteria.
+pub(crate) async fn count_matching(
+    rows: &RowReader<'_>,
+    matching: Criteria,
+    counted: Counted,
+) -> Result<MatchCount, NoAnswer> {
+    let mut walk = MatchWalk::new(matching, counted);
+    loop {
+        let look =
+            rows.next_look(|tables| walk.look(tables, rows.now, rows.tenant, ROWS_A_LOOK as usize));
+        if let Some(count) = look.await? {
+            return Ok(count);
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Reads rows for one caller, after its barrier.
+//!
+//! Applying commands waits while rows are read. So a query with many rows uses many short looks,
+//! each at a later position than the one before. Every index has an order that never changes.
+//! Therefore a row that matches all the time is found exactly once. Each look has a budget, and
+//! costly ones are [paced](crate::resources::read_pacing).
+
+use jeton_core::budget::Work;
+use jeton_core::error::Error;
+use jeton_core::ids::{DurationMs, TenantId, UnixMs};
+use jeton_core::limits;
+use jeton_core::machine::Meta;
+use jeton_core::reply::{Page, Refusal};
+use jeton_raft::ReadPoint;
+use jeton_wire::pb::v1;
+use jeton_wire::{Failure, operation};
+use tokio::time::Instant;
+
+use crate::calls::failures::{self, unreadable};
+use crate::resources::read_pacing::{MeteredRows, PacedReads};
+
+/// Rows that one look reads.
+pub(crate) const ROWS_A_LOOK: u32 = 32;
+/// Rows that are read for one page if few of them match.
+const ROWS_A_PAGE: u32 = 20_000;
+
+/// Why a read has no result.
+pub(crate) enum NoAnswer {
+    Refused(Refusal),
+    Failed(Failure),
+}
+
+impl From<Refusal> for NoAnswer {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl From<Failure> for NoAnswer {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+/// See the module.
+pub(crate) struct RowReader<'a> {
+    pub(super) reads: PacedReads<'a>,
+    pub(crate) tenant: &'a TenantId,
+    /// The time that decides lifetimes.
+    pub(crate) now: UnixMs,
+    /// How fresh the result is, for the answer.
+    pub(crate) read: v1::ReadMark,
+    deadline: Instant,
+}
+
+impl<'a> RowReader<'a> {
+    /// Reads a tenant's rows at this point or later.
+    pub(crate) fn new(reads: PacedReads<'a>, point: &ReadPoint, deadline: Instant) -> Self {
+        Self { reads, tenant: reads.tenant, now: point.now, read: mark(point), deadline }
+    }
+
+    /// Runs the only look of a read, whose turn has come.
+    pub(crate) fn look<T>(
+        &self,
+        question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+    ) -> Result<T, NoAnswer> {
+        self.look_within(Work::COMMAND, question)
+    }
+
+    /// Runs the next one of many looks. Other tasks on this thread, and the thread that applies
+    /// commands, run before it.
+    pub(crate) async fn next_look<T>(
+        &self,
+        question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
+    ) -> Result<T, NoAnswer> {
+        tokio::task::yield_now().await;
+        self.look_in_turn(question).await
+    }
+
+    /// The same, but others run before it only if its tenant is in debt.
+    pub(crate) async fn look_in_turn<T>(
+        &self,
+        question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
+    ) -> Result<T, NoAnswer> {
+        let _turn = self.reads.turn(self.deadline).await?;
+        self.look_within(Work::STEP, |rows, _| question(rows))
+    }
+
+    /// Runs one look, unless the deadline has passed.
+    fn look_within<T>(
+        &self,
+        max: Work,
+        question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+    ) -> Result<T, NoAnswer> {
+        if self.deadline <= Instant::now() {
+            return Err(failures::overdue().not_executed().into());
+        }
+        Ok(self.reads.look(max, question).map_err(|error| unreadable(&error))??)
+    }
+
+    /// Reads a page of at most `rows_max` rows after `after`. `look` returns up to a number of rows
+    /// after a key.
+    pub(crate) async fn page<Row, Key>(
+        &self,
+        mut after: Option<Key>,
+        rows_max: u32,
+        bytes_of: impl Fn(&Row) -> usize,
+        look: impl Fn(&MeteredRows<'_, '_>, Option<&Key>, u32) -> Result<Page<Row, Key>, Error>,
+    ) -> Result<Page<Row, Key>, NoAnswer> {
+        let (mut rows, mut bytes, mut looked_at) = (Vec::new(), 0, 0);
+        loop {
+            // Reads no more rows than fit into the page, so that none is read twice.
+            let most = ROWS_A_LOOK.min(rows_max - rows.len() as u32);
+            let found = self.next_look(|rows| look(rows, after.as_ref(), most)).await?;
+            bytes += found.rows.iter().map(&bytes_of).sum::<usize>();
+            if bytes > limits::PAGE_BYTES_MAX && !rows.is_empty() {
+                // These rows are too large for this page: they belong to the next one.
+                return Ok(Page { rows, next: after });
+            }
+            looked_at += most;
+            rows.extend(found.rows);
+            after = found.next;
+            let full = rows.len() as u32 >= rows_max
+                || bytes >= limits::PAGE_BYTES_MAX
+                || looked_at >= ROWS_A_PAGE;
+            if after.is_none() || full {
+                return Ok(Page { rows, next: after });
+            }
+        }
+    }
+}
+
+/// How fresh an answer at this point is.
+pub(crate) fn mark(point: &ReadPoint) -> v1::ReadMark {
+    let age = point.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+    operation::mark(point.position, age.map(DurationMs))
+}

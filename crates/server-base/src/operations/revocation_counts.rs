@@ -1,0 +1,101 @@
+//! Revocations by criteria, between the node's reply and the answer: counts what was revoked, and
+//! retries a revocation that found no room.
+//!
+//! A revocation is in force before anything is counted. If counting takes too long, the answer
+//! contains no count: that never makes a revocation fail.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_core::ids::{DurationMs, Position};
+use jeton_core::read::Counted;
+use jeton_core::reply::{Done, MatchCount, Refusal, Reply};
+use jeton_raft::{Consistency, Node};
+use jeton_wire::pb::v1::operation_result::Response;
+use jeton_wire::revocation::revoke_where;
+use tokio::time::Instant;
+
+use crate::admission::Submission;
+use crate::operations::pending::{MatchingRevocation, Needs, Pending};
+use crate::operations::reads::queries::count_matching;
+use crate::operations::reads::rows::RowReader;
+use crate::operations::response_queue::ResponseQueue;
+use crate::resources::read_pacing::{PacedReads, ReadPacer};
+
+/// Longest time that the answer to a revocation waits for its count.
+const COUNT_WITHIN: Duration = Duration::from_secs(2);
+/// Part of a deadline that is reserved for sending the answer.
+const WAY_BACK: Duration = Duration::from_millis(100);
+
+/// Returns the reply if it can be answered now. Otherwise takes over: it counts, or retries.
+/// `may_try_again` is false while the node stops.
+pub(crate) fn settle(
+    node: &Node,
+    pacer: &Arc<ReadPacer>,
+    pending: &Pending,
+    reply: Reply,
+    caller: &Arc<ResponseQueue>,
+    may_try_again: bool,
+) -> Option<Reply> {
+    let Needs::Count(revocation) = &pending.needs else { return Some(reply) };
+    let Reply { position, at, outcome } = reply;
+    let outcome = match outcome {
+        Ok(Done::RevokedWhere(revoked)) => {
+            let (node, deadline) = (node.clone(), pending.deadline);
+            let revocation = Arc::clone(revocation);
+            let (pacer, number, kind) = (Arc::clone(pacer), caller.who.number(), pending.kind);
+            caller.complete_later(pending.clone(), async move {
+                let (node, tenant, kind) = (&node, &revocation.tenant, kind.label());
+                let reads = PacedReads { pacer: &pacer, node, tenant, caller: number, kind };
+                let matched = hits(reads, &revocation, position, deadline).await;
+                let response = revoke_where::reply_counted(position.0, &revoked, matched);
+                Ok(Response::RevokeWhere(response))
+            });
+            return None;
+        }
+        Err(Refusal::SweepsPending { retry_after })
+            if may_try_again && try_again(node, pending, revocation, retry_after, caller) =>
+        {
+            return None;
+        }
+        outcome => outcome,
+    };
+    Some(Reply { position, at, outcome })
+}
+
+/// Retries when there may be room. Returns `false` if the caller doesn't wait that long.
+fn try_again(
+    node: &Node,
+    pending: &Pending,
+    revocation: &Arc<MatchingRevocation>,
+    retry_after: DurationMs,
+    caller: &Arc<ResponseQueue>,
+) -> bool {
+    let (at, deadline) = (Instant::now() + Duration::from_millis(retry_after.0), pending.deadline);
+    if at + WAY_BACK >= deadline {
+        return false;
+    }
+    let slot = caller.open(pending.clone());
+    let (node, caller) = (node.clone(), Arc::clone(caller));
+    let (revocation, permit) = (Arc::clone(revocation), pending.permit.clone());
+    tokio::spawn(async move {
+        tokio::time::sleep_until(at).await;
+        let MatchingRevocation { command, received, .. } = &*revocation;
+        let (command, received, tag) = (command.clone(), *received, slot.0);
+        permit.submit(&node, Submission { command, received, deadline, tag, sink: caller });
+    });
+    true
+}
+
+async fn hits(
+    reads: PacedReads<'_>,
+    revocation: &MatchingRevocation,
+    position: Position,
+    deadline: Instant,
+) -> Option<MatchCount> {
+    let deadline = (Instant::now() + COUNT_WITHIN).min(deadline.checked_sub(WAY_BACK)?);
+    let point = reads.node.read_point(Consistency::AtLeast(position), deadline).await.ok()?;
+    let rows = RowReader::new(reads, &point, deadline);
+    let matching = revocation.matching.clone();
+    count_matching(&rows, matching, Counted::Has(position)).await.ok()
+}

@@ -1,0 +1,94 @@
+//! Unary calls of operations. Each is a pipeline of one operation.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jeton_wire::codec::decode_message;
+use jeton_wire::operation::{self, Kind};
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::operation::Request as Operation;
+use jeton_wire::pb::v1::operation_result::Response as Answer;
+use jeton_wire::rpc::client::Asks;
+use jeton_wire::{Failure, reply};
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use crate::access::Caller;
+use crate::calls::deadline;
+use crate::operations::dispatcher::Dispatcher;
+use crate::operations::response_queue::ResponseQueue;
+
+/// Answers a call of an operation.
+pub async fn call(
+    dispatcher: Arc<Dispatcher>,
+    kind: Kind,
+    request: Request<Bytes>,
+) -> Result<Response<Bytes>, Status> {
+    let received = Instant::now();
+    let deadline = deadline::of_unary(request.metadata(), received)?;
+    let left = deadline.saturating_duration_since(received).as_millis();
+    let left_ms = u64::try_from(left).unwrap_or(u64::MAX).max(1);
+    let queue = dispatcher.queue(1, request.extensions());
+    let request =
+        operation::request_from_bytes(kind, request.into_inner()).inspect_err(|failure| {
+            dispatcher.services().metrics.over_limit.count_failure("", failure)
+        })?;
+    Ok(Response::new(one(&dispatcher, kind, request, left_ms, received, &queue).await?))
+}
+
+/// Executes an operation for a caller of another protocol.
+pub async fn ask<M: Asks>(
+    dispatcher: &Arc<Dispatcher>,
+    caller: &Arc<Caller>,
+    until: Instant,
+    message: M,
+) -> Result<M::Response, Failure> {
+    let kind = Kind::at(M::PATH).ok_or_else(|| reply::bug("this is no operation"))?;
+    let mut request = Request::new(message.encode_to_vec().into());
+    request.set_timeout(until.saturating_duration_since(Instant::now()));
+    request.extensions_mut().insert(Arc::clone(caller));
+    let answered = async {
+        Ok(decode_message(call(Arc::clone(dispatcher), kind, request).await?.into_inner())?)
+    };
+    answered.await.map_err(|status: Status| Failure::from(&status))
+}
+
+/// Executes one operation, and returns the encoded response.
+pub async fn one(
+    dispatcher: &Arc<Dispatcher>,
+    kind: Kind,
+    request: Operation,
+    deadline_ms: u64,
+    received: Instant,
+    queue: &Arc<ResponseQueue>,
+) -> Result<Bytes, Failure> {
+    let request = Some(request);
+    let operation = v1::Operation { deadline_ms, request, ..v1::Operation::default() };
+    let mut results = all(dispatcher, vec![operation], received, queue).await?;
+    match results.pop().and_then(|result| result.response) {
+        Some(Answer::Failure(failure)) => Err(failure.into()),
+        Some(response) if operation::outcome(&response).is_some_and(|(it, _)| it == kind) => {
+            operation::response_bytes(response)
+        }
+        _ => Err(reply::bug("a call was answered with another one's response")),
+    }
+}
+
+/// Executes operations, and waits for all results, which are in any order.
+pub async fn all(
+    dispatcher: &Arc<Dispatcher>,
+    operations: Vec<v1::Operation>,
+    received: Instant,
+    queue: &Arc<ResponseQueue>,
+) -> Result<Vec<v1::OperationResult>, Failure> {
+    let count = operations.len();
+    queue.traced.begin(&operations, received, queue.who().trace);
+    dispatcher.take(operations, received, queue);
+    let mut results = Vec::with_capacity(count);
+    while results.len() < count {
+        let ready = queue.next().await;
+        let ready = ready.ok_or_else(|| reply::bug("operations ended without an answer"))?;
+        results.extend(dispatcher.results(ready, queue));
+    }
+    Ok(results)
+}

@@ -1,0 +1,12 @@
+//! Random bytes for secrets and request ids.
+
+use jeton_wire::{Failure, reply};
+
+/// Returns random bytes that nobody can guess.
+pub fn random<const N: usize>() -> Result<[u8; N], Failure> {
+    let mut bytes = [0; N];
+    match getrandom::fill(&mut bytes) {
+        Ok(()) => Ok(bytes),
+        Err(_) => Err(reply::bug("the operating system returned no random bytes").not_executed()),
+    }
+}

@@ -1,0 +1,37 @@
+//! Threads for work that takes much processor time, so that connections are served meanwhile. A
+//! tenant gets one for every two cores.
+
+use std::num::NonZero;
+
+use jeton_core::ids::TenantId;
+use jeton_wire::{Failure, reply};
+
+use crate::resources::shares::Shares;
+
+/// See the module.
+pub struct Threads(Shares<TenantId>);
+
+impl Default for Threads {
+    fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        Self(Shares::new(u32::try_from(cores.div_ceil(2)).unwrap_or(u32::MAX)))
+    }
+}
+
+impl Threads {
+    /// Runs work for a tenant.
+    #[allow(clippy::disallowed_methods, reason = "what it does touches no seam")]
+    pub async fn run<T: Send + 'static>(
+        &self,
+        tenant: &TenantId,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        // The work keeps its thread even if its caller leaves.
+        let thread = self.0.take(tenant, 1).await;
+        let done = tokio::task::spawn_blocking(move || (work(), drop(thread)).0);
+        done.await.map_err(|error| {
+            tracing::error!(%error, "a thread for signatures has failed");
+            reply::bug("the response could not be created: see the log of this node")
+        })
+    }
+}

@@ -1,0 +1,70 @@
+//! What a started node offers to every protocol.
+
+pub mod feed;
+
+use std::sync::Arc;
+
+use jeton_core::ids::TenantId;
+use jeton_raft::{Node, Problem, Status};
+use jeton_wire::Failure;
+use tokio::sync::watch;
+
+use crate::access::Access;
+use crate::admission::Admission;
+use crate::calls::failures::unreadable;
+use crate::logins::history::History;
+use crate::metrics::Metrics;
+use crate::resources::accounts::{Account, Holding, Resource};
+use crate::resources::read_pacing::ReadPacer;
+use crate::resources::threads::Threads;
+use crate::services::feed::{Feed, Feeds};
+
+/// The parts of a started node that all protocols share. It has no state of its own.
+pub struct Services {
+    /// For reads. Commands are proposed by the permits of `admission`.
+    pub node: Node,
+    pub admission: Admission,
+    pub access: Arc<Access>,
+    pub metrics: Arc<Metrics>,
+    /// What all callers use together.
+    pub(crate) account: Arc<Account>,
+    pub read_pacer: Arc<ReadPacer>,
+    /// The feeds that are watched on this node.
+    pub(crate) feeds: Arc<Feeds>,
+    /// The history of logins, if this node keeps one.
+    pub history: Option<Arc<History>>,
+    /// For signatures and status lists.
+    pub threads: Threads,
+    /// Turns true when streams must end.
+    pub closing: watch::Receiver<bool>,
+}
+
+impl Services {
+    /// Counts operations as outstanding until the result is dropped. A stop waits for them.
+    pub fn begin(&self, operations: usize) -> Holding {
+        self.account.take(Resource::Operations, operations)
+    }
+
+    /// Number of operations of all connections that wait for an answer.
+    pub fn outstanding(&self) -> usize {
+        self.account.taken(Resource::Operations)
+    }
+
+    /// The feed of a tenant, for its watchers.
+    pub fn feed(&self, tenant: &TenantId) -> Result<Arc<Feed>, Failure> {
+        let feed = self.feeds.of(&self.node, tenant, &self.metrics.watching);
+        feed.map_err(|error| unreadable(&error))
+    }
+
+    /// The node's status, with the problems that only its server knows.
+    pub fn status(&self) -> Status {
+        let mut status = self.node.status();
+        if self.admission.is_draining() && !status.problems.contains(&Problem::Stopping) {
+            status.problems.insert(0, Problem::Stopping);
+        }
+        let exceeded = self.metrics.limit.get().and_then(|limit| limit.exceeded());
+        let exhausted = |connections_max| Problem::ConnectionsExhausted { connections_max };
+        status.problems.extend(exceeded.map(exhausted));
+        status
+    }
+}

@@ -1,0 +1,197 @@
+//! The feeds that are watched on this node. Entries are read and decoded once for all watchers of a
+//! tenant, and watchers sleep until there are new ones.
+//!
+//! ```text
+//!  apply ─ event ─▶ touched ─ visible ─▶ wake ─▶ any watcher: refresh ─▶ tail (shared) ─▶ all
+//! ```
+//!
+//! The shared tail is only a copy of rows: a watcher that is behind it reads the rows themselves.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Weak};
+
+use jeton_core::feed::{self, Change, FeedEntry};
+use jeton_core::ids::{Position, TenantId, UnixMs};
+use jeton_core::reply::Event;
+use jeton_core::tables::TablesError;
+use jeton_raft::Node;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::metrics::Watching;
+
+/// Entries that the watchers of a tenant share. Older ones are read from the rows.
+const TAIL_MAX: usize = 4_096;
+/// Rows that one look reads. Applying commands waits meanwhile.
+const ROWS_A_LOOK: usize = 64;
+
+/// All feeds that are watched on this node.
+#[derive(Default)]
+pub struct Feeds {
+    feeds: Mutex<HashMap<TenantId, Weak<Feed>>>,
+    /// Tenants whose feed has new entries that readers can't see yet.
+    touched: Mutex<Vec<TenantId>>,
+}
+
+/// The feed of one tenant, shared by its watchers.
+pub struct Feed {
+    tenant: TenantId,
+    /// Counts the notifications of new entries.
+    wakes: watch::Sender<u64>,
+    tail: Mutex<Tail>,
+    counts: Arc<Watching>,
+}
+
+struct Tail {
+    entries: VecDeque<Arc<FeedEntry>>,
+    /// `entries` contains everything after this position, up to `read_to`.
+    from: Position,
+    read_to: Position,
+    /// The cluster's clock at `read_to`.
+    clock: UnixMs,
+    /// The last notification after which the tail was refreshed.
+    woken: u64,
+}
+
+type FeedRead = (Vec<FeedEntry>, Position, UnixMs);
+
+/// The next step of a watcher.
+pub enum Next {
+    /// These entries, in order.
+    Entries(Vec<Arc<FeedEntry>>),
+    /// No entries up to the position that this node has applied; with the clock there.
+    Nothing(Position, UnixMs),
+    /// The feed no longer reaches back to the watcher's position.
+    Compacted,
+}
+
+impl Feeds {
+    /// The feed of a tenant, shared with its other watchers.
+    pub(crate) fn of(
+        &self,
+        node: &Node,
+        tenant: &TenantId,
+        counts: &Arc<Watching>,
+    ) -> Result<Arc<Feed>, TablesError> {
+        let mut feeds = self.feeds.lock();
+        if let Some(feed) = feeds.get(tenant).and_then(Weak::upgrade) {
+            return Ok(feed);
+        }
+        feeds.retain(|_, feed| feed.strong_count() > 0);
+        let (from, clock) = node.view(|_, meta| Ok((meta.position, meta.clock)))?;
+        let tail = Tail { entries: VecDeque::new(), from, read_to: from, clock, woken: 0 };
+        let (tenant, wakes) = (tenant.clone(), watch::Sender::new(0));
+        let counts = Arc::clone(counts);
+        let feed = Arc::new(Feed { tenant, wakes, tail: Mutex::new(tail), counts });
+        feeds.insert(feed.tenant.clone(), Arc::downgrade(&feed));
+        Ok(feed)
+    }
+
+    /// Notes an event that may add an entry to a feed. The entry is not visible yet.
+    pub(crate) fn touch(&self, event: &Event) {
+        if Change::is_in(event.family, &event.kind) {
+            let mut touched = self.touched.lock();
+            if !touched.contains(&event.tenant) {
+                touched.push(event.tenant.clone());
+            }
+        }
+    }
+
+    /// Notifies the watchers of all noted entries, which are visible now.
+    pub(crate) fn wake_touched(&self) {
+        let touched = std::mem::take(&mut *self.touched.lock());
+        touched.iter().for_each(|tenant| self.wake(tenant));
+    }
+
+    /// Notifies all watchers: the state was replaced, so anything may have changed.
+    pub(crate) fn wake_all(&self) {
+        let all: Vec<TenantId> = self.feeds.lock().keys().cloned().collect();
+        all.iter().for_each(|tenant| self.wake(tenant));
+    }
+
+    fn wake(&self, tenant: &TenantId) {
+        if let Some(feed) = self.feeds.lock().get(tenant).and_then(Weak::upgrade) {
+            feed.wakes.send_modify(|wakes| *wakes += 1);
+        }
+    }
+}
+
+impl Feed {
+    /// Returns a receiver of notifications about new entries.
+    pub fn wakes(&self) -> watch::Receiver<u64> {
+        self.wakes.subscribe()
+    }
+
+    /// The next step of a watcher that has received everything up to `after`, at the time `at`. It
+    /// reflects at least the position `seen`.
+    pub fn next(
+        &self,
+        node: &Node,
+        after: Position,
+        at: UnixMs,
+        seen: Position,
+    ) -> Result<Next, TablesError> {
+        let mut tail = self.tail.lock();
+        let wake = *self.wakes.borrow();
+        if tail.woken < wake || tail.read_to < seen {
+            self.refresh(node, &mut tail)?;
+            tail.woken = wake;
+        }
+        if feed::is_undone(at, tail.clock) {
+            return Ok(Next::Compacted);
+        }
+        if after >= tail.from {
+            let behind = tail.entries.partition_point(|entry| entry.position <= after);
+            let found: Vec<_> = tail.entries.range(behind..).take(ROWS_A_LOOK).cloned().collect();
+            if !found.is_empty() {
+                return Ok(Next::Entries(found));
+            }
+            return Ok(Next::Nothing(tail.read_to.max(after), tail.clock));
+        }
+        drop(tail);
+        self.read(node, after, at)
+    }
+
+    /// Reads entries after a position, and how far this node has applied.
+    fn look(&self, node: &Node, after: Position) -> Result<FeedRead, TablesError> {
+        self.counts.read();
+        node.view(|tables, meta| {
+            let found = feed::entries(tables, &self.tenant, after, ROWS_A_LOOK)?;
+            Ok((found, meta.position, meta.clock))
+        })
+    }
+
+    /// Reads rows for a watcher that is behind the shared tail.
+    fn read(&self, node: &Node, after: Position, at: UnixMs) -> Result<Next, TablesError> {
+        let (found, position, clock) = self.look(node, after)?;
+        // Checked after the read, since entries may have been removed meanwhile.
+        if !feed::reaches_back_to(at, clock) {
+            return Ok(Next::Compacted);
+        }
+        if found.is_empty() {
+            return Ok(Next::Nothing(position.max(after), clock));
+        }
+        Ok(Next::Entries(found.into_iter().map(Arc::new).collect()))
+    }
+
+    fn refresh(&self, node: &Node, tail: &mut Tail) -> Result<(), TablesError> {
+        loop {
+            let after = tail.read_to;
+            let (found, position, clock) = self.look(node, after)?;
+            let more = found.len() == ROWS_A_LOOK;
+            (tail.read_to, tail.clock) = match found.last() {
+                Some(last) if more => (last.position, last.at),
+                _ => (position.max(after), clock),
+            };
+            tail.entries.extend(found.into_iter().map(Arc::new));
+            while tail.entries.len() > TAIL_MAX {
+                if let Some(oldest) = tail.entries.pop_front() {
+                    tail.from = oldest.position;
+                }
+            }
+            if !more {
+                return Ok(());
+            }
+        }
+    }
+}

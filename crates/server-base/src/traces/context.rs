@@ -1,0 +1,113 @@
+//! Traces of callers, as their `traceparent` header names them (W3C Trace Context), or the field of
+//! an operation in a pipeline. The audit log and the lines about slow and failed calls contain the
+//! trace's id, so that they can be found from the caller's side.
+
+use std::fmt;
+use std::time::Duration;
+
+use jeton_core::hex;
+use jeton_wire::Failure;
+use jeton_wire::operation::Kind;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::Code;
+use tonic::codegen::http::HeaderMap;
+
+/// A call that takes longer is logged.
+const SLOW: Duration = Duration::from_secs(1);
+/// Lines of one second. A cluster without a leader fails thousands of calls.
+const LINES_MAX: u32 = 10;
+
+/// A call's place in a trace. Its text is the trace's id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Trace {
+    id: [u8; 16],
+    /// The caller's span.
+    pub(crate) parent: [u8; 8],
+    /// Whether the caller records it.
+    pub(crate) is_sampled: bool,
+}
+
+impl Trace {
+    /// The trace in a request's headers. An invalid one counts as none, as the standard says.
+    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+        Self::parse(headers.get("traceparent")?.to_str().ok()?)
+    }
+
+    /// The trace in the text of such a header.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split('-');
+        let (version, id, parent) = (parts.next()?, parts.next()?, parts.next()?);
+        let flags = parts.next()?;
+        let is_hex = |part: &str, len| {
+            part.len() == len && part.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'))
+        };
+        let known = is_hex(version, 2) && version != "ff";
+        // Later versions may have more parts.
+        let ends = version != "00" || parts.next().is_none();
+        let whole = is_hex(id, 32) && is_hex(parent, 16) && is_hex(flags, 2) && known && ends;
+        let id = hex::decode_array(id).filter(|id| whole && *id != [0; 16])?;
+        let parent = hex::decode_array(parent)?;
+        let is_sampled = hex::decode_array(flags).is_some_and(|[flags]: [u8; 1]| flags & 1 == 1);
+        Some(Self { id, parent, is_sampled })
+    }
+}
+
+impl fmt::Display for Trace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(&self.id))
+    }
+}
+
+/// Logs a traced call that was slow, or that failed on this side.
+pub(crate) fn note(trace_id: Trace, kind: Kind, took: Duration, failure: Option<&Failure>) {
+    let ours = [Code::Unavailable, Code::DeadlineExceeded, Code::Internal, Code::Unknown];
+    let failure = failure.filter(|failure| ours.contains(&failure.code));
+    let waits = matches!(kind, Kind::Acquire | Kind::Await);
+    if failure.is_none() && (took < SLOW || waits) || !may_log() {
+        return;
+    }
+    let (operation, took_ms) = (kind.label(), took.as_millis() as u64);
+    match failure {
+        Some(Failure { reason, .. }) => {
+            tracing::warn!(%trace_id, operation, took_ms, %reason, "a call failed");
+        }
+        None => tracing::warn!(%trace_id, operation, took_ms, "a call was slow"),
+    }
+}
+
+/// Whether this second has room for another line.
+fn may_log() -> bool {
+    static LINES: Mutex<(Option<Instant>, u32)> = Mutex::new((None, 0));
+    let (mut lines, now) = (LINES.lock(), Instant::now());
+    if lines.0.is_none_or(|begun| now.duration_since(begun) >= Duration::from_secs(1)) {
+        *lines = (Some(now), 0);
+    }
+    lines.1 += 1;
+    lines.1 <= LINES_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trace_is_taken_only_from_a_valid_header() {
+        let of = |text: &str| Trace::parse(text).map(|id| id.to_string());
+        let id = "4bf92f3577b34da6a3ce929d0e0e4736";
+        assert_eq!(of(&format!("00-{id}-00f067aa0ba902b7-01")).as_deref(), Some(id));
+        assert_eq!(of(&format!("01-{id}-00f067aa0ba902b7-01-more")).as_deref(), Some(id));
+        for invalid in [
+            String::new(),
+            id.to_owned(),
+            format!("00-{id}-00f067aa0ba902b7"),
+            format!("00-{id}-00f067aa0ba902b7-01-more"),
+            format!("ff-{id}-00f067aa0ba902b7-01"),
+            format!("00-{}-00f067aa0ba902b7-01", id.to_uppercase()),
+            format!("00-{}-00f067aa0ba902b7-01", "0".repeat(32)),
+            format!("00-{}-00f067aa0ba902b7-01", &id[1..]),
+        ] {
+            assert_eq!(of(&invalid), None, "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Calls that belong to traces, until they are answered.
+
+use std::collections::HashMap;
+
+use jeton_core::ids::Position;
+use jeton_wire::operation::Kind;
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::operation_result::Response;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::traces::context::Trace;
+use crate::traces::otlp::TracedCall;
+
+/// The traced calls of one stream or unary call, by their tags.
+#[derive(Default)]
+pub struct TracedCalls(Mutex<HashMap<u64, TracedCall>>);
+
+impl TracedCalls {
+    /// Records which operations of a message belong to a trace: their own, or else `trace`.
+    pub fn begin(&self, operations: &[v1::Operation], received: Instant, trace: Option<Trace>) {
+        if trace.is_none() && operations.iter().all(|it| it.traceparent.is_empty()) {
+            return;
+        }
+        let mut calls = self.0.lock();
+        for operation in operations {
+            let Some(trace) = Trace::parse(&operation.traceparent).or(trace) else { continue };
+            let Some(request) = &operation.request else { continue };
+            let (kind, ended) = (Kind::of(request), received);
+            let (position, failure) = (None, None);
+            let call = TracedCall { trace, kind, received, ended, position, failure };
+            calls.insert(operation.tag, call);
+        }
+    }
+
+    /// Records where the commands of operations are in the log.
+    pub(crate) fn applied(&self, positions: impl Iterator<Item = (u64, Position)>) {
+        let mut calls = self.0.lock();
+        if calls.is_empty() {
+            return;
+        }
+        for (tag, position) in positions {
+            if let Some(call) = calls.get_mut(&tag) {
+                call.position = Some(position);
+            }
+        }
+    }
+
+    /// Removes and returns the calls that these results answer.
+    pub(crate) fn end(&self, results: &[v1::OperationResult]) -> Vec<TracedCall> {
+        let mut calls = self.0.lock();
+        if calls.is_empty() {
+            return Vec::new();
+        }
+        let ended = Instant::now();
+        let answered = results.iter().filter_map(|result| {
+            let call = calls.remove(&result.tag)?;
+            let failure = match &result.response {
+                Some(Response::Failure(failure)) => Some(failure.clone().into()),
+                _ => None,
+            };
+            Some(TracedCall { ended, failure, ..call })
+        });
+        answered.collect()
+    }
+}

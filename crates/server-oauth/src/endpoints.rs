@@ -1,0 +1,313 @@
+//! The OAuth endpoints: token revocation (RFC 7009), introspection (RFC 7662) and Global Token
+//! Revocation.
+//!
+//! ```text
+//!  form ─▶ authenticate the client ─▶ parse the token: its secret becomes a digest, and is erased
+//!       ─▶ dispatcher, as any other operation ─▶ 200, or an error as in RFC 6749 §5.2
+//! ```
+//!
+//! These requests contain whole tokens. A token is never logged and never part of an answer, and
+//! its memory is erased when the request ends. Buffers of the HTTP library are not erased.
+
+pub mod admin;
+mod assertion;
+mod clients;
+mod error;
+mod global_revocation;
+mod introspect;
+mod visibility;
+
+mod reference_tokens;
+mod revoke;
+pub mod settings;
+mod signed_tokens;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Request, State};
+use axum::http::StatusCode;
+use axum::http::header::{ACCEPT, ACCESS_CONTROL_ALLOW_ORIGIN, AUTHORIZATION, HeaderValue};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::post;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jeton_core::command::Presented;
+use jeton_core::ids::{ClientId, TenantId};
+use jeton_core::oauth_client;
+use jeton_core::token::{NativeToken, PREFIX, opaque_digest, tenant_tag};
+use jeton_wire::failure::reason;
+use jeton_wire::pb::v1;
+use jeton_wire::rpc::client::Asks;
+use jeton_wire::{Failure, check, encode};
+use tokio::time::Instant;
+use tonic::Code;
+use tonic::codegen::http::request::Parts;
+
+pub use self::clients::Clients;
+use self::error::OAuthError;
+use crate::jwt::verify::AllTokenKeys;
+use jeton_core::oauth_client::Reach;
+use jeton_server_api::http::body::{self, BodyError};
+use jeton_server_api::http::form::Form;
+use jeton_server_api::http::json;
+use jeton_server_api::http::problem::Problem;
+use jeton_server_base::access::{AuthenticatedClient, ClientRight};
+use jeton_server_base::admission::Action;
+use jeton_server_base::operations::dispatcher::Dispatcher;
+
+use crate::endpoints::settings::GatewayClient;
+use jeton_server_base::access::{self, CATCH_UP, Caller};
+use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_base::operations::unary;
+
+/// The content type of forms.
+const FORM_TYPE: &str = "application/x-www-form-urlencoded";
+/// Largest form, in bytes.
+pub(crate) const FORM_BYTES_MAX: usize = 16 * 1024;
+
+/// The answer to browsers that ask whether a page may call.
+const PREFLIGHT: (StatusCode, [(&str, &str); 4]) = (
+    StatusCode::NO_CONTENT,
+    [
+        ("access-control-allow-origin", "*"),
+        ("access-control-allow-methods", "POST"),
+        ("access-control-allow-headers", "Authorization, Content-Type, Jeton-Deadline-Ms"),
+        ("access-control-max-age", "86400"),
+    ],
+);
+
+/// The OAuth endpoints of a started node.
+pub struct Endpoints {
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) clients: Clients,
+    /// Keys that verify signed access tokens.
+    pub(crate) token_keys: AllTokenKeys,
+}
+
+/// A request whose client is authenticated and admitted.
+struct ClientRequest {
+    endpoints: Arc<Endpoints>,
+    caller: Arc<Caller>,
+
+    client: Arc<GatewayClient>,
+    tenant: TenantId,
+    form: Form,
+    /// It wants a signed answer (RFC 9701).
+    wants_signed: bool,
+    deadline: Instant,
+}
+
+/// The paths of the endpoints.
+pub fn routes(endpoints: Endpoints) -> Router {
+    let endpoint = |revokes| {
+        let answer =
+            move |State(endpoints), tenant, request| answer(endpoints, tenant, request, revokes);
+        // Apps in browsers give back their own tokens. Each caller presents a token or a secret, so
+        // other pages can do nothing in a user's name.
+        post(answer).options(async || PREFLIGHT)
+    };
+    Router::new()
+        .route("/t/{tenant}/oauth2/global-token-revocation", post(global_revocation::answer))
+        .route("/oauth2/revoke", endpoint(true))
+        .route("/oauth2/introspect", endpoint(false))
+        .route("/t/{tenant}/oauth2/revoke", endpoint(true))
+        .route("/t/{tenant}/oauth2/introspect", endpoint(false))
+        .with_state(Arc::new(endpoints))
+}
+
+async fn answer(
+    endpoints: Arc<Endpoints>,
+    tenant: Result<Path<String>, PathRejection>,
+    request: Request,
+    revokes: bool,
+) -> Response {
+    let tenant = match tenant {
+        Ok(Path(tenant)) => Some(tenant),
+        Err(_) if !request.uri().path().starts_with("/t/") => None,
+        Err(_) => return Problem::unknown_path(request.uri().path()).into_response(),
+    };
+    let answered = async {
+        let asked = ask(endpoints, tenant.as_deref(), request, revokes).await?;
+        match revokes {
+            true => revoke::revoke(&asked).await,
+            false => introspect::introspect(&asked).await,
+        }
+    };
+    let mut answer = answered.await.unwrap_or_else(|error: OAuthError| error.into_response());
+    answer.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+    answer
+}
+
+/// Everything before the request itself: reads the form, and authenticates the client.
+async fn ask(
+    endpoints: Arc<Endpoints>,
+    tenant: Option<&str>,
+    request: Request,
+    revokes: bool,
+) -> Result<ClientRequest, OAuthError> {
+    let received = Instant::now();
+    let (parts, body) = request.into_parts();
+    if !body::is_of_type(&parts.headers, FORM_TYPE) {
+        return Err(OAuthError::unsupported_media_type(FORM_TYPE));
+    }
+    let deadline = json::deadline(&parts.headers).map_err(|_| OAuthError::deadline())?;
+    let deadline = received + deadline;
+    let bytes = body::read(body, FORM_BYTES_MAX, deadline).await.map_err(|error| match error {
+        BodyError::TooLarge => OAuthError::too_large(FORM_BYTES_MAX),
+        BodyError::Incomplete => OAuthError::incomplete(),
+    })?;
+    let form = Form::parse(&bytes).map_err(OAuthError::form)?;
+    let authenticated = authenticate(&endpoints, tenant, &parts, &form, revokes, deadline).await;
+    let client = check_authentication(&endpoints, tenant, &parts, authenticated).await?;
+    // The configuration was checked, so this can't fail.
+    let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
+    let caller = client_caller(&client, &parts, revokes);
+    let action = match revokes {
+        true => Action::method("/oauth2/revoke").for_clients_with(ClientRight::Revoke),
+        false => Action::method("/oauth2/introspect").for_clients_with(ClientRight::Introspect),
+    };
+    // Its operations are admitted one by one, and count then.
+    let admission = &endpoints.dispatcher.services().admission;
+    admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
+    let mut accepted = parts.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
+    let wants_signed = accepted.any(|kinds| kinds.contains(introspect::SIGNED_TYPE));
+    Ok(ClientRequest { endpoints, caller, client, tenant, form, wants_signed, deadline })
+}
+
+/// The client that sent a request. This node may lag: an unknown client is refused only after it
+/// has caught up.
+async fn authenticate(
+    endpoints: &Arc<Endpoints>,
+    tenant: Option<&str>,
+    request: &Parts,
+    form: &Form,
+    revokes: bool,
+    until: Instant,
+) -> Result<Arc<GatewayClient>, OAuthError> {
+    if let Some(signed) = form.get("client_assertion") {
+        let has_other = form.get("client_secret").is_some()
+            || request.headers.contains_key(AUTHORIZATION)
+            || form.get("client_assertion_type") != Some(assertion::TYPE);
+        if has_other {
+            return Err(OAuthError::two_methods());
+        }
+        let client = assertion::client(endpoints, tenant, signed, request, revokes, until).await?;
+        // RFC 7521 §4.2.
+        let other = form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
+        return if other { Err(OAuthError::two_methods()) } else { Ok(client) };
+    }
+    let node = &endpoints.dispatcher.services().node;
+    let named = tenant.and_then(|tenant| TenantId::new(tenant).ok());
+    let kept = |id: &ClientId| {
+        let Some(tenant) = &named else {
+            return Ok(admin::kept(node, Some(id))?);
+        };
+        let kept = look(node, |rows, _| oauth_client::of(rows, tenant, id))?;
+        Ok(kept.map(|kept| (tenant.clone(), id.clone(), kept)).into_iter().collect())
+    };
+    let caller = access::caller(&request.extensions);
+    let names = caller.names(endpoints.clients.now());
+    let find = || endpoints.clients.authenticate(tenant, &request.headers, form, names, kept);
+    match find() {
+        Err(error) if error.is_wrong_client() => {
+            // Not the caller's deadline: a short one would end the check without a trace.
+            if let Err(failure) = catch_up(node, until.max(Instant::now() + CATCH_UP)).await {
+                refuse_wrong_client(endpoints, tenant, request).await;
+                return Err(failure.into());
+            }
+            find()
+        }
+        client => client,
+    }
+}
+
+/// Passes on the result of an authentication, once its consequences for the caller have followed.
+async fn check_authentication(
+    endpoints: &Endpoints,
+    tenant: Option<&str>,
+    request: &Parts,
+    authenticated: Result<Arc<GatewayClient>, OAuthError>,
+) -> Result<Arc<GatewayClient>, OAuthError> {
+    match &authenticated {
+        Err(error) if error.is_wrong_client() => {
+            refuse_wrong_client(endpoints, tenant, request).await
+        }
+        // Anyone may know the id of a public client.
+        Ok(client) if client.kind != oauth_client::OauthKind::Public => {
+            access::caller(&request.extensions).line.identify();
+        }
+        _ => {}
+    }
+    authenticated
+}
+
+/// Writes a failed authentication to the audit log, and delays its answer.
+async fn refuse_wrong_client(endpoints: &Endpoints, tenant: Option<&str>, request: &Parts) {
+    let words = "unknown client id, or wrong secret";
+    let failure = Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, words);
+    let (caller, path) = (access::caller(&request.extensions), request.uri.path());
+    let tenant = tenant.and_then(|tenant| TenantId::new(tenant).ok());
+    let access = &endpoints.dispatcher.services().access;
+    access.refused(path, &caller, tenant.as_ref(), failure);
+    access.slow_down(&caller).await;
+}
+
+/// The sender of a request, as the client that it has proved to be.
+fn client_caller(client: &GatewayClient, request: &Parts, revokes: bool) -> Arc<Caller> {
+    let rights = [
+        (client.revoke != Reach::None).then_some(ClientRight::Revoke),
+        (client.revoke == Reach::Any).then_some(ClientRight::RevokeAny),
+        (client.introspect != Reach::None).then_some(ClientRight::Introspect),
+    ];
+    let name = format!("{}/{}", client.tenant, client.id).into();
+    let client = AuthenticatedClient { name, rights: rights.into_iter().flatten().collect() };
+    access::caller(&request.extensions).at_endpoint(Some(client), revokes)
+}
+
+impl ClientRequest {
+    /// The token in the form: native, or opaque if it has another format. Only its digest is passed
+    /// on. `None` if it can't be a token of this tenant.
+    fn token(&self) -> Result<Option<v1::PresentedToken>, OAuthError> {
+        let text = self.form.get("token").ok_or_else(|| OAuthError::missing("token"))?;
+        if !text.starts_with(PREFIX) {
+            let opaque = opaque_digest(text).map(Presented::Opaque);
+            return Ok(opaque.map(|opaque| encode::presented(&opaque, None)));
+        }
+        let Ok(token) = NativeToken::parse(text) else { return Ok(None) };
+        if token.tenant_tag != tenant_tag(&self.tenant) {
+            return Ok(None);
+        }
+        let (presented, mac) = token.presented();
+        Ok(Some(encode::presented(&presented.into(), Some(&mac))))
+    }
+
+    /// Whether the token was sent with surrounding characters, such as quotes.
+    fn is_pasted(&self) -> bool {
+        self.form.get("token").is_some_and(check::is_pasted)
+    }
+
+    /// The token, if it has the form of a JWT: three parts, the first of which is a JSON object.
+    fn signed(&self) -> Option<&str> {
+        let text = self.form.get("token")?;
+        let mut parts = text.split('.');
+        let header = URL_SAFE_NO_PAD.decode(parts.next()?).ok()?;
+        let header = serde_json::from_slice::<serde_json::Value>(&header);
+        (parts.count() == 2 && header.is_ok_and(|header| header.is_object())).then_some(text)
+    }
+
+    /// Executes an operation for the client, in the remaining time of the caller.
+    async fn ask<Q: Asks>(&self, message: Q) -> Result<Q::Response, Failure> {
+        unary::ask(&self.endpoints.dispatcher, &self.caller, self.deadline, message).await
+    }
+
+    /// Logs that the client wanted to revoke another one's token, and returns the error for that.
+    fn refuse_foreign_token(&self) -> OAuthError {
+        let words = "the token was issued to another client";
+        let failure = Failure::new(Code::PermissionDenied, reason::PERMISSION_DENIED, words);
+        let access = &self.endpoints.dispatcher.services().access;
+        access.refused("/oauth2/revoke", &self.caller, Some(&self.tenant), failure);
+        OAuthError::issued_to_another()
+    }
+}

@@ -1,0 +1,72 @@
+//! `OauthClientService`: manages clients of the OAuth endpoints, for operators.
+
+use jeton_core::command::{Operation, SetOauthClient};
+use jeton_core::ids::ClientId;
+use jeton_core::oauth_client::{self, Client, KeptOauthClient, OauthClient, PAGE};
+use jeton_core::reply::Refusal;
+use jeton_raft::Node;
+use jeton_server_api::grpc::admin::access::merged;
+use jeton_server_api::grpc::method_table::{Answer, Call, Methods};
+use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_wire::oauth_client::Asked;
+use jeton_wire::pb::admin_v1 as pb;
+use jeton_wire::{Failure, oauth_client as wire, refusal};
+
+pub fn methods(table: Methods) -> Methods {
+    table.method(set_oauth_client).method(remove_oauth_client).method(list_oauth_clients)
+}
+
+async fn set_oauth_client(
+    call: Call<pb::SetOauthClientRequest>,
+) -> Answer<pb::SetOauthClientResponse> {
+    let Asked { tenant, id, client, secrets, version } = wire::asked(call.asked.client.as_ref())?;
+    let before = call.look(|rows, _| oauth_client::of(rows, &tenant, &id)).await?;
+    let found = before.as_ref().map_or(0, |kept| kept.version);
+    if found != version {
+        return Err(refusal::failure(Refusal::VersionMismatch { version: found }));
+    }
+    let before = before.map(|kept| kept.client.secrets).unwrap_or_default();
+    let secrets = merged(&call.services.node, "client.secrets", &before, &secrets)?;
+    let client = OauthClient { secrets, ..client };
+    let (of, named, set) = (tenant.clone(), id.clone(), Some(client.clone()));
+    let set = SetOauthClient { tenant: of, id: named, client: set, version };
+    let set = Operation::SetOauthClient(Box::new(set));
+    let version = call.change(set).await?;
+    let client = wire::to_pb(&tenant, &id, &KeptOauthClient { client, version });
+    Ok(pb::SetOauthClientResponse { client: Some(client) })
+}
+
+async fn remove_oauth_client(
+    call: Call<pb::RemoveOauthClientRequest>,
+) -> Answer<pb::RemoveOauthClientResponse> {
+    let (tenant, id) = wire::named(&call.asked.tenant, &call.asked.id, "")?;
+    let set = SetOauthClient { tenant, id, client: None, version: call.asked.version };
+    call.change(Operation::SetOauthClient(Box::new(set))).await?;
+    Ok(pb::RemoveOauthClientResponse {})
+}
+
+async fn list_oauth_clients(
+    call: Call<pb::ListOauthClientsRequest>,
+) -> Answer<pb::ListOauthClientsResponse> {
+    if let Some(answer) = call.relayed().await {
+        return answer;
+    }
+    catch_up(&call.services.node, call.until).await?;
+    let all = kept(&call.services.node, None)?;
+    let clients = all.iter().map(|(tenant, id, kept)| wire::to_pb(tenant, id, kept)).collect();
+    Ok(pb::ListOauthClientsResponse { clients })
+}
+
+/// The clients in the cluster's state, all or those with this id. They are read in steps, so that
+/// applying commands never waits for long.
+pub(crate) fn kept(node: &Node, id: Option<&ClientId>) -> Result<Vec<Client>, Failure> {
+    let mut found: Vec<Client> = Vec::new();
+    loop {
+        let page = look(node, |rows, _| oauth_client::page(rows, id, found.last()))?;
+        let more = page.len() == PAGE;
+        found.extend(page);
+        if !more {
+            return Ok(found);
+        }
+    }
+}

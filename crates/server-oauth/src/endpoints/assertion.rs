@@ -1,0 +1,96 @@
+//! Clients that sign who they are: `private_key_jwt` (RFC 7523 §3), and identity providers that
+//! call [Global Token Revocation](super::global_revocation). The setting `gateway_clients` names their keys.
+
+use std::sync::Arc;
+
+use axum::http::request::Parts;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use jeton_core::issuer;
+use jeton_server_base::calls::local_state::look;
+use jeton_server_base::operations::unary;
+use jeton_wire::check;
+use jeton_wire::pb::v1;
+use serde_json::{Map, Value};
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use super::revoke::fresh_id;
+use super::{Endpoints, OAuthError, client_caller};
+use crate::endpoints::settings::GatewayClient;
+use crate::jwt::claims::Claims;
+use crate::jwt::verify::Verified;
+
+/// `client_assertion_type`.
+pub(super) const TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+/// How far the clocks of clients may differ from this node's, in seconds.
+const SKEW_S: f64 = 60.0;
+/// How long an assertion may be valid, in seconds.
+const LIFE_S_MAX: f64 = 3_600.0;
+
+/// The client that signed an assertion for this path. One that changes something is accepted once.
+pub(super) async fn client(
+    endpoints: &Arc<Endpoints>,
+    tenant: Option<&str>,
+    assertion: &str,
+    request: &Parts,
+    changes: bool,
+    until: Instant,
+) -> Result<Arc<GatewayClient>, OAuthError> {
+    // Not verified yet: it only says whose keys to take.
+    let named = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+    let named = named.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
+    let named = named.as_ref().and_then(|claims| claims.get("sub")?.as_str()).unwrap_or_default();
+    let verified = endpoints.clients.with_keys(tenant, named).find_map(|client| {
+        match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
+            Verified::Signed { claims, .. } => Some((Arc::clone(client), Claims(claims))),
+            _ => None,
+        }
+    });
+    let Some((client, claims)) = verified else { return Err(OAuthError::invalid_client()) };
+    let now = endpoints.clients.now().0 as f64 / 1_000.0;
+    let time = |name| claims.seconds(name).ok().flatten();
+    let ends = time("exp").filter(|ends| (now - SKEW_S..now + LIFE_S_MAX).contains(ends));
+    let begins = time("nbf").or(time("iat")).unwrap_or(now);
+    let (Some(ends), true) = (ends, begins < now + SKEW_S) else {
+        return Err(OAuthError::assertion("has expired, is not valid yet, or is for over an hour"));
+    };
+    if !is_for_here(endpoints, &client, &claims, request.uri.path())? {
+        let words = "names another server in aud: it must be the tenant's issuer, or this URL";
+        return Err(OAuthError::assertion(words));
+    }
+    if changes {
+        let jti = claims.text("jti").ok_or_else(|| OAuthError::assertion("has no jti"))?;
+        let seen = v1::SeenOnceRequest {
+            tenant: client.tenant.clone(),
+            request: Some(v1::RequestName { id: fresh_id()?, age_ms: 0 }),
+            kind: "client_assertion".to_owned(),
+            issuer: client.id.clone(),
+            key: Bytes::copy_from_slice(&Sha256::digest(jti)[..16]),
+            expires_at_unix_ms: ((ends + SKEW_S) * 1_000.0) as u64,
+        };
+        let caller = client_caller(&client, request, true);
+        let answered = unary::ask(&endpoints.dispatcher, &caller, until, seen).await?;
+        if answered.refusal.is_some() {
+            return Err(OAuthError::assertion("was used before: sign a new one for each request"));
+        }
+    }
+    Ok(client)
+}
+
+/// Whether the assertion names this server. The header `Host` doesn't count: a caller that got an
+/// assertion for another server could choose it.
+fn is_for_here(
+    endpoints: &Endpoints,
+    client: &GatewayClient,
+    claims: &Claims,
+    path: &str,
+) -> Result<bool, OAuthError> {
+    let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
+    let kept = look(&endpoints.dispatcher.services().node, |rows, _| issuer::of(rows, &tenant))?;
+    let Some(kept) = kept else { return Ok(false) };
+    let here = [kept.issuer.url.to_string(), format!("{}{path}", kept.issuer.endpoints)];
+    let here = here.map(|url| url.trim_end_matches('/').to_owned());
+    Ok(claims.audiences().any(|aud| here.iter().any(|url| url == aud.trim_end_matches('/'))))
+}

@@ -1,0 +1,361 @@
+//! Authenticates clients: by `client_secret_basic` or `client_secret_post` (RFC 6749 §2.3.1), by
+//! their TLS certificate (`tls_client_auth`, RFC 8705 §2.1), or public clients by their id alone.
+//!
+//! In the header, id and secret should be form-encoded. Many clients don't do that, so both are
+//! also tried without decoding.
+
+use std::sync::Arc;
+
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jeton_core::identity::ApiKey;
+use jeton_core::ids::{ClientId, TenantId, UnixMs};
+use jeton_core::oauth_client::{Client, OauthClient, OauthKind};
+use jeton_raft::Clock;
+use jeton_server_api::http::form::{self, Form};
+use jeton_tls::Names;
+use sha2::{Digest as _, Sha256};
+use zeroize::Zeroizing;
+
+use super::error::OAuthError;
+use crate::endpoints::settings::{GatewayClient, SecretHash};
+use crate::jwt::verify::AllTokenKeys;
+
+/// Longest credentials in a header, before base64.
+const BASIC_BYTES_MAX: usize = 2_048;
+
+/// The clients in this node's settings, and the clock that decides when secrets of other clients
+/// expire.
+pub struct Clients {
+    configured: Vec<Arc<GatewayClient>>,
+    /// Public keys of those that sign who they are.
+    pub(super) keys: AllTokenKeys,
+    clock: Arc<dyn Clock>,
+}
+
+/// Credentials that a caller has sent.
+struct Claim {
+    id: Zeroizing<String>,
+    secret: Option<SecretHash>,
+}
+
+impl Claim {
+    fn new(id: &str, secret: &str) -> Self {
+        let secret = Some(secret).filter(|secret| !secret.is_empty());
+        let secret = secret.map(|secret| SecretHash(Sha256::digest(secret.as_bytes()).into()));
+        Self { id: Zeroizing::new(id.to_owned()), secret }
+    }
+
+    /// `names` are those in the caller's certificate.
+    fn is_of(&self, client: &GatewayClient, names: Option<&Names>) -> bool {
+        let proved = match (&self.secret, &client.secret_sha256, &client.certificate) {
+            (Some(shown), Some(known), _) => shown == known,
+            (None, _, Some(name)) => names.is_some_and(|names| names.has(name)),
+            (None, None, None) => client.kind == OauthKind::Public,
+            _ => false,
+        };
+        (client.id == *self.id) & proved
+    }
+
+    /// Whether these are the credentials of a client in the cluster's state. Its id was already
+    /// compared.
+    fn proves(&self, client: &OauthClient, now: UnixMs) -> bool {
+        let Some(shown) = &self.secret else { return client.kind == OauthKind::Public };
+        let lives = |secret: &&ApiKey| secret.ends_at.is_none_or(|at| at > now);
+        let live = client.secrets.iter().filter(lives);
+        live.fold(false, |found, secret| found | (SecretHash(secret.hash.0) == *shown))
+    }
+}
+
+/// Converts a client in the cluster's state into the form of those in the settings.
+fn of_kept(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClient {
+    let OauthClient { kind, revoke, introspect, access_token_kind, secrets: _ } = client;
+    let access_token_kind = access_token_kind.map(|kind| kind.to_string());
+    let (id, tenant, secret_sha256) = (id.to_owned(), tenant.to_string(), None);
+    let (keys, certificate) = (None, None);
+    GatewayClient {
+        id,
+        tenant,
+        kind,
+        secret_sha256,
+        revoke,
+        introspect,
+        access_token_kind,
+        keys,
+        certificate,
+    }
+}
+
+impl Clients {
+    pub fn new(configured: Vec<GatewayClient>, keys: AllTokenKeys, clock: Arc<dyn Clock>) -> Self {
+        Self { configured: configured.into_iter().map(Arc::new).collect(), keys, clock }
+    }
+
+    /// The time by which secrets and assertions expire.
+    pub(super) fn now(&self) -> UnixMs {
+        self.clock.wall()
+    }
+
+    /// The clients with this id that sign who they are.
+    pub(super) fn with_keys<'c>(
+        &'c self,
+        tenant: Option<&'c str>,
+        id: &'c str,
+    ) -> impl Iterator<Item = &'c Arc<GatewayClient>> {
+        let is_meant = move |client: &&Arc<GatewayClient>| {
+            client.id == id && tenant.is_none_or(|tenant| client.tenant == tenant)
+        };
+        self.configured.iter().filter(|client| client.keys.is_some()).filter(is_meant)
+    }
+
+    /// Authenticates the client of a request. `tenant` is the one in the path, `names` are those in
+    /// the caller's certificate. `kept` looks up clients in the cluster's state by their id.
+    pub(super) fn authenticate(
+        &self,
+        tenant: Option<&str>,
+        headers: &HeaderMap,
+        form: &Form,
+        names: Option<&Names>,
+        kept: impl Fn(&ClientId) -> Result<Vec<Client>, OAuthError>,
+    ) -> Result<Arc<GatewayClient>, OAuthError> {
+        let claims = claims(headers, form)?;
+        // All clients are compared, so that the duration doesn't reveal which ids exist.
+        let is_meant = |client: &&Arc<GatewayClient>| {
+            let is_one = |claim: &Claim| claim.is_of(client, names);
+            let proved = claims.iter().fold(false, |proved, claim| proved | is_one(claim));
+            proved & tenant.is_none_or(|tenant| client.tenant == tenant)
+        };
+        let mut found: Vec<_> = self.configured.iter().filter(is_meant).cloned().collect();
+        let now = self.now();
+        for claim in &claims {
+            let Some(id) = ClientId::new(&claim.id).ok().filter(|_| found.is_empty()) else {
+                break;
+            };
+            for (of, _, client) in kept(&id)? {
+                let is_meant = tenant.is_none_or(|tenant| of.as_str() == tenant);
+                if is_meant && claim.proves(&client.client, now) {
+                    found.push(Arc::new(of_kept(&of, id.as_str(), client.client)));
+                }
+            }
+        }
+        match &found[..] {
+            [client] => Ok(Arc::clone(client)),
+            [] => Err(OAuthError::invalid_client()),
+            // Secrets identify the tenant, ids and certificates don't.
+            _ => Err(OAuthError::which_tenant()),
+        }
+    }
+}
+
+/// The credentials in a request, in each way that they can be read.
+fn claims(headers: &HeaderMap, form: &Form) -> Result<Vec<Claim>, OAuthError> {
+    let mut values = headers.get_all(AUTHORIZATION).iter();
+    let (header, another) = (values.next(), values.next());
+    if another.is_some() {
+        return Err(OAuthError::two_methods());
+    }
+    let (id, secret) = (form.get("client_id"), form.get("client_secret"));
+    let Some(header) = header else {
+        let id = id.ok_or_else(OAuthError::invalid_client)?;
+        return Ok(vec![Claim::new(id, secret.unwrap_or_default())]);
+    };
+    if secret.is_some() {
+        return Err(OAuthError::two_methods());
+    }
+    let mut claims = basic(header.as_bytes()).ok_or_else(OAuthError::invalid_client)?;
+    // Some clients also send their id in the form.
+    claims.retain(|claim| id.is_none_or(|id| id == claim.id.as_str()));
+    if claims.is_empty() {
+        return Err(OAuthError::two_methods());
+    }
+    Ok(claims)
+}
+
+/// Decodes id and secret, which are joined by a colon and encoded in base64.
+fn basic(header: &[u8]) -> Option<Vec<Claim>> {
+    let at = header.iter().position(|b| *b == b' ')?;
+    let (scheme, text) = header.split_at(at);
+    if !scheme.eq_ignore_ascii_case(b"basic") {
+        return None;
+    }
+    let text = text.trim_ascii();
+    if text.len() > BASIC_BYTES_MAX / 3 * 4 {
+        return None;
+    }
+    let mut decoded = Zeroizing::new([0; BASIC_BYTES_MAX]);
+    let len = STANDARD.decode_slice(text, &mut decoded[..]).ok()?;
+    let decoded = &decoded[..len];
+    let colon = decoded.iter().position(|b| *b == b':')?;
+    let (id, secret) = (&decoded[..colon], &decoded[colon + 1..]);
+    let encoded = form::decode(id).zip(form::decode(secret));
+    let encoded = encoded.map(|(id, secret)| Claim::new(&id, &secret));
+    let plain = std::str::from_utf8(id).ok().zip(std::str::from_utf8(secret).ok());
+    let plain = plain.map(|(id, secret)| Claim::new(id, secret));
+    let claims: Vec<_> = encoded.into_iter().chain(plain).collect();
+    (!id.is_empty() && !claims.is_empty()).then_some(claims)
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_core::identity::KeyHash;
+    use jeton_core::oauth_client::KeptOauthClient;
+    use jeton_raft::SystemClock;
+
+    use super::*;
+    use jeton_core::oauth_client::OauthKind as ClientKind;
+    use jeton_core::oauth_client::Reach;
+
+    fn client(id: &str, tenant: &str, secret: &str) -> GatewayClient {
+        GatewayClient {
+            id: id.to_owned(),
+            tenant: tenant.to_owned(),
+            kind: if secret.is_empty() { ClientKind::Public } else { ClientKind::Confidential },
+            secret_sha256: (!secret.is_empty()).then(|| SecretHash(Sha256::digest(secret).into())),
+            revoke: Reach::Own,
+            introspect: Reach::None,
+            access_token_kind: None,
+            keys: None,
+            certificate: None,
+        }
+    }
+
+    fn clients() -> Clients {
+        let configured = vec![
+            client("web", "acme", "s1"),
+            client("web", "other", "s2"),
+            client("a:b+c é", "acme", "p%q s"),
+            client("plain", "acme", "p%q+s/=="),
+            client("app", "acme", ""),
+            client("both", "acme", ""),
+            client("both", "other", ""),
+        ];
+        Clients::new(configured, AllTokenKeys::default(), Arc::new(SystemClock))
+    }
+
+    type Kept = Result<Vec<Client>, OAuthError>;
+
+    fn nobody(_: &ClientId) -> Kept {
+        Ok(Vec::new())
+    }
+
+    /// The tenant of the authenticated client, or the error's name.
+    fn who(tenant: Option<&str>, basic: Option<&str>, form: &str) -> String {
+        let mut headers = HeaderMap::new();
+        if let Some(text) = basic {
+            let value = format!("Basic {}", STANDARD.encode(text));
+            headers.insert(AUTHORIZATION, value.parse().expect("a header value"));
+        }
+        let form = Form::parse(form.as_bytes()).expect("a good form");
+        match clients().authenticate(tenant, &headers, &form, None, nobody) {
+            Ok(client) => client.tenant.clone(),
+            Err(error) => format!("{error:?}").split('"').nth(1).unwrap_or_default().to_owned(),
+        }
+    }
+
+    #[test]
+    fn both_ways_prove_who_asks() {
+        assert_eq!(who(None, Some("web:s1"), ""), "acme");
+        assert_eq!(who(None, Some("web:s2"), "client_id=web"), "other");
+        assert_eq!(who(None, None, "client_id=web&client_secret=s1"), "acme");
+        assert_eq!(who(Some("acme"), Some("web:s1"), ""), "acme");
+        assert_eq!(who(None, Some("a%3Ab%2Bc+%C3%A9:p%25q+s"), ""), "acme");
+        assert_eq!(who(None, Some("plain:p%25q%2Bs%2F%3D%3D"), ""), "acme");
+        assert_eq!(who(None, Some("plain:p%q+s/=="), ""), "acme", "as many clients send it");
+    }
+
+    #[test]
+    fn a_public_client_has_a_name_and_no_secret() {
+        assert_eq!(who(None, None, "client_id=app"), "acme");
+        assert_eq!(who(None, Some("app:"), ""), "acme");
+        assert_eq!(who(None, None, "client_id=app&client_secret=s1"), "invalid_client");
+        assert_eq!(who(None, None, "client_id=both"), "invalid_request");
+        assert_eq!(who(Some("other"), None, "client_id=both"), "other");
+    }
+
+    #[test]
+    fn a_wrong_or_missing_proof_is_no_client() {
+        for (tenant, basic, form) in [
+            (None, None, ""),
+            (None, None, "client_id=web"),
+            (None, None, "client_secret=s1"),
+            (None, None, "client_id=web&client_secret="),
+            (None, None, "client_id=web&client_secret=s3"),
+            (None, Some("web:s3"), ""),
+            (None, Some("nobody:s1"), ""),
+            (None, Some("web"), ""),
+            (None, Some(":s1"), ""),
+            (None, Some("web:"), ""),
+            (None, Some("web:%zz"), ""),
+            (Some("other"), Some("web:s1"), ""),
+            (Some("acme"), Some("web:s2"), ""),
+        ] {
+            assert_eq!(who(tenant, basic, form), "invalid_client", "{tenant:?} {basic:?} {form}");
+        }
+    }
+
+    #[test]
+    fn a_client_that_the_cluster_keeps_has_several_secrets_until_they_end() {
+        let now = SystemClock.wall();
+        let secret = |number, text: &str, ends_at| ApiKey {
+            number,
+            hash: KeyHash(Sha256::digest(text).into()),
+            made_at: now,
+            ends_at,
+        };
+        let soon = Some(UnixMs(now.0 + 3_600_000));
+        let secrets =
+            vec![secret(1, "past", Some(now)), secret(2, "old", soon), secret(3, "new", None)];
+        let kept = |id: &ClientId| -> Kept {
+            let client = OauthClient { secrets: secrets.clone(), ..OauthClient::default() };
+            let kept = KeptOauthClient { client, version: 1 };
+            let known = ["kept", "web"].contains(&id.as_str());
+            let tenant = TenantId::new("acme").expect("a name");
+            Ok(Vec::from_iter(known.then(|| (tenant, id.clone(), kept))))
+        };
+        let who = |tenant, form: &str| {
+            let form = Form::parse(form.as_bytes()).expect("a good form");
+            let found = clients().authenticate(tenant, &HeaderMap::new(), &form, None, kept);
+            found.ok().map(|client| (client.id.clone(), client.secret_sha256.is_some()))
+        };
+        for secret in ["old", "new"] {
+            let form = format!("client_id=kept&client_secret={secret}");
+            assert_eq!(who(None, &form), Some(("kept".to_owned(), false)));
+            assert_eq!(who(Some("acme"), &form), Some(("kept".to_owned(), false)));
+            assert_eq!(who(Some("other"), &form), None);
+        }
+        for form in ["client_id=kept&client_secret=past", "client_id=kept", "client_id=no"] {
+            assert_eq!(who(None, form), None, "{form}");
+        }
+        // A client in the settings stays valid beside one with the same name in the cluster.
+        let theirs = Some(("web".to_owned(), true));
+        assert_eq!(who(None, "client_id=web&client_secret=s1"), theirs);
+        assert_eq!(who(None, "client_id=web&client_secret=new"), Some(("web".to_owned(), false)));
+    }
+
+    #[test]
+    fn two_ways_at_once_are_refused() {
+        assert_eq!(who(None, Some("web:s1"), "client_id=web&client_secret=s1"), "invalid_request");
+        assert_eq!(who(None, Some("web:s1"), "client_id=other"), "invalid_request");
+        let mut headers = HeaderMap::new();
+        for _ in 0..2 {
+            headers.append(AUTHORIZATION, "Basic d2ViOnMx".parse().expect("a header value"));
+        }
+        assert!(clients().authenticate(None, &headers, &Form::default(), None, nobody).is_err());
+    }
+
+    #[test]
+    fn a_header_that_is_no_basic_is_no_client() {
+        for header in ["Bearer jrt_x", "Basic", "Basic ", "Basic !!!", "", "basic d2ViOnMx\u{ff}"] {
+            let mut headers = HeaderMap::new();
+            let value = axum::http::HeaderValue::from_bytes(header.as_bytes()).expect("a value");
+            headers.insert(AUTHORIZATION, value);
+            let found = clients().authenticate(None, &headers, &Form::default(), None, nobody);
+            assert!(found.is_err(), "{header}");
+        }
+        assert!(basic(b"basic d2ViOnMx").is_some(), "the scheme's case doesn't matter");
+        let long = format!("Basic {}", "A".repeat(100_000));
+        assert!(basic(long.as_bytes()).is_none());
+    }
+}

@@ -1,0 +1,185 @@
+//! Errors in the format of OAuth (RFC 6749 §5.2).
+
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::response::{IntoResponse, Response};
+use jeton_server_api::http::form::{FormError, PARAMETERS_MAX};
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use serde_json::json;
+use tonic::Code;
+use tracing::error;
+
+/// Seconds until a retry, if the failure contains no time.
+const RETRY_AFTER_S: u64 = 1;
+
+/// A refused request.
+#[derive(Debug)]
+pub(super) struct OAuthError {
+    status: StatusCode,
+    error: &'static str,
+    description: String,
+    retry_after_s: Option<u64>,
+}
+
+impl OAuthError {
+    fn new(status: StatusCode, error: &'static str, description: impl Into<String>) -> Self {
+        Self { status, error, description: description.into(), retry_after_s: None }
+    }
+
+    fn invalid_request(description: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "invalid_request", description)
+    }
+
+    pub(super) fn unsupported_media_type(want: &str) -> Self {
+        let words = format!("the body must be a form: send it with Content-Type {want}");
+        Self { status: StatusCode::UNSUPPORTED_MEDIA_TYPE, ..Self::invalid_request(words) }
+    }
+
+    pub(super) fn too_large(max: usize) -> Self {
+        let words = format!("the body is larger than {max} bytes, which is the limit");
+        Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..Self::invalid_request(words) }
+    }
+
+    pub(super) fn form(error: FormError) -> Self {
+        Self::invalid_request(match error {
+            FormError::Encoding => {
+                "the form is malformed: percent-encoding of UTF-8 is needed".into()
+            }
+            FormError::Duplicate => "a parameter appears twice (RFC 6749 section 3.1)".into(),
+            FormError::TooMany => format!("the form has more than {PARAMETERS_MAX} parameters"),
+        })
+    }
+
+    pub(super) fn missing(parameter: &str) -> Self {
+        Self::invalid_request(format!("the parameter {parameter} is missing"))
+    }
+
+    /// The client's assertion can't be accepted.
+    pub(super) fn assertion(problem: &str) -> Self {
+        let words = format!("the client assertion {problem}");
+        Self::new(StatusCode::UNAUTHORIZED, "invalid_client", words)
+    }
+
+    /// The same for a path that has other errors than OAuth's.
+    pub(super) fn into_failure(self) -> Failure {
+        let (code, reason) = match self.status {
+            StatusCode::UNAUTHORIZED => (Code::Unauthenticated, reason::UNAUTHENTICATED),
+            StatusCode::TOO_MANY_REQUESTS => (Code::ResourceExhausted, reason::OVERLOADED),
+            StatusCode::SERVICE_UNAVAILABLE => (Code::Unavailable, reason::NOT_PROPOSED),
+            status if status.is_client_error() => (Code::InvalidArgument, reason::INVALID_REQUEST),
+            _ => (Code::Internal, reason::INTERNAL),
+        };
+        Failure::new(code, reason, self.description)
+    }
+
+    /// Whether it is [`Self::invalid_client`].
+    pub(super) fn is_wrong_client(&self) -> bool {
+        self.error == "invalid_client"
+    }
+}
+
+/// Errors with a fixed text.
+macro_rules! errors {
+    ($( $(#[$doc:meta])* $name:ident = $status:ident, $error:literal, $words:literal; )*) => {
+        impl OAuthError {
+            $( $(#[$doc])* pub(super) fn $name() -> Self {
+                Self::new(StatusCode::$status, $error, $words)
+            } )*
+        }
+    };
+}
+
+errors! {
+    incomplete = BAD_REQUEST, "invalid_request", "the body did not arrive in time, or was cut off";
+    deadline = BAD_REQUEST, "invalid_request",
+        "the header Jeton-Deadline-Ms is malformed: send milliseconds";
+    pasted = BAD_REQUEST, "invalid_request",
+        "the parameter token has more than a token: send it without quotes, blanks, line end \
+         and 'Bearer'; nothing was revoked";
+    two_methods = BAD_REQUEST, "invalid_request",
+        "the client authenticates in two ways, or under two names: use the header Authorization \
+         or client_id and client_secret in the form, not both";
+    which_tenant = BAD_REQUEST, "invalid_request",
+        "several tenants have a client of this name: call /t/ and the tenant's name, and then the \
+         same path";
+    /// The client's credentials are wrong or missing.
+    invalid_client = UNAUTHORIZED, "invalid_client",
+        "client authentication failed: use client_secret_basic, client_secret_post, \
+         private_key_jwt or tls_client_auth with a client that `jeton oauth-client list`, or this \
+         node's gateway_clients, names";
+    /// RFC 7009 §2.2.1.
+    signed_token = BAD_REQUEST, "unsupported_token_type",
+        "signed access tokens (JWT) can't be revoked here: nothing was revoked. Revoke the \
+         refresh token, or the session";
+    /// RFC 7009 §2.1.
+    issued_to_another = BAD_REQUEST, "invalid_grant",
+        "the token was issued to another client; nothing was revoked";
+    server = INTERNAL_SERVER_ERROR, "server_error",
+        "this node could not check the token: try again, or ask another node";
+}
+
+impl From<Failure> for OAuthError {
+    /// RFC 7009 §2.2.1: after 503 the client must assume that the token still exists.
+    fn from(failure: Failure) -> Self {
+        let (status, words) = match failure.code {
+            Code::PermissionDenied => {
+                return Self::new(StatusCode::BAD_REQUEST, "unauthorized_client", failure.message);
+            }
+            Code::Unavailable
+                if [reason::SHUTTING_DOWN, reason::STORAGE_FAILED].contains(&&*failure.reason) =>
+            {
+                let words = "this node is stopping, or can't write to its disk: try another node";
+                (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
+            }
+            // The message names the limit. Characters that a description must not contain are
+            // removed.
+            Code::ResourceExhausted if failure.reason == reason::OVERLOADED => {
+                let words = failure.message.chars();
+                let words = words.filter(|c| c.is_ascii() && is_allowed(*c as u8)).collect();
+                (StatusCode::TOO_MANY_REQUESTS, words)
+            }
+            Code::Unavailable
+            | Code::DeadlineExceeded
+            | Code::ResourceExhausted
+            | Code::Cancelled => {
+                let words = "no quorum answered in time: try again, here or at another node";
+                (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
+            }
+            _ => {
+                error!(reason = &*failure.reason, "an OAuth request could not be answered");
+                return Self::server();
+            }
+        };
+        let after = failure.retry_after.map_or(RETRY_AFTER_S, |after| after.as_secs() + 1);
+        let error = Self::new(status, "temporarily_unavailable", words);
+        Self { retry_after_s: Some(after), ..error }
+    }
+}
+
+/// Whether a description may contain this character (RFC 6749 §5.2).
+fn is_allowed(byte: u8) -> bool {
+    matches!(byte, 0x20..=0x7e) && !matches!(byte, b'"' | b'\\')
+}
+
+/// Headers that forbid caching the answers of RFC 7009 and RFC 7662 (RFC 6749 §5.1).
+pub(super) const NEVER_KEPT: [(&str, &str); 2] =
+    [("cache-control", "no-store"), ("pragma", "no-cache")];
+
+impl IntoResponse for OAuthError {
+    fn into_response(self) -> Response {
+        debug_assert!(self.description.bytes().all(is_allowed), "{}", self.description);
+        let body = json!({ "error": self.error, "error_description": self.description });
+        let json = [(CONTENT_TYPE, "application/json")];
+        let mut response = (self.status, json, NEVER_KEPT, body.to_string()).into_response();
+        let headers = response.headers_mut();
+        if self.status == StatusCode::UNAUTHORIZED {
+            let basic = HeaderValue::from_static("Basic realm=\"jeton\", charset=\"UTF-8\"");
+            headers.insert(WWW_AUTHENTICATE, basic);
+        }
+        if let Some(seconds) = self.retry_after_s {
+            headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        response
+    }
+}

@@ -1,0 +1,135 @@
+//! Token introspection, RFC 7662: whether a refresh token could be rotated now, or whether an
+//! access token is active, and its claims.
+//!
+//! The answer for an inactive token is `{"active":false}`, without a reason or an owner (§2.2).
+//! Tokens that the caller may not use get the same answer, since many callers only check `active`:
+//!
+//! - tokens of other clients, if the client may only introspect its own;
+//! - for a resource server, everything except access tokens for its audience.
+//!
+//! Callers that accept only signed answers get them from the tenant's issuer (RFC 9701).
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse as _, Response};
+use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
+use jeton_core::{hex, issuer};
+use jeton_server_base::calls::failures::not_created;
+use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_wire::pb::v1;
+use serde_json::{Value, json};
+
+use super::error::{NEVER_KEPT, OAuthError};
+use super::{ClientRequest, reference_tokens, signed_tokens};
+use crate::jwt::sign;
+
+/// The content type of signed answers.
+pub(super) const SIGNED_TYPE: &str = "application/token-introspection+jwt";
+
+pub(super) async fn introspect(asked: &ClientRequest) -> Result<Response, OAuthError> {
+    let members = members(asked).await?.unwrap_or_else(|| json!({ "active": false }));
+    let signed = if asked.wants_signed { sign(asked, &members).await? } else { None };
+    let (kind, body) = match signed {
+        Some(signed) => (SIGNED_TYPE, signed),
+        None => ("application/json", members.to_string()),
+    };
+    Ok(([(CONTENT_TYPE, kind)], NEVER_KEPT, body).into_response())
+}
+
+/// What the caller may know of the token. `None`: it is not active.
+async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
+    let token = asked.token()?;
+    if let Some(token) = &token
+        && let Some(reference) = reference_tokens::find(asked, token).await?
+    {
+        return reference.introspected(asked).await;
+    }
+    if let Some(members) = signed_tokens::introspected(asked).await? {
+        return Ok(Some(members));
+    }
+    match token {
+        Some(token) if !matches!(asked.client.kind, ClientKind::ResourceServer { .. }) => {
+            refresh_token(asked, token).await
+        }
+        _ => Ok(None),
+    }
+}
+
+/// The signed answer (RFC 9701 §5). `None`: the tenant has no issuer.
+async fn sign(asked: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
+    let node = &asked.endpoints.dispatcher.services().node;
+    let now = catch_up(node, asked.deadline).await?;
+    let kept = look(node, |rows, _| issuer::of(rows, &asked.tenant))?;
+    let Some(kept) = kept else { return Ok(None) };
+    let claims = json!({
+        "iss": &*kept.issuer.url,
+        "aud": asked.client.id,
+        "iat": now.0 / 1_000,
+        "token_introspection": members,
+    });
+    let sign = move || sign::sign(&kept.issuer, now, "token-introspection+jwt", &claims);
+    let signed = asked.endpoints.dispatcher.services().threads.run(&asked.tenant, sign).await?;
+    Ok(Some(signed.map_err(|error| not_created(&error))?))
+}
+
+/// The response for a refresh token. `None` if it could not be rotated now.
+async fn refresh_token(
+    asked: &ClientRequest,
+    token: v1::PresentedToken,
+) -> Result<Option<Value>, OAuthError> {
+    let client = match asked.client.introspect {
+        Reach::Any => String::new(),
+        Reach::Own | Reach::None => asked.client.id.clone(),
+    };
+    let question = v1::ValidateRequest {
+        tenant: asked.tenant.as_str().to_owned(),
+        token: Some(token),
+        client,
+        binding: None,
+        consistency: None,
+    };
+    let answered = asked.ask(question).await?;
+    use v1::validate_response::Outcome;
+    match answered.outcome {
+        Some(Outcome::Active(family)) => {
+            let position = answered.read.map_or(0, |read| read.position);
+            Ok(Some(active(asked, &family, position)))
+        }
+        Some(Outcome::Refusal(_)) => Ok(None),
+        None => Err(OAuthError::server()),
+    }
+}
+
+/// Times are whole seconds (RFC 7662 §2.2). The end is rounded down, so that nobody trusts a token
+/// for too long.
+fn active(asked: &ClientRequest, family: &v1::Family, position: u64) -> Value {
+    let ends_ms = family.expires_at_unix_ms.min(family.idle_expires_at_unix_ms);
+    let mut members = json!({
+        "active": true,
+        "client_id": family.client,
+        "sub": family.subject,
+        "exp": ends_ms / 1_000,
+        "iat": family.rotated_at_unix_ms / 1_000,
+        "token_type": "refresh_token",
+        "jeton_tenant": asked.tenant.as_str(),
+        "jeton_family": hex::encode(&family.family_id),
+        "jeton_generation": family.generation.to_string(),
+        "jeton_family_exp": family.expires_at_unix_ms / 1_000,
+        "jeton_position": position.to_string(),
+    });
+    if !family.device.is_empty() {
+        members["jeton_device"] = json!(family.device);
+    }
+    if let Some(binding) = &family.binding {
+        let mut confirmation = serde_json::Map::new();
+        // RFC 9449 §6.1 and RFC 8705 §3.1.
+        for (name, text) in [("jkt", &binding.jkt), ("x5t#S256", &binding.x5t_s256)] {
+            if !text.is_empty() {
+                confirmation.insert(name.to_owned(), json!(text));
+            }
+        }
+        if !confirmation.is_empty() {
+            members["cnf"] = Value::Object(confirmation);
+        }
+    }
+    members
+}

@@ -1,0 +1,121 @@
+//! Reference access tokens: opaque strings that an authorization server stores as records. The
+//! records contain the claims in clear (RFC 7662 §2.2), so that resource servers can introspect the
+//! tokens here.
+//!
+//! ```text
+//!  record (the client's `access_token_kind`, digest of the text) = {"client_id":"web","scope":…}
+//! ```
+//!
+//! A token is active while its record exists, is not expired or consumed, and has no revoked root.
+//! The times in its claims must allow its use, too. If the value is not a JSON object with a
+//! `client_id` (but sealed, for instance), it is no token.
+
+use bytes::Bytes;
+use jeton_core::ids::{KeyDigest, RecordKind};
+use jeton_core::read;
+use jeton_server_base::calls::failures::{self, unreadable};
+use jeton_wire::pb::v1;
+use jeton_wire::record::get_record;
+use serde_json::{Value, json};
+
+use super::revoke::fresh_id;
+use super::{ClientRequest, OAuthError};
+use crate::jwt::claims::Claims;
+
+/// An active reference access token.
+pub(super) struct Reference {
+    claims: Claims,
+    /// The client to which it was issued.
+    pub(super) client: String,
+    record: Box<v1::Record>,
+    position: u64,
+}
+
+/// The reference access token in a request, if its client's tenant stores them and it is one.
+pub(super) async fn find(
+    asked: &ClientRequest,
+    token: &v1::PresentedToken,
+) -> Result<Option<Reference>, OAuthError> {
+    let Some(kind) = &asked.client.access_token_kind else { return Ok(None) };
+    if token.opaque_digest.is_empty() {
+        return Ok(None);
+    }
+    let question = v1::GetRecordRequest {
+        tenant: asked.tenant.as_str().to_owned(),
+        kind: kind.clone(),
+        key: token.opaque_digest.clone(),
+        ..v1::GetRecordRequest::default()
+    };
+    Reference::of(asked.ask(question).await?)
+}
+
+/// The reference access token in a request if a suspension hides it. It can still be revoked: else
+/// it would be active again after the suspension.
+pub(super) async fn find_suspended(
+    asked: &ClientRequest,
+    token: &v1::PresentedToken,
+) -> Result<Option<Reference>, OAuthError> {
+    let kind = asked.client.access_token_kind.as_ref();
+    let kind = kind.and_then(|kind| RecordKind::new(kind).ok());
+    let key = token.opaque_digest[..].try_into().ok().map(KeyDigest);
+    let Some((kind, key)) = kind.zip(key) else { return Ok(None) };
+    let node = &asked.endpoints.dispatcher.services().node;
+    // The leader may have answered the first question, as this node lags. Then it has no newer row.
+    let now = node.time(asked.deadline).await;
+    let now = now.map_err(|error| failures::of_read(&error, failures::leader(node)))?;
+    let found = node.ask(|rows, _| read::record_to_delete(rows, now, &asked.tenant, &kind, &key));
+    let Ok(found) = found.map_err(|error| unreadable(&error))? else { return Ok(None) };
+    Reference::of(get_record::reply(v1::ReadMark::default(), found))
+}
+
+impl Reference {
+    /// `None`: there is no such record, or it is no active token.
+    fn of(answered: v1::GetRecordResponse) -> Result<Option<Self>, OAuthError> {
+        use v1::get_record_response::Outcome;
+        let record = match answered.outcome {
+            Some(Outcome::Record(record)) => record,
+            Some(Outcome::Refusal(_)) => return Ok(None),
+            None => return Err(OAuthError::server()),
+        };
+        if record.expired || record.consumed_at_unix_ms.is_some() {
+            return Ok(None);
+        }
+        let Ok(Value::Object(members)) = serde_json::from_slice(&record.value) else {
+            return Ok(None);
+        };
+        let claims = Claims(members);
+        let Some(client) = claims.text("client_id").map(str::to_owned) else { return Ok(None) };
+        let position = answered.read.map_or(0, |read| read.position);
+        Ok(Some(Self { claims, client, record, position }))
+    }
+
+    /// The response for it. `None` if it is not active, or not for this caller.
+    pub(super) async fn introspected(
+        self,
+        asked: &ClientRequest,
+    ) -> Result<Option<Value>, OAuthError> {
+        let Self { mut claims, client, record, position } = self;
+        if !claims.are_shown(&client, asked).await? {
+            return Ok(None);
+        }
+        let created_s = record.created_at_unix_ms / 1_000;
+        claims.0.entry("iat").or_insert_with(|| json!(created_s));
+        let ends_s = record.expires_at_unix_ms.map(|ends_ms| ends_ms / 1_000);
+        Ok(Some(claims.shown(asked, position, ends_s)))
+    }
+
+    /// Deletes its record, which makes it invalid at all nodes.
+    pub(super) async fn revoke(self, asked: &ClientRequest) -> Result<(), OAuthError> {
+        let deletion = v1::DeleteRecordRequest {
+            tenant: asked.tenant.as_str().to_owned(),
+            request: Some(v1::RequestName { id: fresh_id()?, age_ms: 0 }),
+            kind: self.record.kind,
+            key: Bytes::clone(&self.record.key),
+            version: None,
+            created_position: None,
+        };
+        // If the record is already gone, the token is revoked as well.
+        asked.ask(deletion).await?;
+        Ok(())
+    }
+}

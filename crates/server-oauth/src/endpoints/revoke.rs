@@ -1,0 +1,103 @@
+//! Token revocation, RFC 7009.
+//!
+//! | case | answer |
+//! |---|---|
+//! | the client may not revoke | 400 `unauthorized_client` |
+//! | no `token` | 400 `invalid_request` |
+//! | no token of this tenant, forged, unknown, forgotten | 200: it is not valid anyway (§2.2) |
+//! | the same, with quotes, a line end or `Bearer` around it | 400 `invalid_request` |
+//! | a signed token (JWT) that can't be denied here | 400 `unsupported_token_type` (§2.2.1) |
+//! | another client's, and the client may only revoke its own | 400 `invalid_grant` (§2.1) |
+//! | any genuine token of a family, also a spent one | 200: the family is revoked, everywhere |
+//! | a reference access token | 200: its record is deleted |
+//! | a signed access token | 200: its `jti` is denied |
+//! | no quorum | 503, `Retry-After` (§2.2.1) |
+
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use jeton_core::oauth_client::Reach;
+use jeton_server_base::resources::random::random;
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::refusal::Code;
+
+use super::error::{NEVER_KEPT, OAuthError};
+use super::signed_tokens::{self, Denied};
+use super::{ClientRequest, reference_tokens};
+
+pub(super) async fn revoke(asked: &ClientRequest) -> Result<Response, OAuthError> {
+    let was_kept = match asked.token()? {
+        Some(token) => revoke_kept(asked, token).await?,
+        None => false,
+    };
+    if !was_kept && asked.is_pasted() {
+        return Err(OAuthError::pasted());
+    }
+    // Opaque tokens that are stored here may also be signed, and look like a JWT.
+    match signed_tokens::revoke(asked).await? {
+        Denied::MayLive if !was_kept => Err(OAuthError::signed_token()),
+        Denied::Foreign if !was_kept => Err(asked.refuse_foreign_token()),
+        _ => Ok(NEVER_KEPT.into_response()),
+    }
+}
+
+/// Revokes a token that is stored here. Returns `false` if it is unknown: if it was sent with
+/// surrounding characters, the intended token may still be valid.
+async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result<bool, OAuthError> {
+    let found = match reference_tokens::find(asked, &token).await? {
+        None => reference_tokens::find_suspended(asked, &token).await?,
+        found => found,
+    };
+    if let Some(reference) = found {
+        if asked.client.revoke == Reach::Own && asked.client.id != reference.client {
+            return Err(asked.refuse_foreign_token());
+        }
+        reference.revoke(asked).await?;
+        return Ok(true);
+    }
+    let owner = match asked.client.revoke {
+        Reach::Any => owner(asked, &token).await?,
+        Reach::Own | Reach::None => Some(asked.client.id.clone()),
+    };
+    let Some(client) = owner else { return Ok(false) };
+    let revocation = v1::RevokeTokenRequest {
+        tenant: asked.tenant.as_str().to_owned(),
+        request: Some(v1::RequestName { id: fresh_id()?, age_ms: 0 }),
+        token: Some(token),
+        client,
+    };
+    let answered = asked.ask(revocation).await?;
+    use v1::revoke_token_response::Outcome;
+    match answered.outcome {
+        Some(Outcome::Result(result)) => Ok(result != i32::from(v1::RevocationResult::Unknown)),
+        Some(Outcome::Refusal(refusal)) => match refusal.code() {
+            Code::ClientMismatch => Err(asked.refuse_foreign_token()),
+            Code::NotFound | Code::TenantUnknown => Ok(false),
+            _ => Err(OAuthError::server()),
+        },
+        None => Err(OAuthError::server()),
+    }
+}
+
+/// The client that owns the token's family. A client that may revoke any token acts in its name.
+async fn owner(
+    asked: &ClientRequest,
+    token: &v1::PresentedToken,
+) -> Result<Option<String>, OAuthError> {
+    let question = v1::GetFamilyRequest {
+        tenant: asked.tenant.as_str().to_owned(),
+        token: Some(token.clone()),
+        ..Default::default()
+    };
+    let answered = asked.ask(question).await?;
+    use v1::get_family_response::Outcome;
+    match answered.outcome {
+        Some(Outcome::Family(family)) => Ok(Some(family.client)),
+        Some(Outcome::Refusal(_)) => Ok(None),
+        None => Err(OAuthError::server()),
+    }
+}
+
+/// A random request id. Callers send none, and may safely repeat the request.
+pub(super) fn fresh_id() -> Result<Bytes, OAuthError> {
+    Ok(Bytes::copy_from_slice(&random::<16>()?))
+}

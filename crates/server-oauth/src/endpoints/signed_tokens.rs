@@ -1,0 +1,93 @@
+//! Signed access tokens (JWT). They are not stored here. A token is checked by its signature with
+//! the tenant's `access_token_keys`, by its claims, and by later revocations.
+//!
+//! | signature | revocation | introspection |
+//! |---|---|---|
+//! | by an unknown key | 400 `unsupported_token_type`: it may stay valid | not active |
+//! | wrong | 200: no recipient accepts it | not active |
+//! | good, but no `jti`, client or `exp` to deny it by | as with an unknown key | as below |
+//! | good | its `jti` is denied until it expires | by its claims and `CheckAccess` |
+//!
+//! ID tokens are signed with the same key. So only tokens that are marked as access tokens can be
+//! active: by the type `at+jwt`, or by a `client_id` (RFC 9068).
+
+use jeton_core::oauth_client::Reach;
+use jeton_wire::pb::v1;
+use serde_json::Value;
+use tonic::Code;
+
+use super::ClientRequest;
+use super::error::OAuthError;
+use super::revoke::fresh_id;
+use crate::jwt::claims::Claims;
+use crate::jwt::verify::Verified;
+
+/// The result of a revocation.
+pub(super) enum Denied {
+    /// The token is invalid now, or always was.
+    Dead,
+    /// It is not signed.
+    NotSigned,
+    /// It may still be valid.
+    MayLive,
+    /// It was issued to another client, and stays valid.
+    Foreign,
+}
+
+/// Denies a signed access token by its `jti`, until it expires.
+pub(super) async fn revoke(asked: &ClientRequest) -> Result<Denied, OAuthError> {
+    let Some(token) = asked.signed() else { return Ok(Denied::NotSigned) };
+    let claims = match asked.endpoints.token_keys.verify(asked.tenant.as_str(), token) {
+        Verified::Signed { claims, .. } => Claims(claims),
+        Verified::Forged => return Ok(Denied::Dead),
+        Verified::Unknown => return Ok(Denied::MayLive),
+    };
+    let ends_s = claims.seconds("exp").ok().flatten();
+    let (Some(jti), Some(client), Some(ends_s)) = (claims.text("jti"), claims.client(), ends_s)
+    else {
+        return Ok(Denied::MayLive);
+    };
+    if asked.client.revoke == Reach::Own && asked.client.id != client {
+        return Ok(Denied::Foreign);
+    }
+    let denial = v1::RevokeAccessTokenRequest {
+        tenant: asked.tenant.as_str().to_owned(),
+        request: Some(v1::RequestName { id: fresh_id()?, age_ms: 0 }),
+        jti: jti.to_owned(),
+        client: client.to_owned(),
+        expires_at_unix_ms: Some((ends_s * 1_000.0).ceil() as u64),
+    };
+    match asked.ask(denial).await {
+        Ok(answered) => match answered.outcome {
+            Some(v1::revoke_access_token_response::Outcome::Result(_)) => Ok(Denied::Dead),
+            _ => Err(OAuthError::server()),
+        },
+        // The `jti` is too long, or the token expires later than its tenant's tokens may.
+        Err(failure) if failure.code == Code::InvalidArgument => Ok(Denied::MayLive),
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+/// The response for a signed access token. `None` if it is not one, or is not active.
+pub(super) async fn introspected(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
+    let Some(token) = asked.signed() else { return Ok(None) };
+    let verified = asked.endpoints.token_keys.verify(asked.tenant.as_str(), token);
+    let Verified::Signed { kind, claims } = verified else { return Ok(None) };
+    let claims = Claims(claims);
+    let is_access_token = claims.are_of_access_token(kind.as_deref());
+    let client = claims.client().unwrap_or_default();
+    if !is_access_token || !claims.are_shown(client, asked).await? {
+        return Ok(None);
+    }
+    let question = v1::CheckAccessRequest {
+        tenant: asked.tenant.as_str().to_owned(),
+        tokens: vec![claims.for_check()],
+        consistency: None,
+    };
+    let answered = asked.ask(question).await?;
+    let position = answered.read.map_or(0, |read| read.position);
+    match answered.answers.first().and_then(|access| access.verdict.as_ref()) {
+        Some(v1::access::Verdict::Active(_)) => Ok(Some(claims.shown(asked, position, None))),
+        _ => Ok(None),
+    }
+}

@@ -1,0 +1,63 @@
+//! Which access tokens a client may introspect, and what it sees of them (RFC 7662 §2.2).
+
+use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
+use jeton_server_base::calls::failures;
+use serde_json::{Value, json};
+
+use super::{ClientRequest, OAuthError};
+use crate::jwt::claims::Claims;
+
+impl Claims {
+    /// Whether the claims allow the token's use now, by the cluster's clock.
+    async fn is_current(&self, asked: &ClientRequest) -> Result<bool, OAuthError> {
+        if !["exp", "nbf"].iter().any(|name| self.0.contains_key(*name)) {
+            return Ok(true);
+        }
+        let node = &asked.endpoints.dispatcher.services().node;
+        let clock = node.time(asked.deadline).await;
+        let clock = clock.map_err(|error| failures::of_read(&error, failures::leader(node)))?;
+        Ok(self.is_current_at(clock))
+    }
+
+    /// Whether the caller may use the token. A resource server may only use tokens with its name in
+    /// `aud`.
+    fn is_meant_for(&self, asking: &ClientKind) -> bool {
+        let ClientKind::ResourceServer { audience } = asking else { return true };
+        self.audiences().any(|one| one == &**audience)
+    }
+
+    /// Whether the client may see the token, and the token is valid now.
+    pub(super) async fn are_shown(
+        &self,
+        client: &str,
+        asked: &ClientRequest,
+    ) -> Result<bool, OAuthError> {
+        let known = asked.client.introspect == Reach::Any || asked.client.id == client;
+        let visible = known && self.is_meant_for(&asked.client.kind);
+        Ok(visible && self.is_current(asked).await?)
+    }
+
+    /// The response for an active token. Times are whole seconds, rounded so that nobody trusts the
+    /// token for longer. `ends_s` is another end that it has.
+    pub(super) fn shown(self, asked: &ClientRequest, position: u64, ends_s: Option<u64>) -> Value {
+        let whole = |name| self.seconds(name).ok().flatten();
+        let (named_s, begins_s) = (whole("exp").map(|s| s as u64), whole("nbf"));
+        let Self(mut members) = self;
+        members.insert("active".to_owned(), json!(true));
+        if let Some(begins_s) = begins_s {
+            members.insert("nbf".to_owned(), json!(begins_s.ceil() as u64));
+        }
+        if let Some(ends_s) = ends_s.into_iter().chain(named_s).min() {
+            members.insert("exp".to_owned(), json!(ends_s));
+        }
+        // RFC 9449 §6.2: callers with this token must prove that they have the key, whatever type
+        // it names.
+        if members.get("cnf").is_some_and(|cnf| cnf["jkt"].is_string()) {
+            members.insert("token_type".to_owned(), json!("DPoP"));
+        }
+        members.entry("token_type").or_insert_with(|| json!("Bearer"));
+        members.insert("jeton_tenant".to_owned(), json!(asked.tenant.as_str()));
+        members.insert("jeton_position".to_owned(), json!(position.to_string()));
+        Value::Object(members)
+    }
+}

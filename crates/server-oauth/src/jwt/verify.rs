@@ -1,0 +1,269 @@
+//! Public keys that verify tenants' signed access tokens (JWT). They are read at the start, and
+//! reread regularly, since authorization servers change them. If a file can't be used, this is
+//! logged once, and the previous keys stay valid.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arc_swap::ArcSwap;
+use jeton_core::causes;
+use jeton_server_base::files::reread;
+use jeton_server_base::files::text::{self, TextError};
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
+use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use tracing::{error, info};
+
+/// A file of public keys.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TokenKeys {
+    /// Whose access tokens are signed with them.
+    pub tenant: String,
+    /// A JWK set, as its authorization server publishes it.
+    pub file: PathBuf,
+    /// Who issues them (`iss`), if others sign with the same keys.
+    pub issuer: Option<String>,
+}
+
+impl TokenKeys {
+    /// Returns whether these keys apply to a token with this issuer.
+    pub(crate) fn are_for(&self, claims: &serde_json::Map<String, serde_json::Value>) -> bool {
+        let issuer = claims.get("iss").and_then(serde_json::Value::as_str);
+        self.issuer.is_none() || self.issuer.as_deref() == issuer
+    }
+}
+
+/// Why a file of keys can't be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeysError {
+    /// The file can't be read.
+    #[error("cannot read {}", path.display())]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        #[source]
+        source: io::Error,
+    },
+    /// The file is not text.
+    #[error("cannot read {} as text", path.display())]
+    Text {
+        /// The file.
+        path: PathBuf,
+        /// Where and why.
+        #[source]
+        source: TextError,
+    },
+    /// The file contains no key.
+    #[error(
+        "{} contains no public key that signs tokens: save the authorization server's JWK set \
+         there, {{\"keys\":[…]}}",
+        path.display()
+    )]
+    None {
+        /// The file.
+        path: PathBuf,
+    },
+}
+
+/// The keys of all tenants. Clones share them.
+#[derive(Clone, Default)]
+pub struct AllTokenKeys(Arc<[Source]>);
+
+/// One file of keys.
+struct Source {
+    from: TokenKeys,
+    keys: ArcSwap<Vec<Key>>,
+    /// The file has changed, and can't be used now.
+    stale: AtomicBool,
+}
+
+struct Key {
+    id: Option<String>,
+    public: DecodingKey,
+}
+
+/// A JWK set (RFC 7517 §5).
+#[derive(Deserialize)]
+struct KeySet {
+    /// Parsed one by one, so that a key of an unknown kind doesn't hide the others.
+    keys: Vec<Value>,
+}
+
+/// The result of verifying a signature.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Verified {
+    /// Signed with one of the tenant's keys.
+    Signed {
+        /// Its header's `typ`.
+        kind: Option<String>,
+        claims: Map<String, Value>,
+    },
+    /// The signature is wrong: no recipient with the tenant's keys accepts the token.
+    Forged,
+    /// Its key, algorithm or issuer is unknown here: the token may be genuine.
+    Unknown,
+}
+
+impl Key {
+    /// Whether a token with this header may be signed with this key.
+    fn may_have_signed(&self, family: AlgorithmFamily, id: Option<&str>) -> bool {
+        let named = id.zip(self.id.as_deref());
+        self.public.family() == family && named.is_none_or(|(said, own)| said == own)
+    }
+}
+
+/// The keys in a JWK set that verify signatures. Shared secrets are left out: a node needs none.
+fn keys_in(text: &str) -> Vec<Key> {
+    let set = serde_json::from_str(text).unwrap_or(KeySet { keys: Vec::new() });
+    let known = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
+    let signing = known.filter(|key| {
+        !matches!(
+            key.common.public_key_use,
+            Some(PublicKeyUse::Encryption | PublicKeyUse::Other(_))
+        )
+    });
+    let keys = signing.filter_map(|key| {
+        let public = DecodingKey::from_jwk(&key).ok()?;
+        Some(Key { id: key.common.key_id, public })
+    });
+    keys.filter(|key| key.public.family() != AlgorithmFamily::Hmac).collect()
+}
+
+impl Source {
+    fn read(from: &TokenKeys) -> Result<Vec<Key>, KeysError> {
+        let path = || from.file.clone();
+        let bytes = text::bytes_of(&from.file)
+            .map_err(|source| KeysError::Read { path: path(), source })?;
+        let text =
+            text::decode(&bytes).map_err(|source| KeysError::Text { path: path(), source })?;
+        let keys = keys_in(&text);
+        if keys.is_empty() { Err(KeysError::None { path: path() }) } else { Ok(keys) }
+    }
+}
+
+impl AllTokenKeys {
+    /// Reads all configured files.
+    pub fn open(configured: &[TokenKeys]) -> Result<Self, KeysError> {
+        let sources = configured.iter().map(|from| {
+            let keys = ArcSwap::from_pointee(Source::read(from)?);
+            Ok(Source { from: from.clone(), keys, stale: AtomicBool::new(false) })
+        });
+        Ok(Self(sources.collect::<Result<Vec<_>, _>>()?.into()))
+    }
+
+    /// Rereads all files.
+    pub fn reload(&self) {
+        for source in self.0.iter() {
+            let tenant = &*source.from.tenant;
+            match Source::read(&source.from) {
+                Ok(keys) => {
+                    let names = |keys: &[Key]| -> Vec<_> {
+                        keys.iter().map(|key| key.id.clone()).collect()
+                    };
+                    if names(&keys) != names(&source.keys.load()) {
+                        info!(tenant, keys = keys.len(), "new keys for access tokens were loaded");
+                    }
+                    source.keys.store(Arc::new(keys));
+                    source.stale.store(false, Ordering::Release);
+                }
+                Err(error) => {
+                    if !source.stale.swap(true, Ordering::AcqRel) {
+                        let why = causes::in_words(&error);
+                        error!(tenant, why, "the keys of access tokens can't be reloaded");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Rereads them regularly while a clone exists.
+    pub fn follow(&self) {
+        if !self.0.is_empty() {
+            reread::regularly(&self.0, |sources| Self(sources).reload());
+        }
+    }
+
+    /// Verifies the signature of this tenant's token. The caller must check times and audience.
+    pub(crate) fn verify(&self, tenant: &str, token: &str) -> Verified {
+        let Ok(header) = jsonwebtoken::decode_header(token) else { return Verified::Unknown };
+        let mut rules = Validation::new(header.alg);
+        rules.required_spec_claims.clear();
+        (rules.validate_exp, rules.validate_aud) = (false, false);
+        let (mut known, mut is_of_others) = (false, false);
+        for source in self.0.iter().filter(|source| source.from.tenant == tenant) {
+            for key in source.keys.load().iter() {
+                if !key.may_have_signed(header.alg.family(), header.kid.as_deref()) {
+                    continue;
+                }
+                known = true;
+                match jsonwebtoken::decode::<Map<String, Value>>(token, &key.public, &rules) {
+                    Ok(token) if source.from.are_for(&token.claims) => {
+                        return Verified::Signed { kind: token.header.typ, claims: token.claims };
+                    }
+                    Ok(_) => is_of_others = true,
+                    Err(error) if *error.kind() == ErrorKind::InvalidSignature => {}
+                    Err(_) => return Verified::Unknown,
+                }
+            }
+        }
+        if known && !is_of_others { Verified::Forged } else { Verified::Unknown }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two public keys on the curve P-256: the generator, and twice that point.
+    const KEYS: [&str; 2] = [
+        r#"{"kty":"EC","crv":"P-256","use":"sig","kid":"1",
+            "x":"axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY",
+            "y":"T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}"#,
+        r#"{"kty":"EC","crv":"P-256","kid":"2",
+            "x":"fPJ7GI0DT36KUjgDBLUaw8CJaeJ38hs1pgtI_EdmmXg",
+            "y":"B3dVENuO0EApPZrGn3Qw27p9reY86YIpngS3nSJ4c9E"}"#,
+    ];
+
+    fn set(keys: &[&str]) -> String {
+        format!("{{\"keys\":[{}]}}", keys.join(","))
+    }
+
+    #[test]
+    fn only_keys_that_sign_count_and_unknown_ones_hide_none() {
+        let ids = |keys: &[&str]| -> Vec<_> {
+            keys_in(&set(keys)).into_iter().filter_map(|key| key.id).collect()
+        };
+        let secret = r#"{"kty":"oct","k":"c2VjcmV0","kid":"3"}"#;
+        let sealing = KEYS[0].replace("\"sig\"", "\"enc\"");
+        assert_eq!(ids(&[r#"{"kty":"new"}"#, "7", secret, KEYS[0], KEYS[1]]), ["1", "2"]);
+        assert_eq!(ids(&[&sealing]), [""; 0]);
+        assert_eq!(keys_in("-----BEGIN PUBLIC KEY-----").len(), 0);
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "an authorization server writes it")]
+    fn a_file_is_read_again_and_one_that_is_broken_changes_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("keys");
+        let configured =
+            [TokenKeys { tenant: "acme".to_owned(), file: file.clone(), issuer: None }];
+        assert!(matches!(AllTokenKeys::open(&configured), Err(KeysError::Read { .. })));
+        std::fs::write(&file, "{}").unwrap();
+        assert!(matches!(AllTokenKeys::open(&configured), Err(KeysError::None { .. })));
+        std::fs::write(&file, set(&KEYS[..1])).unwrap();
+        let all = AllTokenKeys::open(&configured).unwrap();
+        let known = || all.0[0].keys.load().len();
+        std::fs::write(&file, set(&KEYS)).unwrap();
+        all.reload();
+        assert_eq!(known(), 2);
+        std::fs::write(&file, "half a fi").unwrap();
+        all.reload();
+        assert_eq!(known(), 2);
+    }
+}

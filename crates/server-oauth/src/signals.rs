@@ -1,0 +1,73 @@
+//! Notifies other systems of revocations by public standards.
+//!
+//! ```text
+//!  feed (replicated) ─▶ events ─▶ outbox ─┬─▶ a receiver polls any node    http/poll.rs
+//!    what happened      as JSON  progress │
+//!                                         └─▶ the leader calls it          delivery.rs
+//! ```
+//!
+//! There is no queue. Pending events are made from the feed each time they are sent, and only the
+//! progress of each receiver is stored. So a slow or unreachable receiver costs one row, and a new
+//! leader continues where the old one stopped. An event always has the same `jti`, whichever node
+//! sends it. `retries.rs` has those that a receiver did not accept.
+
+pub mod admin;
+pub(crate) mod events;
+pub mod http;
+pub(crate) mod outbox;
+pub mod push;
+mod receiver_auth;
+pub(crate) mod refused_events;
+pub(crate) mod retries;
+pub(crate) mod status_list;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_raft::Trouble;
+use jeton_server_base::http_client::Calling;
+use jeton_server_base::operations::dispatcher::Dispatcher;
+use jeton_server_base::services::Services;
+use prost::Message as _;
+
+use self::status_list::StatusLists;
+use crate::jwt::verify::AllTokenKeys;
+use crate::signals::retries::Refusals;
+
+/// The transmitter of a started node, as Shared Signals calls the sender of events.
+pub struct Transmitter {
+    services: Arc<Services>,
+    dispatcher: Arc<Dispatcher>,
+    /// Keys that verify the access tokens of receivers.
+    token_keys: AllTokenKeys,
+    /// Calls the receivers that want to be called.
+    calling: Calling,
+    /// Events that receivers did not accept.
+    refusals: Refusals,
+    /// Status lists that were requested recently.
+    status_lists: StatusLists,
+}
+
+impl Transmitter {
+    /// Verifiers may use a status list for `status_list_ttl`.
+    pub fn new(
+        dispatcher: Arc<Dispatcher>,
+        token_keys: AllTokenKeys,
+        calling: Calling,
+        status_list_ttl: Duration,
+    ) -> Arc<Self> {
+        let (services, refusals) = (Arc::clone(dispatcher.services()), Refusals::default());
+        let status_lists = StatusLists::new(status_list_ttl);
+        Arc::new(Self { services, dispatcher, token_keys, calling, refusals, status_lists })
+    }
+
+    /// The problem of this node, if receivers have not accepted its events for a while.
+    pub fn trouble(&self) -> Option<Trouble> {
+        self.refusals.trouble()
+    }
+
+    /// The receivers' problems as a protobuf message, for the other members.
+    pub fn report(&self) -> Vec<u8> {
+        self.refusals.report().encode_to_vec()
+    }
+}

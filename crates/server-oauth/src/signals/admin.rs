@@ -1,0 +1,272 @@
+//! `SignalService`: manages the issuers that sign for tenants, and the streams that send their
+//! revocations, for operators.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jeton_core::command::{Operation, SetIssuer, SetStream};
+use jeton_core::ids::{DurationMs, StreamId, TenantId, UnixMs};
+use jeton_core::issuer::{self, Issuer, KeptIssuer, SigningKey};
+use jeton_core::reply::Refusal;
+use jeton_core::stream::{self, Delivery, Stream};
+use jeton_core::{identity, read, release};
+use jeton_server_api::grpc::method_table::{Answer, Call, Methods};
+use jeton_server_base::calls::failures::{nothing, unexecuted, unreadable};
+use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_base::http_client::is_open;
+use jeton_server_base::services::Services;
+use jeton_wire::failure::reason;
+use jeton_wire::pb::admin_v1 as pb;
+use jeton_wire::{Failure, Violation, check, refusal, signals as wire};
+use jsonwebtoken::Algorithm;
+use tonic::Code;
+
+use super::Transmitter;
+use super::receiver_auth::OF_CLIENT;
+use crate::jwt::sign;
+use crate::signals::events::{self, UPDATED};
+use crate::signals::outbox::{Outbox, Reach};
+use crate::signals::retries::problem_of;
+
+/// How long a key is published before it signs, if the request doesn't contain that.
+const AHEAD: DurationMs = DurationMs::from_secs(60 * 60);
+/// The longest such time that a request may contain.
+const AHEAD_MAX: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
+/// How long a key stays published after another one has replaced it.
+const CHECKED_FOR: DurationMs = DurationMs::from_secs(24 * 60 * 60);
+
+/// How far the feed is read to show whether a stream has pending events. This is short, so that a
+/// stream with few events doesn't delay the answer.
+const SHOWN: Reach = Reach { entries: 128, ..Reach::items(1) };
+/// The reason that a receiver gets if an operator has paused, disabled or enabled its stream.
+const BY_OPERATOR: &str = "changed by an operator";
+
+/// Adds the methods of this service.
+pub fn methods(table: Methods, transmitter: Arc<Transmitter>) -> Methods {
+    let table = table.method(set_issuer).method(remove_issuer).method(list_issuers);
+    let table = table.method(move |call| set_stream(call, Arc::clone(&transmitter)));
+    table.method(remove_stream).method_in_tenant(|it| Some(&it.tenant), list_streams)
+}
+
+async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> Answer<pb::SetIssuerResponse> {
+    let tenant = check::tenant(&call.asked.tenant)?;
+    let ahead = call.asked.publish_ahead_ms.map_or(AHEAD, DurationMs);
+    if ahead > AHEAD_MAX {
+        let problem = format!("is {}: at most {} (7 days)", ahead.0, AHEAD_MAX.0);
+        return Err(Violation::new("publish_ahead_ms", problem).into());
+    }
+    if !call.asked.key_id.trim().is_empty() && call.asked.private_key.is_empty() {
+        let problem = "names a key that is missing: send private_key with it";
+        return Err(Violation::new("key_id", problem).into());
+    }
+    let algorithm = match call.asked.algorithm.trim() {
+        "" => None,
+        name => Some(sign::named(name).ok_or_else(|| {
+            let problem = "must be RS256, PS256, ES256, ES384 or EdDSA";
+            Violation::new("algorithm", problem)
+        })?),
+    };
+    let kept = call.look(|rows, meta| {
+        Ok((issuer::of(rows, &tenant)?, read::tenant(rows, &tenant)?.is_some(), meta.clock))
+    });
+    let (before, is_there, now) = kept.await?;
+    if !is_there {
+        return Err(refusal::failure(Refusal::TenantUnknown));
+    }
+    let version = before.as_ref().map_or(0, |kept| kept.version);
+    let mut keys = before.as_ref().map(|kept| kept.issuer.keys.clone()).unwrap_or_default();
+    keys.retain(|key| key.ends_at.is_none_or(|at| now < at));
+    if keys.is_empty() || call.asked.new_key || !call.asked.private_key.is_empty() {
+        let signs_from = if keys.is_empty() { now } else { now.plus(ahead) };
+        let given = call.asked.private_key.clone();
+        let mut key = key(&call.services, &tenant, given, algorithm, signs_from).await?;
+        if !sign::is_known_to_all(&key.private.0) && !is_upgraded(&call.services) {
+            let words = "older members can't sign with such a key: upgrade all of them first";
+            return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
+        }
+        let named = call.asked.key_id.trim();
+        if !named.is_empty() {
+            key.id = named.into();
+        }
+        if keys.iter().any(|known| known.id == key.id) {
+            let field = if named.is_empty() { "private_key" } else { "key_id" };
+            return Err(Violation::new(field, "is already registered for this issuer").into());
+        }
+        for old in &mut keys {
+            old.ends_at.get_or_insert(signs_from.plus(CHECKED_FOR));
+        }
+        keys.push(key);
+    } else if algorithm.is_some() {
+        let problem = "is only for a new key: set new_key, too";
+        return Err(Violation::new("algorithm", problem).into());
+    }
+    let text = |said: &str, had: Option<&Arc<str>>| -> Option<Arc<str>> {
+        if said.trim().is_empty() { had.cloned() } else { Some(said.trim().into()) }
+    };
+    let had = before.as_ref().map(|kept| &kept.issuer);
+    let url = text(&call.asked.url, had.map(|issuer| &issuer.url));
+    let url =
+        url.ok_or_else(|| Violation::new("url", "is missing: this tenant has no issuer yet"))?;
+    let endpoints = text(&call.asked.endpoints, had.map(|issuer| &issuer.endpoints));
+    // An issuer may end with a slash, and is compared literally. Endpoints are only prefixes, so
+    // the slash is removed.
+    let endpoints = endpoints.as_ref().unwrap_or(&url).trim_end_matches('/').into();
+    let issuer = Issuer { url, endpoints, keys };
+    let set = SetIssuer { tenant: tenant.clone(), issuer: Some(issuer.clone()), version };
+    let set = Operation::SetIssuer(Box::new(set));
+    let version = call.change(set).await?;
+    let issuer = wire::issuer_to_pb(&tenant, &KeptIssuer { issuer, version });
+    Ok(pb::SetIssuerResponse { issuer: Some(issuer) })
+}
+
+async fn remove_issuer(call: Call<pb::RemoveIssuerRequest>) -> Answer<pb::RemoveIssuerResponse> {
+    let tenant = check::tenant(&call.asked.tenant)?;
+    let kept = call.look(|rows, _| issuer::of(rows, &tenant)).await?;
+    let version = kept.map_or(0, |kept| kept.version);
+    let set = Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer: None, version }));
+    call.change(set).await?;
+    Ok(pb::RemoveIssuerResponse {})
+}
+
+async fn list_issuers(call: Call<pb::ListIssuersRequest>) -> Answer<pb::ListIssuersResponse> {
+    if let Some(answer) = call.relayed().await {
+        return answer;
+    }
+    let mut all = call.look(|rows, _| issuer::all(rows)).await?;
+    all.retain(|(tenant, _)| call.asked.tenant.is_empty() || tenant.as_str() == call.asked.tenant);
+    let issuers = all.iter().map(|(tenant, kept)| wire::issuer_to_pb(tenant, kept)).collect();
+    Ok(pb::ListIssuersResponse { issuers })
+}
+
+async fn set_stream(
+    call: Call<pb::SetStreamRequest>,
+    transmitter: Arc<Transmitter>,
+) -> Answer<pb::SetStreamResponse> {
+    let (tenant, id, asked) = wire::stream_asked(call.asked.clone())?;
+    let (services, until) = (&call.services, call.until);
+    let kept = call.look(|rows, _| stream::of(rows, &tenant, &id)).await?;
+    let kept = kept.map(|(kept, _)| kept);
+    let version = kept.as_ref().map_or(0, |kept| kept.version);
+    let before = kept.map(|kept| kept.stream);
+    let mut stream = asked.over(before.clone())?;
+    check_stream(&transmitter, &tenant, before.as_ref(), &mut stream)?;
+    let status = stream.status;
+    let is_changed = before.is_some_and(|before| before.status != status);
+    let set = SetStream { tenant: tenant.clone(), id: id.clone(), stream: Some(stream), version };
+    call.change(Operation::SetStream(Box::new(set))).await?;
+    if is_changed {
+        let said = serde_json::json!({ "status": status.name(), "reason": BY_OPERATOR });
+        call.permit
+            .execute(&services.node, events::for_stream(&tenant, &id, UPDATED, &said)?, until)
+            .await?;
+    }
+    // The leader has applied it; this node may do so a moment later.
+    catch_up(&services.node, until).await?;
+    Ok(pb::SetStreamResponse { stream: Some(show(services, &tenant, &id).await?) })
+}
+
+/// Checks whether a stream can work as an operator wants to change it. Replaces short names of
+/// events by their full ones.
+fn check_stream(
+    transmitter: &Transmitter,
+    tenant: &TenantId,
+    before: Option<&Stream>,
+    stream: &mut Stream,
+) -> Result<(), Failure> {
+    let services = &transmitter.services;
+    let wrong = |field: &str, problem: &str| Err(Violation::new(field, problem).into());
+    if before.is_none_or(|before| before.events != stream.events) {
+        stream.events = events::meant(&stream.events)
+            .and_then(|events| events::check_types(&events).map(|()| events))
+            .map_err(|problem| Violation::new("stream.events", problem))?;
+    }
+    // A stream that can't work any more can still be paused.
+    if before.is_some() && stream.status != stream::Status::Enabled {
+        return Ok(());
+    }
+    if let Delivery::Push { url, authorization: Some(_) } = &stream.delivery
+        && before.is_none_or(|before| before.delivery != stream.delivery)
+        && is_open(url)
+    {
+        return wrong("authorization", "would be sent without TLS: use https");
+    }
+    if let Some(why) = stream.delivery.url().and_then(|url| transmitter.calling.refuses(url)) {
+        return wrong("stream.delivery", &why);
+    }
+    if look(&services.node, |rows, _| issuer::of(rows, tenant))?.is_none() {
+        let problem = "has no issuer that could sign events: create one with `jeton issuer set`";
+        return wrong("stream.tenant", problem);
+    }
+    let is_polled = stream.delivery == Delivery::Poll;
+    if services.access.is_on() && is_polled && stream.owner.is_empty() {
+        let problem = "is missing: name the identity that may poll the stream";
+        return wrong("stream.owner", problem);
+    }
+    let is_new_owner = before.is_none_or(|before| before.owner != stream.owner);
+    if is_new_owner && !stream.owner.is_empty() && !stream.owner.starts_with(OF_CLIENT) {
+        let known = look(&services.node, |rows, _| identity::identities(rows))?;
+        if known.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
+            return wrong("stream.owner", "is no identity: `jeton access list` shows them");
+        }
+    }
+    Ok(())
+}
+
+async fn remove_stream(call: Call<pb::RemoveStreamRequest>) -> Answer<pb::RemoveStreamResponse> {
+    let (tenant, id) = wire::stream_named(&call.asked.tenant, &call.asked.id, "")?;
+    let kept = call.look(|rows, _| stream::of(rows, &tenant, &id)).await?;
+    let version = kept.map_or(0, |(kept, _)| kept.version);
+    let set = Operation::SetStream(Box::new(SetStream { tenant, id, stream: None, version }));
+    call.change(set).await?;
+    Ok(pb::RemoveStreamResponse {})
+}
+
+async fn list_streams(call: Call<pb::ListStreamsRequest>) -> Answer<pb::ListStreamsResponse> {
+    let tenant = check::tenant(&call.asked.tenant)?;
+    if let Some(answer) = call.relayed().await {
+        return answer;
+    }
+    let mut streams = Vec::new();
+    for (id, _) in call.look(|rows, _| stream::of_tenant(rows, &tenant)).await? {
+        streams.push(show(&call.services, &tenant, &id).await?);
+    }
+    Ok(pb::ListStreamsResponse { streams })
+}
+
+async fn show(
+    services: &Services,
+    tenant: &TenantId,
+    id: &StreamId,
+) -> Result<pb::Stream, Failure> {
+    let found = look(&services.node, |rows, _| stream::of(rows, tenant, id))?;
+    let (kept, acknowledged) = found.ok_or_else(|| nothing("there is no such stream"))?;
+    let outbox = Outbox::read(&services.node, tenant, id, SHOWN, None).await;
+    let behind = outbox.map_err(|error| unreadable(&error))?.and_then(|it| it.behind_since());
+    let problem = problem_of(&services.node.status(), tenant, id);
+    Ok(wire::stream_to_pb(tenant, id, &kept, &acknowledged, behind, problem))
+}
+
+/// Whether all members have this node's release.
+fn is_upgraded(services: &Services) -> bool {
+    let status = services.node.status();
+    let mut others = status.members.iter().filter(|member| member.id != status.node);
+    others.all(|member| member.health.release == release::name())
+}
+
+/// The given key, or a new one.
+async fn key(
+    services: &Services,
+    tenant: &TenantId,
+    given: Bytes,
+    algorithm: Option<Algorithm>,
+    signs_from: UnixMs,
+) -> Result<SigningKey, Failure> {
+    let made = services.threads.run(tenant, move || {
+        let private = match given.is_empty() {
+            true => sign::draw(algorithm.unwrap_or(Algorithm::RS256)),
+            false => sign::from_pem(&String::from_utf8_lossy(&given), algorithm),
+        };
+        private.and_then(|private| sign::key(&private, signs_from))
+    });
+    made.await?.map_err(|error| Violation::new("private_key", error.to_string()).into())
+}

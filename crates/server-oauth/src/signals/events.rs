@@ -1,0 +1,425 @@
+//! Converts changes into standard events: OpenID CAEP and RISC, with subjects in the form of RFC
+//! 9493.
+//!
+//! | in the feed | event | subject |
+//! |---|---|---|
+//! | a session ended | `session-revoked` | user and session |
+//! | a cutoff | `session-revoked` | its roots; with exceptions, each thing that it ended |
+//! | a required reauthentication | `session-revoked` | user |
+//! | a family revoked | `session-revoked` | user, application, and the family as a session |
+//! | an access token revoked | `session-revoked` | application, and its `jti` as a session |
+//! | a user suspended, resumed | `account-disabled`, `account-enabled` | user |
+//! | something else suspended | `session-revoked` | what was suspended |
+//! | a signal | its own | user, and perhaps a device |
+
+use std::sync::Arc;
+
+use jeton_core::command::{Command, Except, Operation, RequestName, Suspendable};
+use jeton_core::error::Error;
+use jeton_core::feed::{Change, FeedEntry};
+use jeton_core::ids::{
+    ClientId, DurationMs, FamilyId, RequestId, SessionId, StreamId, SubjectId, TenantId, UnixMs,
+};
+use jeton_core::reply::RevocationCause;
+use jeton_core::signal::{self, Signal};
+use jeton_core::stream::Stream;
+use jeton_core::tables::{ReadTables, TablesError};
+use jeton_core::{read, subject};
+use jeton_server_base::resources::random::random;
+use jeton_wire::Failure;
+use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
+
+/// A session, a login or a token has ended (CAEP §3.1).
+const SESSION_REVOKED: &str = "https://schemas.openid.net/secevent/caep/event-type/session-revoked";
+/// RISC §2.3.
+const DISABLED: &str = "https://schemas.openid.net/secevent/risc/event-type/account-disabled";
+/// RISC §2.4.
+const ENABLED: &str = "https://schemas.openid.net/secevent/risc/event-type/account-enabled";
+/// Tests whether a stream works (SSF §8.1.4). Streams don't request it: it is sent only to the
+/// stream that it is about.
+pub(crate) const VERIFICATION: &str =
+    "https://schemas.openid.net/secevent/ssf/event-type/verification";
+/// Notifies clients that a user has signed out (OpenID Connect Back-Channel Logout §2.4).
+const LOGOUT: &str = "http://schemas.openid.net/event/backchannel-logout";
+/// The stream is in another state than its receiver knows (SSF §8.1.5): paused, disabled, enabled
+/// again, or with missed events.
+pub(crate) const UPDATED: &str =
+    "https://schemas.openid.net/secevent/ssf/event-type/stream-updated";
+
+/// An event to be sent.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct SecurityEvent {
+    /// Its type.
+    pub(crate) event: Arc<str>,
+    /// Its subject, `sub_id`.
+    pub(crate) subject: Value,
+    /// Its fields.
+    pub(crate) details: Map<String, Value>,
+    /// The only stream that gets it; `None`: all.
+    pub(crate) only: Option<StreamId>,
+    /// Numbers the events of one command. The number is the same on every node and each time, even
+    /// if the subject's data has changed meanwhile.
+    pub(crate) part: u64,
+}
+
+/// The types of events that streams can request.
+pub(crate) fn supported() -> Vec<String> {
+    let own = [SESSION_REVOKED, DISABLED, ENABLED].map(str::to_owned);
+    own.into_iter().chain(signal::types()).collect()
+}
+
+/// Resolves types of events, which are given in full or by their last segments.
+pub(crate) fn meant(asked: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
+    let known = supported();
+    let word = |event: &str| event.rsplit('/').next().unwrap_or_default().to_owned();
+    let one = |asked: &Arc<str>| match known.iter().find(|known| word(known) == **asked) {
+        Some(known) => Ok(Arc::from(known.as_str())),
+        None if asked.contains(':') => Ok(Arc::clone(asked)),
+        None => {
+            let words: Vec<_> = known.iter().map(|known| word(known)).collect();
+            Err(format!("names \"{asked}\", which is not one of {}", words.join(", ")))
+        }
+    };
+    asked.iter().map(one).collect()
+}
+
+/// Checks that all these types can be sent. Receivers may request others, and are shown which they
+/// get.
+pub(crate) fn check_types(events: &[Arc<str>]) -> Result<(), String> {
+    let known = supported();
+    let unknown = events.iter().find(|event| known.iter().all(|known| **known != ***event));
+    unknown.map_or(Ok(()), |event| Err(format!("names \"{event}\", which is never sent")))
+}
+
+impl SecurityEvent {
+    /// Returns whether the event is about the use of an account.
+    pub(crate) fn is_account_state(&self) -> bool {
+        [DISABLED, ENABLED].contains(&&*self.event)
+    }
+
+    fn new(event: &str, subject: Value, details: Value) -> Self {
+        let Value::Object(details) = details else { unreachable!("events are objects") };
+        Self { event: event.into(), subject, details, only: None, part: 0 }
+    }
+
+    /// Notifies a receiver that it was away for longer than the feed is kept: it has to end all
+    /// older sessions. One that wants no such event learns only that it has missed some.
+    pub(crate) fn missed(id: &StreamId, tenant: &TenantId, stream: &Stream, now: UnixMs) -> Self {
+        let reason = "This receiver was away for longer than events are kept, and missed some.";
+        let wants = |event: &str| {
+            stream.events.is_empty() || stream.events.iter().any(|wanted| **wanted == *event)
+        };
+        let said = match wants(SESSION_REVOKED) {
+            true => {
+                let all = json!({ "format": "complex", "tenant": opaque(tenant.as_str()) });
+                let at = now.0 / 1_000;
+                let said = json!({ "event_timestamp": at, "reason_admin": { "en": reason } });
+                Self::new(SESSION_REVOKED, all, said)
+            }
+            false => {
+                let said = json!({ "status": "enabled", "reason": reason });
+                Self::new(UPDATED, opaque(id.as_str()), said)
+            }
+        };
+        Self { only: Some(id.clone()), ..said }
+    }
+
+    /// The event's fields. Okta, Apple and others of older drafts look for the subject there (SSF
+    /// §3.1.1), for events of CAEP always with the member `user`.
+    pub(crate) fn fields(&self) -> Map<String, Value> {
+        let mut fields = self.details.clone();
+        if !self.event.contains("/ssf/") && !self.subject.is_null() {
+            let is_user = self.subject["format"] == "iss_sub" && self.event.contains("/caep/");
+            let subject = match is_user {
+                true => json!({ "format": "complex", "user": self.subject }),
+                false => self.subject.clone(),
+            };
+            fields.entry("subject").or_insert(subject);
+        }
+        fields
+    }
+}
+
+fn opaque(id: &str) -> Value {
+    json!({ "format": "opaque", "id": id })
+}
+
+/// Returns a subject in which each user and token is only `opaque`. The issuer is that of the
+/// message.
+pub(crate) fn as_opaque(subject: &Value) -> Value {
+    let Value::Object(members) = subject else { return subject.clone() };
+    if let Some(id) = members.get("sub").or(members.get("jti")).and_then(Value::as_str) {
+        return opaque(id);
+    }
+    members.iter().map(|(name, member)| (name.clone(), as_opaque(member))).collect()
+}
+
+/// The number of an event. If one change caused several events, `of` distinguishes them.
+fn part(change: &Change, of: &str) -> u64 {
+    let mut digest = Sha256::new();
+    // This can't fail, since the keys of our types are text.
+    digest.update(serde_json::to_vec(change).unwrap_or_default());
+    digest.update(of);
+    u64::from_be_bytes(digest.finalize().first_chunk().copied().unwrap_or_default())
+}
+
+/// Converts entries of a feed into events.
+pub(crate) struct EventConverter<'a, T> {
+    pub(crate) tables: &'a T,
+    pub(crate) tenant: &'a TenantId,
+    pub(crate) now: UnixMs,
+    /// The issuer of the subjects' names.
+    pub(crate) issuer: &'a str,
+}
+
+impl<T: ReadTables> EventConverter<'_, T> {
+    /// The events of an entry, in its order.
+    pub(crate) fn events(&self, entry: &FeedEntry) -> Result<Vec<SecurityEvent>, TablesError> {
+        let mut all = Vec::new();
+        // A cutoff with exceptions is replaced by an event for each session and family that it
+        // ended, if the entry contains all of them.
+        let is_named = |change: &Change| match change {
+            Change::Cutoff { except, .. } => {
+                let more = |change: &Change| matches!(change, Change::Ended(it) if it.more);
+                *except != Except::default() && !entry.changes.iter().any(more)
+            }
+            _ => false,
+        };
+        for change in news(entry, false).filter(|change| !is_named(change)) {
+            for (of, said) in self.change(entry.at, change)? {
+                all.push(SecurityEvent { part: part(change, &of), ..said });
+            }
+        }
+        Ok(all)
+    }
+
+    fn change(
+        &self,
+        at: UnixMs,
+        change: &Change,
+    ) -> Result<Vec<(String, SecurityEvent)>, TablesError> {
+        let revoked = |subject, why: &str| {
+            let seconds = at.0 / 1_000;
+            let said = json!({ "event_timestamp": seconds, "reason_admin": { "en": why } });
+            SecurityEvent::new(SESSION_REVOKED, subject, said)
+        };
+        let said = match change {
+            Change::SessionEnded { session } => {
+                revoked(self.session(session)?, "The user has signed out, or was signed out.")
+            }
+            Change::FamilyRevoked { family, cause } => {
+                revoked(self.family(*family)?, reason(*cause))
+            }
+            Change::Ended(ended) if ended.but_for_some && !ended.more => {
+                let why = "All but the excepted ones were revoked.";
+                let mut each = Vec::new();
+                for session in &ended.sessions {
+                    each.push((session.to_string(), revoked(self.session(session)?, why)));
+                }
+                for family in &ended.families {
+                    each.push((family.to_string(), revoked(self.family(*family)?, why)));
+                }
+                return Ok(each);
+            }
+            Change::Cutoff { subject, client, device, session, .. } => {
+                let named = [
+                    ("user", subject.as_ref().and_then(|it| self.user(it))),
+                    ("application", client.as_ref().map(|it| opaque(it.as_str()))),
+                    ("device", device.as_ref().map(|it| opaque(it.as_str()))),
+                    ("session", session.as_ref().map(|it| opaque(it.as_str()))),
+                ];
+                revoked(self.complex(named), "Everything older was revoked.")
+            }
+            Change::Reauthentication { subject } => {
+                let subject = self.complex([("user", self.user(subject))]);
+                revoked(subject, "The user has to sign in again.")
+            }
+            // Receivers need not know `jwt_id`, except as a member (CAEP Interoperability §2.5).
+            Change::AccessTokenRevoked { jti, client } => {
+                let token = json!({ "format": "jwt_id", "iss": self.issuer, "jti": jti.as_str() });
+                let named =
+                    [("application", Some(opaque(client.as_str()))), ("session", Some(token))];
+                revoked(self.complex(named), "The access token was revoked.")
+            }
+            // Only a user is an account (RISC §2.3).
+            Change::Suspended { what: what @ Suspendable::Subject(_) } => SecurityEvent::new(
+                DISABLED,
+                self.what(what)?,
+                json!({ "event_timestamp": at.0 / 1_000 }),
+            ),
+            Change::Resumed { what: what @ Suspendable::Subject(_) } => SecurityEvent::new(
+                ENABLED,
+                self.what(what)?,
+                json!({ "event_timestamp": at.0 / 1_000 }),
+            ),
+            Change::Suspended { what } => revoked(self.what(what)?, "Access was suspended."),
+            Change::Resumed { .. } => return Ok(Vec::new()),
+            Change::Signal(signal) => self.signal(signal, at),
+            // A kind of change that this release doesn't know.
+            _ => return Ok(Vec::new()),
+        };
+        Ok(vec![(String::new(), said)])
+    }
+
+    fn signal(&self, signal: &Signal, at: UnixMs) -> SecurityEvent {
+        let details: Map<String, Value> = serde_json::from_str(&signal.details).unwrap_or_default();
+        let mut said = SecurityEvent::new(&signal.event, Value::Null, Value::Object(details));
+        said.only = signal.stream.clone();
+        said.subject = match (&signal.subject, &signal.stream) {
+            (Some(subject), _) => {
+                let details = &mut said.details;
+                details.entry("event_timestamp").or_insert_with(|| (at.0 / 1_000).into());
+                // Receivers may require a reason (CAEP Interoperability §3).
+                let reason = || json!({ "en": "The authorization server has reported it." });
+                details.entry("reason_admin").or_insert_with(reason);
+                let device = details.get("subject").and_then(|named| named.get("device")).cloned();
+                if device.is_some() {
+                    details.remove("subject");
+                }
+                self.complex([("user", self.user(subject)), ("device", device)])
+            }
+            (None, stream) => opaque(stream.as_ref().map_or("", StreamId::as_str)),
+        };
+        said
+    }
+
+    /// A user; `None` if it was erased meanwhile.
+    fn user(&self, subject: &SubjectId) -> Option<Value> {
+        let is_known = *subject != subject::nobody();
+        let user = || json!({ "format": "iss_sub", "iss": self.issuer, "sub": subject.as_str() });
+        is_known.then(user)
+    }
+
+    /// One subject with all these members. A user alone stands for itself; without any member it is
+    /// the tenant.
+    fn complex<const N: usize>(&self, named: [(&str, Option<Value>); N]) -> Value {
+        let named = named.into_iter().filter_map(|(name, id)| Some((name.to_owned(), id?)));
+        let mut named: Map<String, Value> = named.collect();
+        match (named.len(), named.remove("user")) {
+            (1, Some(user)) => return user,
+            (0, _) => drop(named.insert("tenant".to_owned(), opaque(self.tenant.as_str()))),
+            (_, user) => named.extend(user.map(|user| ("user".to_owned(), user))),
+        }
+        named.insert("format".to_owned(), "complex".into());
+        Value::Object(named)
+    }
+
+    fn session(&self, session: &SessionId) -> Result<Value, TablesError> {
+        let view = known(read::session(self.tables, self.now, self.tenant, session))?;
+        let user = view.and_then(|view| self.user(&view.subject));
+        Ok(self.complex([("user", user), ("session", Some(opaque(session.as_str())))]))
+    }
+
+    fn family(&self, family: FamilyId) -> Result<Value, TablesError> {
+        let view = known(read::family(self.tables, self.now, self.tenant, family))?;
+        let (user, client) = match &view {
+            Some(view) => (self.user(&view.subject), Some(opaque(view.client.as_str()))),
+            None => (None, None),
+        };
+        let session = Some(opaque(&family.to_string()));
+        Ok(self.complex([("user", user), ("application", client), ("session", session)]))
+    }
+
+    fn what(&self, what: &Suspendable) -> Result<Value, TablesError> {
+        Ok(match what {
+            Suspendable::Subject(subject) => self.complex([("user", self.user(subject))]),
+            Suspendable::Client(client) => {
+                self.complex([("application", Some(opaque(client.as_str())))])
+            }
+            Suspendable::Family(family) => self.family(*family)?,
+            Suspendable::Tenant => self.complex([]),
+        })
+    }
+
+    /// The logouts of an entry for one client (OpenID Connect Back-Channel Logout 1.0): the ended
+    /// sessions in which a user had signed in to that client. With `pairwise` subjects, it doesn't
+    /// know those of the store.
+    pub(crate) fn logouts(
+        &self,
+        entry: &FeedEntry,
+        client: &ClientId,
+        pairwise: bool,
+    ) -> Result<Vec<SecurityEvent>, TablesError> {
+        let mut all = Vec::new();
+        for change in news(entry, true) {
+            let mut logout = |of: &str, subject| {
+                let said = SecurityEvent::new(LOGOUT, subject, json!({}));
+                all.push(SecurityEvent { part: part(change, of), ..said });
+            };
+            let ended = match change {
+                Change::SessionEnded { session } => std::slice::from_ref(session),
+                Change::Ended(ended) => match &ended.subject {
+                    Some(subject) if !pairwise => {
+                        logout("", json!({ "sub": subject.as_str() }));
+                        continue;
+                    }
+                    _ => &ended.sessions,
+                },
+                _ => continue,
+            };
+            for session in ended {
+                let (tables, now, tenant) = (self.tables, self.now, self.tenant);
+                let user = read::signed_in(tables, now, tenant, session, client);
+                let Some(user) = known(user)?.flatten() else { continue };
+                let sid = session.as_str();
+                logout(
+                    sid,
+                    match pairwise || user == subject::nobody() {
+                        true => json!({ "sid": sid }),
+                        false => json!({ "sub": user.as_str(), "sid": sid }),
+                    },
+                );
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// Why a family was revoked, for people.
+fn reason(cause: RevocationCause) -> &'static str {
+    match cause {
+        RevocationCause::Reuse => "A used refresh token was presented again.",
+        RevocationCause::CodeReplay => "Its authorization code was presented again.",
+        RevocationCause::Evicted => "The user has too many logins: a newer one replaced this one.",
+        RevocationCause::Session => "The user has signed out, or was signed out.",
+        _ => "Its refresh tokens were revoked.",
+    }
+}
+
+/// The changes of an entry, without those about things that had already ended.
+fn news(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
+    let mut is_known = false;
+    entry.changes.iter().filter(move |change| {
+        let is_new = !is_known;
+        is_known = match change {
+            Change::WasOver { clients_know } => *clients_know || !for_client,
+            _ => false,
+        };
+        is_new && !matches!(change, Change::WasOver { .. })
+    })
+}
+
+/// The value; `None` if its rows no longer exist.
+fn known<V>(found: Result<V, Error>) -> Result<Option<V>, TablesError> {
+    match found {
+        Ok(view) => Ok(Some(view)),
+        Err(error) => error.refusal().map(|_| None),
+    }
+}
+
+/// The command that sends an event to one receiver, about its own stream.
+pub(crate) fn for_stream(
+    tenant: &TenantId,
+    stream: &StreamId,
+    event: &str,
+    details: &serde_json::Value,
+) -> Result<Command, Failure> {
+    let (event, details) = (event.into(), details.to_string().into());
+    let signal = Signal { subject: None, stream: Some(stream.clone()), event, details };
+    Ok(Command {
+        tenant: Some(tenant.clone()),
+        request: Some(RequestName { id: RequestId(random()?), age: DurationMs(0) }),
+        operation: Operation::SendSignal(Box::new(signal)),
+    })
+}

@@ -1,0 +1,166 @@
+//! A receiver's request, once it is admitted and read.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::Method;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ORIGIN};
+use axum::response::{IntoResponse, Response};
+use jeton_core::ids::{StreamId, TenantId, UnixMs};
+use jeton_core::issuer::{self, Issuer};
+use jeton_core::stream::{self, Delivery, KeptStream, Stream};
+use jeton_server_api::http::body::{self, BodyError};
+use jeton_server_api::http::form::Form;
+use jeton_server_api::http::json;
+use jeton_server_api::http::problem::Problem;
+use jeton_server_base::access;
+use jeton_server_base::admission::{Counting, Permit};
+use jeton_server_base::calls::failures::nothing;
+use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_wire::{Violation, check};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+use tokio::time::Instant;
+
+use crate::signals::Transmitter;
+use crate::signals::receiver_auth::Credentials;
+
+/// Largest body, in bytes.
+const BODY_BYTES_MAX: usize = 64 * 1024;
+
+/// How long a poll waits for an event if its caller sends no deadline. Many proxies end a call
+/// after 30 s.
+const POLL_WAITS: Duration = Duration::from_secs(25);
+
+pub(super) type HttpResult = Result<Response, Problem>;
+
+/// A caller that may have streams in a tenant, and its request.
+pub(super) struct Receiver {
+    pub(super) transmitter: Arc<Transmitter>,
+    pub(super) credentials: Credentials,
+    pub(super) permit: Permit,
+    /// The cluster's clock.
+    pub(super) now: UnixMs,
+    pub(super) tenant: TenantId,
+    /// The name under which it owns streams.
+    pub(super) name: Arc<str>,
+    pub(super) issuer: Issuer,
+    pub(super) until: Instant,
+    /// Until when a poll waits for an event.
+    pub(super) polls_until: Instant,
+    /// The parameters in its path.
+    pub(super) path: HashMap<String, String>,
+    pub(super) query: Form,
+    pub(super) body: Vec<u8>,
+}
+
+impl Receiver {
+    /// Checks the caller's permission and reads its request.
+    pub(super) async fn ask(
+        transmitter: Arc<Transmitter>,
+        path: HashMap<String, String>,
+        request: Request,
+    ) -> Result<Self, Problem> {
+        let (parts, body) = request.into_parts();
+        let (received, waits) = (Instant::now(), json::deadline(&parts.headers)?);
+        let until = received + waits;
+        let polls = parts.headers.contains_key(json::DEADLINE_HEADER).then_some(waits);
+        let tenant = check::tenant(path.get("tenant").map_or("", String::as_str))?;
+        let (services, caller) = (&transmitter.services, access::caller(&parts.extensions));
+        // Polls and verifications change no stream.
+        let place = parts.uri.path();
+        let reads = place.contains("/ssf/poll/") || place.ends_with("/ssf/verify");
+        let manages = parts.method != Method::GET && !reads;
+        let credentials = Credentials { caller, headers: parts.headers, manages };
+        let mut known = credentials.identify(&transmitter, &tenant, until).await?;
+        credentials.admit(services, &known, &tenant, Counting::Always, until).await?;
+        let body = body::read(body, BODY_BYTES_MAX, until).await.map_err(|error| match error {
+            BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
+            BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
+        })?;
+        // Any web page can have a browser send a body without a type here, but none with this one.
+        let is_of_page = credentials.headers.contains_key(ORIGIN) && !body.is_empty();
+        let needs_type = credentials.headers.contains_key(CONTENT_TYPE) || is_of_page;
+        if needs_type && !body::is_of_type(&credentials.headers, "application/json") {
+            return Err(Problem::unsupported_media_type("application/json"));
+        }
+        // The caller may have lost its access while the body was on the way.
+        if known.caller.oauth_client().is_none() {
+            known = credentials.identify(&transmitter, &tenant, until).await?;
+        }
+        let permit = credentials.admit(services, &known, &tenant, Counting::Never, until).await?;
+        let name = known.owner(services)?;
+        let query = Form::parse(parts.uri.query().unwrap_or_default().as_bytes());
+        let query = query.map_err(|_| Violation::new("query", "is malformed"))?;
+        let now = catch_up(&services.node, until).await?;
+        let kept = look(&services.node, |rows, _| issuer::of(rows, &tenant))?;
+        let issuer = kept.ok_or_else(|| not_found("this tenant has no issuer"))?.issuer;
+        let (body, polls_until) = (body.to_vec(), received + polls.unwrap_or(POLL_WAITS));
+        Ok(Self {
+            transmitter,
+            credentials,
+            permit,
+            now,
+            tenant,
+            name,
+            issuer,
+            until,
+            polls_until,
+            path,
+            query,
+            body,
+        })
+    }
+
+    /// The caller's stream with this id. The streams of others are not found.
+    pub(super) fn find(&self, id: Option<&str>) -> Result<(StreamId, KeptStream), Problem> {
+        let id = id.ok_or_else(|| Violation::new("stream_id", "is missing"))?;
+        let gone = || not_found("you have no such stream here");
+        let id = StreamId::new(id).map_err(|_| gone())?;
+        let node = &self.transmitter.services.node;
+        let found = look(node, |rows, _| stream::of(rows, &self.tenant, &id))?;
+        let own = found.map(|(kept, _)| kept).filter(|kept| self.owns(&kept.stream));
+        Ok((id, own.ok_or_else(gone)?))
+    }
+
+    pub(super) fn owns(&self, stream: &Stream) -> bool {
+        let is_own = self.name.is_empty() || stream.owner == self.name;
+        is_own && !matches!(stream.delivery, Delivery::Logout { .. })
+    }
+}
+
+pub(super) fn not_found(what: &str) -> Problem {
+    nothing(what).into()
+}
+
+pub(super) fn parsed<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
+    let wrong = |error: serde_json::Error| {
+        let (line, column) = (error.line(), error.column());
+        Violation::new("body", format!("is not a JSON object, at line {line}, column {column}"))
+    };
+    let said: Map<String, Value> = serde_json::from_slice(body).map_err(wrong)?;
+    serde_json::from_value(Value::Object(said.clone())).map_err(|error| {
+        // Serde's message may contain what was sent. Only the names of fields and types are taken
+        // from it.
+        let alone = |(name, value): (&String, &Value)| {
+            let alone = Map::from_iter([(name.clone(), value.clone())]);
+            let words = serde_json::from_value::<T>(Value::Object(alone)).err()?.to_string();
+            let (_, want) = words.rsplit_once("expected ")?;
+            let want = if want.starts_with("struct") { "an object" } else { want };
+            Some(Violation::new(name, format!("is not {want}")))
+        };
+        let missing = || {
+            let words = error.to_string();
+            Violation::new(words.split('`').nth(1).unwrap_or("body"), "is missing")
+        };
+        said.iter().find_map(alone).unwrap_or_else(missing).into()
+    })
+}
+
+pub(super) fn json_response(value: &Value) -> Response {
+    let headers = [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")];
+    (headers, value.to_string()).into_response()
+}

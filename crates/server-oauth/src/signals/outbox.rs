@@ -1,0 +1,570 @@
+//! The events that a stream has yet to receive. They are made from the feed each time they are
+//! sent.
+//!
+//! A receiver acknowledges events one by one (RFC 8936 §2.4), and not always in order. So its
+//! progress consists of the last event before which none is missing, and a few events after it.
+
+use std::collections::HashSet;
+
+use jeton_core::command::{AcknowledgeEvents, Operation};
+use jeton_core::feed::{self, FeedEntry};
+use jeton_core::ids::{ClientId, DurationMs, Position, StreamId, TenantId, UnixMs};
+use jeton_core::issuer::{self, Issuer};
+use jeton_core::limits::{ACKNOWLEDGED_AHEAD_MAX, FEED_KEPT};
+use jeton_core::stream::{self, Acknowledged, Delivery, EventPosition, KeptStream, Status};
+use jeton_core::tables::{ReadTables, TablesError};
+use jeton_raft::Node;
+use jeton_server_base::admission::Permit;
+use jeton_wire::Failure;
+use serde_json::{Value, json};
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+use super::events::{EventConverter, SecurityEvent, UPDATED, VERIFICATION, as_opaque};
+use crate::jwt::sign::{self, SigningError};
+use crate::signals::retries::Name;
+
+/// Feed entries that one look reads. Applying commands waits meanwhile.
+const ENTRIES_A_LOOK: usize = 32;
+/// A look ends after so many events, even if it has read fewer entries.
+const ITEMS_A_LOOK: usize = 64;
+/// Lifetime of a logout token (Back-Channel Logout §2.4).
+const LOGOUT_TOKEN_S: u64 = 120;
+/// The progress of a stream without events is stored again after this time, before it is forgotten.
+const RENEWED_AFTER: DurationMs = DurationMs::from_secs(60 * 60);
+/// It is also stored after so many entries without an event. Otherwise the next look would read
+/// them again.
+const PASSED_MAX: usize = 512;
+/// A receiver that has missed events has this time to receive the rest before it is notified of
+/// missed events again.
+const REST_WITHIN: DurationMs = DurationMs::from_secs(60 * 60);
+/// For so long a refused event is sent again, at least once an hour. If the feed forgot it first,
+/// its receiver would count as away, and get an event that ends all older sessions.
+const REFUSED_FOR: DurationMs = DurationMs(FEED_KEPT.0 - 2 * 60 * 60 * 1_000);
+
+/// An event that a stream has yet to receive.
+#[derive(Debug, Clone)]
+pub(crate) struct Item {
+    pub(crate) position: EventPosition,
+    at: UnixMs,
+    said: SecurityEvent,
+}
+
+impl Item {
+    /// The type of the event, without its namespace.
+    pub(crate) fn event(&self) -> &str {
+        self.said.event.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// The user that it is about, or else its whole subject.
+    pub(crate) fn about(&self) -> String {
+        let user = self.said.subject.get("user").unwrap_or(&self.said.subject);
+        user.get("sub").unwrap_or(user).to_string()
+    }
+}
+
+/// How far a feed was read, and the cluster's clock there.
+type ReadProgress = (EventPosition, UnixMs);
+
+/// The events of a command, and its time.
+type CommandEvents = (Position, UnixMs, Vec<SecurityEvent>);
+
+/// What a look has found. The next one reads only these commands again, and what is new.
+#[derive(Default)]
+pub(crate) struct LookResult {
+    /// Commands with events that the receiver has yet to accept.
+    open: Vec<Position>,
+    seen: ReadProgress,
+}
+
+/// How far to read. Reading ends when one of these numbers is reached.
+#[derive(Clone, Copy)]
+pub(crate) struct Reach {
+    /// Events for the stream, besides those that its receiver has refused.
+    pub(crate) items: usize,
+    /// Those that the receiver has refused, and gets again later.
+    pub(crate) refused: usize,
+    /// Entries of the feed.
+    pub(crate) entries: usize,
+}
+
+impl Reach {
+    pub(crate) const fn items(items: usize) -> Self {
+        Self { items, refused: 0, entries: usize::MAX }
+    }
+
+    /// The most events to find if `room` more can be acknowledged out of order. Refused ones need
+    /// no room: otherwise they would hold back all others as soon as they fill it.
+    fn most(self, room: usize) -> usize {
+        match room {
+            // The first event alone gets its last attempt: see [`Outbox::is_full`].
+            0 => 1,
+            _ => self.items.clamp(1, room).saturating_add(self.refused),
+        }
+    }
+}
+
+/// See the module.
+pub(crate) struct Outbox {
+    pub(crate) tenant: TenantId,
+    pub(crate) id: StreamId,
+    pub(crate) kept: KeptStream,
+    issuer: Issuer,
+    acknowledged: Acknowledged,
+    /// Pending events in order; as many as were requested.
+    next: Vec<Item>,
+    seen: ReadProgress,
+    /// Entries that were read, and how many of them came before the first event.
+    read: usize,
+    passed: usize,
+    /// The feed no longer contains the oldest entries that the stream has yet to receive.
+    has_missed: bool,
+}
+
+impl Outbox {
+    /// Reads the next events for a stream. `before` is what an earlier look has found. Returns
+    /// `None` if there is no such stream, or if the tenant has no issuer.
+    pub(crate) async fn read(
+        node: &Node,
+        tenant: &TenantId,
+        id: &StreamId,
+        reach: Reach,
+        before: Option<LookResult>,
+    ) -> Result<Option<Self>, TablesError> {
+        let found = node.view(|rows, meta| {
+            Ok((stream::of(rows, tenant, id)?, issuer::of(rows, tenant)?, meta.clock))
+        })?;
+        let (Some((kept, acknowledged)), Some(issuer), now) = found else { return Ok(None) };
+        // Events that are acknowledged out of order are stored one by one: send no more than fit.
+        let max = reach.most(ACKNOWLEDGED_AHEAD_MAX.saturating_sub(acknowledged.ahead.len()));
+        let client = match &kept.stream.delivery {
+            Delivery::Logout { .. } => ClientId::new(id.as_str()).ok(),
+            _ => None,
+        };
+        let gets_all = client.is_none() && kept.stream.status == Status::Enabled;
+        let has_missed = gets_all && !feed::reaches_back_to(acknowledged.at, now);
+        let seen = (acknowledged.through, acknowledged.at);
+        let mut outbox = Self {
+            tenant: tenant.clone(),
+            id: id.clone(),
+            kept,
+            issuer: issuer.issuer,
+            acknowledged,
+            next: Vec::new(),
+            seen,
+            read: 0,
+            passed: 0,
+            has_missed,
+        };
+        if has_missed {
+            let said = SecurityEvent::missed(&outbox.id, tenant, &outbox.kept.stream, now);
+            outbox.next.push(Item { position: outbox.acknowledged.through.next(), at: now, said });
+        }
+        let before = before.unwrap_or_default();
+        if outbox.look_again(node, client.as_ref(), &before.open, max)? {
+            outbox.seen = outbox.seen.max(before.seen);
+        }
+        while outbox.next.len() < max && outbox.read < reach.entries {
+            if !outbox.look_on(node, client.as_ref(), max)? {
+                break;
+            }
+            // The feed may contain a whole day.
+            yield_now().await;
+        }
+        Ok(Some(outbox))
+    }
+
+    /// Reads the events of these commands, and returns whether all of them fit. They are made
+    /// again, since their subject may have been erased meanwhile.
+    fn look_again(
+        &mut self,
+        node: &Node,
+        client: Option<&ClientId>,
+        open: &[Position],
+        max: usize,
+    ) -> Result<bool, TablesError> {
+        for some in open.chunks(ENTRIES_A_LOOK) {
+            let found = node.view(|rows, meta| {
+                let mut entries = Vec::new();
+                for position in some {
+                    let before = Position(position.0.saturating_sub(1));
+                    let next = feed::entries(rows, &self.tenant, before, 1)?;
+                    entries.extend(next.into_iter().filter(|entry| entry.position == *position));
+                }
+                let events =
+                    entries.iter().map(|entry| self.events(rows, meta.clock, client, entry));
+                events.collect::<Result<Vec<_>, _>>()
+            })?;
+            if !self.add(found, max) {
+                return Ok(false);
+            }
+        }
+        Ok(self.next.len() < max)
+    }
+
+    /// The events of an entry.
+    fn events(
+        &self,
+        rows: &impl ReadTables,
+        now: UnixMs,
+        client: Option<&ClientId>,
+        entry: &FeedEntry,
+    ) -> Result<CommandEvents, TablesError> {
+        let converter =
+            EventConverter { tables: rows, tenant: &self.tenant, now, issuer: &self.issuer.url };
+        let mut said = match client {
+            Some(client) => converter.logouts(entry, client, self.kept.stream.pairwise)?,
+            None => converter.events(entry)?,
+        };
+        said.sort_unstable_by_key(|said| said.part);
+        Ok((entry.position, entry.at, said))
+    }
+
+    /// Adds these events, and returns whether all of them fit.
+    fn add(&mut self, found: Vec<CommandEvents>, max: usize) -> bool {
+        for (position, at, said) in found {
+            for said in said {
+                if self.next.len() == max {
+                    return false;
+                }
+                self.push(position, at, said);
+            }
+            self.seen = (EventPosition::all_of(position), at);
+        }
+        true
+    }
+
+    /// Reads a few more entries. Returns whether there may be others.
+    fn look_on(
+        &mut self,
+        node: &Node,
+        client: Option<&ClientId>,
+        max: usize,
+    ) -> Result<bool, TablesError> {
+        let (found, end) = node.view(|rows, meta| {
+            let behind = self.seen.0.before_it();
+            let entries = feed::entries(rows, &self.tenant, behind, ENTRIES_A_LOOK)?;
+            let (mut found, mut items) = (Vec::new(), 0);
+            for entry in &entries {
+                if items >= ITEMS_A_LOOK {
+                    break;
+                }
+                let events = self.events(rows, meta.clock, client, entry)?;
+                items += events.2.len();
+                found.push(events);
+            }
+            let is_all = found.len() == entries.len() && entries.len() < ENTRIES_A_LOOK;
+            Ok((found, is_all.then_some((EventPosition::all_of(meta.position), meta.clock))))
+        })?;
+        self.read += found.len();
+        self.passed += if self.next.is_empty() { found.len() } else { 0 };
+        if !self.add(found, max) {
+            return Ok(false);
+        }
+        self.seen = end.map_or(self.seen, |end| end.max(self.seen));
+        Ok(end.is_none())
+    }
+
+    /// Adds an event, unless the stream doesn't want it or has already received it.
+    fn push(&mut self, position: Position, at: UnixMs, said: SecurityEvent) {
+        let event = EventPosition { position, part: said.part };
+        let stream = &self.kept.stream;
+        let is_meant = match &said.only {
+            Some(only) => *only == self.id,
+            None => stream.events.is_empty() || stream.events.contains(&said.event),
+        };
+        if event <= self.seen.0 {
+            return;
+        }
+        if is_meant && !self.acknowledged.has(event) {
+            self.next.push(Item { position: event, at, said });
+        }
+        self.seen = (event, at);
+    }
+
+    /// The events that may be sent now. If the stream is not enabled, that is only the notice about
+    /// it.
+    pub(crate) fn due(&self) -> impl Iterator<Item = &Item> {
+        let is_on = self.kept.stream.status == Status::Enabled;
+        self.next.iter().filter(move |item| is_on || &*item.said.event == UPDATED)
+    }
+
+    /// Earlier events that this one makes void: it has the newer state of the same account.
+    pub(crate) fn made_void_by(&self, newer: &Item) -> impl Iterator<Item = EventPosition> {
+        let is_void = |older: &&Item| {
+            older.position < newer.position
+                && older.said.is_account_state()
+                && newer.said.is_account_state()
+                && older.said.subject == newer.said.subject
+        };
+        self.next.iter().filter(is_void).map(|older| older.position)
+    }
+
+    /// The progress of the stream after it has received the events in `received`.
+    pub(crate) fn progress_after(&self, received: &HashSet<EventPosition>) -> Acknowledged {
+        let first = self.next.iter().position(|item| !received.contains(&item.position));
+        let (passed, rest) = self.next.split_at(first.unwrap_or(self.next.len()));
+        let (through, at) = match rest.first() {
+            _ if self.has_missed && passed.is_empty() => {
+                (self.acknowledged.through, self.acknowledged.at)
+            }
+            Some(first) => (first.position.previous(), first.at),
+            None => self
+                .seen
+                .max(passed.last().map(|last| (last.position, last.at)).unwrap_or_default()),
+        };
+        // The receiver has been notified of the missed events, and gets the rest of those that
+        // still exist.
+        let at = match passed.first().filter(|_| self.has_missed) {
+            Some(missed) => {
+                let known = missed.at.minus(DurationMs(FEED_KEPT.0 - REST_WITHIN.0));
+                at.clamp(known, missed.at)
+            }
+            None => at.max(self.acknowledged.at),
+        };
+        let ahead = rest.iter().map(|item| item.position).filter(|event| received.contains(event));
+        Acknowledged { through, at, ahead: ahead.collect() }
+    }
+
+    /// Whether its progress should be stored, although it has received nothing.
+    pub(crate) fn is_to_be_renewed(&self) -> bool {
+        let is_old =
+            self.next.is_empty() && self.seen.1.since(self.acknowledged.at) > RENEWED_AFTER;
+        // A stream that is paused for too long misses events. This must not hide that.
+        let is_on = self.kept.stream.status == Status::Enabled;
+        let has_all = is_on || feed::reaches_back_to(self.acknowledged.at, self.seen.1);
+        (is_old || self.passed > PASSED_MAX) && has_all && !self.has_missed
+    }
+
+    /// How many more events can be acknowledged out of order.
+    pub(crate) fn room(&self) -> usize {
+        ACKNOWLEDGED_AHEAD_MAX.saturating_sub(self.acknowledged.ahead.len())
+    }
+
+    /// Whether no more events can be acknowledged out of order.
+    pub(crate) fn is_full(&self) -> bool {
+        self.room() == 0
+    }
+
+    /// Whether an event is not sent again if it is refused now: there is no room for later ones, or
+    /// it is old, and the receiver has accepted a later one meanwhile.
+    pub(crate) fn gives_up(&self, item: &Item, now: UnixMs) -> bool {
+        let accepts_others =
+            self.acknowledged.ahead.last().is_some_and(|last| *last > item.position);
+        self.is_full() || (accepts_others && now.since(item.at) > REFUSED_FOR)
+    }
+
+    /// The time of the first event that it has yet to receive.
+    pub(crate) fn behind_since(&self) -> Option<UnixMs> {
+        let first = self.next.first()?;
+        Some(if self.has_missed { self.acknowledged.at } else { first.at })
+    }
+
+    /// What this look has found, for the next one.
+    pub(crate) fn known(&self) -> LookResult {
+        let mut open: Vec<_> = self.next.iter().map(|item| item.position.position).collect();
+        open.dedup();
+        LookResult { open, seen: self.seen }
+    }
+
+    /// The receiver, in the version of its stream.
+    pub(crate) fn name(&self) -> Name {
+        (self.tenant.clone(), self.id.clone(), self.kept.version)
+    }
+
+    /// An event that it has yet to receive.
+    pub(crate) fn find(&self, event: EventPosition) -> Option<&Item> {
+        self.next.iter().find(|item| item.position == event)
+    }
+
+    /// Stores the progress in the cluster.
+    pub(crate) async fn note(
+        &self,
+        permit: &Permit,
+        node: &Node,
+        progress: Acknowledged,
+        until: Instant,
+    ) -> Result<(), Failure> {
+        let is_known =
+            (progress.through, progress.at) <= (self.acknowledged.through, self.acknowledged.at);
+        if is_known && progress.ahead.is_empty() {
+            return Ok(());
+        }
+        let note = AcknowledgeEvents {
+            tenant: self.tenant.clone(),
+            id: self.id.clone(),
+            acknowledged: progress,
+        };
+        let note = Operation::AcknowledgeEvents(Box::new(note));
+        permit.execute_operation(node, note, until).await.map(drop)
+    }
+
+    /// The `jti` of an event for this receiver: always the same, whichever node sends it and
+    /// however often. They sort in the order of the events.
+    pub(crate) fn jti(&self, EventPosition { position, part }: EventPosition) -> String {
+        format!("{:016x}.{part:016x}.{}", position.0, issuer::escaped(self.id.as_str()))
+    }
+
+    /// The event with this `jti`.
+    pub(crate) fn named(&self, jti: &str) -> Option<EventPosition> {
+        let mut numbers = jti.split('.').map(|hex| u64::from_str_radix(hex, 16).ok());
+        let (position, part) = (numbers.next()??, numbers.next()??);
+        let event = EventPosition { position: Position(position), part };
+        (self.jti(event) == jti).then_some(event)
+    }
+
+    /// The signed message for the receiver: a security event token (RFC 8417), or a logout token.
+    pub(crate) fn token(&self, item: &Item, now: UnixMs) -> Result<String, SigningError> {
+        let Item { said, at, position } = item;
+        let issued_s = now.0 / 1_000;
+        let mut claims = json!({
+            "iss": &*self.issuer.url,
+            "aud": &*self.kept.stream.audience,
+            "iat": issued_s,
+            "jti": self.jti(*position),
+            "events": { &*said.event: {} },
+        });
+        let kind = if let Delivery::Logout { .. } = self.kept.stream.delivery {
+            // Clients may refuse a `jti` that they have seen, even if they failed to end the
+            // session (Back-Channel Logout §2.6). So each attempt has another one.
+            claims["jti"] = format!("{}.{:x}", self.jti(*position), now.0).into();
+            claims["exp"] = (issued_s + LOGOUT_TOKEN_S).into();
+            if let Value::Object(user) = &said.subject {
+                user.iter().for_each(|(name, id)| claims[name] = id.clone());
+            }
+            "logout+jwt"
+        } else {
+            let (mut fields, mut subject) = (said.fields(), said.subject.clone());
+            if self.kept.stream.opaque_subjects {
+                subject = as_opaque(&subject);
+                fields.entry("subject").and_modify(|subject| *subject = as_opaque(subject));
+            }
+            claims["events"][&*said.event] = Value::Object(fields);
+            claims["toe"] = (at.0 / 1_000).into();
+            claims["sub_id"] = subject;
+            if &*said.event != VERIFICATION {
+                claims["txn"] = position.position.to_string().into();
+            }
+            "secevent+jwt"
+        };
+        sign::sign(&self.issuer, now, kind, &claims)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_core::stream::Stream;
+
+    use super::*;
+
+    const HOUR: u64 = 3_600_000;
+
+    /// A receiver that has received everything up to the fifth command, and its next events.
+    fn outbox(has_missed: bool, next: &[(EventPosition, u64)]) -> Outbox {
+        let id = StreamId::new("rp").expect("a good id");
+        let tenant = TenantId::new("acme").expect("a good id");
+        let nothing = || "".into();
+        let stream = Stream {
+            owner: nothing(),
+            audience: nothing(),
+            delivery: Delivery::Poll,
+            events: Vec::new(),
+            description: nothing(),
+            status: Status::Enabled,
+            reason: nothing(),
+            pairwise: false,
+            opaque_subjects: false,
+        };
+        let item = |(position, hours): &(EventPosition, u64)| Item {
+            position: *position,
+            at: UnixMs(hours * HOUR),
+            said: SecurityEvent::missed(&id, &tenant, &stream, UnixMs(0)),
+        };
+        let through = EventPosition::all_of(Position(5));
+        Outbox {
+            kept: KeptStream { stream: stream.clone(), version: 1 },
+            issuer: Issuer { url: nothing(), endpoints: nothing(), keys: Vec::new() },
+            acknowledged: Acknowledged { through, at: UnixMs(HOUR), ahead: Vec::new() },
+            next: next.iter().map(item).collect(),
+            seen: (EventPosition::all_of(Position(9)), UnixMs(100 * HOUR)),
+            read: 0,
+            passed: 0,
+            has_missed,
+            tenant,
+            id,
+        }
+    }
+
+    fn event(position: u64, part: u64) -> EventPosition {
+        EventPosition { position: Position(position), part }
+    }
+
+    #[test]
+    fn progress_ends_before_the_first_event_that_was_not_received() {
+        let next = [(event(6, 3), 2), (event(6, 8), 2), (event(8, 1), 3)];
+        let outbox = outbox(false, &next);
+        let place = |received: &[EventPosition]| {
+            let place = outbox.progress_after(&received.iter().copied().collect());
+            (place.through, place.at.0 / HOUR, place.ahead)
+        };
+        assert_eq!(place(&[]), (event(6, 2), 2, vec![]));
+        assert_eq!(place(&[event(6, 3)]), (event(6, 7), 2, vec![]));
+        assert_eq!(place(&[event(6, 3), event(8, 1)]), (event(6, 7), 2, vec![event(8, 1)]));
+        let all = next.map(|(event, _)| event);
+        assert_eq!(place(&all), (EventPosition::all_of(Position(9)), 100, vec![]));
+        let jti = outbox.jti(event(6, 8));
+        assert_eq!(outbox.named(&jti), Some(event(6, 8)));
+        assert_eq!([outbox.named(&jti[1..]), outbox.named("6.8.rp"), outbox.named("")], [None; 3]);
+    }
+
+    #[test]
+    fn a_refused_event_is_given_up_before_its_receiver_counts_as_away() {
+        let mut outbox = outbox(false, &[(event(6, 3), 2)]);
+        let is_last =
+            |outbox: &Outbox, hours| outbox.gives_up(&outbox.next[0], UnixMs(hours * HOUR));
+        assert!(!is_last(&outbox, 25), "it has accepted nothing: it may really be away");
+        outbox.acknowledged.ahead.push(event(8, 1));
+        assert!(!is_last(&outbox, 23) && is_last(&outbox, 25));
+    }
+
+    #[test]
+    fn refused_events_leave_room_for_another_one() {
+        let reach = Reach { refused: 900, ..Reach::items(16) };
+        assert_eq!([1_024, 124, 1].map(|room| reach.most(room)), [916, 916, 901]);
+        assert_eq!(reach.most(0), 1, "the first one has its last attempt");
+        assert_eq!([1_024, 7, 0].map(|room| Reach::items(16).most(room)), [16, 7, 1]);
+    }
+
+    #[test]
+    fn a_place_is_renewed_unless_something_was_missed_in_a_pause() {
+        let mut quiet = outbox(false, &[]);
+        assert!(quiet.is_to_be_renewed());
+        quiet.kept.stream.status = Status::Paused;
+        assert!(!quiet.is_to_be_renewed(), "it was paused for four days");
+        quiet.acknowledged.at = quiet.seen.1;
+        assert!(!quiet.is_to_be_renewed(), "it is new");
+        quiet.passed = PASSED_MAX + 1;
+        assert!(quiet.is_to_be_renewed(), "much was read in vain");
+        assert!(!outbox(false, &[(event(6, 3), 2)]).is_to_be_renewed());
+    }
+
+    #[test]
+    fn a_receiver_is_not_notified_twice_in_a_row_that_it_has_missed_events() {
+        let missed = EventPosition::all_of(Position(5)).next();
+        let outbox = outbox(true, &[(missed, 100), (event(6, 3), 70)]);
+        let said = &outbox.next[0].said;
+        assert_eq!(
+            (outbox.next[0].event(), &said.subject["tenant"]["id"]),
+            ("session-revoked", &json!("acme"))
+        );
+        let place = outbox.progress_after(&HashSet::new());
+        assert_eq!(
+            (place.through, place.at),
+            (outbox.acknowledged.through, outbox.acknowledged.at)
+        );
+        let place = outbox.progress_after(&HashSet::from([missed]));
+        assert!(place.through >= missed && place.through < event(6, 3));
+        assert!(feed::reaches_back_to(place.at, UnixMs(100 * HOUR + 1)));
+        assert!(!feed::reaches_back_to(place.at, UnixMs(101 * HOUR)));
+    }
+}

@@ -1,0 +1,174 @@
+//! Who a receiver of events is, and whether it is admitted.
+//!
+//! It is an identity of the cluster, or shows an OAuth access token (CAEP Interoperability Profile
+//! §2.7): a signed one of the tenant's authorization server, with the scope `ssf.read` or
+//! `ssf.manage`. That opens the paths of Shared Signals, and nothing else.
+
+use std::sync::Arc;
+
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
+use jeton_core::ids::TenantId;
+use jeton_core::{issuer, stream};
+use jeton_server_base::access::{AuthenticatedClient, Caller, ClientRight};
+use jeton_server_base::admission::{Action, Counting, Permit};
+use jeton_server_base::calls::failures::{self, unexecuted};
+use jeton_server_base::calls::local_state::look;
+use jeton_server_base::operations::unary;
+use jeton_server_base::services::Services;
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use jeton_wire::pb::v1;
+use tokio::time::Instant;
+use tonic::Code;
+
+use crate::jwt::claims::Claims;
+use crate::jwt::verify::Verified;
+use crate::signals::Transmitter;
+
+/// What the owner of a stream begins with if it is an OAuth client, and no identity.
+pub(crate) const OF_CLIENT: &str = "client:";
+
+/// The row in the table of permissions for receivers.
+const METHOD: &str = "/ssf";
+/// The same for the owner of a stream that only reads it.
+const OF_OWNER: &str = "/ssf of a stream's owner";
+
+/// What a request shows of its sender, and whether it wants to change streams.
+pub(super) struct Credentials {
+    pub(super) caller: Arc<Caller>,
+    pub(super) headers: HeaderMap,
+    pub(super) manages: bool,
+}
+
+/// The sender of a request, after its credentials were read.
+pub(super) struct KnownReceiver {
+    pub(super) caller: Arc<Caller>,
+    /// Its id, if it is an OAuth client.
+    client: Option<String>,
+}
+
+impl KnownReceiver {
+    /// The name under which it owns streams. It is empty if access control is off: then all
+    /// callers own all streams.
+    pub(super) fn owner(&self, services: &Services) -> Result<Arc<str>, Failure> {
+        Ok(match &self.client {
+            Some(client) => format!("{OF_CLIENT}{client}").into(),
+            None => services.access.who(&self.caller)?.map(|known| known.name).unwrap_or_default(),
+        })
+    }
+}
+
+impl Credentials {
+    /// Verifies the access token, if there is one.
+    pub(super) async fn identify(
+        &self,
+        transmitter: &Transmitter,
+        tenant: &TenantId,
+        until: Instant,
+    ) -> Result<KnownReceiver, Failure> {
+        let (access, caller) = (&transmitter.services.access, Arc::clone(&self.caller));
+        let client = client(transmitter, tenant, &self.headers, &caller, until).await;
+        let client = client.map_err(|why| access.refused(METHOD, &caller, Some(tenant), why))?;
+        Ok(client.unwrap_or(KnownReceiver { caller, client: None }))
+    }
+
+    /// Admits the request. The owner of a stream needs no role to read it, but one to change it,
+    /// which could choose other events.
+    pub(super) async fn admit(
+        &self,
+        services: &Services,
+        receiver: &KnownReceiver,
+        tenant: &TenantId,
+        counting: Counting,
+        until: Instant,
+    ) -> Result<Permit, Failure> {
+        let (access, caller) = (&services.access, &receiver.caller);
+        let admit = |method| {
+            let right =
+                if self.manages { ClientRight::ManageStreams } else { ClientRight::ReadStreams };
+            let action = Action::method(method).for_clients_with(right).counted(counting);
+            let action = action.audited_as(self.manages.then_some("ChangeStream"));
+            services.admission.admit_after_catch_up(caller, Some(tenant), action, until)
+        };
+        let owns = || {
+            let owner = receiver.owner(services)?;
+            let all = look(&services.node, |rows, _| stream::of_tenant(rows, tenant))?;
+            Ok::<_, Failure>(all.iter().any(|(_, kept)| kept.stream.owner == owner))
+        };
+        caller.forget();
+        let checked = access.check(METHOD, caller, Some(tenant));
+        if checked.is_err_and(|why| why.code == Code::PermissionDenied) && !self.manages && owns()?
+        {
+            // This node may lag: the identity must still exist, and own a stream then.
+            let permit = admit(OF_OWNER).await?;
+            if owns()? {
+                return Ok(permit);
+            }
+        }
+        admit(METHOD).await
+    }
+}
+
+/// The OAuth client whose access token these headers contain. `None`: they contain none.
+async fn client(
+    transmitter: &Transmitter,
+    tenant: &TenantId,
+    headers: &HeaderMap,
+    caller: &Caller,
+
+    until: Instant,
+) -> Result<Option<KnownReceiver>, Failure> {
+    let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let (scheme, token) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
+    let is_signed = scheme.eq_ignore_ascii_case("bearer") && token.split('.').count() == 3;
+    if !is_signed || !transmitter.services.access.is_on() {
+        return Ok(None);
+    }
+    let unknown =
+        |words: &'static str| unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, words);
+    let verified = transmitter.token_keys.verify(tenant.as_str(), token.trim());
+    let Verified::Signed { kind, claims } = verified else {
+        return Err(unknown("none of this tenant's access_token_keys has signed the access token"));
+    };
+    let claims = Claims(claims);
+    let node = &transmitter.services.node;
+    let clock = node.time(until).await;
+    let clock = clock.map_err(|error| failures::of_read(&error, failures::leader(node)))?;
+    let client = claims.text("client_id").map(str::to_owned);
+    let Some(client) = client.filter(|_| claims.are_of_access_token(kind.as_deref())) else {
+        return Err(unknown("this is no access token with a client_id"));
+    };
+    if !claims.is_current_at(clock) || !matches!(claims.seconds("exp"), Ok(Some(_))) {
+        return Err(unknown("the access token has expired, or is not valid yet"));
+    }
+    let kept = look(node, |rows, _| issuer::of(rows, tenant))?;
+    let here = kept.map(|kept| [kept.issuer.url, kept.issuer.endpoints]).unwrap_or_default();
+    let is_here = |aud: &str| {
+        let aud = aud.trim_end_matches('/');
+        !aud.is_empty() && here.iter().any(|url| url.trim_end_matches('/') == aud)
+    };
+    if !claims.audiences().any(is_here) {
+        return Err(unknown("the access token is for another server: its aud must be the issuer"));
+    }
+    let question = v1::CheckAccessRequest {
+        tenant: tenant.to_string(),
+        tokens: vec![claims.for_check()],
+        consistency: None,
+    };
+    let scopes = claims.text("scope").unwrap_or_default().split(' ');
+    let rights = scopes.flat_map(|scope| match scope {
+        "ssf.manage" => &[ClientRight::ReadStreams, ClientRight::ManageStreams][..],
+        "ssf.read" => &[ClientRight::ReadStreams],
+        _ => &[],
+    });
+    let (name, rights) = (format!("{tenant}/{client}").into(), rights.copied().collect());
+    let caller = caller.at_endpoint(Some(AuthenticatedClient { name, rights }), false);
+    let answered = unary::ask(&transmitter.dispatcher, &caller, until, question).await?;
+    let verdict = answered.answers.into_iter().next().and_then(|access| access.verdict);
+    if !matches!(verdict, Some(v1::access::Verdict::Active(_))) {
+        return Err(unknown("the access token was revoked"));
+    }
+    caller.line.identify();
+    Ok(Some(KnownReceiver { caller, client: Some(client) }))
+}

@@ -1,0 +1,211 @@
+//! The commands that Jeton has beside those on keys, and those that it doesn't have, and why.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_core::ids::TenantId;
+use jeton_core::reply::{KeyError, Refusal};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::warn;
+
+/// Commands that are answered here, besides those on keys: with the number of their words as in
+/// [`jeton_core::command::Spoken`], and a flag of `COMMAND`.
+pub(crate) const OWN: [(&str, i64, &str); 39] = [
+    ("asking", 1, "fast"),
+    ("auth", -2, "noscript"),
+    ("client", -2, "noscript"),
+    ("cluster", -2, "noscript"),
+    ("command", -1, "noscript"),
+    ("config", -2, "noscript"),
+    ("dbsize", 1, "readonly"),
+    ("discard", 1, "noscript"),
+    ("echo", 2, "fast"),
+    ("eval", -3, "noscript"),
+    ("eval_ro", -3, "readonly"),
+    ("evalsha", -3, "noscript"),
+    ("evalsha_ro", -3, "readonly"),
+    ("exec", 1, "noscript"),
+    ("hello", -1, "noscript"),
+    ("info", -1, "noscript"),
+    ("keys", 2, "readonly"),
+    ("lastsave", 1, "fast"),
+    ("multi", 1, "noscript"),
+    ("ping", -1, "fast"),
+    ("psubscribe", -2, "pubsub"),
+    ("punsubscribe", -1, "pubsub"),
+    ("quit", -1, "noscript"),
+    ("randomkey", 1, "readonly"),
+    ("readonly", 1, "fast"),
+    ("readwrite", 1, "fast"),
+    ("reset", 1, "noscript"),
+    ("role", 1, "fast"),
+    ("scan", -2, "readonly"),
+    ("script", -2, "noscript"),
+    ("select", 2, "fast"),
+    ("sentinel", -2, "noscript"),
+    ("ssubscribe", -2, "pubsub"),
+    ("subscribe", -2, "pubsub"),
+    ("time", 1, "fast"),
+    ("unsubscribe", -1, "pubsub"),
+    ("unwatch", 1, "noscript"),
+    ("wait", 3, "noscript"),
+    ("watch", -2, "noscript"),
+];
+
+const QUEUES: &str = "Jeton keeps sessions, tokens, locks and counters, no queues or streams: \
+                      leave these in Redis";
+const PUB_SUB: &str = "Jeton has no pub/sub and sends no keyspace events: leave these in Redis";
+const OTHERS: &str = "Jeton has no bit fields, HyperLogLogs, geodata or modules: leave these in \
+                      Redis";
+const SERVER: &str = "operators of Jeton use its own commands, see `jeton --help`";
+const ONE_BY_ONE: &str = "Jeton doesn't have this way to combine or sort values";
+const FIELDS: &str = "fields of a hash can't expire here: use a key for each";
+
+/// Commands of Redis that are refused, by the reason.
+const REFUSED: [(&str, &[&str]); 6] = [
+    (
+        FIELDS,
+        &[
+            "hexpire",
+            "hpexpire",
+            "hexpireat",
+            "hpexpireat",
+            "hexpiretime",
+            "hpexpiretime",
+            "httl",
+            "hpttl",
+            "hpersist",
+            "hsetex",
+            "hgetex",
+        ],
+    ),
+    (
+        QUEUES,
+        &[
+            "blpop",
+            "brpop",
+            "blmove",
+            "blmpop",
+            "brpoplpush",
+            "bzpopmin",
+            "bzpopmax",
+            "bzmpop",
+            "xadd",
+            "xread",
+            "xreadgroup",
+            "xgroup",
+            "xack",
+            "xlen",
+            "xrange",
+            "xrevrange",
+            "xdel",
+            "xtrim",
+            "xinfo",
+            "xpending",
+            "xclaim",
+            "xautoclaim",
+            "xsetid",
+        ],
+    ),
+    (PUB_SUB, &["publish", "spublish", "pubsub", "subscribe", "psubscribe", "ssubscribe"]),
+    (
+        OTHERS,
+        &[
+            "setbit",
+            "getbit",
+            "bitcount",
+            "bitpos",
+            "bitop",
+            "bitfield",
+            "bitfield_ro",
+            "pfadd",
+            "pfcount",
+            "pfmerge",
+            "geoadd",
+            "geodist",
+            "geohash",
+            "geopos",
+            "georadius",
+            "geosearch",
+            "geosearchstore",
+            "georadiusbymember",
+            "module",
+            "function",
+            "fcall",
+            "fcall_ro",
+        ],
+    ),
+    (
+        SERVER,
+        &[
+            "migrate",
+            "dump",
+            "restore",
+            "object",
+            "debug",
+            "monitor",
+            "replicaof",
+            "slaveof",
+            "shutdown",
+            "save",
+            "bgsave",
+            "bgrewriteaof",
+            "failover",
+            "acl",
+            "slowlog",
+            "latency",
+            "memory",
+            "psync",
+            "sync",
+            "replconf",
+            "swapdb",
+            "move",
+            "waitaof",
+        ],
+    ),
+    (
+        ONE_BY_ONE,
+        &[
+            "sort",
+            "sort_ro",
+            "lcs",
+            "lmpop",
+            "zmpop",
+            "zunion",
+            "zunionstore",
+            "zinter",
+            "zinterstore",
+            "zintercard",
+            "zdiff",
+            "zdiffstore",
+            "zrangestore",
+            "zrandmember",
+            "hgetdel",
+        ],
+    ),
+];
+
+/// The name of a command that is answered, for metrics.
+pub(crate) fn known(name: &str) -> &'static str {
+    OWN.into_iter().find(|own| own.0 == name).map_or("other", |own| own.0)
+}
+
+/// Whether Redis has a command that scripts can't call here.
+pub(crate) fn is_of_redis(name: &str) -> bool {
+    known(name) != "other" || reason(name).is_some()
+}
+
+/// The error for a command that scripts can't call here.
+pub(crate) fn in_script(name: &str) -> KeyError {
+    let why = reason(name).map(|(_, why)| format!(": {why}")).unwrap_or_default();
+    KeyError::new(&format!("ERR This Redis command is not allowed from script here: '{name}'{why}"))
+}
+
+/// A command that Jeton doesn't have, and why.
+pub(crate) fn reason(name: &str) -> Option<(&'static str, &'static str)> {
+    REFUSED.iter().find_map(|(why, names)| {
+        names.iter().find(|known| **known == name).map(|known| (*known, *why))
+    })
+}

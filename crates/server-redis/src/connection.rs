@@ -1,0 +1,442 @@
+//! One connection of the Redis protocol: takes requests in order, and answers them in order.
+//!
+//! Commands on keys that arrive together run together: one read for all of them, or one entry.
+
+pub(crate) mod eval;
+pub(crate) mod handshake;
+pub(crate) mod key_commands;
+pub(crate) mod scan;
+pub(crate) mod sentinel_cluster;
+pub(crate) mod transaction;
+pub(crate) mod unsupported;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use jeton_core::command::Spoken;
+use jeton_core::ids::TenantId;
+use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_raft::Consistency;
+use jeton_server_base::access::Caller;
+use jeton_server_base::admission::Action;
+use jeton_server_base::calls::local_state::{look, reach};
+use jeton_server_base::connections::accept::Connection;
+use jeton_server_base::connections::limit::Admission;
+use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX, Request, Requests, Version};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::transport::server::Connected as _;
+use tracing::info;
+
+use crate::command_table;
+use crate::connection::key_commands::Group;
+use crate::connection::transaction::{Queue, Watched};
+use crate::errors::error_of;
+use crate::lua::Departure;
+use crate::proposal::PATIENCE;
+use crate::server::Door;
+
+/// The method whose permission all commands need.
+pub(super) const METHOD: &str = "/redis";
+/// The tenant of clients that name none.
+const TENANT: &str = "default";
+/// How long a connection beyond the limit waits for another one to close.
+const CONNECTION_WAIT: Duration = Duration::from_millis(400);
+/// Requests that are taken at once.
+const REQUESTS_MAX: usize = 1_000;
+/// Bytes that are read at once.
+const READ_BYTES: usize = 16 * 1024;
+/// Bytes of later requests that are read while a script waits or runs.
+const READ_AHEAD_BYTES: usize = 2 * READ_BYTES;
+/// Bytes of answers that are sent at once.
+const SEND_BYTES: usize = 64 * 1024;
+
+/// What a connection knows of its client.
+pub(super) struct Session {
+    pub(super) door: Arc<Door>,
+    pub(super) admission: Arc<Admission>,
+    pub(super) caller: Arc<Caller>,
+    /// The tenant, once the client has logged in.
+    tenant: Option<TenantId>,
+    pub(super) db: u8,
+    pub(super) version: Version,
+    pub(super) number: u64,
+    /// What the client calls itself.
+    pub(super) name: Bytes,
+    pub(super) library: String,
+    /// The transaction that has begun.
+    pub(super) queue: Option<Queue>,
+    pub(super) watched: Watched,
+    /// Whether the connection is closed after the current answer.
+    pub(super) ends: bool,
+    pub(super) departure: Departure,
+}
+
+/// Answers on their way to the client.
+pub(super) struct Output {
+    connection: Connection,
+    admission: Arc<Admission>,
+    pub(super) bytes: Vec<u8>,
+}
+
+impl Output {
+    /// Sends what is ready. The bytes count towards what clients have not read.
+    pub(super) async fn send(&mut self) -> io::Result<()> {
+        let _held = self.admission.unread.hold(self.bytes.len());
+        let mut rest = &self.bytes[..];
+        while !rest.is_empty() {
+            let sent = tokio::select! {
+                biased;
+                sent = self.connection.write(rest) => sent?,
+                () = self.admission.unread.in_the_way() => {
+                    info!("a connection was closed because the client does not read its answers");
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+            };
+            if sent == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            rest = &rest[sent..];
+        }
+        self.connection.flush().await?;
+        self.bytes.clear();
+        self.bytes.shrink_to(SEND_BYTES);
+        Ok(())
+    }
+
+    /// Writes an answer, and sends what is ready if it is much. Only its encoded form stays in
+    /// memory until then.
+    pub(super) async fn put(&mut self, version: Version, answer: KeyAnswer) -> io::Result<()> {
+        if self.admission.unread.takes(answer.bytes()) {
+            version.write(&answer, &mut self.bytes);
+        } else {
+            let words = "ERR the command was executed, but its answer is too large now, since \
+                         other clients don't read theirs: ask for less at once, or use another \
+                         node";
+            version.write(&KeyError::new(words).into(), &mut self.bytes);
+        }
+        drop(answer);
+        if self.bytes.len() >= SEND_BYTES { self.send().await } else { Ok(()) }
+    }
+}
+
+impl Session {
+    pub(super) fn new(door: Arc<Door>, connection: &Connection) -> Self {
+        let admission = connection.connect_info();
+        let number = door.number();
+        Self {
+            door,
+            caller: Arc::new(Caller::with_key(b"", &admission.line)),
+            admission,
+            tenant: None,
+            db: 0,
+            version: Version::Two,
+            number,
+            name: Bytes::new(),
+            library: String::new(),
+            queue: None,
+            watched: Watched::default(),
+            ends: false,
+            departure: Departure::default(),
+        }
+    }
+
+    /// Resets the connection's state, except for its library.
+    pub(super) fn reset(&mut self) {
+        self.caller = Arc::new(Caller::with_key(b"", &self.admission.line));
+        self.tenant = None;
+        (self.db, self.version, self.name) = (0, Version::Two, Bytes::new());
+        (self.queue, self.watched) = (None, Watched::default());
+    }
+
+    /// Serves the connection until it ends. Its first byte, a `*`, was already read.
+    pub(super) async fn run(mut self, connection: Connection, mut closing: watch::Receiver<bool>) {
+        let admission = Arc::clone(&self.admission);
+        let mut out = Output { connection, admission, bytes: Vec::new() };
+        if !self.admission.is_within_limit()
+            && !self.admission.wait(Instant::now() + CONNECTION_WAIT).await
+        {
+            let error = KeyError::new("ERR max number of clients reached: use another node");
+            self.version.write(&error.into(), &mut out.bytes);
+            // The client may have gone.
+            let _ = out.send().await;
+            return;
+        }
+        let (mut requests, mut arrived) = (Requests::default(), BytesMut::from(&b"*"[..]));
+        // The most that an incomplete request has taken of the current buffer.
+        let mut input = self.door.pinned.claim(None);
+        loop {
+            let (mut taken, mut broken) = (Vec::new(), None);
+            while taken.len() < REQUESTS_MAX {
+                match requests.next(&mut arrived) {
+                    Ok(Some(request)) => taken.push(request),
+                    Ok(None) => break,
+                    Err(error) => {
+                        broken = Some(KeyError::new(&format!("ERR {error}")));
+                        break;
+                    }
+                }
+            }
+            let incomplete = arrived.len() + requests.kept_bytes();
+            if taken.is_empty() && incomplete > input.bytes() {
+                broken = broken.or(input.set_for(self.tenant.as_ref(), incomplete).err());
+            }
+            if taken.is_empty() && broken.is_none() {
+                // Room that is left is used first: a word that is kept keeps all of it.
+                if arrived.capacity() - arrived.len() < READ_BYTES / 4 {
+                    arrived.reserve(READ_BYTES);
+                }
+                let read = tokio::select! {
+                    biased;
+                    _ = closing.wait_for(|closing| *closing) => return,
+                    read = out.connection.read_buf(&mut arrived) => read,
+                };
+                match read {
+                    Ok(1..) => continue,
+                    _ => return,
+                }
+            }
+            self.check_connection_limit(&mut taken, &mut broken);
+            // Until the answers are sent, a stopping node waits for them.
+            let _begun = self.door.services.get().map(|it| it.begin(taken.len()));
+            let mut answered = self.answer(taken, &mut arrived, &mut out).await;
+            if let Some(error) = broken {
+                answered = answered.and(self.reply(&mut out, error.into()).await);
+                self.ends = true;
+            }
+            if answered.is_err() || out.send().await.is_err() || self.ends {
+                // The client may have gone.
+                let _ = out.connection.shutdown().await;
+                return;
+            }
+            if input.bytes() > READ_BYTES && requests.kept_bytes() == 0 {
+                // The buffer would stay as large as the largest request.
+                arrived = BytesMut::from(&arrived[..]);
+                input = self.door.pinned.claim(None);
+            }
+        }
+    }
+
+    async fn answer(
+        &mut self,
+        requests: Vec<Request>,
+        arrived: &mut BytesMut,
+        out: &mut Output,
+    ) -> io::Result<()> {
+        let mut group = Group::default();
+        for request in requests {
+            let words = match request {
+                Request::Words(words) => words,
+                Request::TooLarge { words, bytes } => {
+                    let error = too_large(words, bytes);
+                    group.answer(match &mut self.queue {
+                        Some(queue) => queue.refuse(error),
+                        None => error.into(),
+                    });
+                    continue;
+                }
+            };
+            let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();
+            if let Some(spoken) = Spoken::find(&name) {
+                match &mut self.queue {
+                    Some(queue) => group.answer(queue.push(spoken, &words)),
+                    None => self.add(&mut group, spoken, &words, out).await?,
+                }
+                continue;
+            }
+            self.run_group(&mut group, out).await?;
+            if name == "exec" || name.starts_with("eval") {
+                self.one_watching(&name, &words[1..], arrived, out).await?;
+            } else if let Some(answer) = self.one(&name, &words[1..], &mut out.bytes).await {
+                self.reply(out, answer).await?;
+            }
+            if self.ends {
+                return Ok(());
+            }
+        }
+        self.run_group(&mut group, out).await
+    }
+
+    /// Answers a command that may run scripts, and reads on meanwhile: only the end of its requests
+    /// shows that the client has left.
+    async fn one_watching(
+        &mut self,
+        name: &str,
+        args: &[Bytes],
+        arrived: &mut BytesMut,
+        out: &mut Output,
+    ) -> io::Result<()> {
+        let departure = self.departure.clone();
+        let read_ahead = async {
+            while arrived.len() < READ_AHEAD_BYTES {
+                let mut room = (&mut *arrived).limit(READ_BYTES);
+                if !matches!(out.connection.read_buf(&mut room).await, Ok(1..)) {
+                    departure.note();
+                    break;
+                }
+            }
+            std::future::pending().await
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = self.one(name, args, &mut out.bytes) => answer,
+            never = read_ahead => never,
+        };
+        if let Some(answer) = answer {
+            self.reply(out, answer).await?;
+        }
+        self.ends |= departure.has_stopped_script();
+        // Behind so many requests, only a write that fails shows it.
+        if arrived.len() < READ_AHEAD_BYTES { Ok(()) } else { out.send().await }
+    }
+
+    /// Answers a command that isn't one on single keys. `None`: the answer was already written.
+    async fn one(&mut self, name: &str, args: &[Bytes], out: &mut Vec<u8>) -> Option<KeyAnswer> {
+        let begun = Instant::now();
+        let answered = match self.connecting(name, args).await {
+            Some(answered) => answered,
+            None => match self.authorize().await {
+                Err(error) => {
+                    if name == "exec" {
+                        // Otherwise all that follows would be queued, too.
+                        (self.queue, self.watched) = (None, Watched::default());
+                    }
+                    Err(error)
+                }
+                Ok(_) if self.confirm_subscription(name, args, out) => return None,
+                Ok(tenant) => match name {
+                    "exec" => self.exec(&tenant).await,
+                    "watch" => self.watch(&tenant, args).await,
+                    "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => {
+                        self.script(&tenant, name, args).await
+                    }
+                    "scan" | "keys" | "dbsize" | "randomkey" => {
+                        self.scan(&tenant, name, args).await
+                    }
+                    "time" if args.is_empty() => self.time().await,
+                    other => self.about_node(other, args),
+                },
+            },
+        };
+        if name == "watch" && self.queue.is_none() && answered.is_err() {
+            // The client may have sent the transaction already.
+            self.watched.is_changed = true;
+        }
+        match answered {
+            Ok(answer) => {
+                self.count(command_table::known(name), begun);
+                Some(answer)
+            }
+            Err(error) => Some(error.into()),
+        }
+    }
+
+    /// Counts a command that was answered.
+    pub(super) fn count(&self, name: &'static str, begun: Instant) {
+        if let Some(services) = self.door.services.get() {
+            services.metrics.redis.count(name, begun.elapsed());
+        }
+    }
+
+    /// The tenant, once the client has logged in.
+    pub(super) fn tenant(&self) -> Option<&TenantId> {
+        self.tenant.as_ref()
+    }
+
+    /// Admits a command that counts towards no limit, and returns the tenant whose keys the client
+    /// uses. This looks up the client's identity again, and logs it in if it needs no password.
+    pub(super) async fn authorize(&mut self) -> Result<TenantId, KeyError> {
+        let (door, until) = (Arc::clone(&self.door), Instant::now() + PATIENCE);
+        if self.tenant.is_none() && !(door.access.is_on() && self.caller.is_nobody()) {
+            // A client certificate is enough; without access control, so is nothing.
+            return self.log_in(b"", b"").await;
+        }
+        let (admission, action) = (&door.services()?.admission, Action::method(METHOD));
+        let admitted = admission.admit_after_catch_up(&self.caller, self.tenant(), action, until);
+        match (admitted.await, &self.tenant) {
+            (Ok(_), Some(tenant)) => Ok(tenant.clone()),
+            (Err(failure), Some(_)) => Err(error_of(&failure)),
+            (_, None) => Err(KeyError::new("NOAUTH Authentication required.")),
+        }
+    }
+
+    /// Logs the client in. The password is an API key, and the user a tenant.
+    pub(super) async fn log_in(
+        &mut self,
+        user: &[u8],
+        password: &[u8],
+    ) -> Result<TenantId, KeyError> {
+        let until = Instant::now() + PATIENCE;
+        let node = self.door.serving()?.node.clone();
+        let access = &self.door.access;
+        let named = std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
+        let named = named.filter(|named| named.as_str() != TENANT);
+        if !access.is_on() {
+            if named.is_some() {
+                // A tenant that was just created must be found: the default one has other keys.
+                let point = reach(&node, Consistency::Linearizable, until).await;
+                point.map_err(|failure| error_of(&failure))?;
+            }
+            // Old URLs have passwords, and perhaps users, that mean nothing here.
+            let known = look(&node, |rows, _| {
+                let of = |id: &TenantId| jeton_core::read::tenant(rows, id);
+                let known = named.as_ref().map(of).transpose()?.flatten();
+                Ok(known.map(|known| known.tenant))
+            });
+            let known = known.map_err(|failure| error_of(&failure))?;
+            let tenant = known.unwrap_or_else(|| TenantId::new(TENANT).expect("a good name"));
+            self.tenant = Some(tenant.clone());
+            return Ok(tenant);
+        }
+        let caller = Arc::new(Caller::with_key(password, &self.admission.line));
+        let (admission, action) = (&self.door.services()?.admission, Action::method(METHOD));
+        let admitted = admission.admit_after_catch_up(&caller, named.as_ref(), action, until).await;
+        admitted.map_err(|failure| error_of(&failure))?;
+        let tenant = match named {
+            Some(named) => named,
+            None => {
+                let known = access.who(&caller).map_err(|failure| error_of(&failure))?;
+                only_tenant(known.as_ref().map_or(&[], |known| &known.grants[..]))?
+            }
+        };
+        (self.caller, self.tenant) = (caller, Some(tenant.clone()));
+        Ok(tenant)
+    }
+}
+
+/// The error for a request that was skipped.
+fn too_large(words: usize, bytes: usize) -> KeyError {
+    let limit = if words > REQUEST_WORDS_MAX { "REQUEST_WORDS_MAX" } else { "REQUEST_BYTES_MAX" };
+    let words = format!(
+        "ERR a command has at most {REQUEST_WORDS_MAX} words and {REQUEST_BYTES_MAX} bytes, this \
+         one {words} and {bytes}: name fewer keys at once, and keep pages and files elsewhere"
+    );
+    KeyError::over_limit(limit, &words)
+}
+
+/// The tenant of an identity whose client names none.
+fn only_tenant(grants: &[jeton_core::identity::Grant]) -> Result<TenantId, KeyError> {
+    use jeton_core::identity::Role;
+    let grants = grants.iter().filter(|grant| grant.role == Role::AuthServer);
+    let tenants: Option<Vec<&TenantId>> = grants.map(|grant| grant.tenant.as_ref()).collect();
+    match tenants.as_deref() {
+        Some([one]) => Ok((*one).clone()),
+        // It may use all tenants, or this one among others.
+        None => Ok(TenantId::new(TENANT).expect("a good name")),
+        Some(some) => match some.iter().find(|tenant| tenant.as_str() == TENANT) {
+            Some(tenant) => Ok((*tenant).clone()),
+            None => {
+                let names: Vec<_> = some.iter().map(|tenant| tenant.as_str()).collect();
+                let names = names.join(", ");
+                let words = format!(
+                    "WRONGPASS this key is for several tenants: name one of \
+                                     {names} as the user"
+                );
+                Err(KeyError::new(&words))
+            }
+        },
+    }
+}

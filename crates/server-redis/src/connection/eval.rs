@@ -1,0 +1,132 @@
+//! `EVAL`, `EVALSHA` and `SCRIPT`: finds the text of a script, and has it run.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_core::command::{KeyCommand, KeyGuard, RunKeys};
+use jeton_core::hex;
+use jeton_core::ids::{DurationMs, Position, TenantId, UnixMs};
+use jeton_core::keyspace::{self, Draft, Found, Source};
+use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::tables::TablesError;
+use jeton_raft::{Consistency, Node};
+use jeton_server_base::admission::Permit;
+use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::calls::local_state::reach;
+use jeton_storage::background;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Session;
+use crate::lua::{Script, sha1};
+use crate::pinned_memory::{bytes_of, copies};
+use crate::scripts::{Item, Job, shebang};
+
+impl Session {
+    pub(crate) async fn script(
+        &mut self,
+        tenant: &TenantId,
+        name: &str,
+        args: &[Bytes],
+    ) -> Result<KeyAnswer, KeyError> {
+        let script = self.parse_script(tenant, name, args);
+        if let Some(queue) = &mut self.queue {
+            return match script {
+                Ok(script) => Ok(queue.script(script, args)),
+                Err(error) => Ok(queue.refuse(error)),
+            };
+        }
+        let script = script?;
+        let mut memory = self.door.pinned.claim(Some(tenant));
+        memory.add(script.text.len() + bytes_of(&script.keys) + bytes_of(&script.args))?;
+        let permit = self.admit_alone(tenant, false).await?;
+        let answers = loop {
+            let items = vec![Item::Script(script.clone())];
+            match self.run_scripts(&permit, tenant, items, self.watched.absent(self.db)).await? {
+                Some(answers) => break answers,
+                None => self.watched.is_changed = true,
+            }
+        };
+
+        Ok(answers.into_iter().next().unwrap_or(KeyAnswer::Nil))
+    }
+
+    fn parse_script(
+        &self,
+        tenant: &TenantId,
+        name: &str,
+        args: &[Bytes],
+    ) -> Result<Script, KeyError> {
+        let [text, count, rest @ ..] = args else {
+            return Err(KeyError::new(&format!(
+                "ERR wrong number of arguments for '{name}' command"
+            )));
+        };
+        let count = std::str::from_utf8(count).ok().and_then(|count| count.parse::<i64>().ok());
+        let count = count.ok_or(KeyError::NotInteger)?;
+        let count = usize::try_from(count)
+            .map_err(|_| KeyError::new("ERR Number of keys can't be negative"))?;
+        let (keys, args) = rest.split_at_checked(count).ok_or_else(|| {
+            KeyError::new("ERR Number of keys can't be greater than number of args")
+        })?;
+        let cache = &self.door.scripts.cache;
+        let (digest, text) = if name.starts_with("evalsha") {
+            let digest = digest_in(text);
+            let found = cache.lock().get(tenant, &digest);
+            let unknown = || KeyError::new("NOSCRIPT No matching script. Please use EVAL.");
+            (digest, found.ok_or_else(unknown)?)
+        } else {
+            let digest = sha1(text).into();
+            let text = cache.lock().put(tenant, &digest, text);
+            (digest, text)
+        };
+        let (text, only_reads) = shebang::parse(&text)?;
+        let only_reads = only_reads || name.ends_with("_ro");
+        Ok(Script { digest, text, keys: copies(keys), args: copies(args), only_reads })
+    }
+
+    /// `SCRIPT`.
+    pub(crate) fn script_texts(&self, what: &str, args: &[Bytes]) -> Result<KeyAnswer, KeyError> {
+        let tenant =
+            self.tenant().ok_or_else(|| KeyError::new("NOAUTH Authentication required."))?;
+        let cache = &self.door.scripts.cache;
+        Ok(match (what, args) {
+            ("load", [text]) => {
+                let digest = sha1(text);
+                cache.lock().put(tenant, &digest.as_str().into(), text);
+                KeyAnswer::Text(digest.into())
+            }
+            ("exists", digests) => {
+                let is_known = |digest: Arc<str>| cache.lock().get(tenant, &digest).is_some();
+                KeyAnswer::List(digests.iter().map(|it| is_known(digest_in(it)).into()).collect())
+            }
+            ("flush", _) => {
+                cache.lock().flush(tenant);
+                KeyAnswer::Ok
+            }
+            ("kill", _) => {
+                return Err(KeyError::new("NOTBUSY No scripts in execution right now."));
+            }
+            _ => return Err(KeyError::new("ERR unknown subcommand of SCRIPT")),
+        })
+    }
+
+    /// Runs a script or a transaction when its first key is free. `None`: a guard failed.
+    pub(crate) async fn run_scripts(
+        &self,
+        permit: &Permit,
+        tenant: &TenantId,
+        items: Vec<Item>,
+        guards: Vec<KeyGuard>,
+    ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+        let job = Job::new(items, guards, self.departure.clone(), permit.clone());
+        self.door.scripts.run(self.door.services()?, tenant, self.db, job).await
+    }
+}
+
+fn digest_in(word: &[u8]) -> Arc<str> {
+    String::from_utf8_lossy(word).to_ascii_lowercase().into()
+}

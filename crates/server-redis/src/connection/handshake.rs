@@ -1,0 +1,347 @@
+//! What clients ask when they connect, and about the server.
+
+use bytes::Bytes;
+use jeton_core::budget::{Budget, Work};
+use jeton_core::command::Spoken;
+use jeton_core::keyspace::pattern;
+use jeton_core::release;
+use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_wire::resp::Version;
+use tokio::time::Instant;
+
+use super::Session;
+use super::transaction::{Queue, Watched};
+use crate::command_table::OWN;
+use crate::proposal::PATIENCE;
+use crate::time::{time_answer, unique_micros};
+
+/// The release of Redis whose commands these are. Clients decide by it what they use.
+const REDIS: &str = "7.2.0";
+
+/// Bytes of what a client calls itself.
+const CLIENT_NAME_BYTES_MAX: usize = 1_024;
+
+/// Settings that clients ask for.
+const SETTINGS: [(&str, &str); 6] = [
+    ("appendonly", "yes"),
+    ("databases", "16"),
+    ("maxmemory", "0"),
+    ("maxmemory-policy", "noeviction"),
+    ("save", ""),
+    ("timeout", "0"),
+];
+
+type Answered = Result<KeyAnswer, KeyError>;
+
+pub(crate) fn text(text: impl Into<String>) -> KeyAnswer {
+    KeyAnswer::Text(Bytes::from(text.into()))
+}
+
+fn lower(word: &[u8]) -> String {
+    String::from_utf8_lossy(word).to_ascii_lowercase()
+}
+
+impl Session {
+    /// Answers commands that need no login, and those that begin or end a transaction. `None`: it
+    /// is another one.
+    pub(crate) async fn connecting(&mut self, name: &str, args: &[Bytes]) -> Option<Answered> {
+        if let Some(queue) = &mut self.queue {
+            match (name, args) {
+                ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
+                | ("eval" | "evalsha" | "eval_ro" | "evalsha_ro", _) => {}
+                ("ping", []) => return Some(Ok(queue.answer(KeyAnswer::Word("PONG".into())))),
+                // Its keys are compared before anything is run.
+                ("unwatch", _) => return Some(Ok(queue.answer(KeyAnswer::Ok))),
+                ("ping" | "echo", [it]) => {
+                    return Some(Ok(queue.answer(KeyAnswer::Text(Bytes::copy_from_slice(it)))));
+                }
+                _ => {
+                    let error = self.refuse_in_transaction(name, args);
+                    return Some(Err(error));
+                }
+            }
+        }
+        Some(match (name, args) {
+            ("hello", _) => self.hello(args).await,
+            ("auth", [password]) => self.log_in(b"", password).await.map(|_| KeyAnswer::Ok),
+            ("auth", [user, password]) => self.log_in(user, password).await.map(|_| KeyAnswer::Ok),
+            ("auth", _) => Err(KeyError::arity("auth")),
+            ("quit", _) => {
+                self.ends = true;
+                Ok(KeyAnswer::Ok)
+            }
+            ("reset", _) => {
+                self.reset();
+                Ok(KeyAnswer::Word("RESET".into()))
+            }
+            ("ping", []) => Ok(KeyAnswer::Word("PONG".into())),
+            ("ping", [it]) => Ok(KeyAnswer::Text(it.clone())),
+            ("ping", _) => Err(KeyError::arity("ping")),
+            ("multi", _) if self.queue.is_some() => {
+                Err(KeyError::new("ERR MULTI calls can not be nested"))
+            }
+            // Only for clients that have logged in: what they queue takes memory.
+            ("multi", _) => match self.authorize().await {
+                Ok(tenant) => {
+                    self.queue = Some(Queue::new(self.door.pinned.claim(Some(&tenant))));
+                    Ok(KeyAnswer::Ok)
+                }
+                Err(error) => {
+                    // Commands that the client has sent with it must not run one by one. Without a
+                    // login, none does.
+                    self.ends = !error.to_string().starts_with("NOAUTH");
+                    Err(error)
+                }
+            },
+            ("discard", _) if self.queue.is_none() => {
+                Err(KeyError::new("ERR DISCARD without MULTI"))
+            }
+            ("discard", _) => {
+                (self.queue, self.watched) = (None, Watched::default());
+                Ok(KeyAnswer::Ok)
+            }
+            ("unwatch", _) => {
+                self.watched = Watched::default();
+                Ok(KeyAnswer::Ok)
+            }
+            ("watch", _) if self.queue.is_some() => {
+                Err(KeyError::new("ERR WATCH inside MULTI is not allowed"))
+            }
+            _ => return None,
+        })
+    }
+
+    fn refuse_in_transaction(&mut self, name: &str, args: &[Bytes]) -> KeyError {
+        let error = match crate::command_table::known(name) {
+            "other" => self.refuse(name, args),
+            known => KeyError::new(&format!("ERR {known} isn't possible within MULTI here")),
+        };
+        if let Some(queue) = &mut self.queue {
+            queue.refuse(error.clone());
+        }
+        error
+    }
+
+    async fn hello(&mut self, args: &[Bytes]) -> Answered {
+        let mut rest = args.iter();
+        let version = match rest.next().map(|version| &version[..]) {
+            None => self.version,
+            Some(b"2") => Version::Two,
+            Some(b"3") => Version::Three,
+            Some(_) => return Err(KeyError::new("NOPROTO unsupported protocol version")),
+        };
+        while let Some(option) = rest.next() {
+            match &*lower(option) {
+                "auth" => {
+                    let (Some(user), Some(password)) = (rest.next(), rest.next()) else {
+                        return Err(KeyError::Syntax);
+                    };
+                    self.log_in(user, password).await?;
+                }
+                "setname" => self.set_name(rest.next().ok_or(KeyError::Syntax)?)?,
+                _ => return Err(KeyError::Syntax),
+            }
+        }
+        // Without a login, clients must learn that they need one.
+        self.authorize().await?;
+        self.version = version;
+        let fields = [
+            ("server", text("redis")),
+            ("version", text(REDIS)),
+            ("proto", KeyAnswer::Int(version.number())),
+            ("id", KeyAnswer::Int(self.number as i64)),
+            ("mode", text("standalone")),
+            ("role", text("master")),
+            ("modules", KeyAnswer::List(Vec::new())),
+        ];
+        Ok(KeyAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect()))
+    }
+
+    /// `TIME`: the cluster's clock.
+    pub(crate) async fn time(&self) -> Answered {
+        let node = self.door.serving()?.node.clone();
+        let now = node.time(Instant::now() + PATIENCE).await;
+        let now = now.map_err(|error| KeyError::new(&format!("ERR {error}")))?;
+        Ok(time_answer(unique_micros(now)))
+    }
+
+    /// Answers everything else that is not about keys.
+    pub(crate) fn about_node(&mut self, name: &str, args: &[Bytes]) -> Answered {
+        match (name, args) {
+            ("select", [db]) => {
+                let db = std::str::from_utf8(db).ok().and_then(|db| db.parse().ok());
+                let in_range = |db: &u8| *db < jeton_core::limits::KEY_DATABASES;
+                self.db = db.filter(in_range).ok_or_else(|| {
+                    let last = jeton_core::limits::KEY_DATABASES - 1;
+                    KeyError::new(&format!("ERR DB index is out of range: use 0 to {last}"))
+                })?;
+                Ok(KeyAnswer::Ok)
+            }
+            ("echo", [it]) => Ok(KeyAnswer::Text(it.clone())),
+            ("client", [what, rest @ ..]) => self.client(&lower(what), rest),
+            ("info", _) => Ok(text(self.info())),
+            ("config", [what, patterns @ ..]) if lower(what) == "get" => {
+                let patterns: Vec<_> = patterns.iter().map(|it| lower(it)).collect();
+                // Anybody may ask, and nothing paces this.
+                let budget = Budget::new(Work::pattern(100_000));
+                let fits = |name: &str| {
+                    patterns
+                        .iter()
+                        .any(|it| pattern::matches(it.as_bytes(), name.as_bytes(), &budget))
+                };
+                let found = SETTINGS.into_iter().filter(|(name, _)| fits(name));
+                let found = found.map(|(name, value)| (text(name), text(value))).collect();
+                if budget.is_spent() { Err(KeyError::TooCostly) } else { Ok(KeyAnswer::Map(found)) }
+            }
+            ("config", [what, ..]) if lower(what) == "resetstat" => Ok(KeyAnswer::Ok),
+            ("config", _) => Err(KeyError::new(
+                "ERR CONFIG SET isn't supported by Jeton: its own settings are in its file",
+            )),
+            ("command", args) => Ok(commands(args)),
+            ("role", []) => Ok(KeyAnswer::List(vec![
+                text("master"),
+                KeyAnswer::Int(0),
+                KeyAnswer::List(vec![]),
+            ])),
+            ("lastsave", []) => {
+                // Everything that was answered is on disk.
+                let at = self.door.serving()?.node.view(|_, meta| Ok(meta.clock));
+                let at = at.map_err(|error| KeyError::new(&format!("ERR {error}")))?.0;
+                Ok(KeyAnswer::Int((at / 1_000) as i64))
+            }
+            ("readonly" | "readwrite" | "asking", _) => Ok(KeyAnswer::Ok),
+            ("wait", [_, _]) => Ok(KeyAnswer::count(self.copies()?)),
+            ("cluster", [what, rest @ ..]) => self.cluster(&lower(what), rest),
+            ("sentinel", [what, rest @ ..]) => self.sentinel(&lower(what), rest),
+            ("script", [what, rest @ ..]) => self.script_texts(&lower(what), rest),
+            ("unsubscribe" | "punsubscribe", _) => Ok(KeyAnswer::Ok),
+            ("exec", _) => Err(KeyError::new("ERR EXEC without MULTI")),
+            (name, args) if matches!(name, "subscribe" | "psubscribe" | "ssubscribe") => {
+                Err(self.refuse(name, args))
+            }
+            (name, args) => match crate::command_table::known(name) {
+                "other" => Err(self.refuse(name, args)),
+                known => Err(KeyError::arity(known)),
+            },
+        }
+    }
+
+    fn set_name(&mut self, name: &[u8]) -> Result<(), KeyError> {
+        if name.len() > CLIENT_NAME_BYTES_MAX {
+            let words = format!(
+                "ERR a client's name has at most {CLIENT_NAME_BYTES_MAX} bytes, this one {}: \
+                 choose a shorter one",
+                name.len()
+            );
+            return Err(KeyError::over_limit("CLIENT_NAME_BYTES_MAX", &words));
+        }
+        self.name = Bytes::copy_from_slice(name);
+        Ok(())
+    }
+
+    fn client(&mut self, what: &str, args: &[Bytes]) -> Answered {
+        Ok(match (what, args) {
+            ("setname", [name]) => {
+                self.set_name(name)?;
+                KeyAnswer::Ok
+            }
+            ("getname", []) if self.name.is_empty() => KeyAnswer::Nil,
+            ("getname", []) => KeyAnswer::Text(self.name.clone()),
+            ("id", []) => KeyAnswer::Int(self.number as i64),
+            ("setinfo", [what, value]) => {
+                if lower(what) == "lib-name" {
+                    let value = String::from_utf8_lossy(&value[..value.len().min(64)]);
+                    self.library = value.into_owned();
+                }
+                KeyAnswer::Ok
+            }
+            ("no-evict" | "no-touch", [_]) => KeyAnswer::Ok,
+            // No such message ever comes: a node that stops closes its connections.
+            ("maint_notifications", _) => KeyAnswer::Ok,
+            ("info" | "list", _) => {
+                let address =
+                    self.admission.line.from.map_or_else(String::new, |it| it.to_string());
+                let (number, name) =
+                    (self.number, String::from_utf8_lossy(&self.name).into_owned());
+                let (db, library) = (self.db, &self.library);
+                text(format!(
+                    "id={number} addr={address} name={name} db={db} resp={} lib-name={library}\n",
+                    self.version.number()
+                ))
+            }
+            (what, _) => {
+                let words = format!("ERR CLIENT {} isn't supported by Jeton", what.to_uppercase());
+                return Err(KeyError::new(&words));
+            }
+        })
+    }
+
+    fn info(&self) -> String {
+        let started =
+            self.door.services.get().map_or(0, |services| services.node.status().up.as_secs());
+        format!(
+            "# Server\r\nredis_version:{REDIS}\r\nredis_mode:standalone\r\narch_bits:64\r\n\
+             uptime_in_seconds:{started}\r\njeton_version:{}\r\n\r\n\
+             # Persistence\r\nloading:0\r\naof_enabled:1\r\n\r\n\
+             # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n\
+             # Cluster\r\ncluster_enabled:0\r\n",
+            release::name()
+        )
+    }
+
+    /// Confirms subscriptions to a Redis server's own events, which clients make when they connect.
+    /// Here nothing of the kind ever happens. Returns whether it was one.
+    pub(crate) fn confirm_subscription(
+        &mut self,
+        name: &str,
+        channels: &[Bytes],
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let is_own = |channel: &Bytes| {
+            [&b"__Booksleeve_"[..], b"+", b"-", b"[-+]", b"switch-master"]
+                .iter()
+                .any(|begin| channel.starts_with(begin))
+        };
+        let subscribes = matches!(name, "subscribe" | "psubscribe");
+        if !subscribes || channels.is_empty() || !channels.iter().all(is_own) {
+            return false;
+        }
+        let begun = Instant::now();
+        for (count, channel) in (1..).zip(channels) {
+            let parts = [text(name), KeyAnswer::Text(channel.clone()), KeyAnswer::Int(count)];
+            self.version.push(&parts, out);
+        }
+        self.count("subscribe", begun);
+        true
+    }
+}
+
+/// `COMMAND`, from which some clients learn where keys are.
+fn commands(args: &[Bytes]) -> KeyAnswer {
+    let line = |(name, arity, flag, keys): &(&str, i64, &str, [i64; 3])| {
+        let (name, arity) = (text(*name), KeyAnswer::Int(*arity));
+        let flags = KeyAnswer::List(vec![KeyAnswer::Word((*flag).into())]);
+        let [first, last, step] = keys.map(KeyAnswer::Int);
+        KeyAnswer::List(vec![name, arity, flags, first, last, step])
+    };
+    let flag = |it: &Spoken| if it.writes { "write" } else { "readonly" };
+    let on_keys = Spoken::all().map(|it| (it.name, it.arity, flag(it), it.keys));
+    let others = OWN.map(|(name, arity, flag)| (name, arity, flag, [0; 3]));
+    let all: Vec<_> = on_keys.chain(others).collect();
+    let what = args.first().map(|what| lower(what));
+    match (what.as_deref(), args) {
+        (None, _) | (Some("info"), [_]) => KeyAnswer::List(all.iter().map(line).collect()),
+        (Some("count"), _) => KeyAnswer::count(all.len()),
+        (Some("list"), _) => KeyAnswer::List(all.iter().map(|it| text(it.0)).collect()),
+        (Some("info"), [_, names @ ..]) => {
+            let find = |name: &Bytes| all.iter().find(|it| it.0 == lower(name));
+            let found = names.iter().map(|it| find(it).map_or(KeyAnswer::NilList, line));
+            KeyAnswer::List(found.collect())
+        }
+        (Some("getkeys"), [_, words @ ..]) => {
+            let spoken = words.first().and_then(|name| Spoken::find(&lower(name)));
+            spoken.map_or(KeyAnswer::NilList, |it| KeyAnswer::texts(it.names(words)))
+        }
+        _ => KeyAnswer::Map(Vec::new()),
+    }
+}

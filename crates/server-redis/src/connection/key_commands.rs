@@ -1,0 +1,292 @@
+//! Runs commands on keys: as one linearizable read if all of them only read, or else as one entry.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::OptionFuture;
+use jeton_core::budget::Work;
+use jeton_core::command::{Command, KeyCommand, Operation, RequestName, RunKeys, Spoken};
+use jeton_core::error::Error;
+use jeton_core::ids::{DurationMs, RequestId, TenantId, UnixMs};
+use jeton_core::keyspace;
+use jeton_core::reply::{Done, KeyAnswer, KeyError, Reply};
+use jeton_raft::{Consistency, Node, ProposeError};
+use jeton_server_base::admission::{Action, Counting, Denial, Permit};
+use jeton_server_base::calls::failures::{self, unreadable};
+use jeton_server_base::calls::local_state::reach;
+use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{METHOD, Output, Session};
+use crate::errors::{by_state, count_refusal, error_of};
+use crate::proposal::{PATIENCE, propose, random};
+
+/// Commands that run together.
+const STEPS_MAX: usize = 1_000;
+/// Bytes of their words. One more command of the largest size fits into an entry.
+const BYTES_MAX: usize = 32 * 1024;
+
+/// Neighbouring requests of a pipeline.
+#[derive(Default)]
+pub(crate) struct Group {
+    /// One for each request, in order. `None`: the answer of the next step.
+    answers: Vec<Option<KeyAnswer>>,
+    steps: Vec<KeyCommand>,
+    names: Vec<&'static str>,
+    writes: bool,
+    bytes: usize,
+    /// The result of checking the client's login, which is done once for a group.
+    tenant: Option<Result<TenantId, KeyError>>,
+    /// One for each step. They count as in flight until the group is dropped.
+    permits: Vec<Permit>,
+    /// When the refusals of limits may be sent.
+    held_until: Option<Instant>,
+}
+
+impl Group {
+    /// Adds a request whose answer is known.
+    pub(crate) fn answer(&mut self, answer: impl Into<KeyAnswer>) {
+        self.answers.push(Some(answer.into()));
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.steps.len() >= STEPS_MAX || self.bytes >= BYTES_MAX
+    }
+}
+
+impl Session {
+    /// Adds a command on keys, if it is admitted. Runs the group when it is full.
+    pub(crate) async fn add(
+        &mut self,
+        group: &mut Group,
+        spoken: &'static Spoken,
+        words: &[Bytes],
+        out: &mut Output,
+    ) -> io::Result<()> {
+        let step = match spoken.parse(&words[1..], random()) {
+            Ok(step) => step,
+            Err(error) => {
+                group.answer(error);
+                return Ok(());
+            }
+        };
+        // A flush is an entry of its own, so that its line in the audit log has its outcome.
+        let flushes = step.flushes();
+        if flushes {
+            self.run_group(group, out).await?;
+        }
+        let tenant = match &mut group.tenant {
+            Some(tenant) => tenant,
+            unchecked => unchecked.insert(self.authorize().await),
+        };
+        let deletes = matches!(spoken.name, "del" | "unlink");
+        let counting = if deletes { Counting::AsRevocation } else { Counting::Always };
+        let admitted = match tenant {
+            Ok(tenant) => self.admit(tenant, counting, flushes),
+            Err(error) => Err((error.clone(), None)),
+        };
+        match admitted {
+            Ok(permit) => {
+                group.writes |= spoken.writes;
+                group.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
+                group.answers.push(None);
+                group.names.push(spoken.name);
+                group.steps.push(step);
+                group.permits.push(permit);
+            }
+            Err((error, until)) => {
+                group.held_until = group.held_until.max(until);
+                group.answer(error);
+            }
+        }
+        if flushes || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
+    }
+
+    /// Admits a command of an authorized client. A refusal may name a time before which it is not
+    /// sent.
+    fn admit(
+        &self,
+        tenant: &TenantId,
+        counting: Counting,
+        flushes: bool,
+    ) -> Result<Permit, (KeyError, Option<Instant>)> {
+        let admission = &self.door.services().map_err(|error| (error, None))?.admission;
+        let action = Action::method(METHOD).counted(counting);
+        let action = action.audited_as(flushes.then_some("FlushKeys"));
+        let requester = admission.requester(&self.caller);
+        admission.admit(&requester, Some(tenant.as_str()), action).map_err(|denial| match *denial {
+            Denial::Limited(failure, until) => (error_of(&failure), Some(until)),
+            Denial::Forbidden(failure) | Denial::Unavailable(failure) => (error_of(&failure), None),
+        })
+    }
+
+    /// The same for a script, a transaction or a scan, each of which counts as one operation.
+    pub(crate) async fn admit_alone(
+        &self,
+        tenant: &TenantId,
+        flushes: bool,
+    ) -> Result<Permit, KeyError> {
+        match self.admit(tenant, Counting::Always, flushes) {
+            Ok(permit) => Ok(permit),
+            Err((error, until)) => {
+                OptionFuture::from(until.map(sleep_until)).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Runs a group, and writes all its answers.
+    pub(crate) async fn run_group(
+        &mut self,
+        group: &mut Group,
+        out: &mut Output,
+    ) -> io::Result<()> {
+        let Group { answers, mut steps, names, writes, tenant, permits, held_until, .. } =
+            std::mem::take(group);
+        let begun = Instant::now();
+        if let Some(until) = held_until {
+            sleep_until(until).await;
+        }
+        let mut answers = answers.into_iter().peekable();
+        while let (Some(Ok(tenant)), Some(permit), false) =
+            (&tenant, permits.first(), steps.is_empty())
+        {
+            let ran = self.run_steps(permit, tenant, &steps, writes).await;
+            let ran = match ran {
+                // Not even the first answer fits.
+                Ok(ran) if ran.is_empty() => vec![KeyError::TooMuch.into()],
+                Ok(ran) => ran,
+                Err(error) => vec![KeyAnswer::Error(error); steps.len()],
+            };
+            steps.drain(..ran.len());
+            for answer in ran {
+                while let Some(known) = answers.next_if(Option::is_some).flatten() {
+                    self.reply(out, known).await?;
+                }
+                answers.next();
+                self.reply(out, answer).await?;
+            }
+            if !steps.is_empty() {
+                // The rest may have to wait for its tenant's pace.
+                out.send().await?;
+            }
+        }
+        for known in answers.flatten() {
+            self.reply(out, known).await?;
+        }
+        drop(permits);
+        names.into_iter().for_each(|name| self.count(name, begun));
+        Ok(())
+    }
+
+    /// Writes an answer, and counts the refusals for size or cost in it.
+    pub(crate) async fn reply(&self, out: &mut Output, answer: KeyAnswer) -> io::Result<()> {
+        // The answer of a transaction is a list of answers.
+        let answers = match &answer {
+            KeyAnswer::List(answers) => &answers[..],
+            one => std::slice::from_ref(one),
+        };
+        for answer in answers {
+            if let (KeyAnswer::Error(error), Some(services)) = (answer, self.door.services.get()) {
+                count_refusal(&services.metrics, self.tenant(), error);
+            }
+        }
+        out.put(self.version, answer).await
+    }
+
+    /// Runs the first commands, as many as there is room for their answers.
+    async fn run_steps(
+        &mut self,
+        permit: &Permit,
+        tenant: &TenantId,
+        steps: &[KeyCommand],
+        writes: bool,
+    ) -> Result<Vec<KeyAnswer>, KeyError> {
+        loop {
+            let run = RunKeys {
+                db: self.db,
+                guards: self.watched.absent(self.db),
+                steps: steps.to_vec(),
+                whole: false,
+                owners: self.door.subjects.of(steps),
+            };
+            let ran = match writes {
+                true => self.write(permit, tenant, run).await?,
+                false => self.read(permit, tenant, run).await?,
+            };
+            match ran {
+                Some(ran) => return Ok(ran),
+                None => self.watched.is_changed = true,
+            }
+        }
+    }
+
+    /// Reads keys. `None`: a guard failed.
+    pub(crate) async fn read(
+        &self,
+        permit: &Permit,
+        tenant: &TenantId,
+        run: RunKeys,
+    ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+        let node = &self.door.services()?.node;
+        if node.lags() {
+            // The state machine answers with newer rows than this node has.
+            return self.write(permit, tenant, run).await;
+        }
+        let (keys, space) = (self.key_reader(tenant, "redis").await?, (tenant, run.db));
+        let look =
+            |rows: &MeteredRows<'_, '_>, now| match keyspace::holds(rows, now, space, &run.guards)?
+            {
+                true => keyspace::answer(rows, now, space, &run.steps, run.whole).map(Some),
+                false => Ok(None),
+            };
+        keys.look(look).await
+    }
+
+    /// Waits until this node has applied all acknowledged changes. Reads of one `kind` wait for
+    /// each other if they are costly.
+    pub(crate) async fn key_reader<'a>(
+        &'a self,
+        tenant: &'a TenantId,
+        kind: &'static str,
+    ) -> Result<KeyReader<'a>, KeyError> {
+        let services = self.door.services()?;
+        let (node, pacer) = (&services.node, &services.read_pacer);
+        let point = reach(node, Consistency::Linearizable, Instant::now() + PATIENCE).await;
+        let now = point.map_err(|failure| error_of(&failure))?.now;
+        let caller = services.admission.requester(&self.caller).number();
+        Ok(KeyReader { reads: PacedReads { pacer, node, tenant, caller, kind }, now })
+    }
+
+    /// Runs commands as one entry. `None`: a guard failed.
+    pub(crate) async fn write(
+        &self,
+        permit: &Permit,
+        tenant: &TenantId,
+        run: RunKeys,
+    ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+        propose(permit, &self.door.services()?.node, tenant, run).await
+    }
+}
+
+/// Reads a tenant's keys after a barrier.
+pub(crate) struct KeyReader<'a> {
+    pub(crate) reads: PacedReads<'a>,
+    now: UnixMs,
+}
+
+impl KeyReader<'_> {
+    /// Looks at the rows when its turn has come. `question` also gets the time by which keys end.
+    pub(crate) async fn look<T>(
+        &self,
+        question: impl FnOnce(&MeteredRows<'_, '_>, UnixMs) -> Result<T, Error>,
+    ) -> Result<T, KeyError> {
+        let turn = self.reads.turn(Instant::now() + PATIENCE).await;
+        let _turn = turn.map_err(|failure| error_of(&failure))?;
+        let found =
+            self.reads.look(Work::COMMAND, |rows, meta| question(rows, self.now.max(meta.clock)));
+        let found = found.map_err(|error| error_of(&unreadable(&error)))?;
+        found.map_err(|refusal| by_state(self.reads.tenant, &refusal))
+    }
+}

@@ -1,0 +1,183 @@
+//! `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`: read the names of keys page by page. Each page has
+//! a budget of its own, and costly pages are paced.
+
+use bytes::Bytes;
+use futures::future::OptionFuture;
+use jeton_core::budget::{Budget, Work};
+use jeton_core::ids::TenantId;
+use jeton_core::keyspace::{self, pattern};
+use jeton_core::limits::KEY_NAME_BYTES_MAX;
+use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::tables::ReadTables as _;
+use jeton_server_base::calls::failures;
+use tokio::time::timeout;
+
+use super::Session;
+use super::key_commands::KeyReader;
+use crate::errors::error_of;
+use crate::proposal::{PATIENCE, random};
+
+/// Rows that are read at once. Meanwhile the node applies nothing.
+const ROWS_MAX: usize = 64;
+/// Keys that one `SCAN` visits at most.
+const COUNT_MAX: usize = 1_000;
+/// Names that `KEYS` returns at most.
+const KEYS_MAX: usize = 10_000;
+
+/// Steps of a pattern that any name may take. Beyond them, all pages of a command share one budget.
+const USUAL_STEPS: usize = 3 * KEY_NAME_BYTES_MAX;
+
+/// Which keys are wanted.
+#[derive(Default)]
+struct Wanted<'a> {
+    pattern: Option<&'a Bytes>,
+    kind: Option<String>,
+}
+
+/// The keys of a database at a moment.
+struct Keys<'a> {
+    reader: KeyReader<'a>,
+    space: (&'a TenantId, u8),
+    /// What its pattern has cost beyond the usual.
+    unusual: Budget,
+}
+
+impl Keys<'_> {
+    /// Returns the wanted names among the next rows, and where to continue; 0: nowhere.
+    async fn page(
+        &mut self,
+        cursor: u64,
+        rows_max: usize,
+        wanted: &Wanted<'_>,
+    ) -> Result<(Vec<KeyAnswer>, u64), KeyError> {
+        let space = self.space;
+        let page = self.reader.look(|rows, now| {
+            let page = keyspace::page(rows, now, space, cursor, rows_max)?;
+            let budget = Budget::new(Work::STEP);
+            let fits = |(name, kind): &(Bytes, keyspace::KeyType)| {
+                wanted.pattern.is_none_or(|wanted| pattern::matches(wanted, name, &budget))
+                    && wanted.kind.as_ref().is_none_or(|wanted| wanted == kind.name())
+            };
+            let names = page.keys.into_iter().filter(fits).map(|(name, _)| KeyAnswer::Text(name));
+            let names = names.collect();
+            rows.spend(budget.spent());
+            Ok((names, page.next, budget))
+        });
+        let (names, next, budget) = page.await?;
+        self.unusual.spend(budget.spent() - Work::pattern(rows_max * USUAL_STEPS));
+        if budget.is_spent() || self.unusual.is_spent() {
+            return Err(KeyError::TooCostly);
+        }
+        if next != 0 {
+            tokio::task::yield_now().await;
+        }
+        Ok((names, next))
+    }
+}
+
+impl Session {
+    pub(crate) async fn scan(
+        &mut self,
+        tenant: &TenantId,
+        name: &str,
+        args: &[Bytes],
+    ) -> Result<KeyAnswer, KeyError> {
+        let _permit = self.admit_alone(tenant, false).await?;
+        let walk = self.door.walks.take(tenant, 1);
+        let walk = matches!(name, "keys" | "dbsize").then(|| timeout(PATIENCE, walk));
+        let _walk = OptionFuture::from(walk)
+            .await
+            .transpose()
+            .map_err(|_| error_of(&failures::reads_too_costly()))?;
+        let reader = self.key_reader(tenant, "redis scan").await?;
+        let mut keys = Keys { reader, space: (tenant, self.db), unusual: Budget::new(Work::STEP) };
+        let all = Wanted::default();
+        match (name, args) {
+            ("scan", [cursor, options @ ..]) => scan(&mut keys, cursor, options).await,
+            ("keys", [pattern]) => {
+                let wanted = Wanted { pattern: Some(pattern), kind: None };
+                let (mut names, mut cursor) = (Vec::new(), 0);
+                loop {
+                    let (page, next) = keys.page(cursor, ROWS_MAX, &wanted).await?;
+                    names.extend(page);
+                    if names.len() > KEYS_MAX {
+                        let words = format!("ERR more than {KEYS_MAX} keys match: use SCAN");
+                        return Err(KeyError::over_limit("KEYS_MAX", &words));
+                    }
+                    cursor = next;
+                    if cursor == 0 {
+                        return Ok(KeyAnswer::List(names));
+                    }
+                }
+            }
+            ("dbsize", []) => {
+                let (mut count, mut cursor) = (0, 0);
+                loop {
+                    let (page, next) = keys.page(cursor, ROWS_MAX, &all).await?;
+                    (count, cursor) = (count + page.len(), next);
+                    if cursor == 0 {
+                        return Ok(KeyAnswer::count(count));
+                    }
+                }
+            }
+            ("randomkey", []) => {
+                // The first key behind a random place, or the first of all.
+                for begin in [random() >> 16, 0] {
+                    let mut cursor = begin;
+                    loop {
+                        let (page, next) = keys.page(cursor, ROWS_MAX, &all).await?;
+                        if let Some(name) = page.into_iter().next() {
+                            return Ok(name);
+                        }
+                        cursor = next;
+                        if cursor == 0 {
+                            break;
+                        }
+                    }
+                }
+                Ok(KeyAnswer::Nil)
+            }
+            (name, _) => Err(KeyError::arity(name)),
+        }
+    }
+}
+
+async fn scan(
+    keys: &mut Keys<'_>,
+    cursor: &[u8],
+    options: &[Bytes],
+) -> Result<KeyAnswer, KeyError> {
+    let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
+    let mut cursor = number(cursor).ok_or_else(|| KeyError::new("ERR invalid cursor"))?;
+    let (mut wanted, mut count) = (Wanted { pattern: None, kind: None }, 10);
+    let (pairs, rest) = options.as_chunks::<2>();
+    for [option, value] in pairs {
+        match &*option.to_ascii_lowercase() {
+            b"match" => wanted.pattern = Some(value),
+            b"type" => wanted.kind = Some(String::from_utf8_lossy(value).to_ascii_lowercase()),
+            b"count" => {
+                let number = number(value).ok_or(KeyError::NotInteger)?;
+                count = usize::try_from(number).unwrap_or(COUNT_MAX);
+                if count == 0 {
+                    return Err(KeyError::Syntax);
+                }
+            }
+            _ => return Err(KeyError::Syntax),
+        }
+    }
+    if !rest.is_empty() {
+        return Err(KeyError::Syntax);
+    }
+    let (mut names, mut left) = (Vec::new(), count.min(COUNT_MAX));
+    while left > 0 {
+        let rows = left.min(ROWS_MAX);
+        let (page, next) = keys.page(cursor, rows, &wanted).await?;
+        (cursor, left) = (next, left - rows);
+        names.extend(page);
+        if cursor == 0 {
+            break;
+        }
+    }
+    let cursor = KeyAnswer::Text(cursor.to_string().into());
+    Ok(KeyAnswer::List(vec![cursor, KeyAnswer::List(names)]))
+}

@@ -1,0 +1,156 @@
+//! `SENTINEL` and `CLUSTER`: clients with such settings find all nodes by them.
+//!
+//! Every node can do everything, so each one names itself as the master of all keys, and the others
+//! as further sentinels or as replicas. If it is lost, its clients continue at another one, which
+//! does the same.
+
+use bytes::Bytes;
+use jeton_core::reply::{KeyAnswer, KeyError};
+
+use super::Session;
+use super::handshake::text;
+
+/// Names of the master, besides those that clients ask for.
+const NAMES: [&str; 2] = ["jeton", "mymaster"];
+/// Slots of a Redis cluster.
+const SLOTS: i64 = 16_384;
+
+type Answered = Result<KeyAnswer, KeyError>;
+
+/// A node of the cluster, as its clients reach it.
+struct Place {
+    id: String,
+    host: String,
+    port: i64,
+}
+
+fn map(fields: impl IntoIterator<Item = (&'static str, KeyAnswer)>) -> KeyAnswer {
+    KeyAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
+}
+
+impl Place {
+    fn of(node: u64, address: &str) -> Option<Self> {
+        let (host, port) = address.rsplit_once(':')?;
+        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        Some(Self { id: format!("{node:040x}"), host, port: port.parse().ok()? })
+    }
+
+    fn slot_owner(&self) -> KeyAnswer {
+        let (host, port) = (text(&*self.host), KeyAnswer::Int(self.port));
+        KeyAnswer::List(vec![host, port, text(&*self.id), KeyAnswer::List(Vec::new())])
+    }
+
+    fn shard_node(&self, role: &str) -> KeyAnswer {
+        map([
+            ("id", text(&*self.id)),
+            ("port", KeyAnswer::Int(self.port)),
+            ("ip", text(&*self.host)),
+            ("endpoint", text(&*self.host)),
+            ("role", text(role)),
+            ("replication-offset", KeyAnswer::Int(1)),
+            ("health", text("online")),
+        ])
+    }
+
+    fn sentinel(&self, name: &str, flags: &str, others: usize) -> KeyAnswer {
+        map([
+            ("name", text(name)),
+            ("ip", text(&*self.host)),
+            ("port", text(self.port.to_string())),
+            ("runid", text(&*self.id)),
+            ("flags", text(flags)),
+            ("num-other-sentinels", text(others.to_string())),
+            ("quorum", text("1")),
+        ])
+    }
+}
+
+impl Session {
+    /// This node, and the others that can take its place.
+    fn places(&self) -> Result<(Place, Vec<Place>), KeyError> {
+        let status = self.door.serving()?.node.status();
+        if !status.ready() {
+            let words = "LOADING this node can't answer now: use another one";
+            return Err(KeyError::new(words));
+        }
+        let (mut own, mut others) = (None, Vec::new());
+        for member in &status.members {
+            let place = Place::of(member.id, &member.member.client_addr);
+            match member.id == status.node {
+                true => own = place,
+                false => others.extend(place),
+            }
+        }
+        let words = "ERR this node has no address for clients: set client_advertise";
+        Ok((own.ok_or_else(|| KeyError::new(words))?, others))
+    }
+
+    /// How many other nodes have every acknowledged write on disk.
+    pub(crate) fn copies(&self) -> Result<usize, KeyError> {
+        let status = self.door.serving()?.node.status();
+        Ok(status.members.iter().filter(|member| member.voter).count() / 2)
+    }
+
+    pub(crate) fn cluster(&self, what: &str, args: &[Bytes]) -> Answered {
+        let (own, others) = self.places()?;
+        let all_slots = || [0, SLOTS - 1].map(KeyAnswer::Int);
+        Ok(match what {
+            "slots" => {
+                let nodes = std::iter::once(&own).chain(&others).map(Place::slot_owner);
+                KeyAnswer::List(vec![KeyAnswer::List(
+                    all_slots().into_iter().chain(nodes).collect(),
+                )])
+            }
+            "shards" => {
+                let replicas = others.iter().map(|it| it.shard_node("replica"));
+                let nodes = std::iter::once(own.shard_node("master")).chain(replicas);
+                KeyAnswer::List(vec![map([
+                    ("slots", KeyAnswer::List(all_slots().to_vec())),
+                    ("nodes", KeyAnswer::List(nodes.collect())),
+                ])])
+            }
+            "nodes" => {
+                let line = |it: &Place, flags: &str, slots: &str| {
+                    let Place { id, host, port } = it;
+                    format!("{id} {host}:{port}@{} {flags} 0 0 1 connected{slots}\n", port + 10_000)
+                };
+                let all = format!(" 0-{}", SLOTS - 1);
+                let first = line(&own, "myself,master -", &all);
+                let flags = format!("slave {}", own.id);
+                let rest = others.iter().map(|it| line(it, &flags, ""));
+                text(std::iter::once(first).chain(rest).collect::<String>())
+            }
+            "info" => text(format!(
+                "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_known_nodes:{}\r\n\
+                 cluster_size:1\r\n",
+                others.len() + 1
+            )),
+            "myid" => text(own.id),
+            "countkeysinslot" | "keyslot" if !args.is_empty() => KeyAnswer::Int(0),
+            _ => return Err(KeyError::new("ERR unknown subcommand of CLUSTER")),
+        })
+    }
+
+    pub(crate) fn sentinel(&self, what: &str, args: &[Bytes]) -> Answered {
+        let (own, others) = self.places()?;
+        let count = others.len();
+        Ok(match what {
+            "get-master-addr-by-name" => {
+                KeyAnswer::List(vec![text(own.host), text(own.port.to_string())])
+            }
+            "master" => {
+                let name =
+                    args.first().map_or(NAMES[0].into(), |name| String::from_utf8_lossy(name));
+                own.sentinel(&name, "master", count)
+            }
+            // redis-py looks for its name here.
+            "masters" => KeyAnswer::List(NAMES.map(|it| own.sentinel(it, "master", count)).into()),
+            "sentinels" => {
+                let others = others.iter().map(|it| it.sentinel(&it.id, "sentinel", count));
+                KeyAnswer::List(others.collect())
+            }
+            "slaves" | "replicas" => KeyAnswer::List(Vec::new()),
+            _ => return Err(KeyError::new("ERR unknown subcommand of SENTINEL")),
+        })
+    }
+}

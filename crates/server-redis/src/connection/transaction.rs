@@ -1,0 +1,203 @@
+//! `MULTI`, `EXEC`, `WATCH`: all commands of a transaction are one entry, or one read.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jeton_core::command::{KeyCommand, KeyGuard, RunKeys, Spoken};
+use jeton_core::ids::TenantId;
+use jeton_core::keyspace;
+use jeton_core::limits::KEY_NAME_BYTES_MAX;
+use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_server_base::admission::Permit;
+use jeton_wire::resp::REQUEST_BYTES_MAX;
+
+use super::Session;
+use crate::lua::Script;
+use crate::pinned_memory::{Claim, bytes_of, copies};
+use crate::proposal::random;
+use crate::scripts::Item;
+
+/// Commands of a transaction.
+const MULTI_COMMANDS_MAX: usize = 10_000;
+/// Bytes of their words. They must fit into an entry.
+const MULTI_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
+/// Keys that a connection watches.
+const WATCHED_KEYS_MAX: usize = 1_000;
+
+/// A transaction that has begun. It keeps copies of words: a word as it has arrived would keep its
+/// whole buffer in memory.
+pub(crate) struct Queue {
+    items: Vec<Item>,
+    bytes: usize,
+    /// The scripts that it calls. Their texts stay in memory even if the cache drops them.
+    digests: HashSet<Arc<str>>,
+    memory: Claim,
+    /// Whether a request was refused: then nothing is run.
+    is_spoiled: bool,
+}
+
+impl Queue {
+    pub(crate) fn new(memory: Claim) -> Self {
+        Self { items: Vec::new(), bytes: 0, digests: HashSet::new(), memory, is_spoiled: false }
+    }
+
+    /// Adds a command on keys. Errors in its arguments become its answer, as in Redis.
+    pub(crate) fn push(&mut self, spoken: &'static Spoken, words: &[Bytes]) -> KeyAnswer {
+        if !spoken.takes(words.len()) {
+            return self.refuse(KeyError::arity(spoken.name));
+        }
+        let item = match spoken.parse(&copies(&words[1..]), random()) {
+            Ok(command) => Item::Step { command, writes: spoken.writes },
+            Err(error) => Item::Answer(error.into()),
+        };
+        self.add(item, words, 0)
+    }
+
+    /// Adds a command whose answer is known already.
+    pub(crate) fn answer(&mut self, answer: KeyAnswer) -> KeyAnswer {
+        let bytes = answer.bytes();
+        self.bytes += bytes;
+        self.add(Item::Answer(answer), &[], bytes)
+    }
+
+    pub(crate) fn script(&mut self, script: Script, args: &[Bytes]) -> KeyAnswer {
+        let is_new = !self.is_spoiled && self.digests.insert(Arc::clone(&script.digest));
+        let text_bytes = if is_new { script.text.len() } else { 0 };
+        self.add(Item::Script(script), args, text_bytes)
+    }
+
+    /// `more_bytes`: what the item keeps in memory besides its words.
+    fn add(&mut self, item: Item, words: &[Bytes], more_bytes: usize) -> KeyAnswer {
+        self.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
+        let is_full = self.items.len() >= MULTI_COMMANDS_MAX;
+        if is_full || self.bytes > MULTI_BYTES_MAX {
+            let words = format!(
+                "ERR a transaction has at most {MULTI_COMMANDS_MAX} commands and {MULTI_BYTES_MAX} \
+                 bytes: use a pipeline without MULTI, in redis-py pipeline(transaction=False)"
+            );
+            let limit = if is_full { "MULTI_COMMANDS_MAX" } else { "MULTI_BYTES_MAX" };
+            return self.refuse(KeyError::over_limit(limit, &words));
+        }
+        if !self.is_spoiled {
+            if let Err(error) = self.memory.add(size_of::<Item>() + bytes_of(words) + more_bytes) {
+                return self.refuse(error);
+            }
+            self.items.push(item);
+        }
+        KeyAnswer::Word("QUEUED".into())
+    }
+
+    pub(crate) fn refuse(&mut self, error: KeyError) -> KeyAnswer {
+        self.is_spoiled = true;
+        error.into()
+    }
+}
+
+/// The keys that a connection watches.
+#[derive(Default)]
+pub(crate) struct Watched {
+    /// With their databases.
+    keys: Vec<(u8, KeyGuard)>,
+    memory: Option<Claim>,
+    /// Whether a command has found one changed, or a `WATCH` has failed, so that `EXEC` fails.
+    pub(crate) is_changed: bool,
+}
+
+impl Watched {
+    /// What commands before `MULTI` check: a key that was absent could be created, read, and be
+    /// absent again at `EXEC`.
+    pub(crate) fn absent(&self, db: u8) -> Vec<KeyGuard> {
+        let keys = self.keys.iter().filter(|(of, guard)| *of == db && guard.changed.is_none());
+        keys.filter(|_| !self.is_changed).map(|(_, guard)| guard.clone()).collect()
+    }
+}
+
+impl Session {
+    pub(crate) async fn watch(
+        &mut self,
+        tenant: &TenantId,
+        names: &[Bytes],
+    ) -> Result<KeyAnswer, KeyError> {
+        if names.is_empty() {
+            return Err(KeyError::arity("watch"));
+        }
+        if let Some(long) = names.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
+            return Err(KeyError::NameTooLong { bytes: long.len() as u64 });
+        }
+        if self.watched.keys.len() + names.len() > WATCHED_KEYS_MAX {
+            let words = format!("ERR a connection can watch {WATCHED_KEYS_MAX} keys: use UNWATCH");
+            return Err(KeyError::over_limit("WATCHED_KEYS_MAX", &words));
+        }
+        let memory = self.watched.memory.get_or_insert_with(|| self.door.pinned.claim(None));
+        memory.set_for(Some(tenant), memory.bytes() + bytes_of(names))?;
+        let (keys, db) = (self.key_reader(tenant, "redis watch").await?, self.db);
+        let guards = keys.look(|rows, now| {
+            let guard = |name: &Bytes| keyspace::guard(rows, now, (tenant, db), name);
+            names.iter().map(guard).collect::<Result<Vec<_>, _>>()
+        });
+        let guards = guards.await?;
+        self.watched.keys.extend(guards.into_iter().map(|guard| (db, guard)));
+        Ok(KeyAnswer::Ok)
+    }
+
+    pub(crate) async fn exec(&mut self, tenant: &TenantId) -> Result<KeyAnswer, KeyError> {
+        let Some(queue) = self.queue.take() else {
+            return Err(KeyError::new("ERR EXEC without MULTI"));
+        };
+        let watched = std::mem::take(&mut self.watched);
+        if queue.is_spoiled {
+            let words = "EXECABORT Transaction discarded because of previous errors.";
+            return Err(KeyError::new(words));
+        }
+        if watched.is_changed {
+            return Ok(KeyAnswer::NilList);
+        }
+        if let Some((db, _)) = watched.keys.iter().find(|(db, _)| *db != self.db) {
+            return Err(KeyError::new(&format!(
+                "EXECABORT a key of database {db} is watched, and this transaction is in database \
+                 {}: use one database for both",
+                self.db
+            )));
+        }
+        let guards = watched.keys.into_iter().map(|(_, guard)| guard).collect();
+        let flushes = queue.items.iter().filter_map(Item::step).any(KeyCommand::flushes);
+        let permit = self.admit_alone(tenant, flushes).await?;
+        let answers = match queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
+            true => self.run_scripts(&permit, tenant, queue.items, guards).await?,
+            false => self.run_queue(&permit, tenant, queue, guards).await?,
+        };
+        Ok(answers.map_or(KeyAnswer::NilList, KeyAnswer::List))
+    }
+
+    async fn run_queue(
+        &mut self,
+        permit: &Permit,
+        tenant: &TenantId,
+        queue: Queue,
+        guards: Vec<KeyGuard>,
+    ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+        let steps: Vec<_> = queue.items.iter().filter_map(Item::step).cloned().collect();
+        let (count, owners) = (steps.len(), self.door.subjects.of(&steps));
+        let run = RunKeys { db: self.db, guards, steps, whole: true, owners };
+        let writes = queue.items.iter().any(|it| matches!(it, Item::Step { writes: true, .. }));
+        let ran = match writes {
+            true => self.write(permit, tenant, run).await?,
+            false => self.read(permit, tenant, run).await?,
+        };
+        let Some(ran) = ran else { return Ok(None) };
+        if ran.len() < count {
+            return Err(KeyError::over_limit(
+                if writes { "KEY_ANSWER_BYTES_MAX" } else { "PAGE_BYTES_MAX" },
+                "EXECABORT the answers of this transaction are too large together. Nothing was \
+                 changed: read large values outside of it",
+            ));
+        }
+        let mut ran = ran.into_iter();
+        let answers = queue.items.into_iter().map(|item| match item {
+            Item::Answer(answer) => answer,
+            Item::Step { .. } | Item::Script(_) => ran.next().unwrap_or(KeyAnswer::Nil),
+        });
+        Ok(Some(answers.collect()))
+    }
+}

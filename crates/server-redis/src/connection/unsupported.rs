@@ -1,0 +1,85 @@
+//! Answers a command that Jeton doesn't have, counts it, and logs it with the client's library.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_core::ids::TenantId;
+use jeton_core::reply::{KeyError, Refusal};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::Session;
+use crate::command_table::reason;
+
+/// How clients call their libraries. Metrics name only these.
+const LIBRARIES: [&str; 11] = [
+    "redis-py",
+    "ioredis",
+    "node-redis",
+    "go-redis",
+    "jedis",
+    "lettuce",
+    "phpredis",
+    "predis",
+    "redis-rb",
+    "redis-rs",
+    "SE.Redis",
+];
+
+/// How often the same refused command is logged.
+const LOG_EVERY: Duration = Duration::from_secs(60 * 60);
+
+/// When each refused command was last logged.
+static LAST_LOGGED: Mutex<Option<HashMap<String, Instant>>> = Mutex::new(None);
+
+/// Most names that it contains.
+const LOGGED_MAX: usize = 1_000;
+
+impl Session {
+    /// The error for a command that Jeton doesn't have.
+    pub(crate) fn refuse(&self, name: &str, args: &[Bytes]) -> KeyError {
+        let (known, words) = match reason(name) {
+            Some((known, why)) => (known, format!("ERR unknown command '{name}': {why}")),
+            None => {
+                let args = args.iter().take(3).map(|arg| &arg[..arg.len().min(32)]);
+                let args: String =
+                    args.map(|arg| format!("'{}' ", String::from_utf8_lossy(arg))).collect();
+                let name = &name[..name.floor_char_boundary(128)];
+                let words =
+                    format!("ERR unknown command '{name}', with args beginning with: {args}");
+                ("other", words)
+            }
+        };
+        self.note_refusal(known, name);
+        KeyError::new(&words)
+    }
+
+    /// `name` is for the log: metrics would keep all names that clients invent.
+    fn note_refusal(&self, command: &'static str, name: &str) {
+        let own = |library: &&&str| self.library.starts_with(**library);
+        let library = LIBRARIES.iter().find(own).copied().unwrap_or("other");
+        if let Some(services) = self.door.services.get() {
+            services.metrics.redis.refuse(command, library);
+        }
+        let now = Instant::now();
+        let mut logged = LAST_LOGGED.lock();
+        let logged = logged.get_or_insert_default();
+        // A faulty client may send a secret as a command: those have digits, or are longer.
+        let is_plain = name.len() <= 24
+            && name.bytes().all(|it| b"._".contains(&it) || it.is_ascii_lowercase());
+        let name = if is_plain && logged.len() < LOGGED_MAX { name } else { command };
+        let last = logged.entry(name.to_owned());
+        let is_new = !matches!(&last, std::collections::hash_map::Entry::Occupied(last)
+            if now < *last.get() + LOG_EVERY);
+        if is_new {
+            last.insert_entry(now);
+            warn!(
+                command = name,
+                library = self.library,
+                "a client needs a Redis command that Jeton lacks"
+            );
+        }
+    }
+}

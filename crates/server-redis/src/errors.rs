@@ -1,0 +1,58 @@
+//! Converts failures and refusals into errors as clients of Redis recognize them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use jeton_core::ids::TenantId;
+use jeton_core::reply::{KeyError, Refusal};
+use jeton_raft::bootstrap::Lobby;
+use jeton_server_base::access::Access;
+use jeton_server_base::metrics::{Metrics, REQUEST_SIZE};
+use jeton_server_base::resources::shares::Shares;
+use jeton_server_base::services::Services;
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use tokio::sync::watch;
+use tonic::Code;
+
+/// A failure as clients of Redis recognize it. Only what was certainly not executed gets a code
+/// that they repeat by themselves.
+pub(crate) fn error_of(failure: &Failure) -> KeyError {
+    let code = match (failure.code, &*failure.reason) {
+        (_, reason::SHUTTING_DOWN) if failure.not_executed => "LOADING",
+        (Code::Unauthenticated, _) => "WRONGPASS",
+        (Code::PermissionDenied, _) => "NOPERM",
+        (_, reason::DISK_FULL) => "OOM command not allowed:",
+        (Code::Unavailable | Code::DeadlineExceeded, _) if failure.not_executed => "CLUSTERDOWN",
+        (Code::Unavailable | Code::DeadlineExceeded, _) => "ERR outcome unknown:",
+        _ => "ERR",
+    };
+    let words = format!("{code} {}", failure.message);
+    match &*failure.reason {
+        reason::OVERLOADED => KeyError::over_limit(reason::OVERLOADED, &words),
+        reason::TOO_LARGE => KeyError::over_limit(REQUEST_SIZE, &words),
+        _ => KeyError::new(&words),
+    }
+}
+
+/// A refusal by the state machine.
+pub(crate) fn by_state(tenant: &TenantId, refusal: &Refusal) -> KeyError {
+    KeyError::new(&match refusal {
+        // Commands on keys have no other limit that refuses them all.
+        Refusal::LimitReached { .. } => return KeyError::TooCostly,
+        Refusal::TenantUnknown => format!(
+            "ERR there is no tenant {tenant}: create it with `jeton tenant create {tenant}`, or \
+             name another one as the user in the URL"
+        ),
+        Refusal::StaleRequest => "ERR outcome unknown: the cluster took too long".to_owned(),
+        Refusal::Invalid { field, problem } => format!("ERR {field} {problem}"),
+        other => format!("ERR refused: {other:?}"),
+    })
+}
+
+/// Counts an error, if it is a refusal for size or cost.
+pub(crate) fn count_refusal(metrics: &Metrics, tenant: Option<&TenantId>, error: &KeyError) {
+    if let Some(limit) = error.limit() {
+        metrics.over_limit.count(tenant.map_or("", TenantId::as_str), limit, error);
+    }
+}

@@ -1,0 +1,38 @@
+//! The Redis protocol on the client port, for sessions, tokens, locks and counters.
+//!
+//! ```text
+//!  detect_protocol ─┬─ `*` ─▶ connection ─┬─ handshake: HELLO, AUTH, CLIENT, INFO …
+//!                   │                     ├─ key_commands, transaction ─▶ a read, or a `RunKeys`
+//!                   │                     ├─ scan: pages of names
+//!                   │                     └─ eval ─▶ scripts ─▶ lua ─▶ one `RunKeys` for many
+//!                   └─ else ─▶ gRPC and HTTP
+//! ```
+//!
+//! No HTTP request begins with `*`, so no web page can send commands here. The state machine
+//! defines what keys are, and what commands do. This crate never changes a key itself.
+
+// Parts that know no connection.
+mod command_table;
+mod errors;
+mod lua;
+mod pinned_memory;
+mod session_subjects;
+mod time;
+
+// From commands to an entry of the log.
+mod proposal;
+
+// The scripts of all connections, in batches.
+mod scripts;
+
+// What all connections share.
+mod server;
+
+// One connection, and its commands.
+mod connection;
+
+// Which connections speak this protocol.
+pub mod detect_protocol;
+
+pub use detect_protocol::{HttpConnection, divert};
+pub use server::Door;

@@ -1,0 +1,205 @@
+//! Runs Lua 5.1 scripts within a [`ScriptBudget`].
+//!
+//! Each call of a script has an interpreter of its own, without files, modules, or a way to load
+//! code. The scripts of one transaction share one, and its budget. This module knows no keys: its
+//! creator runs the commands that scripts call.
+
+mod budget;
+mod cjson;
+mod errors;
+mod globals;
+mod matcher;
+mod patterns;
+
+/// One script with its arguments.
+#[derive(Clone, Default)]
+pub(crate) struct Script {
+    pub(crate) digest: Arc<str>,
+    pub(crate) text: Bytes,
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) args: Vec<Bytes>,
+    pub(crate) only_reads: bool,
+}
+
+/// The digest by which clients of Redis name scripts.
+pub(crate) fn sha1(text: &[u8]) -> String {
+    use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+    hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref())
+}
+
+#[cfg(test)]
+mod tests;
+mod values;
+
+use bytes::Bytes;
+use jeton_core::hex;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use jeton_core::reply::{KeyAnswer, KeyError};
+use mlua::chunk::ChunkMode;
+use mlua::{
+    Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState,
+};
+
+use budget::SCRIPT_MEMORY_BYTES_MAX;
+pub(crate) use budget::{Departure, SLOW, ScriptBudget, thread_time};
+
+/// Instructions between two checks of the budget. They are few, because one of them can compare
+/// megabytes, and a dozen can make these.
+const CHECK_EVERY: u32 = 8;
+/// Steps for a command, without its words and its answer.
+const COMMAND_STEPS: usize = 200;
+/// With more bytes in use, garbage is collected before the next script of a transaction.
+const GARBAGE_BYTES: usize = SCRIPT_MEMORY_BYTES_MAX / 4;
+/// What scripts are called in errors.
+const NAME: &str = "@user_script";
+
+/// Runs a command that a script calls. It has at least one word.
+pub(crate) type Commands = Rc<dyn Fn(&[Bytes]) -> mlua::Result<KeyAnswer>>;
+
+/// See the module.
+pub(crate) struct Interpreter {
+    globals: Table,
+    /// The globals as scripts see them.
+    environment: Table,
+    /// The scripts that were compiled, by their digests.
+    compiled: Table,
+    /// Lua's own `pcall`.
+    pcall: Function,
+    budget: Rc<ScriptBudget>,
+    lua: Lua,
+}
+
+impl Interpreter {
+    pub(crate) fn new(budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::Result<Self> {
+        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
+        let lua = Lua::new_with(libraries, LuaOptions::default())?;
+        let globals = lua.globals();
+        let pcall = globals.get("pcall")?;
+        globals.set("redis", globals::read_only(&lua, &library(&lua, budget, commands)?)?)?;
+        globals.set("cjson", globals::read_only(&lua, &cjson::library(&lua, budget)?)?)?;
+        let environment = globals::of_scripts(&lua, &globals, budget)?;
+        let compiled = lua.create_table()?;
+        lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
+        let (budget, checked) = (Rc::clone(budget), Rc::clone(budget));
+        let when = HookTriggers::new().on_calls().every_nth_instruction(CHECK_EVERY);
+        lua.set_global_hook(when, move |_, _| {
+            checked.spend(CHECK_EVERY as usize).map(|()| VmState::Continue)
+        })?;
+        Ok(Self { globals, environment, compiled, pcall, budget, lua })
+    }
+
+    /// Runs a script. If the budget has a refusal afterwards, the answer means nothing.
+    pub(crate) fn run(&self, script: &Script) -> KeyAnswer {
+        self.interpret(script).unwrap_or_else(|error| {
+            if errors::is_lack_of_memory(&error) {
+                self.budget.exceed_memory();
+            }
+            let text = error.to_string();
+            // If this fails, the budget has the refusal.
+            let _ = self.budget.answer(text.len());
+            error_answer(text.trim_start_matches("runtime error: "))
+        })
+    }
+
+    fn interpret(&self, script: &Script) -> mlua::Result<KeyAnswer> {
+        let (lua, budget) = (&self.lua, &*self.budget);
+        if lua.used_memory() > GARBAGE_BYTES {
+            lua.gc_collect()?;
+        }
+        self.globals.raw_set("KEYS", values::table_of(lua, budget, &script.keys)?)?;
+        self.globals.raw_set("ARGV", values::table_of(lua, budget, &script.args)?)?;
+        let raised = match errors::catch(lua, budget, &self.pcall, self.compile(script)?)? {
+            Ok(value) => return values::answer_of(budget, &value, 0),
+            Err(raised) => raised,
+        };
+        if let Value::Table(table) = &raised
+            && let Value::String(text) = table.raw_get("err")?
+        {
+            return Ok(KeyError::new(&values::line_of(budget, &text)?).into());
+        }
+        Ok(match lua.coerce_string(raised)? {
+            Some(text) => error_answer(&values::line_of(budget, &text)?),
+            None => error_answer("the script raised an error that is no text and has no field err"),
+        })
+    }
+
+    fn compile(&self, script: &Script) -> mlua::Result<Function> {
+        if let Some(function) = self.compiled.raw_get(&*script.digest)? {
+            return Ok(function);
+        }
+        self.budget.spend(steps_to_compile(&script.text))?;
+        // Lua's parser uses its name, but does not keep it from being freed.
+        let name = self.lua.create_string(NAME)?;
+        let text = self.lua.load(&script.text[..]).set_name(NAME).set_mode(ChunkMode::Text);
+        let function = text.set_environment(self.environment.clone()).into_function()?;
+        drop(name);
+        self.compiled.raw_set(&*script.digest, &function)?;
+        Ok(function)
+    }
+}
+
+/// Nothing stops Lua's compiler, so it is charged first. For each jump, it walks along the earlier
+/// jumps of the same expression or statement.
+fn steps_to_compile(text: &[u8]) -> usize {
+    let words = text.split(|byte| !byte.is_ascii_alphanumeric());
+    let jumps = words.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count();
+    text.len().saturating_add(jumps.saturating_mul(jumps) / 8)
+}
+
+fn error_answer(text: &str) -> KeyAnswer {
+    let line = text.trim_start_matches("ERR ").lines().next().unwrap_or_default();
+    KeyError::new(&format!("ERR {line}")).into()
+}
+
+/// The functions that scripts call as `redis.…`.
+fn library(lua: &Lua, budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::Result<Table> {
+    let redis = lua.create_table()?;
+    for (name, raises) in [("call", true), ("pcall", false)] {
+        let (budget, commands) = (Rc::clone(budget), Rc::clone(commands));
+        let call = move |lua: &Lua, parts: MultiValue| {
+            budget.spend(COMMAND_STEPS)?;
+            let words = values::words_of(&budget, &parts)?;
+            if words.is_empty() {
+                let words = "Please specify at least one argument for this redis.call() call";
+                return Err(mlua::Error::runtime(words));
+            }
+            drop(parts);
+            match commands(&words)? {
+                KeyAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
+                answer => values::value_of(lua, &budget, &answer),
+            }
+        };
+        redis.set(name, lua.create_function(call)?)?;
+    }
+    let status = |lua: &Lua, text: LuaString| lua.create_table_from([("ok", text)]);
+    redis.set("status_reply", lua.create_function(status)?)?;
+    let [replying, hashing] = [(); 2].map(|()| Rc::clone(budget));
+    let error = move |lua: &Lua, text: LuaString| {
+        replying.copy(3 * text.as_bytes().len())?;
+        let text = text.to_string_lossy();
+        let text = text.trim_start_matches('-');
+        // The first of several words is the code.
+        let code = if text.contains(' ') { "" } else { "ERR " };
+        let line = format!("{code}{text}").replace(['\r', '\n'], " ");
+        errors::error_table(lua, line.trim_end())
+    };
+    redis.set("error_reply", lua.create_function(error)?)?;
+    let digest = move |_: &Lua, text: Option<LuaString>| {
+        let text = text.ok_or_else(|| mlua::Error::runtime("wrong number of arguments"))?;
+        hashing.copy(text.as_bytes().len())?;
+        Ok(sha1(&text.as_bytes()))
+    };
+    redis.set("sha1hex", lua.create_function(digest)?)?;
+    redis.set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
+    let ignore = lua.create_function(|_, ()| Ok(()))?;
+    redis.set("set_repl", &ignore)?;
+    redis.set("log", ignore)?;
+    for (level, name) in
+        ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].iter().enumerate()
+    {
+        redis.set(*name, level)?;
+    }
+    Ok(redis)
+}

@@ -1,0 +1,204 @@
+//! What one script may cost, or all scripts of one transaction together.
+//!
+//! Steps and bytes are counted. Some work of Lua can't be counted from outside, such as comparing
+//! two long strings, so the thread's processor time is limited, too. Scripts never run in the state
+//! machine, so nodes need not agree on where a script stops.
+//!
+//! A budget that is spent stays spent: every later charge fails, whatever the script catches.
+
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use jeton_core::reply::KeyError;
+use jeton_storage::background;
+use rustix::time::{ClockId, clock_gettime};
+use tokio::time::Instant;
+
+/// Instructions of Lua, and other work of about that size.
+pub(super) const SCRIPT_STEPS_MAX: usize = 25_000_000;
+/// Processor time.
+const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
+/// Bytes of Lua's memory, including garbage.
+pub(super) const SCRIPT_MEMORY_BYTES_MAX: usize = 16 << 20;
+/// Bytes that are copied into Lua and out of it.
+const SCRIPT_COPIED_BYTES_MAX: usize = 32 << 20;
+/// Bytes of the answers, as they lie in memory.
+const SCRIPT_ANSWER_BYTES_MAX: usize = 16 << 20;
+/// After this much processor time a script is slow: it lets other threads go first, and it ends if
+/// its client has left. Locks and rate limiters need less than a millisecond.
+pub(crate) const SLOW: Duration = Duration::from_millis(25);
+/// How often the processor time is read. Unlike the monotonic clock, that takes a system call.
+const LOOK_EVERY: Duration = Duration::from_millis(2);
+
+/// Whether a client has closed its connection. One that has only stopped sending looks the same.
+#[derive(Clone, Default)]
+pub(crate) struct Departure {
+    has_left: Arc<AtomicBool>,
+    has_stopped_script: Arc<AtomicBool>,
+}
+
+impl Departure {
+    pub(crate) fn note(&self) {
+        self.has_left.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a script was stopped because of it. Later commands of the client must not run then.
+    pub(crate) fn has_stopped_script(&self) -> bool {
+        self.has_stopped_script.load(Ordering::Relaxed)
+    }
+}
+
+/// The processor time that this thread has used.
+pub(crate) fn thread_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
+
+/// See the module. It belongs to the thread that made it.
+pub(crate) struct ScriptBudget {
+    steps_left: Cell<usize>,
+    copied_bytes_left: Cell<usize>,
+    answer_bytes_left: Cell<usize>,
+    begun: Duration,
+    time_max: Duration,
+    next_look: Cell<Instant>,
+    departure: Departure,
+    refusal: OnceCell<KeyError>,
+}
+
+impl ScriptBudget {
+    pub(crate) fn new(departure: Departure) -> Self {
+        Self {
+            steps_left: Cell::new(SCRIPT_STEPS_MAX),
+            copied_bytes_left: Cell::new(SCRIPT_COPIED_BYTES_MAX),
+            answer_bytes_left: Cell::new(SCRIPT_ANSWER_BYTES_MAX),
+            begun: thread_time(),
+            time_max: SCRIPT_TIME_MAX,
+            next_look: Cell::new(Instant::now() + LOOK_EVERY),
+            departure,
+            refusal: OnceCell::new(),
+        }
+    }
+
+    /// A budget with other limits for steps and time.
+    #[cfg(test)]
+    pub(crate) fn of(steps: usize, time_max: Duration) -> Self {
+        Self { steps_left: Cell::new(steps), time_max, ..Self::new(Departure::default()) }
+    }
+
+    /// Charges steps before they are taken, and reads the clock.
+    pub(crate) fn spend(&self, steps: usize) -> mlua::Result<()> {
+        if self.refusal.get().is_some() {
+            return Err(stop());
+        }
+        if !take(&self.steps_left, steps) {
+            let what = format!("needs more than {SCRIPT_STEPS_MAX} steps");
+            return Err(self.exceed("SCRIPT_STEPS_MAX", &what));
+        }
+        let now = Instant::now();
+        if now < self.next_look.get() {
+            return Ok(());
+        }
+        self.next_look.set(now + LOOK_EVERY);
+        self.check_time()
+    }
+
+    fn check_time(&self) -> mlua::Result<()> {
+        thread_local!(static IS_LOWERED: Cell<bool> = const { Cell::new(false) });
+        let time = self.time();
+        if time >= self.time_max {
+            let what = format!("ran for more than {} s", SCRIPT_TIME_MAX.as_secs_f32());
+            return Err(self.exceed("SCRIPT_TIME_MAX", &what));
+        }
+        if time < SLOW {
+            return Ok(());
+        }
+        if self.departure.has_left.load(Ordering::Relaxed) {
+            self.departure.has_stopped_script.store(true, Ordering::Relaxed);
+            return Err(self.refuse(KeyError::new(
+                "ERR the script was stopped, because its client has closed the connection. \
+                 Nothing was changed: keep the connection open until a slow script has answered",
+            )));
+        }
+        if !IS_LOWERED.replace(true) {
+            background::let_others_first();
+        }
+        Ok(())
+    }
+
+    /// The processor time so far.
+    pub(crate) fn time(&self) -> Duration {
+        thread_time().saturating_sub(self.begun)
+    }
+
+    /// Charges bytes before they are copied into Lua or out of it.
+    pub(super) fn copy(&self, bytes: usize) -> mlua::Result<()> {
+        if take(&self.copied_bytes_left, bytes) {
+            return Ok(());
+        }
+        let what = format!(
+            "passes more than {SCRIPT_COPIED_BYTES_MAX} bytes to and from commands, cjson and \
+             patterns"
+        );
+        Err(self.exceed("SCRIPT_COPIED_BYTES_MAX", &what))
+    }
+
+    /// Adds bytes to a text that is on its way into Lua.
+    pub(super) fn append(&self, text: &mut Vec<u8>, more: &[u8]) -> mlua::Result<()> {
+        if text.len() + more.len() > SCRIPT_MEMORY_BYTES_MAX {
+            return Err(self.exceed_memory());
+        }
+        self.copy(more.len())?;
+        text.extend_from_slice(more);
+        Ok(())
+    }
+
+    /// Charges a part of an answer before it is made.
+    pub(crate) fn answer(&self, bytes: usize) -> mlua::Result<()> {
+        if take(&self.answer_bytes_left, bytes) {
+            return Ok(());
+        }
+        let what = format!("returns more than {SCRIPT_ANSWER_BYTES_MAX} bytes");
+        Err(self.exceed("SCRIPT_ANSWER_BYTES_MAX", &what))
+    }
+
+    /// Bytes of the answers so far.
+    pub(crate) fn answer_bytes(&self) -> usize {
+        SCRIPT_ANSWER_BYTES_MAX - self.answer_bytes_left.get()
+    }
+
+    pub(super) fn exceed_memory(&self) -> mlua::Error {
+        let what = format!("needs more than {SCRIPT_MEMORY_BYTES_MAX} bytes of memory");
+        self.exceed("SCRIPT_MEMORY_BYTES_MAX", &what)
+    }
+
+    /// Ends the budget at a limit. `what` continues "the script".
+    pub(crate) fn exceed(&self, limit: &'static str, what: &str) -> mlua::Error {
+        let words = format!(
+            "ERR the script {what} ({limit}; all scripts of a transaction count together). \
+             Nothing was changed: divide the work among several calls"
+        );
+        self.refuse(KeyError::over_limit(limit, &words))
+    }
+
+    /// Ends the budget, unless it has ended before. Returns the error that stops Lua.
+    pub(crate) fn refuse(&self, refusal: KeyError) -> mlua::Error {
+        self.refusal.get_or_init(|| refusal);
+        stop()
+    }
+
+    /// Why the budget has ended, if it has.
+    pub(crate) fn refusal(&self) -> Option<&KeyError> {
+        self.refusal.get()
+    }
+}
+
+fn take(left: &Cell<usize>, amount: usize) -> bool {
+    left.get().checked_sub(amount).map(|rest| left.set(rest)).is_some()
+}
+
+/// Neither scripts nor clients see this error.
+fn stop() -> mlua::Error {
+    mlua::Error::runtime("the budget of the script is spent")
+}

@@ -1,0 +1,148 @@
+//! Memory that clients keep in use for as long as they like, or while they wait: incomplete
+//! requests, queued transactions, watched keys, and scripts with their answers.
+//!
+//! Each of these has a limit of its own, but a tenant can have thousands of connections. So large
+//! ones are also counted for the node. A tenant may hold as much as remains free, so some always
+//! remains for the next tenant. Small ones are never refused: `connections_max` bounds them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jeton_core::ids::TenantId;
+use jeton_core::reply::KeyError;
+use parking_lot::Mutex;
+
+/// Bytes that all clients of a node pin together; with little memory down to a quarter of this.
+const PINNED_BYTES_MAX: usize = 256 << 20;
+/// Bytes of a claim that is not counted.
+const SMALL_BYTES: usize = 16 * 1024;
+
+/// See the module.
+pub(crate) struct Pinned {
+    bytes_max: usize,
+    held: Mutex<Held>,
+}
+
+#[derive(Default)]
+struct Held {
+    /// `None`: clients that have not logged in.
+    by_tenant: HashMap<Option<TenantId>, usize>,
+    bytes: usize,
+}
+
+/// Bytes that count as pinned until this is dropped.
+pub(crate) struct Claim {
+    pinned: Arc<Pinned>,
+    tenant: Option<TenantId>,
+    bytes: usize,
+}
+
+impl Pinned {
+    /// For a node whose state may use this much memory.
+    pub(crate) fn beside_state(memory_bytes: usize) -> Arc<Self> {
+        let bytes_max = (memory_bytes / 2).clamp(PINNED_BYTES_MAX / 4, PINNED_BYTES_MAX);
+        Arc::new(Self { bytes_max, held: Mutex::default() })
+    }
+
+    /// A claim of no bytes yet.
+    pub(crate) fn claim(self: &Arc<Self>, tenant: Option<&TenantId>) -> Claim {
+        Claim { pinned: Arc::clone(self), tenant: tenant.cloned(), bytes: 0 }
+    }
+}
+
+impl Held {
+    fn take(&mut self, tenant: &Option<TenantId>, bytes: usize) {
+        if bytes > SMALL_BYTES {
+            *self.by_tenant.entry(tenant.clone()).or_default() += bytes;
+            self.bytes += bytes;
+        }
+    }
+
+    fn give_back(&mut self, tenant: &Option<TenantId>, bytes: usize) {
+        if let Some(own) = self.by_tenant.get_mut(tenant).filter(|_| bytes > SMALL_BYTES) {
+            (*own, self.bytes) = (*own - bytes, self.bytes - bytes);
+            if *own == 0 {
+                self.by_tenant.remove(tenant);
+            }
+        }
+    }
+}
+
+impl Claim {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn add(&mut self, more: usize) -> Result<(), KeyError> {
+        self.set_for(self.tenant.clone().as_ref(), self.bytes + more)
+    }
+
+    /// Changes the claim and its tenant. If that is refused, the claim stays as it is.
+    pub(crate) fn set_for(
+        &mut self,
+        tenant: Option<&TenantId>,
+        bytes: usize,
+    ) -> Result<(), KeyError> {
+        let tenant = tenant.cloned();
+        if bytes.max(self.bytes) > SMALL_BYTES {
+            let mut held = self.pinned.held.lock();
+            held.give_back(&self.tenant, self.bytes);
+            let own = held.by_tenant.get(&tenant).copied().unwrap_or_default();
+            if bytes > SMALL_BYTES && own + held.bytes + 2 * bytes > self.pinned.bytes_max {
+                held.take(&self.tenant, self.bytes);
+                let words = format!(
+                    "ERR this node has no room for {bytes} more bytes, because large requests, \
+                     open transactions and waiting scripts of this tenant hold {own} \
+                     (PINNED_BYTES_MAX). Nothing was changed: send fewer of them at once, or use \
+                     another node"
+                );
+                return Err(KeyError::over_limit("PINNED_BYTES_MAX", &words));
+            }
+            held.take(&tenant, bytes);
+        }
+        (self.tenant, self.bytes) = (tenant, bytes);
+        Ok(())
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if self.bytes > SMALL_BYTES {
+            self.pinned.held.lock().give_back(&self.tenant, self.bytes);
+        }
+    }
+}
+
+/// Copies of words that don't keep the buffer in memory in which they have arrived.
+pub(crate) fn copies(words: &[Bytes]) -> Vec<Bytes> {
+    words.iter().map(|word| Bytes::copy_from_slice(word)).collect()
+}
+
+/// The memory that such copies take.
+pub(crate) fn bytes_of(words: &[Bytes]) -> usize {
+    words.iter().map(|word| word.len() + size_of::<Bytes>()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenant_gets_half_of_what_others_leave_and_small_claims_always_fit() {
+        let pinned = Pinned::beside_state(1 << 30);
+        let claim = |name: &str, bytes: usize| {
+            let mut claim = pinned.claim(TenantId::new(name).ok().as_ref());
+            claim.add(bytes).map(|()| claim)
+        };
+        let fill = |name| std::iter::from_fn(|| claim(name, 1 << 20).ok()).collect::<Vec<_>>();
+        let (first, mut second) = (fill("first"), fill("second"));
+        assert_eq!((first.len(), second.len()), (128, 64));
+        let refusal = second[0].add(1).unwrap_err();
+        assert_eq!((refusal.limit(), second[0].bytes()), (Some("PINNED_BYTES_MAX"), 1 << 20));
+        assert!(claim("first", SMALL_BYTES).is_ok());
+        drop((first, second));
+        let held = pinned.held.lock();
+        assert_eq!((held.bytes, held.by_tenant.len()), (0, 0));
+    }
+}

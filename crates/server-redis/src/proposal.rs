@@ -1,0 +1,72 @@
+//! Proposes commands on keys as one entry.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::OptionFuture;
+use jeton_core::budget::Work;
+use jeton_core::command::{Command, KeyCommand, Operation, RequestName, RunKeys, Spoken};
+use jeton_core::error::Error;
+use jeton_core::ids::{DurationMs, RequestId, TenantId, UnixMs};
+use jeton_core::keyspace;
+use jeton_core::reply::{Done, KeyAnswer, KeyError, Reply};
+use jeton_raft::{Consistency, Node, ProposeError};
+use jeton_server_base::admission::{Action, Counting, Denial, Permit};
+use jeton_server_base::calls::failures::{self, unreadable};
+use jeton_server_base::calls::local_state::reach;
+use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::errors::{by_state, error_of};
+
+/// How long a command may take.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+/// Pause before a command that was not proposed is tried again.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Proposes a command until it was answered. It takes effect at most once.
+pub(crate) async fn propose(
+    permit: &Permit,
+    node: &Node,
+    tenant: &TenantId,
+    run: RunKeys,
+) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+    let (begun, id) = (
+        Instant::now(),
+        jeton_server_base::resources::random::random().map_err(|why| error_of(&why))?,
+    );
+    let (until, operation) = (begun + PATIENCE, Operation::RunKeys(Box::new(run)));
+    loop {
+        let request = Some(RequestName { id: RequestId(id), age: DurationMs(0) });
+        let (tenant_id, operation) = (Some(tenant.clone()), operation.clone());
+        let command = Command { tenant: tenant_id, request, operation };
+        let error = match permit.propose_since(node, command, begun, until).await {
+            Ok(reply) => return answers(tenant, reply),
+            Err(error) => error,
+        };
+        // There is no leader for a moment, or a new cluster has not agreed on its level yet.
+        let soon =
+            matches!(error, ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. });
+        if !soon || Instant::now() + PAUSE >= until {
+            return Err(error_of(&failures::of_proposal(&error, failures::leader(node))));
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+fn answers(tenant: &TenantId, reply: Reply) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+    match reply.outcome {
+        Ok(Done::KeysRan(ran)) => Ok(ran.answers),
+        Ok(other) => Err(KeyError::new(&format!("ERR the node answered {other:?}"))),
+        Err(refusal) => Err(by_state(tenant, &refusal)),
+    }
+}
+
+/// A random number.
+pub(crate) fn random() -> u64 {
+    let mut bytes = [0; 8];
+    // Only the choice of commands like SPOP depends on it.
+    let _ = getrandom::fill(&mut bytes);
+    u64::from_ne_bytes(bytes)
+}

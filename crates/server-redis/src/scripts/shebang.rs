@@ -1,0 +1,59 @@
+//! The line with which a script may begin, such as `#!lua flags=no-writes`.
+
+use bytes::Bytes;
+use jeton_core::reply::KeyError;
+
+/// Flags that change nothing here: they are about memory, replicas and slots.
+const FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+/// Bytes of the line. It is read at each call of the script.
+const LINE_BYTES_MAX: usize = 1_024;
+
+/// Returns the script without this line, and whether that says that it only reads.
+pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), KeyError> {
+    let Some(line) = script.strip_prefix(b"#!") else { return Ok((script.clone(), false)) };
+    let refuse = |words: &str, what: &str| KeyError::new(&format!("ERR {words}: {what}"));
+    let end = line.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n');
+    let end = end.ok_or_else(|| KeyError::new("ERR Invalid script shebang"))?;
+    let head = String::from_utf8_lossy(&line[..end]);
+    let mut parts = head.split_whitespace();
+    let engine = parts.next().unwrap_or_default();
+    if engine != "lua" {
+        return Err(refuse("Unexpected engine in script shebang", engine));
+    }
+    let mut only_reads = false;
+    for part in parts {
+        let flags = part.strip_prefix("flags=");
+        let flags = flags.ok_or_else(|| refuse("Unknown lua shebang option", part))?;
+        for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
+            match flag {
+                "no-writes" => only_reads = true,
+                flag if FLAGS.contains(&flag) => {}
+                flag => return Err(refuse("Unexpected flag in script shebang", flag)),
+            }
+        }
+    }
+    // The line end stays, so that errors name the right line.
+    Ok((script.slice(end + 2..), only_reads))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_line_may_say_that_a_script_only_reads() {
+        for (script, is) in [
+            ("return 1", Ok(("return 1", false))),
+            ("#!lua\nreturn 1", Ok(("\nreturn 1", false))),
+            ("#!lua flags=no-writes,allow-oom\r\nreturn 1", Ok(("\nreturn 1", true))),
+            ("#!lua", Err("Invalid script shebang")),
+            ("#!python\n", Err("Unexpected engine in script shebang: python")),
+            ("#!lua name=x\n", Err("Unknown lua shebang option: name=x")),
+            ("#!lua flags=x\n", Err("Unexpected flag in script shebang: x")),
+        ] {
+            let found = parse(&Bytes::from(script));
+            let is = is.map(|(text, reads)| (Bytes::from(text), reads));
+            assert_eq!(found, is.map_err(|words| KeyError::new(&format!("ERR {words}"))));
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! What all connections of the Redis protocol share.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use jeton_core::ids::TenantId;
+use jeton_core::reply::KeyError;
+use jeton_raft::bootstrap::Lobby;
+use jeton_server_base::access::Access;
+use jeton_server_base::metrics::REQUEST_SIZE;
+use jeton_server_base::resources::shares::Shares;
+use jeton_server_base::services::Services;
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use tokio::sync::watch;
+use tonic::Code;
+
+use crate::errors::error_of;
+use crate::pinned_memory::Pinned;
+use crate::scripts::Scripts;
+use crate::session_subjects::Subjects;
+
+/// A tenant's `KEYS` and `DBSIZE` that run at once on a node. They share its pace, so more of them
+/// would all end late.
+pub(crate) const WALKS_MAX: u32 = 2;
+
+/// What all connections share.
+pub struct Door {
+    lobby: Arc<Lobby>,
+    pub(crate) access: Arc<Access>,
+    /// Set when the node has started.
+    pub(crate) services: OnceLock<Arc<Services>>,
+    /// Turns true when connections must end.
+    pub(crate) closing: watch::Receiver<bool>,
+    pub(crate) subjects: Arc<Subjects>,
+    pub(crate) scripts: Arc<Scripts>,
+    pub(crate) pinned: Arc<Pinned>,
+    /// Commands that read all keys of a database.
+    pub(crate) walks: Shares<TenantId>,
+    connections: AtomicU64,
+}
+
+impl Door {
+    /// `subjects` are the places in a session's value that name its subject.
+    pub fn new(
+        lobby: Arc<Lobby>,
+        access: Arc<Access>,
+        closing: watch::Receiver<bool>,
+        subjects: &[String],
+    ) -> Arc<Self> {
+        let (pinned, subjects) = (
+            Pinned::beside_state(jeton_server_base::resources::memory::for_state()),
+            Arc::new(Subjects::new(subjects)),
+        );
+        Arc::new(Self {
+            lobby,
+            access,
+            services: OnceLock::new(),
+            closing,
+            scripts: Scripts::new(Arc::clone(&pinned), Arc::clone(&subjects)),
+            subjects,
+            pinned,
+            walks: Shares::new(WALKS_MAX),
+            connections: AtomicU64::new(0),
+        })
+    }
+
+    /// From now on commands on keys are answered.
+    pub fn open(&self, services: Arc<Services>) {
+        // Set only here.
+        let _ = self.services.set(services);
+    }
+
+    /// The started node.
+    pub(crate) fn services(&self) -> Result<&Arc<Services>, KeyError> {
+        self.services.get().ok_or_else(|| {
+            KeyError::new(&format!("LOADING this node has not started: {}", self.lobby.why()))
+        })
+    }
+
+    /// The same, unless it is stopping. This is for commands that need no admission.
+    pub(crate) fn serving(&self) -> Result<&Arc<Services>, KeyError> {
+        let services = self.services()?;
+        services.admission.check_not_draining().map_err(|failure| error_of(&failure))?;
+        Ok(services)
+    }
+
+    /// A number for a new connection.
+    pub(crate) fn number(&self) -> u64 {
+        self.connections.fetch_add(1, Ordering::Relaxed) + 1
+    }
+}

@@ -1,0 +1,78 @@
+//! The passphrase of a backup, as people save it in a file.
+
+use jeton_raft::offline::{OfflineError, OperatorKeys, Passphrase, with_keys};
+use jeton_server_base::files::text;
+
+/// Length of the longest passphrase in bytes.
+const BYTES_MAX: usize = 1024;
+/// Length of the longest file with one: twice as much for UTF-16, with a mark and a line end.
+pub const FILE_BYTES_MAX: usize = 2 * (BYTES_MAX + 3);
+
+/// A passphrase as a person would type it. Older releases treated a byte-order mark at the
+/// beginning of the file as a part of the passphrase. So if there is one, that form is tried, too.
+#[derive(Default)]
+pub struct TypedPassphrase {
+    typed: Option<Passphrase>,
+    with_mark: Option<Passphrase>,
+}
+
+impl TypedPassphrase {
+    /// Finds the passphrase in the content of a file.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let marked = [&[0xef, 0xbb, 0xbf][..], &[0xff, 0xfe], &[0xfe, 0xff]];
+        let marked = marked.iter().any(|mark| bytes.starts_with(mark));
+        let one = |bytes: &[u8]| {
+            let line = without_line_end(bytes);
+            if line.len() > BYTES_MAX {
+                return Err(format!("longer than {BYTES_MAX} bytes"));
+            }
+            Passphrase::new(line.to_vec()).ok_or_else(|| "it is empty".to_owned())
+        };
+        if !marked {
+            return Ok(Self { typed: Some(one(bytes)?), with_mark: None });
+        }
+        let text = text::decode(bytes).map_err(|error| error.to_string())?;
+        Ok(Self { typed: Some(one(text.as_bytes())?), with_mark: one(bytes).ok() })
+    }
+
+    /// Returns the passphrase for a new backup.
+    pub fn typed(self) -> Option<Passphrase> {
+        self.typed
+    }
+
+    /// Opens a backup, trying both forms of the passphrase. Without one, tries the keys of a node.
+    pub fn open<T>(
+        &self,
+        keys: &OperatorKeys,
+        open: impl Fn(Option<&Passphrase>) -> Result<T, OfflineError>,
+    ) -> Result<T, OfflineError> {
+        match (with_keys(self.typed.as_ref(), keys, &open), &self.with_mark) {
+            (Err(error), Some(with_mark)) if error.is_wrong_passphrase() => {
+                open(Some(with_mark)).map_err(|_| error)
+            }
+            (opened, _) => opened,
+        }
+    }
+}
+
+fn without_line_end(bytes: &[u8]) -> &[u8] {
+    let line = bytes.strip_suffix(b"\n").unwrap_or(bytes);
+    line.strip_suffix(b"\r").unwrap_or(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_or_endless_one_is_refused() {
+        for empty in [&b""[..], b"\r\n", b"\xef\xbb\xbf", b"\xff\xfe\n\0"] {
+            assert!(TypedPassphrase::parse(empty).err().unwrap().contains("empty"), "{empty:?}");
+        }
+        assert!(TypedPassphrase::parse(&[b'x'; BYTES_MAX + 1]).err().unwrap().contains("longer"));
+        assert!(TypedPassphrase::parse(&[b'x'; BYTES_MAX]).is_ok());
+    }
+}

@@ -1,0 +1,183 @@
+//! The way of a request from its connection to its answer. Every request to the client port, by
+//! gRPC or HTTP, passes these steps in this order:
+//!
+//! 1. **Caller**: its certificate, the key in a header ([`access`]), and its address, which a
+//!    [proxy](jeton_server_base::connections::proxies) may report.
+//! 2. **Connections**: a caller that identifies itself gets a [place](connection_limit) for its
+//!    connection ([`newcomer`]). If none is free, only a few calls are answered at once. The others
+//!    wait until another connection closes.
+//! 3. **Start**: a node that has not started reports its status, accepts the request to form a
+//!    cluster, and refuses everything else.
+//! 4. **Deadline**: a call whose deadline has passed is refused ([`deadline`]).
+//! 5. **Access**: whether the caller may call the method. Its permission in a tenant is checked
+//!    when the tenant is known.
+//! 6. **Room for the answer**: callers that don't read their answers get no more pages
+//!    ([`unread`]).
+//! 7. **The answer**: by the call's [service](jeton_server_api::grpc::routes), which the audit log wraps; or by
+//!    [`http`]. There the message is decoded. Each operation is then counted for the limits of its
+//!    caller and tenant, and checked for access to its tenant ([`jeton_server_base::operations::dispatcher`]).
+//!
+//! Each step refuses with a [`Failure`]. [`port::refuse`] converts it into the format of the
+//! request.
+
+mod newcomer;
+
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+
+use jeton_raft::bootstrap::Lobby;
+use jeton_server_api::grpc::in_process::{Answering, LocalService};
+use jeton_server_base::access::{self, Access, CATCH_UP, Caller};
+use jeton_server_base::calls::{deadline, failures};
+use jeton_server_base::connections::limit::{self, Admission, Line};
+use jeton_server_base::connections::proxies::Proxies;
+use jeton_server_base::resources::unread_responses::{self, Unread};
+use jeton_wire::Failure;
+use tokio::time::Instant;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, Request, Response};
+
+use crate::port::{self, Port};
+
+/// Prefix of the health service's paths.
+const HEALTH: &str = "/grpc.health.v1.Health/";
+/// Prefix of the paths of the service that reports the cluster's status, and forms it.
+const CLUSTER: &str = "/jeton.admin.v1.ClusterService/";
+
+/// See the module.
+#[derive(Clone)]
+pub(crate) struct Gate {
+    pub(crate) health: LocalService,
+    /// Reports the cluster's status until the node has started.
+    pub(crate) waiting: LocalService,
+    pub(crate) lobby: Arc<Lobby>,
+    pub(crate) access: Arc<Access>,
+    /// The proxies that may report their callers' addresses.
+    pub(crate) proxies: Proxies,
+    /// Set when the node has started. From then on it answers.
+    pub(crate) open: Arc<OnceLock<Port>>,
+}
+
+impl Gate {
+    /// The service for the whole client port.
+    pub(crate) fn service(self) -> LocalService {
+        LocalService::from_fn(move |request| self.answer(request))
+    }
+
+    /// Runs the steps in their order.
+    fn answer(&self, mut request: Request<Body>) -> Answering {
+        let admission = request.extensions().get::<Arc<Admission>>().cloned();
+        if let Some(admission) = admission {
+            let caller = Caller::of(request.headers(), &self.line(&admission, request.headers()));
+            request.extensions_mut().insert(Arc::new(caller));
+            if !admission.probation().has_passed() {
+                return Box::pin(newcomer::answer(self.clone(), admission, request));
+            }
+        }
+        self.answer_within_limit(request)
+    }
+
+    /// The steps after that of the connections.
+    fn answer_within_limit(&self, request: Request<Body>) -> Answering {
+        let Some(port) = self.open.get() else { return self.answer_before_start(request) };
+        if port::is_grpc(&request) && deadline::is_passed(request.headers()) {
+            return refuse(&request, deadline::expired());
+        }
+        let caller = access::caller(request.extensions());
+        // Other paths check their callers themselves.
+        let admitted = port::method(&request).is_none_or(|method| {
+            self.access.check(&method, &caller, None).is_ok() && self.access.knows(&caller)
+        });
+        match admitted {
+            true => answer_with_room(port, request),
+            false => Box::pin(answer_late(port.clone(), Arc::clone(&self.access), caller, request)),
+        }
+    }
+
+    /// The origin of a request. A proxy may report another one for each request.
+    fn line(&self, admission: &Admission, headers: &HeaderMap) -> Arc<Line> {
+        let line = &admission.line;
+        let caller = line.is_proxys.then(|| self.proxies.caller(headers)).flatten();
+        caller.map_or_else(|| Arc::clone(line), |caller| Arc::new(line.forwarded_for(caller)))
+    }
+
+    fn answer_before_start(&self, request: Request<Body>) -> Answering {
+        if !port::is_grpc(&request) {
+            let answer = port::before_start(&self.lobby, &request);
+            return Box::pin(async { Ok(answer) });
+        }
+        if deadline::is_passed(request.headers()) {
+            return refuse(&request, deadline::expired());
+        }
+        let path = request.uri().path();
+        let caller = access::caller(request.extensions());
+        if let Err(failure) = self.access.check(path, &caller, None) {
+            // Identities are known only after the start, so callers with a proof get this failure
+            // instead.
+            let failure = match caller.is_nobody() {
+                true => self.access.refused(path, &caller, None, failure),
+                false => failures::not_started(&self.lobby),
+            };
+            return refuse(&request, failure);
+        }
+        if path.starts_with(HEALTH) {
+            return self.health.answer(request);
+        }
+        if path.starts_with(CLUSTER) {
+            let waiting = self.waiting.clone();
+            return self.access.audited(&caller, request, move |request| waiting.answer(request));
+        }
+        refuse(&request, failures::not_started(&self.lobby))
+    }
+}
+
+fn refuse(request: &Request<Body>, failure: Failure) -> Answering {
+    let answer = port::refuse(request, failure);
+    Box::pin(async { Ok(answer) })
+}
+
+/// Answers a caller that this node can't identify, or whose permission is missing: the node may
+/// lag.
+async fn answer_late(
+    port: Port,
+    access: Arc<Access>,
+    caller: Arc<Caller>,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, Infallible> {
+    let received = Instant::now();
+    let until = port::deadline(&request).min(received + CATCH_UP);
+    let method = port::method(&request).unwrap_or_default();
+    if let Err(failure) = access.allow(&method, &caller, None, until).await {
+        return Ok(port.refuse(&request, failure));
+    }
+    drop(method);
+    request.extensions_mut().insert(jeton_server_api::http::json::Received(received));
+    answer_with_room(&port, request).await
+}
+
+/// Answers a call. The answer counts as unread on its connection until the caller has read it.
+fn answer_with_room(port: &Port, request: Request<Body>) -> Answering {
+    let path = request.uri().path();
+    if request.extensions().get::<Arc<Admission>>().is_none() || unread_responses::is_stream(path) {
+        return port.answer(request);
+    }
+    let unread = limit::unread(request.extensions());
+    if unread_responses::is_page(path) {
+        return Box::pin(answer_page(port.clone(), unread, request));
+    }
+    let answering = port.answer(request);
+    Box::pin(async move { Ok(answering.await?.map(|body| unread.lay(body, None))) })
+}
+
+/// Answers a call for a page of a listing, once there is room for the page.
+async fn answer_page(
+    port: Port,
+    unread: Arc<Unread>,
+    request: Request<Body>,
+) -> Result<Response<Body>, Infallible> {
+    let until = port::deadline(&request);
+    match unread.page(until).await {
+        Some(room) => Ok(port.answer(request).await?.map(|body| unread.lay(body, Some(room)))),
+        None => Ok(port::refuse(&request, failures::not_taken("pages of listings"))),
+    }
+}

@@ -1,0 +1,75 @@
+//! Answers reads of other nodes that can't keep up with this one. Those nodes check their callers'
+//! permissions; this one only returns the callers' identities.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use jeton_raft::{AnswersOthers, Status};
+use jeton_server_api::grpc::admin::cluster;
+use jeton_server_api::grpc::login_history;
+use jeton_server_base::access::{Caller, leader};
+use jeton_server_base::calls::relay;
+use jeton_server_base::operations::dispatcher::Dispatcher;
+use jeton_server_base::operations::reads::relayed;
+use jeton_server_base::operations::unary;
+use jeton_server_oauth::signals::Transmitter;
+use jeton_wire::pb::admin_v1::WhoAmIRequest;
+use jeton_wire::pb::v1::GetLoginHistoryRequest;
+use jeton_wire::rpc::client::Asks as _;
+use prost::Message as _;
+use tokio::time::Instant;
+use tonic::codegen::http::Extensions;
+use tonic::codegen::http::uri::PathAndQuery;
+
+use crate::port::Port;
+
+/// See the module. The references are weak, since the node owns this, and both own the node.
+pub(crate) struct ForOthers {
+    pub(crate) dispatcher: Weak<Dispatcher>,
+    pub(crate) transmitter: Weak<Transmitter>,
+    pub(crate) port: Weak<OnceLock<Port>>,
+}
+
+impl AnswersOthers for ForOthers {
+    fn report(&self, status: &Status) -> Bytes {
+        let parts = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
+        let report = parts.map(|(dispatcher, transmitter)| {
+            let mut report = cluster::report(dispatcher.services(), status).encode_to_vec();
+            // Protobuf reads both as one message, of which each reader takes its own fields.
+            report.extend(transmitter.report());
+            report
+        });
+        report.unwrap_or_default().into()
+    }
+
+    fn answer(&self, read: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>> {
+        let (dispatcher, port) = (self.dispatcher.upgrade(), self.port.upgrade());
+        Box::pin(async move {
+            let dispatcher = dispatcher?;
+            let mut called = Extensions::new();
+            // No identity's limits count the call here. Those of its tenant do.
+            called.insert(Arc::new(Caller::relay()));
+            if let Some((path, message)) = relay::called(&read) {
+                if path == WhoAmIRequest::PATH {
+                    let known =
+                        leader::answer(&dispatcher.services().access, message, deadline).await;
+                    return Some(relay::answered(known));
+                }
+                if path == GetLoginHistoryRequest::PATH {
+                    return Some(relay::answered(
+                        login_history::part(dispatcher.services(), message).await,
+                    ));
+                }
+                // Called without the audit log, which contains only calls of this node's callers.
+                let service = port?.get()?.grpc.service(path)?.on_behalf_of(&called);
+                let path = PathAndQuery::from_static(path);
+                return Some(relay::answered(service.unary(&path, message, deadline).await));
+            }
+            let operation = relayed::asked(read)?;
+            let queue = dispatcher.queue(1, &called);
+            let results = unary::all(&dispatcher, vec![operation], Instant::now(), &queue).await;
+            Some(results.ok()?.pop()?.encode_to_vec().into())
+        })
+    }
+}
