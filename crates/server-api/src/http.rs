@@ -36,4 +36,4 @@ pub use openapi::Comments;
 pub use openapi::document as openapi;
 
 pub use json::JsonApi;
-pub use router::Web;
+pub use router::HttpRouter;

@@ -27,7 +27,7 @@ const SHARE_REQUESTS_MIN: usize = 8;
 /// How long a request waits for room.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The memory for large requests, and each caller's share of it.
 pub struct RequestRoom {
     free_kib: Arc<Semaphore>,
     callers: Shares<u64>,

@@ -45,13 +45,13 @@ use tonic::codegen::http::{self, Extensions, HeaderMap, header};
 pub(crate) use directory::{CallerIdentity, Proof};
 use directory::{Directory, LeaderAnswer};
 pub use oauth_client::{AuthenticatedClient, ClientRight};
-use permissions::Needs;
+use permissions::Permission;
 pub(crate) use permissions::REVOKE_WITHOUT_SUBJECT;
 
-use crate::access::login_throttle::Guesses;
+use crate::access::login_throttle::LoginThrottle;
 use crate::audit::{self, Actor, Audit};
 use crate::calls::failures;
-use crate::connections::limit::Line;
+use crate::connections::limit::Remote;
 use crate::traces::context::Trace;
 
 /// How long a node may take to catch up with the callers' permissions.
@@ -71,7 +71,7 @@ pub struct Caller {
     /// Its request revokes access, so the higher limits of revocations apply to all operations that
     /// the request needs.
     pub(crate) revokes: bool,
-    pub line: Arc<Line>,
+    pub remote: Arc<Remote>,
     pub(crate) trace: Option<Trace>,
     key: PresentedKey,
     identity: Mutex<CachedIdentity>,
@@ -109,8 +109,8 @@ impl Caller {
 
     /// The same caller at an endpoint of OAuth, which may have found it to be a client.
     pub fn at_endpoint(&self, client: Option<AuthenticatedClient>, revokes: bool) -> Arc<Self> {
-        let (line, trace, key) = (Arc::clone(&self.line), self.trace, self.key);
-        Arc::new(Self { client, revokes, line, trace, key, ..Self::default() })
+        let (remote, trace, key) = (Arc::clone(&self.remote), self.trace, self.key);
+        Arc::new(Self { client, revokes, remote, trace, key, ..Self::default() })
     }
 
     /// The OAuth client that an endpoint has authenticated.
@@ -124,27 +124,27 @@ impl Caller {
     }
 
     /// The sender of these headers on a connection.
-    pub fn of(headers: &HeaderMap, line: &Arc<Line>) -> Self {
+    pub fn of(headers: &HeaderMap, remote: &Arc<Remote>) -> Self {
         let mut key = PresentedKey::None;
         // OAuth's paths use other kinds of this header.
         for value in headers.get_all(header::AUTHORIZATION) {
             let Some(text) = bearer(value.as_bytes()) else { continue };
-            key = PresentedKey::on(line, text);
+            key = PresentedKey::on(remote, text);
         }
-        Self { line: Arc::clone(line), trace: Trace::of(headers), key, ..Self::default() }
+        Self { remote: Arc::clone(remote), trace: Trace::of(headers), key, ..Self::default() }
     }
 
     /// The sender of an API key by another protocol than HTTP. Any other text proves nothing.
-    pub fn with_key(text: &[u8], line: &Arc<Line>) -> Self {
-        let key = key(text).map_or(PresentedKey::None, |text| PresentedKey::on(line, text));
-        Self { line: Arc::clone(line), key, ..Self::default() }
+    pub fn with_key(text: &[u8], remote: &Arc<Remote>) -> Self {
+        let key = key(text).map_or(PresentedKey::None, |text| PresentedKey::on(remote, text));
+        Self { remote: Arc::clone(remote), key, ..Self::default() }
     }
 }
 
 impl PresentedKey {
     /// The text of a key that came on this connection.
-    fn on(line: &Line, text: &[u8]) -> Self {
-        match line.shown.is_encrypted() || line.is_near {
+    fn on(remote: &Remote, text: &[u8]) -> Self {
+        match remote.shown.is_encrypted() || remote.is_near {
             true => Self::Key(KeyHash(Sha256::digest(text).into())),
             false => Self::Open,
         }
@@ -174,12 +174,12 @@ fn key(text: &[u8]) -> Option<&[u8]> {
     is_key.then_some(key)
 }
 
-/// See the module.
+/// Identifies callers, and checks their permissions.
 pub struct Access {
     directory: Option<Directory>,
     /// Where calls and refusals are logged.
     pub audit: Arc<Audit>,
-    guesses: Guesses,
+    throttle: LoginThrottle,
 }
 
 impl Access {
@@ -192,7 +192,7 @@ impl Access {
         audit: Arc<Audit>,
     ) -> Arc<Self> {
         let directory = operators.map(|operators| Directory::new(operators, clock));
-        Arc::new(Self { directory, audit, guesses: Guesses::default() })
+        Arc::new(Self { directory, audit, throttle: LoginThrottle::default() })
     }
 
     /// Uses the state of the started node from now on to identify callers.
@@ -215,7 +215,7 @@ impl Access {
 
     /// The caller as the audit log names it.
     pub(crate) fn actor(&self, caller: &Caller) -> Actor {
-        Actor { name: self.name(caller), from: caller.line.from, trace: caller.trace }
+        Actor { name: self.name(caller), from: caller.remote.from, trace: caller.trace }
     }
 
     /// The name of a caller that has proved who it is.
@@ -281,7 +281,7 @@ impl Access {
     ) -> Result<(), Failure> {
         let needs = match permissions::of(path) {
             _ if self.directory.is_none() || caller.is_checked() => return Ok(()),
-            Some(Needs::Nobody) => return Ok(()),
+            Some(Permission::Nobody) => return Ok(()),
             Some(needs) => needs,
             None => return Err(denied(&format!("{path} is not available to any client"))),
         };
@@ -313,7 +313,7 @@ impl Access {
         let until = until.max(Instant::now() + CATCH_UP);
         let judged = match self.check(path, caller, tenant) {
             Ok(()) if self.knows(caller) => return Ok(()),
-            Err(failure) if caller.is_nobody() => Err(failure),
+            Err(failure) if caller.is_anonymous() => Err(failure),
             known => match self.identify(caller, until).await {
                 Ok(()) => self.check(path, caller, tenant),
                 Err(failure) => {
@@ -327,7 +327,7 @@ impl Access {
         };
         let Err(failure) = judged else { return Ok(()) };
         let failure = self.refused(path, caller, tenant, failure);
-        if failure.code == Code::Unauthenticated && !caller.is_nobody() {
+        if failure.code == Code::Unauthenticated && !caller.is_anonymous() {
             self.slow_down(caller).await;
         }
         Err(failure)
@@ -335,7 +335,7 @@ impl Access {
 
     /// Delays the answer to a caller with a wrong secret or key.
     pub async fn slow_down(&self, caller: &Caller) {
-        self.guesses.wrong(caller.line.from).await;
+        self.throttle.wrong(caller.remote.from).await;
     }
 
     fn node(&self) -> Option<&Node> {
@@ -344,7 +344,7 @@ impl Access {
 
     /// Whether this node can identify a caller without the leader.
     pub fn knows(&self, caller: &Caller) -> bool {
-        !self.node().is_some_and(Node::lags) || caller.is_checked() || caller.is_nobody()
+        !self.node().is_some_and(Node::lags) || caller.is_checked() || caller.is_anonymous()
     }
 
     /// Waits until this node can identify a caller from all acknowledged changes. A node that has
@@ -404,14 +404,14 @@ impl Access {
         }
         drop(identity);
         if known.is_ok() {
-            caller.line.identify();
+            caller.remote.identify();
         }
         known.map(Some)
     }
 
     /// Ends the probation of a caller's connection, if this node knows the caller.
     pub fn recognize(&self, caller: &Caller) {
-        if !caller.is_nobody() {
+        if !caller.is_anonymous() {
             // An unknown caller is refused when it needs a permission.
             let _ = self.who(caller);
         }
@@ -419,8 +419,8 @@ impl Access {
 
     /// The name under which limits count a caller: its identity, or its address if access control
     /// is off.
-    pub(crate) fn goes_by(&self, caller: &Caller) -> Option<Arc<str>> {
-        let name = self.name(caller).unwrap_or_else(|| Arc::clone(&caller.line.address));
+    pub(crate) fn limit_name(&self, caller: &Caller) -> Option<Arc<str>> {
+        let name = self.name(caller).unwrap_or_else(|| Arc::clone(&caller.remote.address));
         Some(name).filter(|name| !name.is_empty())
     }
 }
@@ -435,19 +435,19 @@ impl Caller {
     }
 
     /// Whether it presents no proof: then no change in the cluster can give it more permissions.
-    pub fn is_nobody(&self) -> bool {
+    pub fn is_anonymous(&self) -> bool {
         let Proof { certificate, key, .. } = self.proof();
         !self.is_checked() && certificate.is_none() && key.is_none()
     }
 
     /// The names in the certificate that it presents, unless that has expired.
     pub fn names(&self, now: UnixMs) -> Option<&Names> {
-        let certificate = self.line.shown.certificate();
+        let certificate = self.remote.shown.certificate();
         certificate.filter(|it| it.ends_at > now.0 / 1_000).map(|it| &it.names)
     }
 
     fn proof(&self) -> Proof<'_> {
-        let certificate = self.line.shown.certificate();
+        let certificate = self.remote.shown.certificate();
         match self.key {
             PresentedKey::Key(hash) => Proof { certificate, key: Some(hash), open_key: false },
             key => Proof { certificate, key: None, open_key: key == PresentedKey::Open },

@@ -27,13 +27,13 @@ use self::permit::AuditEntry;
 pub use self::permit::{Permit, Submission};
 use crate::access::{Access, Caller};
 use crate::calls::failures;
-use crate::limits::{Asker, Limits};
+use crate::limits::{CallerShare, Limits};
 
 /// A caller with its share of the limits. It is looked up once for a call, or for a stream.
 #[derive(Default)]
 pub struct Requester {
     pub(crate) caller: Arc<Caller>,
-    share: Asker,
+    share: CallerShare,
 }
 
 impl Requester {
@@ -76,7 +76,7 @@ impl Admission {
 
     /// Looks up the limits of a caller.
     pub fn requester(&self, caller: &Arc<Caller>) -> Requester {
-        let share = self.access.goes_by(caller).map(|name| self.limits.asker(&name));
+        let share = self.access.limit_name(caller).map(|name| self.limits.caller_share(&name));
         Requester { caller: Arc::clone(caller), share: share.unwrap_or_default() }
     }
 
@@ -93,7 +93,7 @@ impl Admission {
         let counted = match action.counting {
             Counting::Never => None,
             counting => {
-                let (users, tenant) = (&caller.line.users, tenant.unwrap_or_default());
+                let (users, tenant) = (&caller.remote.users, tenant.unwrap_or_default());
                 let revokes = caller.revokes || counting == Counting::AsRevocation;
                 let entered = self.limits.enter(&requester.share, users, tenant, revokes);
                 entered.map_err(|refusal| Denial::Limited(refusal.failure, refusal.until))?

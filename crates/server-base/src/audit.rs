@@ -43,18 +43,18 @@ use crate::metrics::AuditLines;
 use crate::traces::context::Trace;
 
 use self::files::Log;
-pub use self::files::{Limits, files};
-pub use self::line::{Deed, Outcome};
+pub use self::files::{FileLimits, files};
+pub use self::line::{AuditEvent, Outcome};
 pub(crate) use self::operator_calls::{is_audited, is_refusal, outcome_of};
 pub use self::request_json::{operation, shown};
-use self::writer::{Job, Keeper, Own};
+use self::writer::{AuditWriter, Job, WriterEvent};
 
 /// How often the node sends the log's last line to the cluster.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The audit log of this node, which may be off.
 pub struct Audit {
-    keeper: Option<Keeper>,
+    writer: Option<AuditWriter>,
     clock: Arc<dyn Clock>,
     /// If the log can't be written, calls that belong in it are refused.
     required: bool,
@@ -92,7 +92,7 @@ impl Audit {
         file: &Path,
         data_disk: &dyn Disk,
         data_dir: &Path,
-        limits: Limits,
+        limits: FileLimits,
         required: bool,
         counted: Arc<AuditLines>,
         clock: Arc<dyn Clock>,
@@ -102,73 +102,74 @@ impl Audit {
         let now = Arc::clone(&clock);
         let own = move |own| {
             let nobody = Actor::default();
-            let deed = match own {
-                Own::Gap(count) => {
+            let event = match own {
+                WriterEvent::Gap(count) => {
                     let words = "this many lines before this one could not be written";
                     let outcome = Outcome::Failure { reason: "LINES_LOST", words };
-                    Deed { count, ..Deed::new(&nobody, "AuditLogResumed", outcome) }
+                    AuditEvent { count, ..AuditEvent::new(&nobody, "AuditLogResumed", outcome) }
                 }
-                Own::Removed(count) => {
-                    Deed { count, ..Deed::new(&nobody, "RemoveAuditLines", Outcome::Success) }
-                }
+                WriterEvent::Removed(count) => AuditEvent {
+                    count,
+                    ..AuditEvent::new(&nobody, "RemoveAuditLines", Outcome::Success)
+                },
             };
-            line::line(&deed, now.wall(), None)
+            line::line(&event, now.wall(), None)
         };
-        let audit = Self::with(Some(Keeper::start(log, counted, own)?), clock, required);
+        let audit = Self::with(Some(AuditWriter::start(log, counted, own)?), clock, required);
         // This also shows at once whether the log can be written.
-        audit.note(&Deed::new(&Actor::default(), "StartNode", Outcome::Success));
+        audit.note(&AuditEvent::new(&Actor::default(), "StartNode", Outcome::Success));
         Ok(audit)
     }
 
-    fn with(keeper: Option<Keeper>, clock: Arc<dyn Clock>, required: bool) -> Arc<Self> {
+    fn with(writer: Option<AuditWriter>, clock: Arc<dyn Clock>, required: bool) -> Arc<Self> {
         let (node, refusals, logouts) = (OnceLock::new(), Mutex::default(), Mutex::default());
-        Arc::new(Self { keeper, clock, required, node, refusals, logouts })
+        Arc::new(Self { writer, clock, required, node, refusals, logouts })
     }
 
     pub(crate) fn is_on(&self) -> bool {
-        self.keeper.is_some()
+        self.writer.is_some()
     }
 
     /// Its file, if it is on.
     pub fn file(&self) -> Option<&Path> {
-        self.keeper.as_ref().map(|keeper| &*keeper.file)
+        self.writer.as_ref().map(|writer| &*writer.file)
     }
 
     /// The key of its lines, if it is on.
     pub fn key(&self) -> Option<KeyMaterial> {
-        self.keeper.as_ref().map(Keeper::key)
+        self.writer.as_ref().map(AuditWriter::key)
     }
 
     /// Fails while what belongs in the log must be refused, because it can't be written.
     pub(crate) fn check_writable(&self) -> Result<(), Failure> {
-        let is_failing = self.required && self.keeper.as_ref().is_some_and(Keeper::is_failing);
+        let is_failing = self.required && self.writer.as_ref().is_some_and(AuditWriter::is_failing);
         if is_failing { Err(unwritable()) } else { Ok(()) }
     }
 
     /// Writes a line, and returns whether it is on disk. Before the node belongs to a cluster,
     /// lines wait in memory and this returns at once: the call that forms the cluster can't wait
     /// for them.
-    async fn write(&self, deed: &Deed<'_>) -> bool {
-        match &self.keeper {
-            Some(keeper) if self.node.get().is_some() => keeper.write(self.line(deed)).await,
+    async fn write(&self, event: &AuditEvent<'_>) -> bool {
+        match &self.writer {
+            Some(writer) if self.node.get().is_some() => writer.write(self.line(event)).await,
             _ => {
-                self.note(deed);
+                self.note(event);
                 true
             }
         }
     }
 
     /// Queues a line without waiting for it.
-    pub fn note(&self, deed: &Deed<'_>) {
-        if let Some(keeper) = &self.keeper {
-            keeper.send(Job::Line(self.line(deed), None));
+    pub fn note(&self, event: &AuditEvent<'_>) {
+        if let Some(writer) = &self.writer {
+            writer.send(Job::Line(self.line(event), None));
         }
     }
 
     /// The same for the end of a single login. In a flood, equal ones share a line.
-    pub(crate) fn note_logout(&self, deed: &Deed<'_>) {
-        if self.logouts.lock().take(deed) {
-            self.note(deed);
+    pub(crate) fn note_logout(&self, event: &AuditEvent<'_>) {
+        if self.logouts.lock().take(event) {
+            self.note(event);
         }
     }
 
@@ -180,21 +181,21 @@ impl Audit {
         tenant: Option<&str>,
         failure: &Failure,
     ) {
-        let deed = Deed { tenant, ..Deed::new(actor, action, outcome_of(failure)) };
-        if self.refusals.lock().take(&deed) {
-            self.note(&deed);
+        let event = AuditEvent { tenant, ..AuditEvent::new(actor, action, outcome_of(failure)) };
+        if self.refusals.lock().take(&event) {
+            self.note(&event);
         }
     }
 
-    fn line(&self, deed: &Deed<'_>) -> String {
-        line::line(deed, self.clock.wall(), self.node.get().copied())
+    fn line(&self, event: &AuditEvent<'_>) -> String {
+        line::line(event, self.clock.wall(), self.node.get().copied())
     }
 
     /// Writes the lines of what was only counted since the last time.
     fn sum_up(&self) {
         for quota in [&self.refusals, &self.logouts] {
             let spent = std::mem::take(&mut *quota.lock());
-            spent.for_each_shared_line(|deed| self.note(deed));
+            spent.for_each_shared_line(|event| self.note(event));
         }
     }
 
@@ -202,11 +203,11 @@ impl Audit {
     pub async fn follow(self: Arc<Self>, node: Node) {
         // Set only here.
         let _ = self.node.set(node.id());
-        if let Some(keeper) = &self.keeper {
-            let known = node.view(|rows, _| chain(rows, keeper.chain()));
+        if let Some(writer) = &self.writer {
+            let known = node.view(|rows, _| chain(rows, writer.chain()));
             let known = known.inspect_err(|error| error!(%error, "the state can't be read"));
             let known = known.ok().flatten().map(|known| (known.sequence, known.code));
-            keeper.send(Job::Begin(known));
+            writer.send(Job::Begin(known));
         }
         let mut reported = 0;
         while self.is_on() {
@@ -219,7 +220,7 @@ impl Audit {
     /// Sends the last line to the cluster unless its number is `reported`. Returns the last number
     /// sent.
     pub async fn report_last_line(&self, node: &Node, reported: u64) -> u64 {
-        let Some(head) = self.keeper.as_ref().and_then(Keeper::head) else { return reported };
+        let Some(head) = self.writer.as_ref().and_then(AuditWriter::head) else { return reported };
         if head.sequence == reported {
             return reported;
         }

@@ -28,13 +28,13 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 const WHY_BYTES_MAX: usize = 2_048;
 
 /// Sends requests to allowed hosts.
-pub struct Calling {
-    hosts: Vec<Allowed>,
+pub struct HttpClient {
+    hosts: Vec<AllowedHost>,
     dial: Dial,
 }
 
 /// A host that may be called.
-struct Allowed {
+struct AllowedHost {
     /// One host, or with a leading `*` all hosts below it.
     host: String,
     ports: Ports,
@@ -49,7 +49,7 @@ enum Ports {
     All,
 }
 
-impl Allowed {
+impl AllowedHost {
     /// Parses `rp.example`, `*.inside.example`, `rp.example:8443` or `[::1]:*`.
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim().to_ascii_lowercase();
@@ -84,7 +84,7 @@ impl Allowed {
 
 /// What is wrong with an entry of `receiver_hosts`.
 pub fn problem(text: &str) -> Option<String> {
-    Allowed::parse(text).is_none().then(|| {
+    AllowedHost::parse(text).is_none().then(|| {
         format!(
             "names \"{text}\", which is not a host: write rp.example, *.inside.example, or \
              rp.example:8443 for a port other than 443 and 80"
@@ -93,7 +93,7 @@ pub fn problem(text: &str) -> Option<String> {
 }
 
 /// A receiver's answer.
-pub struct Answer {
+pub struct HttpResponse {
     pub status: StatusCode,
     /// The beginning of an error response, as text on one line.
     pub why: String,
@@ -108,13 +108,13 @@ pub struct Message {
     pub authorization: Option<Hidden>,
 }
 
-impl Calling {
+impl HttpClient {
     /// Allows calls to these `hosts`. Their certificates come from these `authorities`, or without
     /// any from those that the system trusts.
     pub fn new(hosts: &[String], authorities: &Path) -> Self {
         let files = Files { authorities: authorities.to_owned(), ..Files::default() };
         let tls = ClientTls::new(files, None).oldest(Oldest::V1_2).http1();
-        let hosts = hosts.iter().filter_map(|host| Allowed::parse(host)).collect();
+        let hosts = hosts.iter().filter_map(|host| AllowedHost::parse(host)).collect();
         Self { hosts, dial: Dial::servers(Arc::new(tls)) }
     }
 
@@ -136,7 +136,7 @@ impl Calling {
     }
 
     /// Sends a message, and returns the answer.
-    pub async fn post(&self, url: &str, message: &Message) -> Result<Answer, String> {
+    pub async fn post(&self, url: &str, message: &Message) -> Result<HttpResponse, String> {
         if let Some(why) = self.refuses(url) {
             return Err(why);
         }
@@ -147,7 +147,7 @@ impl Calling {
         }
     }
 
-    async fn send(&self, url: &str, message: &Message) -> io::Result<Answer> {
+    async fn send(&self, url: &str, message: &Message) -> io::Result<HttpResponse> {
         let uri: Uri = url.parse().map_err(io::Error::other)?;
         let host = uri.authority().map(|it| it.as_str().to_owned()).unwrap_or_default();
         let path = uri.path_and_query().map_or("/", |it| it.as_str()).to_owned();
@@ -168,7 +168,7 @@ impl Calling {
         let after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
         let after = after.and_then(|text| text.parse().ok()).map(Duration::from_secs);
         let why = if status.is_success() { String::new() } else { why(response).await };
-        Ok(Answer { status, why, after })
+        Ok(HttpResponse { status, why, after })
     }
 }
 
@@ -227,9 +227,9 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}/", listener.local_addr().unwrap());
             let call = tokio::spawn(async move {
-                let calling = Calling::new(&["127.0.0.1:*".to_owned()], Path::new(""));
+                let http_client = HttpClient::new(&["127.0.0.1:*".to_owned()], Path::new(""));
                 let message = Message { kind: "text/plain", body: "a".into(), authorization: None };
-                let answer = calling.post(&url, &message).await;
+                let answer = http_client.post(&url, &message).await;
                 answer.map_or_else(|why| why, |answer| answer.status.to_string())
             });
             let (mut receiver, _) = listener.accept().await.unwrap();
@@ -251,8 +251,8 @@ mod tests {
     #[test]
     fn only_hosts_are_called_that_are_allowed() {
         let hosts = ["RP.example ", "*.inside.example", "x.example:8443", "127.0.0.2:*", "[::2]:*"];
-        let calling = Calling::new(&hosts.map(str::to_owned), Path::new(""));
-        let may = |url: &str| calling.refuses(url).is_none();
+        let http_client = HttpClient::new(&hosts.map(str::to_owned), Path::new(""));
+        let may = |url: &str| http_client.refuses(url).is_none();
         assert!(may("https://rp.example/events?a=b") && may("https://RP.EXAMPLE:443/"));
         assert!(may("http://rp.example/") && may("https://a.b.inside.example/"));
         assert!(
@@ -274,7 +274,7 @@ mod tests {
         ] {
             assert!(!may(none), "{none}");
         }
-        assert!(Calling::new(&[], Path::new("")).refuses("https://rp.example/").is_some());
+        assert!(HttpClient::new(&[], Path::new("")).refuses("https://rp.example/").is_some());
         assert!(hosts.iter().all(|host| problem(host).is_none()));
         for none in
             ["https://rp.example", "rp.example/events", "a b", "", "*", "rp.example:x", "::1"]

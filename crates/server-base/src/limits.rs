@@ -30,14 +30,14 @@ use tokio::time::Instant;
 use crate::metrics::Tally;
 use crate::resources::accounts::{Holding, Resource, make_room};
 pub use share::{Limit, Limited};
-use share::{Met, Share};
+use share::{ReachedLimit, Share};
 
 /// Shortest time before a refusal is sent.
 pub(crate) const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 
 /// A caller as limits and turns identify it.
 #[derive(Default)]
-pub struct Asker {
+pub struct CallerShare {
     /// The same on all its connections; 0: the node itself.
     pub(crate) number: u64,
     share: Option<Arc<Share>>,
@@ -71,7 +71,7 @@ struct InForce {
     tenants: Shares,
 }
 
-/// See the module.
+/// The limits in force, and what each identity and tenant uses of them.
 pub struct Limits {
     in_force: ArcSwap<InForce>,
     numbers: RandomState,
@@ -133,16 +133,16 @@ impl Limits {
     }
 
     /// The caller with this name.
-    pub(crate) fn asker(&self, name: &str) -> Asker {
+    pub(crate) fn caller_share(&self, name: &str) -> CallerShare {
         let number = self.numbers.hash_one(name) | 1;
-        Asker { number, share: self.in_force.load().identities.of(name) }
+        CallerShare { number, share: self.in_force.load().identities.of(name) }
     }
 
     /// Counts an operation that arrived on a connection, or refuses it. `None`: nothing has to be
     /// counted.
     pub(crate) fn enter(
         &self,
-        asker: &Asker,
+        caller_share: &CallerShare,
         connection: &Mutex<Vec<Holding>>,
         tenant: &str,
         revokes: bool,
@@ -150,15 +150,15 @@ impl Limits {
         // A name that is too long is refused later, and must not be stored here.
         let tenant = Some(tenant).filter(|tenant| tenant.len() <= ID_BYTES_MAX);
         let tenant = tenant.and_then(|tenant| self.in_force.load().tenants.of(tenant));
-        if asker.share.is_none() && tenant.is_none() {
+        if caller_share.share.is_none() && tenant.is_none() {
             return Ok(None);
         }
         let (now, times) = (Instant::now(), if revokes { 2 } else { 1 });
-        if let Some(share) = asker.share.as_ref().filter(|share| !uses(share, connection)) {
-            return Err(self.refuse(share, Met::Connections, now));
+        if let Some(share) = caller_share.share.as_ref().filter(|share| !uses(share, connection)) {
+            return Err(self.refuse(share, ReachedLimit::Connections, now));
         }
         let mut taken = [None, None];
-        for (share, taken) in [&asker.share, &tenant].into_iter().zip(&mut taken) {
+        for (share, taken) in [&caller_share.share, &tenant].into_iter().zip(&mut taken) {
             let Some(share) = share else { continue };
             let (counted, near) =
                 share.enter(now, times).map_err(|met| self.refuse(share, met, now))?;
@@ -171,7 +171,7 @@ impl Limits {
         Ok(Some(Arc::new(CountedOperation { _of: taken })))
     }
 
-    fn refuse(&self, share: &Share, met: Met, now: Instant) -> Box<LimitRefusal> {
+    fn refuse(&self, share: &Share, met: ReachedLimit, now: Instant) -> Box<LimitRefusal> {
         self.refused.add(&format!("{}_{}", share.what, met.word()));
         share.log(met, true, now);
         Box::new(LimitRefusal { failure: share.refusal(met), until: share.hold(now) })
@@ -215,8 +215,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_asks_too_much_in_a_second_is_refused_until_time_has_passed() {
         let (limits, line) = (limits(&[limit(EACH, 10, 0, 0)]), Mutex::default());
-        let (web, other) = (limits.asker("web"), limits.asker("other"));
-        let enter = |asker| limits.enter(asker, &line, "acme", false);
+        let (web, other) = (limits.caller_share("web"), limits.caller_share("other"));
+        let enter = |caller_share| limits.enter(caller_share, &line, "acme", false);
         let within = (0..20).take_while(|_| enter(&web).is_ok()).count();
         assert_eq!(within, 10, "a second's worth at once");
         let refusal = refusal_of(enter(&web));
@@ -227,7 +227,7 @@ mod tests {
         assert!(enter(&other).is_ok(), "each has its own");
         tokio::time::advance(Duration::from_millis(100)).await;
         assert!(enter(&web).is_ok() && enter(&web).is_err(), "one in a tenth of a second");
-        let other_connection = limits.asker("web");
+        let other_connection = limits.caller_share("web");
         assert!(enter(&other_connection).is_err(), "it is the same one on every connection");
     }
 
@@ -235,8 +235,8 @@ mod tests {
     async fn what_is_in_flight_counts_until_it_was_answered() {
         let (one, a) = (Limited::Identity(Some("web".into())), Limited::Tenant(Some("a".into())));
         let (limits, line) = (limits(&[limit(one, 0, 2, 0), limit(a, 0, 3, 0)]), Mutex::default());
-        let (web, other) = (limits.asker("web"), limits.asker("other"));
-        let enter = |asker, tenant| limits.enter(asker, &line, tenant, false);
+        let (web, other) = (limits.caller_share("web"), limits.caller_share("other"));
+        let enter = |caller_share, tenant| limits.enter(caller_share, &line, tenant, false);
         let first = enter(&web, "a").expect("room");
         let _second = enter(&web, "a").expect("room");
         assert!(refusal_of(enter(&web, "b")).contains("\"web\" has reached its limit of 2"));
@@ -255,7 +255,7 @@ mod tests {
         for (per_second, in_flight) in [(10, 0), (0, 10)] {
             let (limits, line) =
                 (limits(&[limit(EACH, per_second, in_flight, 0)]), Mutex::default());
-            let web = limits.asker("web");
+            let web = limits.caller_share("web");
             let mut held = Vec::new();
             while let Ok(counted) = limits.enter(&web, &line, "a", false) {
                 held.push(counted);
@@ -275,7 +275,7 @@ mod tests {
             let tenant = Limited::Tenant(Some("a".into()));
             let (limits, line) =
                 (limits(&[limit(tenant, per_second, in_flight, 0)]), Mutex::default());
-            let web = limits.asker("web");
+            let web = limits.caller_share("web");
             let held: Vec<_> = (0..8).map(|_| limits.enter(&web, &line, "a", false)).collect();
             assert_eq!((limits.near.total(), limits.refused.total()), (0, 0));
             let more: Vec<_> = (0..2).map(|_| limits.enter(&web, &line, "a", false)).collect();
@@ -289,7 +289,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn invented_names_take_a_bounded_room() {
         let limits = limits(&[limit(Limited::Tenant(None), 5, 0, 0)]);
-        let (web, line) = (limits.asker("web"), Mutex::default());
+        let (web, line) = (limits.caller_share("web"), Mutex::default());
         for number in 0..3 * CALLERS_MAX {
             limits.enter(&web, &line, &number.to_string(), false).expect("its first one");
             assert!(limits.in_force.load().tenants.seen.lock().len() <= CALLERS_MAX);
@@ -299,7 +299,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn refusals_leave_one_after_another() {
         let (limits, line) = (limits(&[limit(EACH, 1, 0, 0)]), Mutex::default());
-        let (web, now) = (limits.asker("web"), Instant::now());
+        let (web, now) = (limits.caller_share("web"), Instant::now());
         limits.enter(&web, &line, "a", false).expect("the first one");
         let until = |_| limits.enter(&web, &line, "a", false).expect_err("too many").until;
         let waits: Vec<_> = (0..9_000).map(until).map(|until| until - now).collect();
@@ -313,12 +313,12 @@ mod tests {
         let limits = limits(&[limit(EACH, 0, 0, 1)]);
         let (first, second) = (Mutex::default(), Mutex::default());
         let enter = |name: &str, connection: &Mutex<_>| {
-            limits.enter(&limits.asker(name), connection, "a", false)
+            limits.enter(&limits.caller_share(name), connection, "a", false)
         };
         for _ in 0..3 {
             assert!(enter("web", &first).is_ok(), "one is one");
         }
-        let waits = limits.asker("web");
+        let waits = limits.caller_share("web");
         assert!(refusal_of(limits.enter(&waits, &second, "a", false)).contains("1 connections"));
         assert!(enter("other", &second).is_ok());
         drop(first);

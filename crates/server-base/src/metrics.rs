@@ -85,8 +85,8 @@ pub struct Protection {
 pub struct Metrics {
     /// When this process started.
     pub started: UnixMs,
-    pub(crate) operations: Operations,
-    pub(crate) latencies: Arc<Latencies>,
+    pub operations: Operations,
+    pub latencies: Arc<Latencies>,
     /// The time of the newest state that a backup from this node contains, in Unix milliseconds; 0:
     /// there was no backup.
     pub backup_ms: AtomicU64,

@@ -27,10 +27,10 @@ pub struct Services {
     pub access: Arc<Access>,
     pub metrics: Arc<Metrics>,
     /// What all callers use together.
-    pub(crate) account: Arc<Account>,
+    pub account: Arc<Account>,
     pub read_pacer: Arc<ReadPacer>,
     /// The feeds that are watched on this node.
-    pub(crate) feeds: Arc<Feeds>,
+    pub feeds: Arc<Feeds>,
     /// The history of logins, if this node keeps one.
     pub history: Option<Arc<History>>,
     /// For signatures and status lists.

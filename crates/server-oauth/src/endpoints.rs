@@ -47,7 +47,7 @@ use tonic::codegen::http::request::Parts;
 
 pub use self::clients::Clients;
 use self::error::OAuthError;
-use crate::jwt::verify::AllTokenKeys;
+use crate::jwt::verify::TokenVerifier;
 use jeton_core::oauth_client::Reach;
 use jeton_server_api::http::body::{self, BodyError};
 use jeton_server_api::http::form::Form;
@@ -59,7 +59,7 @@ use jeton_server_base::operations::dispatcher::Dispatcher;
 
 use crate::endpoints::settings::GatewayClient;
 use jeton_server_base::access::{self, CATCH_UP, Caller};
-use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::operations::unary;
 
 /// The content type of forms.
@@ -80,10 +80,10 @@ const PREFLIGHT: (StatusCode, [(&str, &str); 4]) = (
 
 /// The OAuth endpoints of a started node.
 pub struct Endpoints {
-    pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(crate) clients: Clients,
+    pub dispatcher: Arc<Dispatcher>,
+    pub clients: Clients,
     /// Keys that verify signed access tokens.
-    pub(crate) token_keys: AllTokenKeys,
+    pub token_keys: TokenVerifier,
 }
 
 /// A request whose client is authenticated and admitted.
@@ -204,7 +204,7 @@ async fn authenticate(
         let Some(tenant) = &named else {
             return Ok(admin::kept(node, Some(id))?);
         };
-        let kept = look(node, |rows, _| oauth_client::of(rows, tenant, id))?;
+        let kept = read_state(node, |rows, _| oauth_client::of(rows, tenant, id))?;
         Ok(kept.map(|kept| (tenant.clone(), id.clone(), kept)).into_iter().collect())
     };
     let caller = access::caller(&request.extensions);
@@ -236,7 +236,7 @@ async fn check_authentication(
         }
         // Anyone may know the id of a public client.
         Ok(client) if client.kind != oauth_client::OauthKind::Public => {
-            access::caller(&request.extensions).line.identify();
+            access::caller(&request.extensions).remote.identify();
         }
         _ => {}
     }

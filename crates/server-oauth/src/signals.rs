@@ -25,25 +25,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_raft::Trouble;
-use jeton_server_base::http_client::Calling;
+use jeton_server_base::http_client::HttpClient;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::services::Services;
 use prost::Message as _;
 
 use self::status_list::StatusLists;
-use crate::jwt::verify::AllTokenKeys;
-use crate::signals::retries::Refusals;
+use crate::jwt::verify::TokenVerifier;
+use crate::signals::retries::Retries;
 
 /// The transmitter of a started node, as Shared Signals calls the sender of events.
 pub struct Transmitter {
     services: Arc<Services>,
     dispatcher: Arc<Dispatcher>,
     /// Keys that verify the access tokens of receivers.
-    token_keys: AllTokenKeys,
+    token_keys: TokenVerifier,
     /// Calls the receivers that want to be called.
-    calling: Calling,
+    http_client: HttpClient,
     /// Events that receivers did not accept.
-    refusals: Refusals,
+    retries: Retries,
     /// Status lists that were requested recently.
     status_lists: StatusLists,
 }
@@ -52,22 +52,22 @@ impl Transmitter {
     /// Verifiers may use a status list for `status_list_ttl`.
     pub fn new(
         dispatcher: Arc<Dispatcher>,
-        token_keys: AllTokenKeys,
-        calling: Calling,
+        token_keys: TokenVerifier,
+        http_client: HttpClient,
         status_list_ttl: Duration,
     ) -> Arc<Self> {
-        let (services, refusals) = (Arc::clone(dispatcher.services()), Refusals::default());
+        let (services, retries) = (Arc::clone(dispatcher.services()), Retries::default());
         let status_lists = StatusLists::new(status_list_ttl);
-        Arc::new(Self { services, dispatcher, token_keys, calling, refusals, status_lists })
+        Arc::new(Self { services, dispatcher, token_keys, http_client, retries, status_lists })
     }
 
     /// The problem of this node, if receivers have not accepted its events for a while.
     pub fn trouble(&self) -> Option<Trouble> {
-        self.refusals.trouble()
+        self.retries.trouble()
     }
 
     /// The receivers' problems as a protobuf message, for the other members.
     pub fn report(&self) -> Vec<u8> {
-        self.refusals.report().encode_to_vec()
+        self.retries.report().encode_to_vec()
     }
 }

@@ -21,9 +21,9 @@ use jeton_core::reply::{KeyAnswer, KeyError};
 use jeton_raft::Consistency;
 use jeton_server_base::access::Caller;
 use jeton_server_base::admission::Action;
-use jeton_server_base::calls::local_state::{look, reach};
+use jeton_server_base::calls::local_state::{reach, read_state};
 use jeton_server_base::connections::accept::Connection;
-use jeton_server_base::connections::limit::Admission;
+use jeton_server_base::connections::limit::ConnectionSlot;
 use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX, Request, Requests, Version};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
@@ -32,12 +32,12 @@ use tonic::transport::server::Connected as _;
 use tracing::info;
 
 use crate::command_table;
-use crate::connection::key_commands::Group;
+use crate::connection::key_commands::CommandGroup;
 use crate::connection::transaction::{Queue, Watched};
 use crate::errors::error_of;
 use crate::lua::Departure;
 use crate::proposal::PATIENCE;
-use crate::server::Door;
+use crate::server::RedisServer;
 
 /// The method whose permission all commands need.
 pub(super) const METHOD: &str = "/redis";
@@ -56,8 +56,8 @@ const SEND_BYTES: usize = 64 * 1024;
 
 /// What a connection knows of its client.
 pub(super) struct Session {
-    pub(super) door: Arc<Door>,
-    pub(super) admission: Arc<Admission>,
+    pub(super) server: Arc<RedisServer>,
+    pub(super) slot: Arc<ConnectionSlot>,
     pub(super) caller: Arc<Caller>,
     /// The tenant, once the client has logged in.
     tenant: Option<TenantId>,
@@ -78,20 +78,20 @@ pub(super) struct Session {
 /// Answers on their way to the client.
 pub(super) struct Output {
     connection: Connection,
-    admission: Arc<Admission>,
+    slot: Arc<ConnectionSlot>,
     pub(super) bytes: Vec<u8>,
 }
 
 impl Output {
     /// Sends what is ready. The bytes count towards what clients have not read.
     pub(super) async fn send(&mut self) -> io::Result<()> {
-        let _held = self.admission.unread.hold(self.bytes.len());
+        let _held = self.slot.unread.hold(self.bytes.len());
         let mut rest = &self.bytes[..];
         while !rest.is_empty() {
             let sent = tokio::select! {
                 biased;
                 sent = self.connection.write(rest) => sent?,
-                () = self.admission.unread.in_the_way() => {
+                () = self.slot.unread.in_the_way() => {
                     info!("a connection was closed because the client does not read its answers");
                     return Err(io::ErrorKind::TimedOut.into());
                 }
@@ -110,7 +110,7 @@ impl Output {
     /// Writes an answer, and sends what is ready if it is much. Only its encoded form stays in
     /// memory until then.
     pub(super) async fn put(&mut self, version: Version, answer: KeyAnswer) -> io::Result<()> {
-        if self.admission.unread.takes(answer.bytes()) {
+        if self.slot.unread.takes(answer.bytes()) {
             version.write(&answer, &mut self.bytes);
         } else {
             let words = "ERR the command was executed, but its answer is too large now, since \
@@ -124,13 +124,13 @@ impl Output {
 }
 
 impl Session {
-    pub(super) fn new(door: Arc<Door>, connection: &Connection) -> Self {
-        let admission = connection.connect_info();
-        let number = door.number();
+    pub(super) fn new(server: Arc<RedisServer>, connection: &Connection) -> Self {
+        let slot = connection.connect_info();
+        let number = server.number();
         Self {
-            door,
-            caller: Arc::new(Caller::with_key(b"", &admission.line)),
-            admission,
+            server,
+            caller: Arc::new(Caller::with_key(b"", &slot.remote)),
+            slot,
             tenant: None,
             db: 0,
             version: Version::Two,
@@ -146,7 +146,7 @@ impl Session {
 
     /// Resets the connection's state, except for its library.
     pub(super) fn reset(&mut self) {
-        self.caller = Arc::new(Caller::with_key(b"", &self.admission.line));
+        self.caller = Arc::new(Caller::with_key(b"", &self.slot.remote));
         self.tenant = None;
         (self.db, self.version, self.name) = (0, Version::Two, Bytes::new());
         (self.queue, self.watched) = (None, Watched::default());
@@ -154,11 +154,9 @@ impl Session {
 
     /// Serves the connection until it ends. Its first byte, a `*`, was already read.
     pub(super) async fn run(mut self, connection: Connection, mut closing: watch::Receiver<bool>) {
-        let admission = Arc::clone(&self.admission);
-        let mut out = Output { connection, admission, bytes: Vec::new() };
-        if !self.admission.is_within_limit()
-            && !self.admission.wait(Instant::now() + CONNECTION_WAIT).await
-        {
+        let slot = Arc::clone(&self.slot);
+        let mut out = Output { connection, slot, bytes: Vec::new() };
+        if !self.slot.is_within_limit() && !self.slot.wait(Instant::now() + CONNECTION_WAIT).await {
             let error = KeyError::new("ERR max number of clients reached: use another node");
             self.version.write(&error.into(), &mut out.bytes);
             // The client may have gone.
@@ -167,7 +165,7 @@ impl Session {
         }
         let (mut requests, mut arrived) = (Requests::default(), BytesMut::from(&b"*"[..]));
         // The most that an incomplete request has taken of the current buffer.
-        let mut input = self.door.pinned.claim(None);
+        let mut input = self.server.pinned.claim(None);
         loop {
             let (mut taken, mut broken) = (Vec::new(), None);
             while taken.len() < REQUESTS_MAX {
@@ -201,7 +199,7 @@ impl Session {
             }
             self.check_connection_limit(&mut taken, &mut broken);
             // Until the answers are sent, a stopping node waits for them.
-            let _begun = self.door.services.get().map(|it| it.begin(taken.len()));
+            let _begun = self.server.services.get().map(|it| it.begin(taken.len()));
             let mut answered = self.answer(taken, &mut arrived, &mut out).await;
             if let Some(error) = broken {
                 answered = answered.and(self.reply(&mut out, error.into()).await);
@@ -215,7 +213,7 @@ impl Session {
             if input.bytes() > READ_BYTES && requests.kept_bytes() == 0 {
                 // The buffer would stay as large as the largest request.
                 arrived = BytesMut::from(&arrived[..]);
-                input = self.door.pinned.claim(None);
+                input = self.server.pinned.claim(None);
             }
         }
     }
@@ -226,7 +224,7 @@ impl Session {
         arrived: &mut BytesMut,
         out: &mut Output,
     ) -> io::Result<()> {
-        let mut group = Group::default();
+        let mut group = CommandGroup::default();
         for request in requests {
             let words = match request {
                 Request::Words(words) => words,
@@ -249,8 +247,10 @@ impl Session {
             }
             self.run_group(&mut group, out).await?;
             if name == "exec" || name.starts_with("eval") {
-                self.one_watching(&name, &words[1..], arrived, out).await?;
-            } else if let Some(answer) = self.one(&name, &words[1..], &mut out.bytes).await {
+                self.script_command(&name, &words[1..], arrived, out).await?;
+            } else if let Some(answer) =
+                self.other_command(&name, &words[1..], &mut out.bytes).await
+            {
                 self.reply(out, answer).await?;
             }
             if self.ends {
@@ -262,7 +262,7 @@ impl Session {
 
     /// Answers a command that may run scripts, and reads on meanwhile: only the end of its requests
     /// shows that the client has left.
-    async fn one_watching(
+    async fn script_command(
         &mut self,
         name: &str,
         args: &[Bytes],
@@ -282,7 +282,7 @@ impl Session {
         };
         let answer = tokio::select! {
             biased;
-            answer = self.one(name, args, &mut out.bytes) => answer,
+            answer = self.other_command(name, args, &mut out.bytes) => answer,
             never = read_ahead => never,
         };
         if let Some(answer) = answer {
@@ -294,7 +294,12 @@ impl Session {
     }
 
     /// Answers a command that isn't one on single keys. `None`: the answer was already written.
-    async fn one(&mut self, name: &str, args: &[Bytes], out: &mut Vec<u8>) -> Option<KeyAnswer> {
+    async fn other_command(
+        &mut self,
+        name: &str,
+        args: &[Bytes],
+        out: &mut Vec<u8>,
+    ) -> Option<KeyAnswer> {
         let begun = Instant::now();
         let answered = match self.connecting(name, args).await {
             Some(answered) => answered,
@@ -336,7 +341,7 @@ impl Session {
 
     /// Counts a command that was answered.
     pub(super) fn count(&self, name: &'static str, begun: Instant) {
-        if let Some(services) = self.door.services.get() {
+        if let Some(services) = self.server.services.get() {
             services.metrics.redis.count(name, begun.elapsed());
         }
     }
@@ -349,12 +354,12 @@ impl Session {
     /// Admits a command that counts towards no limit, and returns the tenant whose keys the client
     /// uses. This looks up the client's identity again, and logs it in if it needs no password.
     pub(super) async fn authorize(&mut self) -> Result<TenantId, KeyError> {
-        let (door, until) = (Arc::clone(&self.door), Instant::now() + PATIENCE);
-        if self.tenant.is_none() && !(door.access.is_on() && self.caller.is_nobody()) {
+        let (server, until) = (Arc::clone(&self.server), Instant::now() + PATIENCE);
+        if self.tenant.is_none() && !(server.access.is_on() && self.caller.is_anonymous()) {
             // A client certificate is enough; without access control, so is nothing.
             return self.log_in(b"", b"").await;
         }
-        let (admission, action) = (&door.services()?.admission, Action::method(METHOD));
+        let (admission, action) = (&server.services()?.admission, Action::method(METHOD));
         let admitted = admission.admit_after_catch_up(&self.caller, self.tenant(), action, until);
         match (admitted.await, &self.tenant) {
             (Ok(_), Some(tenant)) => Ok(tenant.clone()),
@@ -370,8 +375,8 @@ impl Session {
         password: &[u8],
     ) -> Result<TenantId, KeyError> {
         let until = Instant::now() + PATIENCE;
-        let node = self.door.serving()?.node.clone();
-        let access = &self.door.access;
+        let node = self.server.serving()?.node.clone();
+        let access = &self.server.access;
         let named = std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
         let named = named.filter(|named| named.as_str() != TENANT);
         if !access.is_on() {
@@ -381,7 +386,7 @@ impl Session {
                 point.map_err(|failure| error_of(&failure))?;
             }
             // Old URLs have passwords, and perhaps users, that mean nothing here.
-            let known = look(&node, |rows, _| {
+            let known = read_state(&node, |rows, _| {
                 let of = |id: &TenantId| jeton_core::read::tenant(rows, id);
                 let known = named.as_ref().map(of).transpose()?.flatten();
                 Ok(known.map(|known| known.tenant))
@@ -391,8 +396,8 @@ impl Session {
             self.tenant = Some(tenant.clone());
             return Ok(tenant);
         }
-        let caller = Arc::new(Caller::with_key(password, &self.admission.line));
-        let (admission, action) = (&self.door.services()?.admission, Action::method(METHOD));
+        let caller = Arc::new(Caller::with_key(password, &self.slot.remote));
+        let (admission, action) = (&self.server.services()?.admission, Action::method(METHOD));
         let admitted = admission.admit_after_catch_up(&caller, named.as_ref(), action, until).await;
         admitted.map_err(|failure| error_of(&failure))?;
         let tenant = match named {

@@ -9,14 +9,14 @@ use futures::{Stream, StreamExt as _};
 use jeton_core::reply::KeyError;
 use jeton_server_base::access::Caller;
 use jeton_server_base::connections::accept::Connection;
-use jeton_server_base::connections::limit::Admission;
+use jeton_server_base::connections::limit::ConnectionSlot;
 use jeton_wire::resp::Request;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tonic::transport::server::Connected;
 
 use crate::connection::Session;
-use crate::server::Door;
+use crate::server::RedisServer;
 
 /// Connections that wait for the server of gRPC and HTTP to take them.
 const WAITING_MAX: usize = 64;
@@ -29,20 +29,20 @@ pub struct HttpConnection {
 
 /// Serves the connections that speak Redis, and passes on the others. Each connection has a task
 /// until then, so that TLS handshakes run side by side.
-pub fn divert(
+pub fn detect_protocol(
     incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
-    door: Arc<Door>,
+    server: Arc<RedisServer>,
 ) -> impl Stream<Item = io::Result<HttpConnection>> + Send {
     let (sender, others) = mpsc::channel(WAITING_MAX);
-    let state = (Box::pin(incoming), others, sender, door);
-    futures::stream::unfold(state, |(mut incoming, mut others, sender, door)| async move {
+    let state = (Box::pin(incoming), others, sender, server);
+    futures::stream::unfold(state, |(mut incoming, mut others, sender, server)| async move {
         loop {
             tokio::select! {
                 Some(other) = others.recv() => {
-                    return Some((Ok(other), (incoming, others, sender, door)));
+                    return Some((Ok(other), (incoming, others, sender, server)));
                 }
                 Some(Ok(connection)) = incoming.next() => {
-                    tokio::spawn(open(connection, Arc::clone(&door), sender.clone()));
+                    tokio::spawn(open(connection, Arc::clone(&server), sender.clone()));
                 }
                 else => return None,
             }
@@ -50,12 +50,16 @@ pub fn divert(
     })
 }
 
-async fn open(mut connection: Connection, door: Arc<Door>, others: mpsc::Sender<HttpConnection>) {
-    let (mut closing, admission) = (door.closing.clone(), connection.connect_info());
+async fn open(
+    mut connection: Connection,
+    server: Arc<RedisServer>,
+    others: mpsc::Sender<HttpConnection>,
+) {
+    let (mut closing, slot) = (server.closing.clone(), connection.connect_info());
     let first = async {
         connection.opened().await?;
         // A certificate identifies a caller that has no request yet.
-        door.access.recognize(&Caller::with_key(b"", &admission.line));
+        server.access.recognize(&Caller::with_key(b"", &slot.remote));
         connection.read_u8().await
     };
     let first = tokio::select! {
@@ -65,9 +69,9 @@ async fn open(mut connection: Connection, door: Arc<Door>, others: mpsc::Sender<
     match first {
         Ok(b'*') => tokio::select! {
             biased;
-            () = Box::pin(Session::new(door, &connection).run(connection, closing)) => {}
+            () = Box::pin(Session::new(server, &connection).run(connection, closing)) => {}
             // A session that waits, as after a wrong password, doesn't look at its connection.
-            () = admission.probation().closed() => {}
+            () = slot.probation().closed() => {}
         },
         // If the server has ended, the connection is closed.
         Ok(first) => drop(others.send(HttpConnection { first: Some(first), connection }).await),
@@ -84,10 +88,10 @@ impl Session {
         requests: &mut Vec<Request>,
         error: &mut Option<KeyError>,
     ) {
-        if !self.door.access.is_on() && !requests.is_empty() {
-            self.admission.line.identify();
+        if !self.server.access.is_on() && !requests.is_empty() {
+            self.slot.remote.identify();
         }
-        if !self.admission.is_within_limit() {
+        if !self.slot.is_within_limit() {
             requests.clear();
             *error = Some(KeyError::new("ERR max number of clients reached: use another node"));
         }
@@ -95,9 +99,9 @@ impl Session {
 }
 
 impl Connected for HttpConnection {
-    type ConnectInfo = Arc<Admission>;
+    type ConnectInfo = Arc<ConnectionSlot>;
 
-    fn connect_info(&self) -> Arc<Admission> {
+    fn connect_info(&self) -> Arc<ConnectionSlot> {
         self.connection.connect_info()
     }
 }

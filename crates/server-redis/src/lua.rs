@@ -58,7 +58,7 @@ const NAME: &str = "@user_script";
 /// Runs a command that a script calls. It has at least one word.
 pub(crate) type Commands = Rc<dyn Fn(&[Bytes]) -> mlua::Result<KeyAnswer>>;
 
-/// See the module.
+/// A Lua state in which the scripts of one job run.
 pub(crate) struct Interpreter {
     globals: Table,
     /// The globals as scripts see them.

@@ -18,8 +18,8 @@ const PINNED_BYTES_MAX: usize = 256 << 20;
 /// Bytes of a claim that is not counted.
 const SMALL_BYTES: usize = 16 * 1024;
 
-/// See the module.
-pub(crate) struct Pinned {
+/// The memory that all connections keep in use, by tenant.
+pub(crate) struct PinnedMemory {
     bytes_max: usize,
     held: Mutex<Held>,
 }
@@ -33,12 +33,12 @@ struct Held {
 
 /// Bytes that count as pinned until this is dropped.
 pub(crate) struct Claim {
-    pinned: Arc<Pinned>,
+    pinned: Arc<PinnedMemory>,
     tenant: Option<TenantId>,
     bytes: usize,
 }
 
-impl Pinned {
+impl PinnedMemory {
     /// For a node whose state may use this much memory.
     pub(crate) fn beside_state(memory_bytes: usize) -> Arc<Self> {
         let bytes_max = (memory_bytes / 2).clamp(PINNED_BYTES_MAX / 4, PINNED_BYTES_MAX);
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn a_tenant_gets_half_of_what_others_leave_and_small_claims_always_fit() {
-        let pinned = Pinned::beside_state(1 << 30);
+        let pinned = PinnedMemory::beside_state(1 << 30);
         let claim = |name: &str, bytes: usize| {
             let mut claim = pinned.claim(TenantId::new(name).ok().as_ref());
             claim.add(bytes).map(|()| claim)

@@ -38,9 +38,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::errors::{by_state, count_refusal, error_of};
 use crate::lua::{Departure, Script, sha1};
-use crate::pinned_memory::{Pinned, bytes_of, copies};
+use crate::pinned_memory::{PinnedMemory, bytes_of, copies};
 use crate::proposal::{PATIENCE, propose};
-use crate::session_subjects::Subjects;
+use crate::session_subjects::SessionSubjects;
 use batch::Batch;
 use cache::ScriptCache;
 use threads::{ScriptThreads, ThreadPermit};
@@ -93,18 +93,18 @@ impl Job {
 }
 
 /// The answers to one [`Job`]; `None`: a guard failed.
-type Answers = Result<Option<Vec<KeyAnswer>>, KeyError>;
+type JobResult = Result<Option<Vec<KeyAnswer>>, KeyError>;
 
 /// A job that waits for its turn, and where its answers go. A connection has at most one.
-type Waiting = (Arc<Job>, oneshot::Sender<Answers>);
+type Waiting = (Arc<Job>, oneshot::Sender<JobResult>);
 
 /// Tenant, database, and first key.
 type Turn = (TenantId, u8, Bytes);
 
-/// See the module.
+/// The scripts of all connections: their texts, and the jobs that wait for a key.
 pub(crate) struct Scripts {
-    pinned: Arc<Pinned>,
-    subjects: Arc<Subjects>,
+    pinned: Arc<PinnedMemory>,
+    subjects: Arc<SessionSubjects>,
     pub(crate) cache: Mutex<ScriptCache>,
     /// What waits for a key. There is an entry as long as a task works it off.
     waiting: Mutex<HashMap<Turn, VecDeque<Waiting>>>,
@@ -112,7 +112,7 @@ pub(crate) struct Scripts {
 }
 
 impl Scripts {
-    pub(crate) fn new(pinned: Arc<Pinned>, subjects: Arc<Subjects>) -> Arc<Self> {
+    pub(crate) fn new(pinned: Arc<PinnedMemory>, subjects: Arc<SessionSubjects>) -> Arc<Self> {
         let (cache, waiting, threads) = Default::default();
         Arc::new(Self { pinned, subjects, cache, waiting, threads })
     }
@@ -124,7 +124,7 @@ impl Scripts {
         tenant: &TenantId,
         db: u8,
         job: Job,
-    ) -> Answers {
+    ) -> JobResult {
         let key = job.items.iter().find_map(|item| match item {
             Item::Script(script) => script.keys.first().cloned(),
             _ => None,
@@ -208,7 +208,7 @@ impl KeyWorker {
 
     /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
     /// runs them again. Returns the answers of the first jobs: the others wait for the next batch.
-    async fn run_batch(&self, jobs: &Arc<[Arc<Job>]>) -> Result<Vec<Answers>, KeyError> {
+    async fn run_batch(&self, jobs: &Arc<[Arc<Job>]>) -> Result<Vec<JobResult>, KeyError> {
         let (tenant, first) = (&self.turn.0, &jobs[0]);
         loop {
             let point =

@@ -16,31 +16,31 @@ use tokio::sync::watch;
 use tonic::Code;
 
 use crate::errors::error_of;
-use crate::pinned_memory::Pinned;
+use crate::pinned_memory::PinnedMemory;
 use crate::scripts::Scripts;
-use crate::session_subjects::Subjects;
+use crate::session_subjects::SessionSubjects;
 
 /// A tenant's `KEYS` and `DBSIZE` that run at once on a node. They share its pace, so more of them
 /// would all end late.
 pub(crate) const WALKS_MAX: u32 = 2;
 
 /// What all connections share.
-pub struct Door {
+pub struct RedisServer {
     lobby: Arc<Lobby>,
     pub(crate) access: Arc<Access>,
     /// Set when the node has started.
     pub(crate) services: OnceLock<Arc<Services>>,
     /// Turns true when connections must end.
     pub(crate) closing: watch::Receiver<bool>,
-    pub(crate) subjects: Arc<Subjects>,
+    pub(crate) subjects: Arc<SessionSubjects>,
     pub(crate) scripts: Arc<Scripts>,
-    pub(crate) pinned: Arc<Pinned>,
+    pub(crate) pinned: Arc<PinnedMemory>,
     /// Commands that read all keys of a database.
     pub(crate) walks: Shares<TenantId>,
     connections: AtomicU64,
 }
 
-impl Door {
+impl RedisServer {
     /// `subjects` are the places in a session's value that name its subject.
     pub fn new(
         lobby: Arc<Lobby>,
@@ -49,8 +49,8 @@ impl Door {
         subjects: &[String],
     ) -> Arc<Self> {
         let (pinned, subjects) = (
-            Pinned::beside_state(jeton_server_base::resources::memory::for_state()),
-            Arc::new(Subjects::new(subjects)),
+            PinnedMemory::beside_state(jeton_server_base::resources::memory::for_state()),
+            Arc::new(SessionSubjects::new(subjects)),
         );
         Arc::new(Self {
             lobby,

@@ -7,9 +7,9 @@ use jeton_core::ids::SubjectId;
 use serde_json::Value;
 
 /// The places in a value that may name the subject, as the names of nested fields.
-pub(crate) struct Subjects(Vec<Vec<String>>);
+pub(crate) struct SessionSubjects(Vec<Vec<String>>);
 
-impl Subjects {
+impl SessionSubjects {
     pub(crate) fn new(places: &[String]) -> Self {
         let fields = |place: &String| place.split('.').map(str::to_owned).collect();
         Self(places.iter().map(fields).collect())
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     fn subjects(line: &[&str]) -> Vec<String> {
-        let places = Subjects::new(&["passport.user".to_owned(), "userId".to_owned()]);
+        let places = SessionSubjects::new(&["passport.user".to_owned(), "userId".to_owned()]);
         let words: Vec<_> = line.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
         let step = Spoken::find(line[0]).expect("a command").parse(&words[1..], 0);
         let found = places.of(&[step.expect("it is right")]);

@@ -24,9 +24,9 @@ use jeton_server_base::access::Access;
 use jeton_server_base::connections::accept;
 use jeton_server_base::limits::Limits;
 use jeton_server_base::metrics::Metrics;
-use jeton_server_base::operations::event_fanout::NodeEvents;
+use jeton_server_base::operations::event_fanout::EventFanout;
 use jeton_server_base::traces::otlp::SpanExporter;
-use jeton_server_oauth::jwt::verify::AllTokenKeys;
+use jeton_server_oauth::jwt::verify::TokenVerifier;
 use jeton_storage::disk::{Disk, RealDisk};
 use tokio::sync::watch;
 
@@ -56,11 +56,11 @@ struct Parts {
     backups: Option<Backups>,
     limits: Arc<Limits>,
     certificates: Certificates,
-    token_keys: AllTokenKeys,
-    client_keys: AllTokenKeys,
+    token_keys: TokenVerifier,
+    client_keys: TokenVerifier,
     access: Arc<Access>,
     metrics: Arc<Metrics>,
-    events: Arc<NodeEvents>,
+    events: Arc<EventFanout>,
     spans: Option<Arc<SpanExporter>>,
 }
 

@@ -67,9 +67,9 @@ const LEFT_FREE: u64 = 256 << 20;
 const TRIAL_ROOM: u64 = 4;
 
 /// Why there is no new backup.
-type Why = String;
+type BackupError = String;
 
-fn explain(error: impl std::error::Error) -> Why {
+fn explain(error: impl std::error::Error) -> BackupError {
     in_words(&error)
 }
 
@@ -95,7 +95,7 @@ struct BackupHistory {
     own: Option<Name>,
     /// When the next trial is due; `None`: with the next backup.
     trial: Option<Instant>,
-    trial_failed: Option<Why>,
+    trial_failed: Option<BackupError>,
 }
 
 impl Backups {
@@ -153,14 +153,18 @@ impl Backups {
         }
     }
 
-    async fn turn(&self, services: &Services, known: &mut BackupHistory) -> Result<(), Why> {
+    async fn turn(
+        &self,
+        services: &Services,
+        known: &mut BackupHistory,
+    ) -> Result<(), BackupError> {
         let cluster = services.node.cluster();
         let kept = || async {
             let all = self.place.list(&self.steps).await?;
             let mut names: Vec<_> = all.iter().filter_map(|name| Name::parse(name)).collect();
             names.retain(|name| name.cluster == cluster);
             names.sort();
-            Ok::<_, Why>(names)
+            Ok::<_, BackupError>(names)
         };
         let now = SystemClock.wall();
         if known.newest.is_none() {
@@ -199,7 +203,7 @@ impl Backups {
     }
 
     /// Makes a backup, and returns the time up to which it contains everything.
-    async fn make(&self, services: &Services, name: &Name) -> Result<UnixMs, Why> {
+    async fn make(&self, services: &Services, name: &Name) -> Result<UnixMs, BackupError> {
         let caught_up = catch_up(&services.node, Instant::now() + BARRIER_TIME).await;
         let at = caught_up.map_err(|failure| failure.message.into_owned())?;
         let passphrase = self.passphrase().await?.typed();
@@ -224,7 +228,7 @@ impl Backups {
     }
 
     /// Creates the directory for a new backup, and removes what earlier attempts have left.
-    async fn tidy(&self, dir: &Path, new: &Name) -> Result<(), Why> {
+    async fn tidy(&self, dir: &Path, new: &Name) -> Result<(), BackupError> {
         let (own, named, dir) = (self.own_dir.clone(), dir, dir.to_owned());
         let (new, day) = (new.clone(), DurationMs::from_secs(24 * 3600));
         let work = move || {
@@ -248,7 +252,7 @@ impl Backups {
     }
 
     /// Restores a backup like an operator would, and removes the result.
-    async fn try_to_restore(&self, name: &str) -> Result<(), Why> {
+    async fn try_to_restore(&self, name: &str) -> Result<(), BackupError> {
         let tried = self.restore(name).await;
         if RealDisk.exists(&self.own_dir).map_err(explain)? {
             RealDisk.remove_dir_all(&self.own_dir).map_err(explain)?;
@@ -256,7 +260,7 @@ impl Backups {
         tried
     }
 
-    async fn restore(&self, name: &str) -> Result<(), Why> {
+    async fn restore(&self, name: &str) -> Result<(), BackupError> {
         let own_dir = self.own_dir.clone();
         RealDisk.create_dir_all(&own_dir).map_err(explain)?;
         let file = match &self.place {
@@ -294,11 +298,11 @@ impl Backups {
         Ok(())
     }
 
-    async fn passphrase(&self) -> Result<TypedPassphrase, Why> {
+    async fn passphrase(&self) -> Result<TypedPassphrase, BackupError> {
         if self.passphrase_file.as_os_str().is_empty() {
             return Ok(TypedPassphrase::default());
         }
-        let named = |why: Why| format!("{}: {why}", self.passphrase_file.display());
+        let named = |why: BackupError| format!("{}: {why}", self.passphrase_file.display());
         let file = self.passphrase_file.clone();
         let read = self.steps.in_file(&self.passphrase_file, 0, move || text::bytes_of(&file));
         let bytes = read.await?.map_err(explain).map_err(named)?;

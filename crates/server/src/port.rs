@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use axum::response::IntoResponse;
 use jeton_raft::bootstrap::Lobby;
-use jeton_server_api::grpc::in_process::Answering;
+use jeton_server_api::grpc::in_process::ResponseFuture;
 use jeton_server_api::grpc::reflection::REFLECTION;
-use jeton_server_api::grpc::routes::Routes;
-use jeton_server_api::http::{Web, json, paths, probes, server_sent_events};
+use jeton_server_api::grpc::routes::GrpcRoutes;
+use jeton_server_api::http::{HttpRouter, json, paths, probes, server_sent_events};
 use jeton_server_base::calls::{deadline, failures};
 use jeton_wire::Failure;
 use jeton_wire::decode::DEADLINE_MS_MAX;
@@ -33,8 +33,8 @@ const GRPC: &[u8] = b"application/grpc";
 /// Everything that the client port serves.
 #[derive(Clone)]
 pub(crate) struct Port {
-    pub(crate) grpc: Routes,
-    pub(crate) web: Web,
+    pub(crate) grpc: GrpcRoutes,
+    pub(crate) web: HttpRouter,
 }
 
 impl Port {
@@ -48,7 +48,7 @@ impl Port {
     }
 
     /// Answers a request whose caller was checked.
-    pub(crate) fn answer(&self, request: Request<Body>) -> Answering {
+    pub(crate) fn answer(&self, request: Request<Body>) -> ResponseFuture {
         match is_grpc(&request) {
             true => self.grpc.answer(request),
             false => self.web.answer(request),

@@ -21,15 +21,15 @@ use tonic::server::NamedService;
 pub struct LocalService(Arc<Called>);
 
 /// A pending answer.
-pub type Answering = BoxFuture<http::Response<Body>, Infallible>;
+pub type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
-type Called = dyn Fn(http::Request<Body>) -> Answering + Send + Sync;
+type Called = dyn Fn(http::Request<Body>) -> ResponseFuture + Send + Sync;
 
 impl LocalService {
     /// Wraps a generated service. Also returns its name.
     pub fn named<S>(service: S) -> (&'static str, Self)
     where
-        S: NamedService + Service<http::Request<Body>, Future = Answering>,
+        S: NamedService + Service<http::Request<Body>, Future = ResponseFuture>,
         S: Clone + Send + Sync + 'static,
     {
         (S::NAME, Self::from_fn(move |request| service.clone().call(request)))
@@ -37,12 +37,12 @@ impl LocalService {
 
     /// Wraps a function.
     pub fn from_fn(
-        answer: impl Fn(http::Request<Body>) -> Answering + Send + Sync + 'static,
+        answer: impl Fn(http::Request<Body>) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
         Self(Arc::new(answer))
     }
 
-    pub fn answer(&self, request: http::Request<Body>) -> Answering {
+    pub fn answer(&self, request: http::Request<Body>) -> ResponseFuture {
         (self.0)(request)
     }
 
@@ -74,7 +74,7 @@ impl LocalService {
 impl Service<http::Request<Body>> for LocalService {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Answering;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))

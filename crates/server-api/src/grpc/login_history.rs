@@ -21,14 +21,14 @@ use jeton_wire::{Failure, Violation, check, refusal, token};
 use prost::Message as _;
 use tokio::time::{Instant, timeout};
 
-use super::method_table::{Answer, Call};
+use super::method_table::{Call, MethodResult};
 
 /// How long the other members may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn get_login_history(
     call: Call<v1::GetLoginHistoryRequest>,
-) -> Answer<v1::GetLoginHistoryResponse> {
+) -> MethodResult<v1::GetLoginHistoryResponse> {
     let tenant = check::tenant(&call.asked.tenant)?;
     let whose = check::required("whose", call.asked.whose.clone())?;
     let node = &call.services.node;
@@ -54,7 +54,9 @@ pub(super) async fn get_login_history(
         Whose::Session(session) => {
             let session = SessionId::new(session)
                 .map_err(|error| Violation::new("session", error.to_string()))?;
-            local_state::look(node, |rows, _| read::subject_of_session(rows, &tenant, &session))?
+            local_state::read_state(node, |rows, _| {
+                read::subject_of_session(rows, &tenant, &session)
+            })?
         }
     };
     let Some(subject) = subject else { return Ok(v1::GetLoginHistoryResponse::default()) };

@@ -26,14 +26,14 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Request, Response, Status};
 
-use super::in_process::{Answering, LocalService};
+use super::in_process::{LocalService, ResponseFuture};
 
 /// Methods that never wait. Their callers need no deadline.
 const AT_ONCE: [&str; 3] =
     [pb::GetStatusRequest::PATH, pb::InitClusterRequest::PATH, pb::WhoAmIRequest::PATH];
 
 /// The result of a method.
-pub type Answer<R> = Result<R, Failure>;
+pub type MethodResult<R> = Result<R, Failure>;
 
 /// The messages of a stream.
 pub(crate) type Parts<R> = BoxStream<'static, Result<R, Status>>;
@@ -55,28 +55,28 @@ impl<Q: Asks> Call<Q> {
     }
 
     /// The leader's answer to a read, if this node can't keep up.
-    pub async fn relayed(&self) -> Option<Answer<Q::Response>> {
+    pub async fn relayed(&self) -> Option<MethodResult<Q::Response>> {
         relay::call(&self.services.node, &self.asked, self.until).await
     }
 
     /// Reads the state after a read barrier.
-    pub async fn look<T>(
+    pub async fn read_rows<T>(
         &self,
         look: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
     ) -> Result<T, Failure> {
         local_state::catch_up(&self.services.node, self.until).await?;
-        local_state::look(&self.services.node, look)
+        local_state::read_state(&self.services.node, look)
     }
 }
 
-/// See the module.
-pub struct Methods {
+/// The gRPC methods that are not operations, by their paths.
+pub struct MethodTable {
     services: Arc<Services>,
     limits: Limits,
     by_path: HashMap<&'static str, LocalService>,
 }
 
-impl Methods {
+impl MethodTable {
     /// Creates an empty table. `message_bytes_max` limits the size of requests; the default is 4
     /// MiB.
     pub fn new(services: &Arc<Services>, message_bytes_max: Option<usize>) -> Self {
@@ -93,7 +93,7 @@ impl Methods {
     pub fn method<Q, A>(self, answer: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static) -> Self
     where
         Q: Asks + Name + Default + 'static,
-        A: Future<Output = Answer<Q::Response>> + Send + 'static,
+        A: Future<Output = MethodResult<Q::Response>> + Send + 'static,
     {
         self.method_in_tenant(|_| None, answer)
     }
@@ -106,7 +106,7 @@ impl Methods {
     ) -> Self
     where
         Q: Asks + Name + Default + 'static,
-        A: Future<Output = Answer<Q::Response>> + Send + 'static,
+        A: Future<Output = MethodResult<Q::Response>> + Send + 'static,
     {
         let limits = self.limits;
         self.add(Q::PATH, move |services, request| {
@@ -131,7 +131,7 @@ impl Methods {
     where
         Q: Message + Name + Default + 'static,
         R: Message + 'static,
-        A: Future<Output = Answer<Parts<R>>> + Send + 'static,
+        A: Future<Output = MethodResult<Parts<R>>> + Send + 'static,
     {
         let limits = self.limits;
         self.add(path, move |services, request| {
@@ -152,7 +152,7 @@ impl Methods {
     fn add(
         mut self,
         path: &'static str,
-        answer: impl Fn(Arc<Services>, http::Request<Body>) -> Answering + Send + Sync + 'static,
+        answer: impl Fn(Arc<Services>, http::Request<Body>) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
         let services = Arc::clone(&self.services);
         let answer = move |request| answer(Arc::clone(&services), request);

@@ -27,7 +27,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
 
-use super::in_process::{Answering, LocalService};
+use super::in_process::{LocalService, ResponseFuture};
 use crate::grpc::frames::{self, Incoming};
 use crate::request_room::RequestRoom;
 
@@ -42,12 +42,12 @@ const RESULT_BYTES_MAX: usize = 1024 * 1024;
 /// Messages that wait for the transport. Results that become ready meanwhile share the next one.
 const MESSAGES_WAITING: usize = 2;
 
-/// See the module.
+/// The service that takes many operations in one stream.
 pub struct Pipelines {
-    pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(crate) outstanding_max: usize,
-    pub(crate) message_bytes_max: usize,
-    pub(crate) room: Arc<RequestRoom>,
+    pub dispatcher: Arc<Dispatcher>,
+    pub outstanding_max: usize,
+    pub message_bytes_max: usize,
+    pub room: Arc<RequestRoom>,
 }
 
 /// A message that waits for the transport, and the memory that it takes.
@@ -60,7 +60,7 @@ impl Pipelines {
         ("jeton.v1.PipelineService", LocalService::from_fn(move |request| self.open(request)))
     }
 
-    fn open(&self, request: Request<Body>) -> Answering {
+    fn open(&self, request: Request<Body>) -> ResponseFuture {
         if request.uri().path() != PIPELINE {
             return unknown_method();
         }
@@ -178,13 +178,13 @@ fn too_many(len: usize) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use jeton_wire::pb::v1::operation_result::Response as Answer;
+    use jeton_wire::pb::v1::operation_result::Response as MethodResult;
 
     use super::*;
 
     fn result(bytes: usize) -> v1::OperationResult {
         let failure = v1::Failure { message: "x".repeat(bytes), ..v1::Failure::default() };
-        v1::OperationResult { tag: 1, response: Some(Answer::Failure(failure)) }
+        v1::OperationResult { tag: 1, response: Some(MethodResult::Failure(failure)) }
     }
 
     fn messages(results: Vec<v1::OperationResult>) -> Vec<usize> {

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use jeton_server_base::access;
-use jeton_server_base::connections::limit::Admission;
+use jeton_server_base::connections::limit::ConnectionSlot;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::operations::unary;
 use jeton_wire::operation::Kind;
@@ -16,7 +16,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, http};
 
 use crate::grpc::frames::Incoming;
-use crate::grpc::in_process::{Answering, LocalService};
+use crate::grpc::in_process::{LocalService, ResponseFuture};
 use crate::grpc::{pipeline, watch};
 use crate::request_room::RequestRoom;
 
@@ -25,7 +25,7 @@ const USUAL_BYTES_MAX: usize = 4 << 20;
 
 /// Passes each call to the service in its path.
 #[derive(Clone)]
-pub struct Routes {
+pub struct GrpcRoutes {
     dispatcher: Arc<Dispatcher>,
     /// The size of an operation's largest request.
     bytes_max: usize,
@@ -39,7 +39,7 @@ fn takes_stream(path: &str) -> bool {
         || path.starts_with(crate::grpc::reflection::REFLECTION)
 }
 
-impl Routes {
+impl GrpcRoutes {
     /// Creates routes for operations only. `bytes_max` limits the size of their requests.
     pub fn new(dispatcher: &Arc<Dispatcher>, bytes_max: usize, room: &Arc<RequestRoom>) -> Self {
         let (dispatcher, room) = (Arc::clone(dispatcher), Arc::clone(room));
@@ -62,8 +62,8 @@ impl Routes {
 
     /// Answers a call whose caller was checked. The node's own calls need no room: the request that
     /// they serve has it.
-    pub fn answer(&self, request: http::Request<Body>) -> Answering {
-        let is_own = request.extensions().get::<Arc<Admission>>().is_none();
+    pub fn answer(&self, request: http::Request<Body>) -> ResponseFuture {
+        let is_own = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
         match is_own || takes_stream(request.uri().path()) {
             true => self.pass_on(request),
             false => Box::pin(self.clone().answer_when_read(request)),
@@ -97,7 +97,7 @@ impl Routes {
     }
 
     /// Calls the service in question. Only that one is cloned.
-    fn pass_on(&self, request: http::Request<Body>) -> Answering {
+    fn pass_on(&self, request: http::Request<Body>) -> ResponseFuture {
         let path = request.uri().path();
         if let Some(kind) = Kind::at(path) {
             let dispatcher = Arc::clone(&self.dispatcher);

@@ -12,13 +12,13 @@ use jeton_core::limits::SWEEP_ROWS_MAX;
 use jeton_core::reply::{Done, Refusal};
 use jeton_core::subject::{self, Place};
 use jeton_core::{codec, read, rows};
-use jeton_server_base::calls::local_state::look;
+use jeton_server_base::calls::local_state::read_state;
 use jeton_wire::pb::v1;
 use jeton_wire::{Failure, Violation, check, refusal, reply};
 use tokio::time::Instant;
 
 use super::login_history;
-use super::method_table::{Answer, Call, Methods};
+use super::method_table::{Call, MethodResult, MethodTable};
 
 /// How long one call works.
 const CALL_TIME: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Longest page token: a kind, a tenant, and the key of a row.
 const PLACE_BYTES_MAX: usize = 2_048;
 
-pub fn methods(table: Methods) -> Methods {
+pub fn methods(table: MethodTable) -> MethodTable {
     table
         .method_in_tenant(|it| Some(&it.tenant), export_subject)
         .method_in_tenant(|it| Some(&it.tenant), erase_subject)
@@ -51,16 +51,18 @@ fn parse_request(
     Ok((tenant, subject, place))
 }
 
-async fn export_subject(call: Call<v1::ExportSubjectRequest>) -> Answer<v1::ExportSubjectResponse> {
+async fn export_subject(
+    call: Call<v1::ExportSubjectRequest>,
+) -> MethodResult<v1::ExportSubjectResponse> {
     let v1::ExportSubjectRequest { tenant, subject, page_token } = &call.asked;
     let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
-    if call.look(|rows, _| read::tenant(rows, &tenant)).await?.is_none() {
+    if call.read_rows(|rows, _| read::tenant(rows, &tenant)).await?.is_none() {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
     let (mut kept, mut bytes) = (Vec::new(), 0);
     let until = call.until.min(Instant::now() + CALL_TIME);
     loop {
-        let (found, next) = look(&call.services.node, |tables, _| {
+        let (found, next) = read_state(&call.services.node, |tables, _| {
             let (found, next) =
                 subject::page(tables, &tenant, &subject, place.as_ref(), LOOK_ROWS)?;
             let row = |(key, value): &subject::Row| {
@@ -84,7 +86,9 @@ async fn export_subject(call: Call<v1::ExportSubjectRequest>) -> Answer<v1::Expo
     }
 }
 
-async fn erase_subject(call: Call<v1::EraseSubjectRequest>) -> Answer<v1::EraseSubjectResponse> {
+async fn erase_subject(
+    call: Call<v1::EraseSubjectRequest>,
+) -> MethodResult<v1::EraseSubjectResponse> {
     let v1::EraseSubjectRequest { tenant, subject, page_token } = &call.asked;
     let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
     let (begun, mut all) = (Instant::now(), 0);

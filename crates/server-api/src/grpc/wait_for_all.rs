@@ -8,18 +8,18 @@ use jeton_wire::Violation;
 use jeton_wire::pb::v1;
 use tokio::time::Instant;
 
-use super::method_table::{Answer, Call, Methods};
+use super::method_table::{Call, MethodResult, MethodTable};
 
 /// Longest wait for all members.
 const WAIT_MAX_MS: u64 = 60_000;
 /// Part of a deadline that is reserved for sending the answer.
 const WAY_BACK: Duration = Duration::from_millis(100);
 
-pub fn methods(table: Methods) -> Methods {
+pub fn methods(table: MethodTable) -> MethodTable {
     table.method(wait_for_all)
 }
 
-async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> Answer<v1::WaitForAllResponse> {
+async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> MethodResult<v1::WaitForAllResponse> {
     let v1::WaitForAllRequest { position, wait_ms } = call.asked;
     if wait_ms == 0 || wait_ms > WAIT_MAX_MS {
         let problem = format!("is {wait_ms}: give 1 to {WAIT_MAX_MS}");

@@ -16,7 +16,7 @@ use jeton_core::{feed as core_feed, read};
 use jeton_raft::{Consistency, ReadError, ReadPoint};
 use jeton_server_base::access::{self, Caller};
 use jeton_server_base::calls::failures::{self, unreadable};
-use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::services::Services;
 use jeton_server_base::services::feed::{Feed, Next};
 use jeton_wire::failure::reason;
@@ -48,7 +48,7 @@ const ROWS_A_LOOK: usize = 64;
 pub(crate) const WATCH: &str = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT: &str = "/jeton.v1.WatchService/SnapshotRevocations";
 
-/// See the module.
+/// The service that streams revocations, and their snapshots.
 pub struct Watches(pub Arc<Services>);
 
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
@@ -140,7 +140,7 @@ fn place(services: &Services, position: Position, at: UnixMs) -> v1::FeedPositio
 /// Checks after a barrier that the tenant exists.
 async fn known(services: &Services, tenant: &TenantId) -> Result<(), Failure> {
     catch_up(&services.node, Instant::now() + START_TIME).await?;
-    match look(&services.node, |tables, _| read::tenant(tables, tenant))? {
+    match read_state(&services.node, |tables, _| read::tenant(tables, tenant))? {
         Some(_) => Ok(()),
         None => {
             let words = jeton_wire::refusal::message(&Refusal::TenantUnknown);
@@ -161,7 +161,7 @@ async fn snapshot(
     loop {
         // A caller that reads fast never makes this wait.
         yield_now().await;
-        let ((found, last), position, clock) = look(&services.node, |tables, meta| {
+        let ((found, last), position, clock) = read_state(&services.node, |tables, meta| {
             let part = snapshot.part(tables, meta, tenant, ROWS_A_LOOK)?;
             Ok((part, meta.position, meta.clock))
         })?;
@@ -224,7 +224,8 @@ impl Watcher {
         }
         known(&services, &tenant).await?;
         let feed = services.feed(&tenant)?;
-        let (position, clock) = look(&services.node, |_, meta| Ok((meta.position, meta.clock)))?;
+        let (position, clock) =
+            read_state(&services.node, |_, meta| Ok((meta.position, meta.clock)))?;
         let at = from.map_or((position, clock), |from| (from.position, from.at));
         if at.0 > position {
             let problem = "is in the future: this cluster has not reached it";

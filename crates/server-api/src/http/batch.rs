@@ -38,7 +38,7 @@ pub(super) async fn call(
     }
     let places: HashMap<u64, usize> = operations.iter().map(|it| it.tag).zip(0..).collect();
     let queue = dispatcher.queue(operations.len(), &call.extensions());
-    let mut results = unary::all(dispatcher, operations, call.received, &queue).await?;
+    let mut results = unary::execute_all(dispatcher, operations, call.received, &queue).await?;
     results.sort_by_key(|result| places.get(&result.tag).copied());
     Ok(v1::PipelineResponse { results })
 }

@@ -30,7 +30,7 @@ use jeton_wire::decode::DEADLINE_MS_MAX;
 use jeton_wire::failure::reason;
 use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1;
-use jeton_wire::pb::v1::operation_result::Response as Answer;
+use jeton_wire::pb::v1::operation_result::Response as OperationResponse;
 use jeton_wire::{Failure, reply};
 use prost::Message;
 use prost_reflect::MethodDescriptor;
@@ -64,12 +64,12 @@ pub(crate) struct Method {
     path: PathAndQuery,
     input: &'static Shape,
     output: &'static Shape,
-    way: Way,
+    route: Route,
 }
 
 /// How a method is answered.
 #[derive(Clone, Copy)]
-enum Way {
+enum Route {
     Operation(Kind),
     Batch,
     Service,
@@ -81,17 +81,17 @@ impl Method {
     pub(crate) fn new(method: &MethodDescriptor, api: &Arc<JsonApi>) -> Self {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let input = transcode::shape(method.input().full_name());
-        let way = match Kind::at(&path) {
-            Some(kind) => Way::Operation(kind),
-            None if method.full_name() == batch::PIPELINE => Way::Batch,
-            None => Way::Service,
+        let route = match Kind::at(&path) {
+            Some(kind) => Route::Operation(kind),
+            None if method.full_name() == batch::PIPELINE => Route::Batch,
+            None => Route::Service,
         };
         Self {
             api: Arc::clone(api),
             path: path.parse().expect("names are letters and dots"),
             input,
             output: transcode::shape(method.output().full_name()),
-            way,
+            route,
         }
     }
 
@@ -119,10 +119,10 @@ impl Method {
         let sent = from_json(self.input, &bytes)?;
         let has_proto_names = sent.has_proto_names;
         let call = Call { headers: &parts.headers, json: &bytes, caller, received, deadline };
-        let answered = match self.way {
-            Way::Operation(kind) => self.operation(kind, sent, call).await,
-            Way::Batch => self.batch(sent, call).await,
-            Way::Service => self.service(sent, call).await,
+        let answered = match self.route {
+            Route::Operation(kind) => self.operation(kind, sent, call).await,
+            Route::Batch => self.batch(sent, call).await,
+            Route::Service => self.service(sent, call).await,
         };
         answered.map_err(|failure| match has_proto_names {
             true => failure.into(),
@@ -169,7 +169,7 @@ impl Method {
         let dispatcher = &self.api.dispatcher;
         let queue = dispatcher.queue(1, &call.extensions());
         let (left_ms, received) = (call.left()?, call.received);
-        let answered = unary::one(dispatcher, kind, request, left_ms, received, &queue);
+        let answered = unary::execute(dispatcher, kind, request, left_ms, received, &queue);
         to_json(self.output, &answered.await?)
     }
 
@@ -178,7 +178,8 @@ impl Method {
         let request: v1::PipelineRequest = decode(sent.bytes)?;
         let mut response = batch::call(&self.api.dispatcher, request, call).await?;
         for result in &mut response.results {
-            if let (Some(Answer::Failure(failure)), false) = (&mut result.response, has_proto_names)
+            if let (Some(OperationResponse::Failure(failure)), false) =
+                (&mut result.response, has_proto_names)
             {
                 *failure = failure_in_json_names(std::mem::take(failure).into()).into();
             }
@@ -275,13 +276,13 @@ fn failure_in_json_names(mut failure: Failure) -> Failure {
 
 /// What the handlers of the JSON API need.
 pub struct JsonApi {
-    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub dispatcher: Arc<Dispatcher>,
     /// The gRPC services that answer JSON requests.
-    pub(crate) grpc: LocalService,
+    pub grpc: LocalService,
     /// Largest JSON body, in bytes.
-    pub(crate) json_bytes_max: usize,
+    pub json_bytes_max: usize,
     /// Memory for large ones.
-    pub(crate) room: Arc<RequestRoom>,
+    pub room: Arc<RequestRoom>,
 }
 
 #[cfg(test)]

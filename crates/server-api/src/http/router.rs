@@ -12,16 +12,16 @@ use tonic::codegen::{Service, http};
 use super::json::{self, JsonApi};
 use super::problem::Problem;
 use super::{console, openapi, paths, probes, server_sent_events};
-use crate::grpc::in_process::Answering;
+use crate::grpc::in_process::ResponseFuture;
 
 /// The HTTP interface.
 #[derive(Clone)]
-pub struct Web {
+pub struct HttpRouter {
     router: Router,
     metrics: Arc<Metrics>,
 }
 
-impl Web {
+impl HttpRouter {
     /// `others` has the paths of other protocols that use HTTP.
     pub fn new(api: JsonApi, has_console: bool, others: Router) -> Self {
         let services = Arc::clone(api.dispatcher.services());
@@ -52,7 +52,7 @@ impl Web {
     }
 
     /// Answers a request.
-    pub fn answer(&self, request: http::Request<Body>) -> Answering {
+    pub fn answer(&self, request: http::Request<Body>) -> ResponseFuture {
         let answering = self.router.clone().call(request.map(axum::body::Body::new));
         let web = self.clone();
         Box::pin(async move {

@@ -35,7 +35,7 @@ pub struct CallerIdentity {
     pub grants: Arc<[Grant]>,
 }
 
-/// See the module.
+/// The cluster's identities, by their certificates and keys.
 pub(super) struct Directory {
     operators: ArcSwap<Vec<String>>,
     clock: Arc<dyn Clock>,

@@ -21,9 +21,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// After this time without a wrong secret, an address starts anew.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The wrong secrets that each address has sent lately.
 #[derive(Default)]
-pub(crate) struct Guesses(Mutex<HashMap<IpAddr, Wrong>>);
+pub(crate) struct LoginThrottle(Mutex<HashMap<IpAddr, Wrong>>);
 
 struct Wrong {
     count: u32,
@@ -31,7 +31,7 @@ struct Wrong {
     last: Instant,
 }
 
-impl Guesses {
+impl LoginThrottle {
     /// Waits until the answer to a wrong secret may be sent. The caller's deadline doesn't count: a
     /// short one would end the delay.
     pub(crate) async fn wrong(&self, from: Option<SocketAddr>) {
@@ -63,10 +63,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_guesses_again_and_again_waits_and_nobody_else() {
-        let guesses = Guesses::default();
+        let throttle = LoginThrottle::default();
         let begin = Instant::now();
         let after = |address: &str| {
-            guesses.next(address.parse().expect("an address"), begin).duration_since(begin)
+            throttle.next(address.parse().expect("an address"), begin).duration_since(begin)
         };
         let waits: Vec<_> = (0..400).map(|_| after("10.0.0.1")).collect();
         assert!(waits[..10].iter().all(Duration::is_zero), "a mistake costs nothing");
@@ -79,6 +79,6 @@ mod tests {
         assert!(!after("2001:db8::ffff").is_zero(), "one network is one caller");
         tokio::time::advance(PAUSE_MAX + FORGIVEN_AFTER).await;
         let now = Instant::now();
-        assert_eq!(guesses.next([10, 0, 0, 1].into(), now), now, "forgiven");
+        assert_eq!(throttle.next([10, 0, 0, 1].into(), now), now, "forgiven");
     }
 }

@@ -9,7 +9,7 @@ use jeton_core::ids::TenantId;
 
 /// Permission that a call needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Needs {
+pub(super) enum Permission {
     /// No identity.
     Nobody,
     /// Any known identity.
@@ -20,28 +20,28 @@ pub(super) enum Needs {
     Everywhere(&'static [Role]),
 }
 
-use Needs::{Anyone, Everywhere, InTenant, Nobody};
+use Permission::{Anyone, Everywhere, InTenant, Nobody};
 use Role::{Auditor, AuthServer, Backup, Operator, ResourceServer, Support};
 
 /// All methods for a tenant's tokens, sessions, records and locks.
-const AUTH: Needs = InTenant(&[AuthServer]);
+const AUTH: Permission = InTenant(&[AuthServer]);
 /// Listings and counts. They leave out what callers keep secret here.
-const LIST: Needs = InTenant(&[AuthServer, Auditor]);
+const LIST: Permission = InTenant(&[AuthServer, Auditor]);
 /// Finds users and their logins.
-const FIND: Needs = InTenant(&[AuthServer, Auditor, Support]);
+const FIND: Permission = InTenant(&[AuthServer, Auditor, Support]);
 /// Ends logins of a user.
-const END: Needs = InTenant(&[AuthServer, Support]);
+const END: Permission = InTenant(&[AuthServer, Support]);
 /// Checks whether access tokens may be used.
-const CHECK: Needs = InTenant(&[AuthServer, ResourceServer]);
+const CHECK: Permission = InTenant(&[AuthServer, ResourceServer]);
 /// Reads the settings of a tenant.
-const SETTINGS: Needs = InTenant(&[AuthServer, Auditor, Operator]);
-const OPERATE: Needs = Everywhere(&[Operator]);
+const SETTINGS: Permission = InTenant(&[AuthServer, Auditor, Operator]);
+const OPERATE: Permission = Everywhere(&[Operator]);
 
 /// What `RevokeWhere` needs if it names no subject.
 pub(crate) const REVOKE_WITHOUT_SUBJECT: &str =
     "/jeton.v1.RevocationService/RevokeWhere without a subject";
 
-const METHODS: &[(&str, Needs)] = &[
+const METHODS: &[(&str, Permission)] = &[
     ("/jeton.v1.TokenService/Rotate", AUTH),
     ("/jeton.v1.TokenService/CreateFamily", AUTH),
     ("/jeton.v1.TokenService/Touch", AUTH),
@@ -141,15 +141,15 @@ const METHODS: &[(&str, Needs)] = &[
     ("/redis", AUTH),
 ];
 
-static BY_PATH: LazyLock<HashMap<&str, Needs>> =
+static BY_PATH: LazyLock<HashMap<&str, Permission>> =
     LazyLock::new(|| METHODS.iter().copied().collect());
 
 /// What a method needs; `None`: there is no such method.
-pub(super) fn of(path: &str) -> Option<Needs> {
+pub(super) fn of(path: &str) -> Option<Permission> {
     BY_PATH.get(path).copied()
 }
 
-impl Needs {
+impl Permission {
     /// Whether an identity with these grants may call, in this tenant if it is already known.
     pub(super) fn met_by(self, grants: &[Grant], tenant: Option<&TenantId>) -> bool {
         let here = |grant: &Grant| match (&grant.tenant, tenant) {

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::action::ends_login;
-use crate::audit::{self, Actor, Audit, Deed, Outcome};
+use crate::audit::{self, Actor, Audit, AuditEvent, Outcome};
 use crate::calls::failures::{self, nothing};
 use crate::limits::CountedOperation;
 use crate::traces::context::Trace;
@@ -248,11 +248,15 @@ impl Drop for AuditEntry {
         };
         self.actor.trace = trace.or(self.actor.trace);
         let (tenant, request, position) = (self.tenant.as_deref(), request.as_ref(), *position);
-        let deed =
-            Deed { tenant, request, position, ..Deed::new(&self.actor, self.action, outcome) };
+        let event = AuditEvent {
+            tenant,
+            request,
+            position,
+            ..AuditEvent::new(&self.actor, self.action, outcome)
+        };
         match FREQUENT.contains(&self.action) {
-            true => self.audit.note_logout(&deed),
-            false => self.audit.note(&deed),
+            true => self.audit.note_logout(&event),
+            false => self.audit.note(&event),
         }
     }
 }

@@ -53,20 +53,20 @@ pub(super) struct Head {
 
 /// How much of the log is kept.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct FileLimits {
     /// A file of this length is full.
-    pub(crate) file_bytes: u64,
+    pub file_bytes: u64,
     /// Number of full files that are kept; 0: all.
-    pub(crate) files: usize,
+    pub files: usize,
     /// Whether lines are encrypted: see [`super::sealed`].
-    pub(crate) encrypt: bool,
+    pub encrypt: bool,
 }
 
-/// See the module.
+/// The open files of the audit log, and the end of its chain of codes.
 pub(super) struct Log {
     disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
-    limits: Limits,
+    limits: FileLimits,
     /// There may be a file too many. Checked at the start, and whenever a file is full.
     untidy: bool,
     /// The full file could not be renamed, and that was logged.
@@ -94,7 +94,7 @@ impl Log {
         path: &Path,
         key_disk: &dyn Disk,
         key_file: &Path,
-        limits: Limits,
+        limits: FileLimits,
     ) -> io::Result<Self> {
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             disk.create_dir_all(dir)?;
@@ -336,7 +336,7 @@ mod tests {
 
     fn open(disk: &MemDisk, file_bytes: u64) -> io::Result<Log> {
         disk.create_dir_all(Path::new("/data"))?;
-        let limits = Limits { file_bytes, files: 0, encrypt: false };
+        let limits = FileLimits { file_bytes, files: 0, encrypt: false };
         Log::open(Arc::new(disk.clone()), Path::new(PATH), disk, Path::new(KEY), limits)
     }
 

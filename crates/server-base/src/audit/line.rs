@@ -25,7 +25,7 @@ pub enum Outcome<'a> {
 
 /// An action of a caller, whether it succeeded or not.
 #[derive(Debug, Clone)]
-pub struct Deed<'a> {
+pub struct AuditEvent<'a> {
     pub actor: &'a Actor,
     /// The method.
     pub action: &'a str,
@@ -41,7 +41,7 @@ pub struct Deed<'a> {
     pub begins: bool,
 }
 
-impl<'a> Deed<'a> {
+impl<'a> AuditEvent<'a> {
     pub fn new(actor: &'a Actor, action: &'a str, outcome: Outcome<'a>) -> Self {
         Self {
             actor,
@@ -57,17 +57,17 @@ impl<'a> Deed<'a> {
 }
 
 /// The line without its end: number and code follow it.
-pub(super) fn line(deed: &Deed<'_>, at: UnixMs, node: Option<u64>) -> String {
+pub(super) fn line(event: &AuditEvent<'_>, at: UnixMs, node: Option<u64>) -> String {
     let mut fields = Map::new();
     let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
     put("@timestamp", date_time(at).into());
     put("event.dataset", "jeton.audit".into());
-    put("event.action", cut(deed.action).into());
+    put("event.action", cut(event.action).into());
     put("service.name", "jeton".into());
     if let Some(node) = node {
         put("service.node.name", node.to_string().into());
     }
-    let outcome = match deed.outcome {
+    let outcome = match event.outcome {
         Outcome::Success => "success",
         Outcome::Unknown => "unknown",
         Outcome::Failure { reason, words } => {
@@ -77,33 +77,33 @@ pub(super) fn line(deed: &Deed<'_>, at: UnixMs, node: Option<u64>) -> String {
         }
     };
     put("event.outcome", outcome.into());
-    if let Some(name) = &deed.actor.name {
+    if let Some(name) = &event.actor.name {
         put("user.name", (**name).into());
     }
-    if let Some(from) = deed.actor.from {
+    if let Some(from) = event.actor.from {
         put("source.ip", from.ip().to_canonical().to_string().into());
         // Port 0: a proxy has reported only the address.
         if from.port() != 0 {
             put("source.port", from.port().into());
         }
     }
-    if let Some(trace) = deed.actor.trace {
+    if let Some(trace) = event.actor.trace {
         put("trace.id", trace.to_string().into());
     }
-    if let Some(tenant) = deed.tenant {
+    if let Some(tenant) = event.tenant {
         put("jeton.tenant", cut(tenant).into());
     }
-    if let Some(position) = deed.position {
+    if let Some(position) = event.position {
         // A string, as everywhere in JSON: a double can't hold all its digits.
         put("jeton.position", position.to_string().into());
     }
-    if deed.begins {
+    if event.begins {
         put("event.type", "start".into());
     }
-    if deed.count > 1 {
-        put("jeton.count", deed.count.into());
+    if event.count > 1 {
+        put("jeton.count", event.count.into());
     }
-    if let Some(request) = deed.request {
+    if let Some(request) = event.request {
         let bytes = request.to_string().len();
         let shown = match bytes <= REQUEST_BYTES_MAX {
             true => request.clone(),
@@ -151,8 +151,9 @@ mod tests {
         let actor = Actor { name: Some("o\"ps\n{".into()), from, trace: None };
         let request = json!({ "reason": "\"}\n{\"event.outcome\":\"success\"" });
         let outcome = Outcome::Failure { reason: "NOT_FOUND", words: "a\u{1b}[31m\nb" };
-        let deed = Deed { request: Some(&request), ..Deed::new(&actor, "SetTenant", outcome) };
-        let line = line(&deed, UnixMs(1), Some(3)) + "}";
+        let event =
+            AuditEvent { request: Some(&request), ..AuditEvent::new(&actor, "SetTenant", outcome) };
+        let line = line(&event, UnixMs(1), Some(3)) + "}";
         assert!(!line.contains(['\n', '\u{1b}']), "{line}");
         let read: Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!(read["user.name"], "o\"ps\n{");
@@ -160,7 +161,7 @@ mod tests {
         assert_eq!(read["event.outcome"], "failure");
         assert_eq!(read["jeton.request"], request);
         let long = json!({ "reason": "é".repeat(10_000) });
-        let line = super::line(&Deed { request: Some(&long), ..deed }, UnixMs(1), None);
+        let line = super::line(&AuditEvent { request: Some(&long), ..event }, UnixMs(1), None);
         assert!(line.len() < 1_000, "{line}");
     }
 }

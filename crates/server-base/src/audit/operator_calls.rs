@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, http};
 use tonic::{Code, Status};
 
-use super::{Actor, Audit, Deed, Outcome, request_json, unwritable};
+use super::{Actor, Audit, AuditEvent, Outcome, request_json, unwritable};
 
 /// Prefixes of the paths that are logged: operators' methods, and those that read or erase all
 /// personal data of a subject.
@@ -33,7 +33,7 @@ pub(crate) fn is_audited(path: &str) -> bool {
     AUDITED.iter().any(|begin| path.starts_with(begin)) && !LEFT_OUT.contains(&path)
 }
 
-type Answering = BoxFuture<http::Response<Body>, Infallible>;
+type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
 impl Audit {
     /// Answers a call and writes its line, even if the caller has gone meanwhile.
@@ -41,8 +41,8 @@ impl Audit {
         self: &Arc<Self>,
         actor: Actor,
         request: http::Request<Body>,
-        answer: impl FnOnce(http::Request<Body>) -> Answering + Send + 'static,
-    ) -> Answering {
+        answer: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
+    ) -> ResponseFuture {
         let answered = tokio::spawn(Arc::clone(self).answer(actor, request, answer));
         Box::pin(async move {
             Ok(answered.await.unwrap_or_else(|_| {
@@ -55,7 +55,7 @@ impl Audit {
         self: Arc<Self>,
         actor: Actor,
         request: http::Request<Body>,
-        answer: impl FnOnce(http::Request<Body>) -> Answering + Send + 'static,
+        answer: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
     ) -> http::Response<Body> {
         let path = request.uri().path().to_owned();
         let action = path.rsplit('/').next().unwrap_or_default();
@@ -65,15 +65,16 @@ impl Audit {
             let words =
                 format!("the request was cut off, or has more than {REQUEST_BYTES_MAX} bytes");
             let failure = Failure::new(Code::InvalidArgument, reason::INVALID_REQUEST, words);
-            self.write(&Deed::new(&actor, action, outcome_of(&failure))).await;
+            self.write(&AuditEvent::new(&actor, action, outcome_of(&failure))).await;
             return Status::from(failure.not_executed()).into_http();
         };
         let asked = bytes.get(HEAD_BYTES..).and_then(|it| request_json::of_call(&path, it));
         let text = |name: &str| asked.as_ref()?.get(name)?.as_str();
         let (tenant, request) = (text("tenant"), asked.as_ref().filter(|it| !is_empty(it)));
-        let deed = |outcome| Deed { tenant, request, ..Deed::new(&actor, action, outcome) };
+        let event =
+            |outcome| AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
         if self.required {
-            let begins = Deed { begins: true, ..deed(Outcome::Unknown) };
+            let begins = AuditEvent { begins: true, ..event(Outcome::Unknown) };
             if !self.write(&begins).await {
                 return Status::from(unwritable()).into_http();
             }
@@ -84,7 +85,7 @@ impl Audit {
         let failure = Status::from_header_map(answered.headers()).map(|it| Failure::from(&it));
         let failure = failure.filter(|it| it.code != Code::Ok);
         if !failure.as_ref().is_some_and(is_refusal) {
-            self.write(&deed(failure.as_ref().map_or(Outcome::Success, outcome_of))).await;
+            self.write(&event(failure.as_ref().map_or(Outcome::Success, outcome_of))).await;
         }
         answered
     }

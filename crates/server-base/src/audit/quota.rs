@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::Actor;
-use super::line::{Deed, Outcome};
+use super::line::{AuditEvent, Outcome};
 
 /// Events of a second that get a line each.
 const LINES_MAX: u32 = 1_000;
@@ -31,17 +31,17 @@ pub(super) struct LineQuota {
 
 impl LineQuota {
     /// Whether an event gets a line of its own. If not, it is counted.
-    pub(super) fn take(&mut self, deed: &Deed<'_>) -> bool {
+    pub(super) fn take(&mut self, event: &AuditEvent<'_>) -> bool {
         if self.written < LINES_MAX {
             self.written += 1;
             return true;
         }
-        let reason = match deed.outcome {
+        let reason = match event.outcome {
             Outcome::Failure { reason, .. } => Some(reason.to_owned()),
             Outcome::Success | Outcome::Unknown => None,
         };
-        let (name, action) = (deed.actor.name.clone(), deed.action.to_owned());
-        let is_done = matches!(deed.outcome, Outcome::Success);
+        let (name, action) = (event.actor.name.clone(), event.action.to_owned());
+        let is_done = matches!(event.outcome, Outcome::Success);
         let mut kind = EventKind { name, action, reason, is_done };
         if self.counted.len() >= KINDS_MAX && !self.counted.contains_key(&kind) {
             (kind.name, kind.action) = (None, String::new());
@@ -51,7 +51,7 @@ impl LineQuota {
     }
 
     /// Passes on one event for each kind that was counted.
-    pub(super) fn for_each_shared_line(self, write: impl Fn(&Deed<'_>)) {
+    pub(super) fn for_each_shared_line(self, write: impl Fn(&AuditEvent<'_>)) {
         for (EventKind { name, action, reason, is_done }, count) in self.counted {
             let words = "refused so often that these calls share a line";
             let outcome = match &reason {
@@ -60,7 +60,7 @@ impl LineQuota {
                 None => Outcome::Unknown,
             };
             let actor = Actor { name, ..Actor::default() };
-            write(&Deed { count, ..Deed::new(&actor, &action, outcome) });
+            write(&AuditEvent { count, ..AuditEvent::new(&actor, &action, outcome) });
         }
     }
 }

@@ -36,38 +36,38 @@ pub(super) enum Job {
 }
 
 /// Lines that the log writes about itself.
-pub(super) enum Own {
+pub(super) enum WriterEvent {
     /// The number of lines before this one that could not be written.
     Gap(u64),
     /// The lines up to this number were removed, since they are old.
     Removed(u64),
 }
 
-/// See the module.
-pub(super) struct Keeper {
+/// The handle of the thread that writes the audit log.
+pub(super) struct AuditWriter {
     pub(super) file: PathBuf,
     jobs: SyncSender<Job>,
-    shared: Arc<Shared>,
+    shared: Arc<WriterState>,
 }
 
-struct Shared {
+struct WriterState {
     counted: Arc<AuditLines>,
     failing: AtomicBool,
     head: Mutex<Head>,
     chain: ChainId,
 }
 
-impl Keeper {
+impl AuditWriter {
     /// Starts the thread. `own` makes the lines that the log writes about itself.
     pub(super) fn start(
         log: Log,
         counted: Arc<AuditLines>,
-        own: impl Fn(Own) -> String + Send + 'static,
+        own: impl Fn(WriterEvent) -> String + Send + 'static,
     ) -> std::io::Result<Self> {
         let (file, (jobs, inbox)) = (log.path.clone(), sync_channel(WAITING_MAX));
         let (head, failing) = (log.head().clone(), AtomicBool::new(false));
         let (chain, head) = (ChainId::of(&head.key), Mutex::new(head));
-        let shared = Arc::new(Shared { counted, failing, head, chain });
+        let shared = Arc::new(WriterState { counted, failing, head, chain });
         let writing = Arc::clone(&shared);
         background::thread("jeton-audit", move || run(log, &inbox, &writing, own))?;
         Ok(Self { file, jobs, shared })
@@ -117,7 +117,12 @@ impl Keeper {
 }
 
 /// Writes lines until all senders are gone.
-fn run(mut log: Log, inbox: &Receiver<Job>, shared: &Shared, own: impl Fn(Own) -> String) {
+fn run(
+    mut log: Log,
+    inbox: &Receiver<Job>,
+    shared: &WriterState,
+    own: impl Fn(WriterEvent) -> String,
+) {
     let mut early = Vec::new();
     loop {
         match inbox.recv() {
@@ -150,10 +155,14 @@ fn run(mut log: Log, inbox: &Receiver<Job>, shared: &Shared, own: impl Fn(Own) -
 }
 
 /// Removes old files. A line reports each removal before it happens.
-fn tidy(log: &mut Log, shared: &Shared, own: &impl Fn(Own) -> String) -> std::io::Result<()> {
+fn tidy(
+    log: &mut Log,
+    shared: &WriterState,
+    own: &impl Fn(WriterEvent) -> String,
+) -> std::io::Result<()> {
     while let Some((file, last)) = log.outdated()? {
         if last > 0 {
-            log.append(&[own(Own::Removed(last))])?;
+            log.append(&[own(WriterEvent::Removed(last))])?;
             *shared.head.lock() = log.head().clone();
             shared.counted.written.fetch_add(1, Ordering::Relaxed);
         }
@@ -162,7 +171,12 @@ fn tidy(log: &mut Log, shared: &Shared, own: &impl Fn(Own) -> String) -> std::io
     Ok(())
 }
 
-fn write(log: &mut Log, jobs: Vec<Job>, shared: &Shared, own: &impl Fn(Own) -> String) {
+fn write(
+    log: &mut Log,
+    jobs: Vec<Job>,
+    shared: &WriterState,
+    own: &impl Fn(WriterEvent) -> String,
+) {
     let (mut lines, mut waiting) = (Vec::new(), Vec::new());
     for job in jobs {
         if let Job::Line(line, done) = job {
@@ -174,7 +188,7 @@ fn write(log: &mut Log, jobs: Vec<Job>, shared: &Shared, own: &impl Fn(Own) -> S
     let failing = shared.failing.load(Ordering::Relaxed);
     if failing {
         // Readers of the log must see that lines are missing.
-        lines.insert(0, own(Own::Gap(lost)));
+        lines.insert(0, own(WriterEvent::Gap(lost)));
     }
     if lines.is_empty() {
         return;
@@ -211,7 +225,7 @@ mod tests {
     use jeton_storage::disk::{Disk as _, MemDisk};
     use tracing::Level;
 
-    use super::super::files::Limits;
+    use super::super::files::FileLimits;
     use super::*;
 
     #[test]
@@ -219,11 +233,11 @@ mod tests {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new("/data")).unwrap();
         let (path, key) = (Path::new("/logs/audit.jsonl"), Path::new("/data/AUDIT"));
-        let limits = Limits { file_bytes: u64::MAX, files: 0, encrypt: false };
+        let limits = FileLimits { file_bytes: u64::MAX, files: 0, encrypt: false };
         let log = Log::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
         let (head, failing, counted) = (log.head().clone(), AtomicBool::new(false), Arc::default());
         let chain = ChainId::of(&head.key);
-        let shared = Shared { counted, failing, head: Mutex::new(head), chain };
+        let shared = WriterState { counted, failing, head: Mutex::new(head), chain };
 
         let (jobs, inbox) = sync_channel(WAITING_MAX + 4);
         for _ in 0..WAITING_MAX + 3 {
@@ -239,8 +253,8 @@ mod tests {
         };
         let lines = tracing_subscriber::fmt().with_max_level(Level::ERROR).with_writer(writer);
         let own = |own| match own {
-            Own::Gap(lost) => format!("{{\"lost\":{lost}"),
-            Own::Removed(_) => panic!("no file is old"),
+            WriterEvent::Gap(lost) => format!("{{\"lost\":{lost}"),
+            WriterEvent::Removed(_) => panic!("no file is old"),
         };
         tracing::subscriber::with_default(lines.finish(), || run(log, &inbox, &shared, own));
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::calls::failures::{self, unreadable};
 
 /// Reads the state that this node has applied.
-pub fn look<T>(
+pub fn read_state<T>(
     node: &Node,
     look: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
 ) -> Result<T, Failure> {

@@ -18,10 +18,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tracing::{debug, info, warn};
 
-use crate::connections::limit::{Admission, ConnectionLimit, Line, network};
+use crate::connections::limit::{ConnectionLimit, ConnectionSlot, Remote, network};
 use crate::connections::proxies::{self, Proxies};
 use crate::resources::accounts::{Holding, Resource};
-use crate::resources::unread_responses::{LOOK_EVERY, TAKE_TIME, Taking};
+use crate::resources::unread_responses::{LOOK_EVERY, ReadingSpeed, TAKE_TIME};
 
 /// Connections that the system queues before they are accepted. Beyond them it drops a caller's
 /// first packet, which is resent after a second.
@@ -46,10 +46,10 @@ pub fn listen(socket: TcpSocket) -> io::Result<TcpListener> {
 
 /// A port for clients.
 pub struct ClientPort {
-    pub(crate) listener: TcpListener,
-    pub(crate) limit: Arc<ConnectionLimit>,
-    pub(crate) tls: Option<Arc<Port>>,
-    pub(crate) proxies: Proxies,
+    pub listener: TcpListener,
+    pub limit: Arc<ConnectionLimit>,
+    pub tls: Option<Arc<Port>>,
+    pub proxies: Proxies,
 }
 
 /// Where clients' connections come from.
@@ -65,8 +65,8 @@ pub fn accept_simulated(
 ) -> impl Stream<Item = io::Result<Connection>> {
     ReceiverStream::new(connections).map(move |stream| {
         let (stream, probation) = (stream?, limit.open.admit(None, None));
-        let line = Line::new(stream.shown(), None);
-        Ok(Connection::new(stream, line, probation, &limit))
+        let remote = Remote::new(stream.shown(), None);
+        Ok(Connection::new(stream, remote, probation, &limit))
     })
 }
 
@@ -132,15 +132,15 @@ impl ClientPort {
             Some(tls) => tls.accept(stream),
             None => Accepted::plain(stream),
         };
-        let mut line = Line::new(stream.shown(), Some(from));
-        line.is_proxys = self.proxies.are(from.ip());
+        let mut remote = Remote::new(stream.shown(), Some(from));
+        remote.is_proxys = self.proxies.are(from.ip());
         if let Some(caller) = caller.filter(|caller| *caller != from) {
-            line = line.coming_from(Some(caller));
+            remote = remote.coming_from(Some(caller));
             // The caller may report other addresses only if it is a trusted proxy, too.
-            line.is_proxys = self.proxies.are(caller.ip());
+            remote.is_proxys = self.proxies.are(caller.ip());
             probation.set_address(network(caller.ip()));
         }
-        Connection::new(stream, line, probation, &self.limit)
+        Connection::new(stream, remote, probation, &self.limit)
     }
 }
 
@@ -164,7 +164,7 @@ async fn read_proxy_header(mut new: NewConnection) -> Option<NewConnection> {
 /// A connection. Dropping it makes room for another.
 pub struct Connection {
     stream: Accepted,
-    admission: Arc<Admission>,
+    slot: Arc<ConnectionSlot>,
     /// Frees its place. It comes after `stream`, which ends the probation when it is dropped.
     _place: ReleaseOnDrop,
     /// Runs until the next check whether the caller reads its answers.
@@ -175,7 +175,7 @@ pub struct Connection {
     _open: Holding,
 }
 
-struct ReleaseOnDrop(Arc<Admission>);
+struct ReleaseOnDrop(Arc<ConnectionSlot>);
 
 impl Drop for ReleaseOnDrop {
     fn drop(&mut self) {
@@ -193,11 +193,11 @@ impl Connection {
     /// Whether the caller doesn't read its answers. Checked again as long as there are any.
     fn is_ignored(&mut self, cx: &mut Context<'_>) -> bool {
         loop {
-            match self.admission.unread.taking() {
-                Taking::Ignored => return true,
+            match self.slot.unread.taking() {
+                ReadingSpeed::Ignored => return true,
                 // A timer that already runs is kept for the next answer.
-                Taking::Nothing => return false,
-                Taking::Slowly => {}
+                ReadingSpeed::Nothing => return false,
+                ReadingSpeed::Slowly => {}
             }
             if !is_over(&mut self.look, LOOK_EVERY, cx) {
                 return false;
@@ -222,15 +222,15 @@ impl Connection {
 
     fn new(
         stream: Accepted,
-        line: Line,
+        remote: Remote,
         probation: Arc<Probation>,
         limit: &ConnectionLimit,
     ) -> Self {
         let stream = stream.on_probation(Arc::clone(&probation));
-        let admission = limit.admit(line, probation);
+        let slot = limit.admit(remote, probation);
         let (_place, _open) =
-            (ReleaseOnDrop(Arc::clone(&admission)), limit.node.take(Resource::Connections, 1));
-        Self { stream, admission, _place, look: None, blocked: None, _open }
+            (ReleaseOnDrop(Arc::clone(&slot)), limit.node.take(Resource::Connections, 1));
+        Self { stream, slot, _place, look: None, blocked: None, _open }
     }
 
     /// Waits until the handshake of TLS is over, if there is one.
@@ -240,10 +240,10 @@ impl Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = Arc<Admission>;
+    type ConnectInfo = Arc<ConnectionSlot>;
 
-    fn connect_info(&self) -> Arc<Admission> {
-        Arc::clone(&self.admission)
+    fn connect_info(&self) -> Arc<ConnectionSlot> {
+        Arc::clone(&self.slot)
     }
 }
 
@@ -322,13 +322,13 @@ mod tests {
         let mut proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"PROXY TCP4 203.0.113.9 10.0.0.1 4711 7401\r\nx").await.expect("sent");
         let mut passed_on = incoming.next().await.expect("endless").expect("accepted");
-        assert_eq!(&*passed_on.admission.line.address, "203.0.113.9");
-        assert!(passed_on.admission.line.is_near);
+        assert_eq!(&*passed_on.slot.remote.address, "203.0.113.9");
+        assert!(passed_on.slot.remote.is_near);
         assert_eq!(passed_on.read_u8().await.expect("received"), b'x');
         proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"GET /").await.expect("sent");
         let mut own = incoming.next().await.expect("endless").expect("accepted");
-        assert_eq!(&*own.admission.line.address, "127.0.0.1");
+        assert_eq!(&*own.slot.remote.address, "127.0.0.1");
         assert_eq!(own.read_u8().await.expect("received"), b'G');
     }
 }

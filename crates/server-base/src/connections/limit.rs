@@ -48,19 +48,19 @@ pub struct ConnectionLimit {
 
 /// The sizes of a [`ConnectionLimit`].
 pub struct ConnectionSizes {
-    pub(crate) connections_max: usize,
+    pub connections_max: usize,
     /// Connections that are kept beyond them. As many again may be closing; beyond those, a new one
     /// is accepted only when one has closed.
-    pub(crate) excess_max: usize,
+    pub excess_max: usize,
     /// The limit for requests on all connections on probation together, in bytes.
-    pub(crate) unidentified_bytes_max: usize,
+    pub unidentified_bytes_max: usize,
     /// The limit for unread answers on all connections together, in bytes.
-    pub(crate) unread_bytes_max: usize,
+    pub unread_bytes_max: usize,
 }
 
 /// Where a connection comes from, and its caller's certificate.
 #[derive(Default)]
-pub struct Line {
+pub struct Remote {
     pub(crate) shown: Arc<Shown>,
     /// The caller's address.
     pub from: Option<SocketAddr>,
@@ -76,7 +76,7 @@ pub struct Line {
     place: Option<Arc<Place>>,
 }
 
-impl Line {
+impl Remote {
     /// A connection whose other end is `from`.
     pub(crate) fn new(shown: Arc<Shown>, from: Option<SocketAddr>) -> Self {
         let is_near = from.is_some_and(|from| from.ip().to_canonical().is_loopback());
@@ -124,11 +124,11 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 }
 
 /// The state of one connection towards the limit. Its requests carry this with them.
-pub struct Admission {
+pub struct ConnectionSlot {
     place: Arc<Place>,
     /// Its unread answers.
     pub unread: Arc<Unread>,
-    pub line: Arc<Line>,
+    pub remote: Arc<Remote>,
 }
 
 /// A connection's claim to one of the places.
@@ -177,7 +177,7 @@ impl ConnectionLimit {
     }
 
     /// The state of a new connection.
-    pub(crate) fn admit(&self, line: Line, probation: Arc<Probation>) -> Arc<Admission> {
+    pub(crate) fn admit(&self, remote: Remote, probation: Arc<Probation>) -> Arc<ConnectionSlot> {
         let place = Arc::new(Place {
             connections_max: self.connections_max,
             free: Arc::clone(&self.free),
@@ -185,8 +185,8 @@ impl ConnectionLimit {
             is_wanted: AtomicBool::new(false),
             permit: Mutex::default(),
         });
-        Arc::new(Admission {
-            line: Arc::new(Line { place: Some(Arc::clone(&place)), ..line }),
+        Arc::new(ConnectionSlot {
+            remote: Arc::new(Remote { place: Some(Arc::clone(&place)), ..remote }),
             unread: Unread::new(Account::of_caller(&self.node), self.unread_bytes_max),
             place,
         })
@@ -195,11 +195,11 @@ impl ConnectionLimit {
 
 /// The unread answers on the connection of a request. The node's own requests have no connection.
 pub fn unread(request: &Extensions) -> Arc<Unread> {
-    let admission = request.get::<Arc<Admission>>();
-    admission.map_or_else(Unread::unbounded, |admission| Arc::clone(&admission.unread))
+    let slot = request.get::<Arc<ConnectionSlot>>();
+    slot.map_or_else(Unread::unbounded, |slot| Arc::clone(&slot.unread))
 }
 
-impl Admission {
+impl ConnectionSlot {
     pub fn probation(&self) -> &Arc<Probation> {
         &self.place.probation
     }
@@ -207,7 +207,7 @@ impl Admission {
     /// Whether this connection has a place, or would get one if its caller identified itself now.
     pub fn is_within_limit(&self) -> bool {
         if self.place.is_wanted.load(Ordering::Relaxed) {
-            self.line.identify();
+            self.remote.identify();
             return self.probation().has_passed();
         }
         self.place.free.available_permits() > 0
@@ -235,7 +235,7 @@ impl Admission {
     /// probation must have been released, or a late request could take a place again.
     pub(crate) fn release(&self) {
         self.place.permit.lock().take();
-        self.line.users.lock().clear();
+        self.remote.users.lock().clear();
     }
 }
 
@@ -268,19 +268,19 @@ mod tests {
         Instant::now() + Duration::from_secs(1)
     }
 
-    fn stranger(limit: &ConnectionLimit) -> Arc<Admission> {
-        limit.admit(Line::default(), limit.open.admit(None, None))
+    fn stranger(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
+        limit.admit(Remote::default(), limit.open.admit(None, None))
     }
 
-    fn caller(limit: &ConnectionLimit) -> Arc<Admission> {
-        let admission = stranger(limit);
-        admission.line.identify();
-        admission
+    fn caller(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
+        let slot = stranger(limit);
+        slot.remote.identify();
+        slot
     }
 
-    fn close(admission: &Admission) {
-        admission.probation().release();
-        admission.release();
+    fn close(slot: &ConnectionSlot) {
+        slot.probation().release();
+        slot.release();
     }
 
     #[tokio::test(start_paused = true)]
@@ -309,7 +309,7 @@ mod tests {
         let (first, gone, begun) = (stranger(&limit), stranger(&limit), Instant::now());
         assert!(first.allows(CALL) && first.wait(later()).await);
         close(&gone);
-        gone.line.identify();
+        gone.remote.identify();
         assert!(caller(&limit).allows(CALL));
         first.probation().closed().await;
         assert!(begun.elapsed() < Duration::from_secs(1) && limit.exceeded().is_none());

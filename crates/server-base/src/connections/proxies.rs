@@ -47,7 +47,7 @@ impl Proxies {
         let last = |name, read: fn(&str) -> Vec<Option<IpAddr>>| {
             let lines = headers.get_all(name).iter();
             let named =
-                lines.flat_map(|line| line.to_str().map(read).unwrap_or_else(|_| vec![None]));
+                lines.flat_map(|remote| remote.to_str().map(read).unwrap_or_else(|_| vec![None]));
             let mut named: Vec<Option<IpAddr>> = named.collect();
             while named.len() > 1
                 && named.last().is_some_and(|it| it.is_some_and(|it| self.are(it)))
@@ -64,13 +64,13 @@ impl Proxies {
 }
 
 /// The addresses in `X-Forwarded-For`, in their order. `None` is one that can't be parsed.
-fn forwarded_for(line: &str) -> Vec<Option<IpAddr>> {
-    line.split(',').map(address).collect()
+fn forwarded_for(remote: &str) -> Vec<Option<IpAddr>> {
+    remote.split(',').map(address).collect()
 }
 
 /// The same for `Forwarded`.
-fn forwarded(line: &str) -> Vec<Option<IpAddr>> {
-    let elements = line.split(',').map(|element| {
+fn forwarded(remote: &str) -> Vec<Option<IpAddr>> {
+    let elements = remote.split(',').map(|element| {
         let mut pairs = element.split(';').filter_map(|pair| pair.trim().split_once('='));
         let from = pairs.find(|(name, _)| name.eq_ignore_ascii_case("for"));
         from.and_then(|(_, value)| address(value.trim_matches('"')))
@@ -192,13 +192,13 @@ mod tests {
 
     #[test]
     fn what_stands_in_front_of_a_connection_is_read_and_nothing_else() {
-        let line = b"PROXY TCP4 203.0.113.9 10.0.0.1 40000 7401\r\nGET /";
+        let remote = b"PROXY TCP4 203.0.113.9 10.0.0.1 40000 7401\r\nGET /";
         let caller = SocketAddr::from(([203, 0, 113, 9], 40_000));
         let from = Some(caller);
-        assert_eq!(read_header(line), Header::Some { len: line.len() - 5, from });
+        assert_eq!(read_header(remote), Header::Some { len: remote.len() - 5, from });
         assert_eq!(read_header(b"PROXY UNKNOWN\r\n"), Header::Some { len: 15, from: None });
-        for len in 1..line.len() - 5 {
-            assert_eq!(read_header(&line[..len]), Header::Partial, "{len} bytes");
+        for len in 1..remote.len() - 5 {
+            assert_eq!(read_header(&remote[..len]), Header::Partial, "{len} bytes");
         }
         let second = v2::Builder::with_addresses(
             v2::Version::Two | v2::Command::Proxy,

@@ -65,13 +65,13 @@ struct Pace {
 
 /// The limit that was reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Met {
+pub(super) enum ReachedLimit {
     PerSecond,
     InFlight,
     Connections,
 }
 
-impl Met {
+impl ReachedLimit {
     pub(super) fn word(self) -> &'static str {
         self.words().0
     }
@@ -120,21 +120,22 @@ impl Share {
         &self,
         now: Instant,
         times: u32,
-    ) -> Result<(Option<Holding>, Option<Met>), Met> {
+    ) -> Result<(Option<Holding>, Option<ReachedLimit>), ReachedLimit> {
         let (mut counted, mut near) = (None, None);
         if let Some(max) = self.limit.in_flight {
             let all = max.saturating_mul(times) as usize;
-            let one = self.account.take_one(Resource::Operations, all).ok_or(Met::InFlight)?;
+            let one =
+                self.account.take_one(Resource::Operations, all).ok_or(ReachedLimit::InFlight)?;
             let others = self.account.taken(Resource::Operations).saturating_sub(1);
-            near = (others * 5 >= max as usize * 4).then_some(Met::InFlight);
+            near = (others * 5 >= max as usize * 4).then_some(ReachedLimit::InFlight);
             counted = Some(one);
         }
         if let Some(max) = self.limit.per_second {
             let (fits, far) = self.pace.lock().take(max, now, times);
             if !fits {
-                return Err(Met::PerSecond);
+                return Err(ReachedLimit::PerSecond);
             }
-            near = near.or((!far).then_some(Met::PerSecond));
+            near = near.or((!far).then_some(ReachedLimit::PerSecond));
         }
         Ok((counted, near))
     }
@@ -152,17 +153,17 @@ impl Share {
     }
 
     /// The limit in words.
-    fn in_words(&self, met: Met) -> String {
+    fn in_words(&self, met: ReachedLimit) -> String {
         let limit = match met {
-            Met::PerSecond => self.limit.per_second,
-            Met::InFlight => self.limit.in_flight,
-            Met::Connections => self.limit.connections,
+            ReachedLimit::PerSecond => self.limit.per_second,
+            ReachedLimit::InFlight => self.limit.in_flight,
+            ReachedLimit::Connections => self.limit.connections,
         };
         format!("{} {}", limit.unwrap_or(u32::MAX), met.words().1)
     }
 
     /// Logs that it is near its limit or beyond it, at most once per [`LOG_EVERY`].
-    pub(super) fn log(&self, met: Met, refused: bool, now: Instant) {
+    pub(super) fn log(&self, met: ReachedLimit, refused: bool, now: Instant) {
         let logged = &mut self.pace.lock().logged[usize::from(refused)];
         if logged.is_some_and(|last| now < last + LOG_EVERY) {
             return;
@@ -175,7 +176,7 @@ impl Share {
         }
     }
 
-    pub(super) fn refusal(&self, met: Met) -> Failure {
+    pub(super) fn refusal(&self, met: ReachedLimit) -> Failure {
         let (what, name, limit) = (self.what, &self.name, self.in_words(met));
         let then = met.words().2;
         let words = format!(

@@ -66,7 +66,7 @@ impl LoginCounts {
                 let of = node.clone();
                 let started = background::start("jeton-logins", move || {
                     background::let_others_first();
-                    let counts = look(&mut counter, &of, point.now);
+                    let counts = count_step(&mut counter, &of, point.now);
                     // Nobody waits any more when the server stops.
                     let _ = sender.send((counter, counts));
                 });
@@ -99,7 +99,7 @@ impl LoginCounts {
 }
 
 /// Judges rows for a step's work. Returns the counts if nothing is due any more.
-fn look(
+fn count_step(
     counter: &mut Option<LoginCounter>,
     node: &Node,
     now: UnixMs,

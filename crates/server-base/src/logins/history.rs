@@ -79,16 +79,16 @@ type Whose = (TenantId, Option<SubjectId>);
 /// The same in blocks.
 type Hash = [u8; HASH_BYTES];
 
-/// See the module.
+/// This node's history of logins, and the thread that writes it.
 pub struct History {
     jobs: SyncSender<Job>,
-    shared: Arc<Shared>,
+    shared: Arc<WriterQueue>,
     /// Until the thread starts.
-    keeper: Mutex<Option<(Keeper, Receiver<Job>)>>,
+    keeper: Mutex<Option<(HistoryThread, Receiver<Job>)>>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct WriterQueue {
     waiting: Mutex<Waiting>,
     /// Events that were not written.
     lost: Arc<AtomicU64>,
@@ -123,10 +123,10 @@ impl History {
     /// that are dropped are added to `lost`.
     pub fn new(data_dir: &Path, days: u64, clock: Arc<dyn Clock>, lost: Arc<AtomicU64>) -> Self {
         let (jobs, inbox) = sync_channel(JOBS_MAX);
-        let shared = Arc::new(Shared { lost, ..Shared::default() });
+        let shared = Arc::new(WriterQueue { lost, ..WriterQueue::default() });
         let dir = data_dir.join(DIR);
         let since = clock.wall();
-        let keeper = Keeper { since, dir, days, clock, shared: Arc::clone(&shared) };
+        let keeper = HistoryThread { since, dir, days, clock, shared: Arc::clone(&shared) };
         Self { jobs, shared, keeper: Mutex::new(Some((keeper, inbox))) }
     }
 
@@ -211,16 +211,16 @@ impl History {
 }
 
 /// What the thread needs.
-struct Keeper {
+struct HistoryThread {
     /// From when on events wait in the queue.
     since: UnixMs,
     dir: PathBuf,
     days: u64,
     clock: Arc<dyn Clock>,
-    shared: Arc<Shared>,
+    shared: Arc<WriterQueue>,
 }
 
-impl Keeper {
+impl HistoryThread {
     fn run(self, disk: &dyn Disk, inbox: &Receiver<Job>, lacking: Box<dyn Fn() -> u64 + Send>) {
         let mut days = history::History::new(self.dir.clone(), self.days, lacking);
         let secrets = match Secrets::read(disk, &self.dir) {
@@ -256,7 +256,7 @@ impl Keeper {
                 }
                 writer = Writer::new(&secrets, now);
             }
-            events.into_iter().for_each(|event| writer.add(event));
+            events.into_iter().for_each(|(tenant, subject, it)| writer.add(tenant, subject, it));
             if std::mem::replace(&mut lost, self.shared.lost.load(Ordering::Relaxed)) != lost {
                 days.missed();
             }
@@ -422,7 +422,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn add(&mut self, (tenant, subject, event): (TenantId, SubjectId, LoginEvent)) {
+    fn add(&mut self, tenant: TenantId, subject: SubjectId, event: LoginEvent) {
         let event = login::encode(&event);
         self.append(&self.secrets.hash(&tenant, Some(&subject)), &event);
         if matches!(event.kind, Some(Kind::Reused(_))) {

@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use super::list;
 use super::page::Page;
 
-/// See the module.
-pub(crate) struct Latencies(Vec<Durations>);
+/// A histogram of durations for each kind of operation.
+pub struct Latencies(Vec<Durations>);
 
 impl Default for Latencies {
     fn default() -> Self {

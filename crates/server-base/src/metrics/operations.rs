@@ -19,8 +19,8 @@ const OUTCOMES: usize = 96;
 /// Rotations that returned a token or named a newer one, by their outcome.
 const ROTATIONS: [&str; 4] = ["rotated", "replayed", "adopted", "superseded"];
 
-/// See the module.
-pub(crate) struct Operations {
+/// Counts of operations, by their kind and outcome.
+pub struct Operations {
     cells: Vec<AtomicU64>,
     /// In the order of [`ROTATIONS`].
     rotations: [AtomicU64; ROTATIONS.len()],

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::list;
 use super::page::Page;
 
-/// See the module.
+/// Counts and durations of Redis commands, by their name.
 #[derive(Default)]
 pub struct RedisCommands {
     answered: Mutex<BTreeMap<&'static str, u64>>,

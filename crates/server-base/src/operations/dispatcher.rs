@@ -32,13 +32,13 @@ use tonic::codegen::http::Extensions;
 use crate::access::{self, CATCH_UP};
 use crate::admission::{Action, Denial, Permit, Submission};
 use crate::calls::failures;
-use crate::calls::local_state::{catch_up, look};
+use crate::calls::local_state::{catch_up, read_state};
 use crate::connections::limit;
 use crate::limits::LimitRefusal;
 use crate::operations::lock_waiters::{AcquireName, AcquireReplies, LockWaiters};
-use crate::operations::mac_keys::{KeyCache, Verdict};
-use crate::operations::pending::{Needs, Pending};
-use crate::operations::reads::{Asking, Reader, relayed};
+use crate::operations::mac_keys::{MacCheck, MacKeys};
+use crate::operations::pending::{Followup, Pending};
+use crate::operations::reads::{PendingRead, Reader, relayed};
 use crate::operations::response_queue::{Gauge, Ready, Replied, ResponseQueue, Slot, result_of};
 use crate::operations::responses::{self, ResponseWriter, WriteResult};
 use crate::operations::{caep, minting, revocation_counts};
@@ -51,7 +51,7 @@ pub struct Dispatcher {
     services: Arc<Services>,
     /// Exports traces of calls, if this node does.
     spans: Option<Arc<SpanExporter>>,
-    keys: Arc<KeyCache>,
+    keys: Arc<MacKeys>,
     lock_waiters: Arc<LockWaiters>,
     reader: Arc<Reader>,
     responses: ResponseWriter,
@@ -63,7 +63,7 @@ impl Dispatcher {
         lock_waiters: Arc<LockWaiters>,
         spans: Option<Arc<SpanExporter>>,
     ) -> Arc<Self> {
-        let keys = Arc::new(KeyCache::new(services.node.clone()));
+        let keys = Arc::new(MacKeys::new(services.node.clone()));
         let reader = Arc::new(Reader {
             keys: keys.clone(),
             lock_waiters: lock_waiters.clone(),
@@ -206,7 +206,7 @@ impl Dispatcher {
         permit: Permit,
         received: Instant,
         caller: &Arc<ResponseQueue>,
-        asking: &mut Vec<Asking>,
+        asking: &mut Vec<PendingRead>,
     ) -> Result<(), Failure> {
         let v1::Operation { tag, deadline_ms, traceparent, request } = operation;
         let deadline = received + decode::deadline(deadline_ms)?;
@@ -223,7 +223,7 @@ impl Dispatcher {
                 let slot = caller.open(pending);
                 let fresh = read.consistency == decode::Consistency::Linearizable;
                 let relayed = relayed.filter(|_| fresh);
-                asking.push(Asking { read, relayed, kind, slot, deadline });
+                asking.push(PendingRead { read, relayed, kind, slot, deadline });
             }
             Asked::Write(write) => {
                 if let Operation::SendSignal(signal) = &write.command.operation {
@@ -241,14 +241,14 @@ impl Dispatcher {
             return Err(reply::bug("a mutation names no tenant"));
         };
         let verdict = self.verify_macs(&write, tenant)?;
-        if verdict == Verdict::Forged {
+        if verdict == MacCheck::Forged {
             call.caller.answer(call.tag, self.refuse(call.kind, Refusal::NotFound));
             return Ok(());
         }
-        let needs = Needs::of(&write.command, tenant, call.received);
+        let needs = Followup::of(&write.command, tenant, call.received);
         let permit = pending.permit.clone();
         let slot = call.caller.open(Pending { needs, ..pending });
-        if verdict == Verdict::Genuine {
+        if verdict == MacCheck::Genuine {
             self.submit(&permit, write.command, slot, call);
             return Ok(());
         }
@@ -261,13 +261,13 @@ impl Dispatcher {
 
     /// Whether the macs of the presented tokens are genuine. A transaction with one forged token is
     /// refused as a whole.
-    fn verify_macs(&self, write: &Write, tenant: &TenantId) -> Result<Verdict, Failure> {
-        let mut worst = Verdict::Genuine;
+    fn verify_macs(&self, write: &Write, tenant: &TenantId) -> Result<MacCheck, Failure> {
+        let mut worst = MacCheck::Genuine;
         for (token, mac) in write.presented() {
             match self.keys.verify(tenant, token, mac)? {
-                Verdict::Forged => return Ok(Verdict::Forged),
-                Verdict::Unknown => worst = Verdict::Unknown,
-                Verdict::Genuine => {}
+                MacCheck::Forged => return Ok(MacCheck::Forged),
+                MacCheck::Unknown => worst = MacCheck::Unknown,
+                MacCheck::Genuine => {}
             }
         }
         Ok(worst)
@@ -309,16 +309,17 @@ impl Dispatcher {
     /// The refusal of a mutation whose tokens this node could verify only after a barrier.
     fn refusal_of(&self, write: &Write, tenant: &TenantId) -> Result<Option<Refusal>, Failure> {
         Ok(match self.verify_macs(write, tenant)? {
-            Verdict::Genuine => None,
-            Verdict::Forged => Some(Refusal::NotFound),
-            Verdict::Unknown => Some(self.keys.why_unknown(tenant)?),
+            MacCheck::Genuine => None,
+            MacCheck::Forged => Some(Refusal::NotFound),
+            MacCheck::Unknown => Some(self.keys.why_unknown(tenant)?),
         })
     }
 
     /// A refusal that never entered the log. Its position is the last one that this node has
     /// applied. Revoking a token that doesn't exist succeeds (RFC 7009 §2.2).
     fn refuse(&self, kind: Kind, refusal: Refusal) -> Result<Response, Failure> {
-        let (position, at) = look(&self.services.node, |_, meta| Ok((meta.position, meta.clock)))?;
+        let (position, at) =
+            read_state(&self.services.node, |_, meta| Ok((meta.position, meta.clock)))?;
         let outcome = match (kind, refusal) {
             (Kind::RevokeToken, Refusal::NotFound) => Ok(Done::NothingToRevoke),
             (_, refusal) => Err(refusal),
@@ -419,7 +420,7 @@ struct Call {
 impl Call {
     fn pending(&self, tenant: Arc<str>, permit: Permit) -> Pending {
         let Self { tag, kind, received, deadline, .. } = *self;
-        let (needs, minted) = (Needs::Nothing, None);
+        let (needs, minted) = (Followup::Nothing, None);
         Pending { tag, kind, tenant, received, deadline, needs, minted, permit }
     }
 }

@@ -12,17 +12,17 @@ use crate::logins::history::History;
 use crate::operations::lock_waiters::LockWaiters;
 use crate::services::feed::Feeds;
 
-/// See the module.
+/// Passes each event of the node to all that need it.
 #[derive(Default)]
-pub struct NodeEvents {
-    pub(crate) log: EventLog,
+pub struct EventFanout {
+    pub log: EventLog,
     pub lock_waiters: Arc<LockWaiters>,
     pub feeds: Arc<Feeds>,
     /// `None`: this node keeps none.
     pub history: Option<Arc<History>>,
 }
 
-impl EventSink for NodeEvents {
+impl EventSink for EventFanout {
     fn event(&self, event: Event) {
         self.feeds.touch(&event);
         self.log.write(&event);

@@ -75,7 +75,7 @@ impl ReplySink for AcquireReplies {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         match result {
             Ok(Reply { position, outcome: Ok(Done::Queued { asked }), .. }) => {
-                let by = Patient::new(&self.caller, Slot(tag), self.deadline);
+                let by = WaitingCaller::new(&self.caller, Slot(tag), self.deadline);
                 self.waiters.enter(position, Waiting { name: self.name.clone(), asked, by });
             }
             result => self.caller.reply(tag, result),
@@ -88,13 +88,13 @@ impl ReplySink for AcquireReplies {
 }
 
 /// A caller whose slot stays open while it waits here.
-pub(crate) struct Patient {
+pub(crate) struct WaitingCaller {
     queue: Weak<ResponseQueue>,
     slot: Slot,
     until: Instant,
 }
 
-impl Patient {
+impl WaitingCaller {
     pub(crate) fn new(queue: &Arc<ResponseQueue>, slot: Slot, until: Instant) -> Self {
         Self { queue: Arc::downgrade(queue), slot, until }
     }
@@ -116,14 +116,14 @@ struct Waiting {
     name: AcquireName,
     /// The position of its request through this node.
     asked: Position,
-    by: Patient,
+    by: WaitingCaller,
 }
 
 /// A caller that waits for the result of a flight.
 pub(crate) struct Awaiting {
     pub(crate) tenant: TenantId,
     pub(crate) asked: FlightAsked,
-    pub(crate) by: Patient,
+    pub(crate) by: WaitingCaller,
 }
 
 #[derive(Default)]
@@ -150,7 +150,7 @@ impl Inner {
     }
 }
 
-/// See the module.
+/// The callers that wait at this node for a lock, or for the result of a flight.
 #[derive(Default)]
 pub struct LockWaiters {
     inner: Mutex<Inner>,
@@ -160,7 +160,7 @@ pub struct LockWaiters {
 impl LockWaiters {
     /// The lock's guard, to add a caller. `None` if the server stops: the caller is then answered
     /// with that.
-    fn room_for(&self, caller: &Patient) -> Option<MutexGuard<'_, Inner>> {
+    fn room_for(&self, caller: &WaitingCaller) -> Option<MutexGuard<'_, Inner>> {
         let inner = self.inner.lock();
         if !inner.closed {
             return Some(inner);

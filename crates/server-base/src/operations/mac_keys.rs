@@ -3,7 +3,7 @@
 //!
 //! Keys are only ever added, and tenants never removed, so decoded keys stay valid. They are read
 //! from the state again only if a key is missing. A missing key proves nothing, since this node may
-//! lag: after [`Verdict::Unknown`] the caller must do a linearizable read and verify again.
+//! lag: after [`MacCheck::Unknown`] the caller must do a linearizable read and verify again.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use jeton_raft::Node;
 use jeton_wire::Failure;
 use parking_lot::RwLock;
 
-use crate::calls::local_state::look;
+use crate::calls::local_state::read_state;
 
 /// Whether a token is one of the tenant's: by its mac, or for opaque tokens by its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum MacCheck {
     /// Its mac is right, or its digest known.
     Genuine,
     /// Its mac is wrong, under a key that this node knows.
@@ -30,13 +30,13 @@ pub(crate) enum Verdict {
     Unknown,
 }
 
-/// See the module.
-pub(crate) struct KeyCache {
+/// A copy of the tenants' keys for macs.
+pub(crate) struct MacKeys {
     pub(crate) node: Node,
     tenants: RwLock<HashMap<TenantId, Arc<TenantKeys>>>,
 }
 
-impl KeyCache {
+impl MacKeys {
     pub(crate) fn new(node: Node) -> Self {
         Self { node, tenants: RwLock::default() }
     }
@@ -47,22 +47,23 @@ impl KeyCache {
         tenant: &TenantId,
         token: &Presented,
         mac: Option<&Mac>,
-    ) -> Result<Verdict, Failure> {
+    ) -> Result<MacCheck, Failure> {
         let (token, mac) = match (token, mac) {
             (Presented::Native(token), Some(mac)) => (token, mac),
-            (Presented::Native(_), None) => return Ok(Verdict::Forged),
+            (Presented::Native(_), None) => return Ok(MacCheck::Forged),
             (Presented::Opaque(digest), _) => {
-                let known = look(&self.node, |rows, _| read::may_know(rows, tenant, *digest))?;
-                return Ok(if known { Verdict::Genuine } else { Verdict::Unknown });
+                let known =
+                    read_state(&self.node, |rows, _| read::may_know(rows, tenant, *digest))?;
+                return Ok(if known { MacCheck::Genuine } else { MacCheck::Unknown });
             }
         };
         let own =
             |keys: &TenantKeys| keys.mac(token.kid, token.family, token.generation, token.digest);
         let own = self.with(tenant, own)?;
         Ok(match own {
-            Some(own) if own == *mac => Verdict::Genuine,
-            Some(_) => Verdict::Forged,
-            None => Verdict::Unknown,
+            Some(own) if own == *mac => MacCheck::Genuine,
+            Some(_) => MacCheck::Forged,
+            None => MacCheck::Unknown,
         })
     }
 
@@ -84,7 +85,7 @@ impl KeyCache {
         self.with(tenant, TenantKeys::pepper)
     }
 
-    /// The refusal of a token that is still [`Verdict::Unknown`] after a barrier: there is no such
+    /// The refusal of a token that is still [`MacCheck::Unknown`] after a barrier: there is no such
     /// tenant, or no such key.
     pub(crate) fn why_unknown(&self, tenant: &TenantId) -> Result<Refusal, Failure> {
         let known = self.with(tenant, |_| Some(()))?;
@@ -101,7 +102,7 @@ impl KeyCache {
         if let Some(answer) = kept.as_deref().and_then(&ask) {
             return Ok(Some(answer));
         }
-        let fresh = look(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
+        let fresh = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
         let Some(fresh) = fresh else { return Ok(None) };
         let answer = ask(&fresh);
         // Stored only if it contained the key: many tokens with unknown keys cause no writes.

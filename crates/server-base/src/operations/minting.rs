@@ -29,7 +29,7 @@ use jeton_wire::{Failure, Violation, answer, check, reply};
 use tonic::Status;
 use zeroize::Zeroizing;
 
-use crate::operations::mac_keys::KeyCache;
+use crate::operations::mac_keys::MacKeys;
 use crate::resources::random::random;
 
 /// The token that this node has minted for an operation.
@@ -55,7 +55,7 @@ impl std::fmt::Debug for MintedToken {
 /// Mints the token that a request leaves to the node. The request then contains only what may be
 /// stored.
 pub(crate) fn mint(
-    keys: &KeyCache,
+    keys: &MacKeys,
     request: &mut Request,
 ) -> Result<Option<Arc<MintedToken>>, Failure> {
     let minted = match request {
@@ -70,7 +70,7 @@ pub(crate) fn mint(
 }
 
 /// Mints the first token of a family.
-fn first(keys: &KeyCache, create: &mut v1::CreateFamilyRequest) -> Result<MintedToken, Failure> {
+fn first(keys: &MacKeys, create: &mut v1::CreateFamilyRequest) -> Result<MintedToken, Failure> {
     let tenant = check::tenant(&create.tenant)?;
     if !create.secret_digest.is_empty() {
         let problem = "is set beside mint: send one of them";

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::admission::Permit;
 
-/// See the module.
+/// An operation that waits for its answer.
 #[derive(Clone)]
 pub(crate) struct Pending {
     /// Chosen by the caller.
@@ -24,7 +24,7 @@ pub(crate) struct Pending {
     /// When the caller stops waiting.
     pub(crate) deadline: Instant,
     /// What the answer needs beyond the node's reply.
-    pub(crate) needs: Needs,
+    pub(crate) needs: Followup,
     /// The token that this node has minted for the operation.
     pub(crate) minted: Option<Arc<crate::operations::minting::MintedToken>>,
     /// It counts towards the limits until it is answered, and is logged then.
@@ -33,7 +33,7 @@ pub(crate) struct Pending {
 
 /// What an answer needs beyond the node's reply.
 #[derive(Debug, Clone)]
-pub(crate) enum Needs {
+pub(crate) enum Followup {
     Nothing,
     /// The mac of the issued token.
     Mac(IssuedSecret),
@@ -43,7 +43,7 @@ pub(crate) enum Needs {
     Count(Arc<MatchingRevocation>),
 }
 
-impl Needs {
+impl Followup {
     /// What the answer to a mutation needs that arrived at `received`.
     pub(crate) fn of(command: &Command, tenant: &TenantId, received: Instant) -> Self {
         let mac = |digest| Self::Mac(IssuedSecret { tenant: tenant.clone(), digest });

@@ -20,14 +20,14 @@ use crate::calls::failures;
 use crate::calls::local_state::reach;
 use crate::metrics::OverLimit;
 use crate::operations::lock_waiters::LockWaiters;
-use crate::operations::mac_keys::KeyCache;
+use crate::operations::mac_keys::MacKeys;
 use crate::operations::response_queue::{ResponseQueue, Slot};
 use crate::resources::read_pacing::{PacedReads, ReadPacer};
-use rows::{NoAnswer, RowReader};
+use rows::{ReadError, RowReader};
 
 /// What is needed to answer reads.
 pub(crate) struct Reader {
-    pub(crate) keys: Arc<KeyCache>,
+    pub(crate) keys: Arc<MacKeys>,
     pub(crate) lock_waiters: Arc<LockWaiters>,
     pub(crate) pacer: Arc<ReadPacer>,
     pub(crate) over_limit: Arc<OverLimit>,
@@ -35,7 +35,7 @@ pub(crate) struct Reader {
 
 /// A read that waits for its barrier.
 #[derive(Debug)]
-pub(crate) struct Asking {
+pub(crate) struct PendingRead {
     pub(crate) read: Read,
     /// The encoded operation, if the leader must answer it.
     pub(crate) relayed: Option<Bytes>,
@@ -45,14 +45,14 @@ pub(crate) struct Asking {
 }
 
 /// The response to a read, or why there is none.
-type ReadResult = Result<Response, NoAnswer>;
+type ReadResult = Result<Response, ReadError>;
 
 /// How a read is answered.
 #[expect(
     clippy::large_enum_variant,
     reason = "it lives for a moment, and a box would be made anew"
 )]
-enum Answer<'a> {
+enum ReadPlan<'a> {
     /// Answered by one or two looks at the rows.
     Now(ReadResult),
     /// Needs many short looks.
@@ -65,7 +65,7 @@ enum Answer<'a> {
 
 impl Reader {
     /// Answers all reads of a message.
-    pub(crate) async fn answer(&self, mut asking: Vec<Asking>, caller: &Arc<ResponseQueue>) {
+    pub(crate) async fn answer(&self, mut asking: Vec<PendingRead>, caller: &Arc<ResponseQueue>) {
         let relayed = asking.extract_if(.., |asking| asking.relayed.is_some());
         let relayed: Vec<_> = relayed.map(|asking| self.relay(asking, caller)).collect();
         let mut groups = Vec::new();
@@ -88,7 +88,7 @@ impl Reader {
     fn answer_group<'a>(
         &'a self,
         consistency: Consistency,
-        group: &'a [Asking],
+        group: &'a [PendingRead],
         caller: &'a Arc<ResponseQueue>,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
@@ -114,16 +114,16 @@ impl Reader {
                 };
                 let answer = match reads.turn(asking.deadline).await {
                     Ok(_turn) => self.answer_one(asking, reads, point, caller),
-                    Err(failure) => Answer::Now(Err(failure.into())),
+                    Err(failure) => ReadPlan::Now(Err(failure.into())),
                 };
                 match answer {
-                    Answer::Now(shown) => {
+                    ReadPlan::Now(shown) => {
                         caller.complete(asking.slot, self.response_of(asking, point, shown))
                     }
-                    Answer::Later(shown) => later.push(async move {
+                    ReadPlan::Later(shown) => later.push(async move {
                         caller.complete(asking.slot, self.response_of(asking, point, shown.await));
                     }),
-                    Answer::Page(shown) => pages.push(async move {
+                    ReadPlan::Page(shown) => pages.push(async move {
                         let room = caller.page(asking.deadline).await;
                         let page = match room {
                             Some(_) => self.response_of(asking, point, shown.await),
@@ -131,7 +131,7 @@ impl Reader {
                         };
                         caller.complete_page(asking.slot, page, room);
                     }),
-                    Answer::WhenLanded => {}
+                    ReadPlan::WhenLanded => {}
                 }
             }
             let rest = &group[looked_at..];
@@ -152,64 +152,64 @@ impl Reader {
     /// Answers one read. All kinds of queries are listed here, and only here.
     fn answer_one<'a>(
         &'a self,
-        asking: &'a Asking,
+        asking: &'a PendingRead,
         reads: PacedReads<'a>,
         point: &ReadPoint,
         caller: &Arc<ResponseQueue>,
-    ) -> Answer<'a> {
+    ) -> ReadPlan<'a> {
         let rows = RowReader::new(reads, point, asking.deadline);
         match &asking.read.query {
             Query::Validate { token, mac, client, binding } => {
                 let shown = (token, mac.as_ref());
-                Answer::Now(queries::validate(&rows, &self.keys, shown, client.as_ref(), binding))
+                ReadPlan::Now(queries::validate(&rows, &self.keys, shown, client.as_ref(), binding))
             }
-            Query::Family(family) => Answer::Now(queries::family(&rows, *family)),
+            Query::Family(family) => ReadPlan::Now(queries::family(&rows, *family)),
             Query::FamilyOf { token, mac } => {
-                Answer::Now(queries::family_of(&rows, &self.keys, (token, mac.as_ref())))
+                ReadPlan::Now(queries::family_of(&rows, &self.keys, (token, mac.as_ref())))
             }
             Query::Access(tokens) if tokens.len() > 1 => {
-                Answer::Later(Box::pin(queries::check_many(rows, tokens)))
+                ReadPlan::Later(Box::pin(queries::check_many(rows, tokens)))
             }
-            Query::Access(tokens) => Answer::Now(queries::check_access(&rows, tokens)),
-            Query::Revocation(at) => Answer::Now(queries::revocation(&rows, *at)),
-            Query::Record { kind, by } => Answer::Now(queries::record(&rows, kind, by)),
-            Query::Session(session) => Answer::Now(queries::session(&rows, session)),
-            Query::Lock(lock) => Answer::Now(queries::lock(&rows, lock)),
+            Query::Access(tokens) => ReadPlan::Now(queries::check_access(&rows, tokens)),
+            Query::Revocation(at) => ReadPlan::Now(queries::revocation(&rows, *at)),
+            Query::Record { kind, by } => ReadPlan::Now(queries::record(&rows, kind, by)),
+            Query::Session(session) => ReadPlan::Now(queries::session(&rows, session)),
+            Query::Lock(lock) => ReadPlan::Now(queries::lock(&rows, lock)),
             Query::Flight(asked) => match queries::flight(&rows, asked) {
-                Some(shown) => Answer::Now(shown),
+                Some(shown) => ReadPlan::Now(shown),
                 None => {
                     self.lock_waiters.enter_flight(queries::awaiting(asking, asked, caller));
-                    Answer::WhenLanded
+                    ReadPlan::WhenLanded
                 }
             },
-            Query::Families(asked) => Answer::Page(Box::pin(queries::families(rows, asked))),
+            Query::Families(asked) => ReadPlan::Page(Box::pin(queries::families(rows, asked))),
             Query::FamilyCount(query) => {
-                Answer::Later(Box::pin(queries::count_families(rows, query)))
+                ReadPlan::Later(Box::pin(queries::count_families(rows, query)))
             }
-            Query::Records(asked) => Answer::Page(Box::pin(queries::records(rows, asked))),
-            Query::Sessions(asked) => Answer::Page(Box::pin(queries::sessions(rows, asked))),
+            Query::Records(asked) => ReadPlan::Page(Box::pin(queries::records(rows, asked))),
+            Query::Sessions(asked) => ReadPlan::Page(Box::pin(queries::sessions(rows, asked))),
             Query::SessionClients(asked) => {
-                Answer::Page(Box::pin(queries::session_clients(rows, asked)))
+                ReadPlan::Page(Box::pin(queries::session_clients(rows, asked)))
             }
-            Query::Matching(asked) => Answer::Later(Box::pin(queries::dry_run(rows, asked))),
+            Query::Matching(asked) => ReadPlan::Later(Box::pin(queries::dry_run(rows, asked))),
         }
     }
 
     /// Converts the result into the caller's response.
     fn response_of(
         &self,
-        asking: &Asking,
+        asking: &PendingRead,
         point: &ReadPoint,
         shown: ReadResult,
     ) -> Result<Response, Failure> {
         let tenant = asking.read.tenant.as_str();
         match shown {
             Ok(response) => Ok(response),
-            Err(NoAnswer::Refused(refusal)) => {
+            Err(ReadError::Refused(refusal)) => {
                 self.over_limit.count_refusal(tenant, &refusal);
                 operation::refuse(asking.kind, rows::mark(point), refusal)
             }
-            Err(NoAnswer::Failed(failure)) => {
+            Err(ReadError::Failed(failure)) => {
                 self.over_limit.count_failure(tenant, &failure);
                 Err(failure)
             }
@@ -217,7 +217,7 @@ impl Reader {
     }
 }
 
-fn refuse(group: &[Asking], failure: &Failure, caller: &ResponseQueue) {
+fn refuse(group: &[PendingRead], failure: &Failure, caller: &ResponseQueue) {
     for asking in group {
         caller.complete(asking.slot, Err(failure.clone()));
     }

@@ -48,7 +48,8 @@ const OVERDUE: Duration = Duration::from_secs(1);
 /// How often the queue looks for overdue operations.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// See the module. It lets one connection hold about 500 such answers, of 64 KiB each.
+/// The weight of an operation whose answer may contain stored values. It lets one connection hold
+/// about 500 such answers, of 64 KiB each.
 const VALUE_WEIGHT: usize = 16;
 
 /// How many other operations a pending operation counts as.
@@ -169,7 +170,7 @@ impl Inner {
     }
 }
 
-/// See the module.
+/// The pending operations of one caller, and its answers that are ready.
 pub struct ResponseQueue {
     inner: Mutex<Inner>,
     ready: Notify,
@@ -440,7 +441,7 @@ mod tests {
     use jeton_core::reply::{ConsumedRecord, Done};
 
     use super::*;
-    use crate::operations::pending::Needs;
+    use crate::operations::pending::Followup;
 
     fn pending(tag: u64) -> Pending {
         let received = Instant::now();
@@ -451,7 +452,7 @@ mod tests {
             kind: Kind::Touch,
             received,
             deadline,
-            needs: Needs::Nothing,
+            needs: Followup::Nothing,
             minted: None,
             permit: crate::admission::Permit::of_node(),
         }

@@ -13,13 +13,13 @@ use jeton_wire::{Failure, reply};
 
 use crate::audit::security_events;
 use crate::calls::failures;
-use crate::operations::mac_keys::KeyCache;
-use crate::operations::pending::{IssuedSecret, Needs, Parts, Pending};
+use crate::operations::mac_keys::MacKeys;
+use crate::operations::pending::{Followup, IssuedSecret, Parts, Pending};
 
-/// See the module.
+/// Converts the node's replies into responses, with the macs of new tokens.
 #[derive(Clone)]
 pub(crate) struct ResponseWriter {
-    pub(crate) keys: Arc<KeyCache>,
+    pub(crate) keys: Arc<MacKeys>,
 }
 
 /// A response, or the unchanged reply if this node doesn't know the key for its mac.
@@ -37,12 +37,12 @@ impl ResponseWriter {
     /// Converts a reply with the keys that this node has now.
     pub(crate) fn write(&self, pending: &Pending, reply: Reply) -> Result<WriteResult, Failure> {
         let mac = match &pending.needs {
-            Needs::Macs(parts) => return self.write_transaction(parts, reply),
-            Needs::Mac(minted) => match self.mac_for(minted, &reply)? {
+            Followup::Macs(parts) => return self.write_transaction(parts, reply),
+            Followup::Mac(minted) => match self.mac_for(minted, &reply)? {
                 Some(mac) => mac,
                 None => return Ok(WriteResult::KeyUnknown(reply)),
             },
-            Needs::Nothing | Needs::Count(_) => None,
+            Followup::Nothing | Followup::Count(_) => None,
         };
         let mut response = operation::reply(pending.kind, reply, mac.as_ref())?;
         if let Some(minted) = &pending.minted {
@@ -126,8 +126,8 @@ impl ResponseWriter {
 /// Logs an event for the answer to each operation.
 pub(crate) fn audit(pending: &Pending, reply: &Reply) {
     match (&pending.needs, &reply.outcome) {
-        (Needs::Mac(minted), _) => security_events::answered(&minted.tenant, reply),
-        (Needs::Macs(parts), Ok(Done::Transacted(done))) => {
+        (Followup::Mac(minted), _) => security_events::answered(&minted.tenant, reply),
+        (Followup::Macs(parts), Ok(Done::Transacted(done))) => {
             if let Ran::Through(answers) = &done.ran {
                 answers.iter().for_each(|answer| security_events::answered(&parts.tenant, answer));
             }

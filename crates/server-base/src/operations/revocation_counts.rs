@@ -16,7 +16,7 @@ use jeton_wire::revocation::revoke_where;
 use tokio::time::Instant;
 
 use crate::admission::Submission;
-use crate::operations::pending::{MatchingRevocation, Needs, Pending};
+use crate::operations::pending::{Followup, MatchingRevocation, Pending};
 use crate::operations::reads::queries::count_matching;
 use crate::operations::reads::rows::RowReader;
 use crate::operations::response_queue::ResponseQueue;
@@ -37,7 +37,7 @@ pub(crate) fn settle(
     caller: &Arc<ResponseQueue>,
     may_try_again: bool,
 ) -> Option<Reply> {
-    let Needs::Count(revocation) = &pending.needs else { return Some(reply) };
+    let Followup::Count(revocation) = &pending.needs else { return Some(reply) };
     let Reply { position, at, outcome } = reply;
     let outcome = match outcome {
         Ok(Done::RevokedWhere(revoked)) => {

@@ -7,7 +7,7 @@ use jeton_wire::codec::decode_message;
 use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request as Operation;
-use jeton_wire::pb::v1::operation_result::Response as Answer;
+use jeton_wire::pb::v1::operation_result::Response as OperationResponse;
 use jeton_wire::rpc::client::Asks;
 use jeton_wire::{Failure, reply};
 use tokio::time::Instant;
@@ -33,7 +33,7 @@ pub async fn call(
         operation::request_from_bytes(kind, request.into_inner()).inspect_err(|failure| {
             dispatcher.services().metrics.over_limit.count_failure("", failure)
         })?;
-    Ok(Response::new(one(&dispatcher, kind, request, left_ms, received, &queue).await?))
+    Ok(Response::new(execute(&dispatcher, kind, request, left_ms, received, &queue).await?))
 }
 
 /// Executes an operation for a caller of another protocol.
@@ -54,7 +54,7 @@ pub async fn ask<M: Asks>(
 }
 
 /// Executes one operation, and returns the encoded response.
-pub async fn one(
+pub async fn execute(
     dispatcher: &Arc<Dispatcher>,
     kind: Kind,
     request: Operation,
@@ -64,9 +64,9 @@ pub async fn one(
 ) -> Result<Bytes, Failure> {
     let request = Some(request);
     let operation = v1::Operation { deadline_ms, request, ..v1::Operation::default() };
-    let mut results = all(dispatcher, vec![operation], received, queue).await?;
+    let mut results = execute_all(dispatcher, vec![operation], received, queue).await?;
     match results.pop().and_then(|result| result.response) {
-        Some(Answer::Failure(failure)) => Err(failure.into()),
+        Some(OperationResponse::Failure(failure)) => Err(failure.into()),
         Some(response) if operation::outcome(&response).is_some_and(|(it, _)| it == kind) => {
             operation::response_bytes(response)
         }
@@ -75,7 +75,7 @@ pub async fn one(
 }
 
 /// Executes operations, and waits for all results, which are in any order.
-pub async fn all(
+pub async fn execute_all(
     dispatcher: &Arc<Dispatcher>,
     operations: Vec<v1::Operation>,
     received: Instant,

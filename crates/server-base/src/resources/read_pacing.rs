@@ -30,7 +30,7 @@ pub type MeteredRows<'a, 's> = Metered<'a, &'a View<'s>>;
 /// The costly reads of a tenant that is alone take one part of a thread's time in this many.
 const TIME_PARTS_ALONE: u32 = 2;
 
-/// See the module.
+/// What the costly reads of each tenant have taken lately, and who waits for a turn.
 #[derive(Default)]
 pub struct ReadPacer(Mutex<Readers>);
 
@@ -42,7 +42,7 @@ struct Readers {
 }
 
 /// A costly look.
-struct Look {
+struct CostlyRead {
     work: Work,
     took: Duration,
     /// Whether other tenants send commands to this node.
@@ -69,7 +69,7 @@ pub struct PacedReads<'a> {
     pub pacer: &'a ReadPacer,
     pub node: &'a Node,
     pub tenant: &'a TenantId,
-    /// See [`crate::limits::Asker::number`].
+    /// See [`crate::limits::CallerShare::number`].
     pub caller: u64,
     pub kind: &'static str,
 }
@@ -78,7 +78,7 @@ pub struct PacedReads<'a> {
 pub(crate) type ReadTurn = Option<OwnedMutexGuard<()>>;
 
 impl ReadPacer {
-    fn add(&self, tenant: &TenantId, reader: (u64, &'static str), look: &Look) {
+    fn add(&self, tenant: &TenantId, reader: (u64, &'static str), look: &CostlyRead) {
         let (Readers { recent, costly: tenants }, now) = (&mut *self.0.lock(), Instant::now());
         tenants.retain(|id, known| id == tenant || known.is_busy(now));
         let known = tenants.entry(tenant.clone()).or_default();
@@ -128,7 +128,7 @@ impl PacedReads<'_> {
     }
 
     /// Runs one look with a budget of `max`.
-    pub fn look<T>(
+    pub fn read_rows<T>(
         &self,
         max: Work,
         question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
@@ -137,7 +137,7 @@ impl PacedReads<'_> {
         let answer = self.node.ask(|rows, meta| question(&Metered::new(rows, &budget), meta));
         if budget.spent() > Work::ORDINARY {
             let (took, others_write) = (began.elapsed(), self.node.has_other_tenant(self.tenant));
-            let look = Look { work: budget.spent(), took, others_write };
+            let look = CostlyRead { work: budget.spent(), took, others_write };
             self.pacer.add(self.tenant, (self.caller, self.kind), &look);
         }
         answer
@@ -152,7 +152,7 @@ mod tests {
     async fn a_tenant_pays_only_for_its_time_until_another_one_reads() {
         let (pacer, begun) = (ReadPacer::default(), Instant::now());
         let [loud, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
-        let look = Look { work: Work::COMMAND, took: Duration::ZERO, others_write: false };
+        let look = CostlyRead { work: Work::COMMAND, took: Duration::ZERO, others_write: false };
         pacer.add(&loud, (1, "list"), &look);
         assert!(pacer.turn(&loud, (1, "list"), begun).await.is_some());
         assert!(pacer.turn(&quiet, (2, "get"), begun).await.is_some());
@@ -165,7 +165,7 @@ mod tests {
         let (pacer, begun) = (ReadPacer::default(), Instant::now());
         let [loud, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
         let (soon, late) = (begun + Duration::from_millis(1), begun + Duration::from_secs(5));
-        let look = Look { work: Work::COMMAND, took: Duration::ZERO, others_write: true };
+        let look = CostlyRead { work: Work::COMMAND, took: Duration::ZERO, others_write: true };
         pacer.add(&loud, (1, "list"), &look);
         for (tenant, reader) in [(&quiet, (1, "list")), (&loud, (2, "list")), (&loud, (1, "get"))] {
             assert!(pacer.turn(tenant, reader, late).await.is_some());

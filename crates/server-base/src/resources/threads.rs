@@ -8,7 +8,7 @@ use jeton_wire::{Failure, reply};
 
 use crate::resources::shares::Shares;
 
-/// See the module.
+/// Runs work that takes much processor time, with a share of threads for each tenant.
 pub struct Threads(Shares<TenantId>);
 
 impl Default for Threads {

@@ -64,22 +64,22 @@ pub struct Unread {
     /// Permits for pages: of single calls, and of pipelines. They are separate, since a pipeline
     /// may need a page while a call has one.
     pages: [Arc<Semaphore>; 2],
-    answers: Mutex<Answers>,
+    answers: Mutex<HeldResponses>,
 }
 
-struct Answers {
+struct HeldResponses {
     count: usize,
     /// When the caller last read something, or when the first answer became ready.
     taken: Instant,
 }
 
 /// A ready answer, which counts as unread until this is dropped.
-struct Lying {
+struct HeldResponse {
     unread: Arc<Unread>,
     _bytes: Holding,
 }
 
-impl Drop for Lying {
+impl Drop for HeldResponse {
     fn drop(&mut self) {
         let mut answers = self.unread.answers.lock();
         (answers.count, answers.taken) = (answers.count - 1, Instant::now());
@@ -88,7 +88,7 @@ impl Drop for Lying {
 
 /// How a caller reads its answers.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Taking {
+pub(crate) enum ReadingSpeed {
     /// There are none.
     Nothing,
     /// There are some, and the caller reads them.
@@ -115,7 +115,7 @@ pub fn is_page(path: &str) -> bool {
 impl Unread {
     pub(crate) fn new(account: Arc<Account>, bytes_max: usize) -> Arc<Self> {
         let pages = || Arc::new(Semaphore::new(PAGES_MAX));
-        let answers = Mutex::new(Answers { count: 0, taken: Instant::now() });
+        let answers = Mutex::new(HeldResponses { count: 0, taken: Instant::now() });
         Arc::new(Self { account, bytes_max, pages: [pages(), pages()], answers })
     }
 
@@ -184,18 +184,22 @@ impl Unread {
     }
 
     /// Counts one more ready answer.
-    fn lie(self: &Arc<Self>, bytes: usize) -> Lying {
+    fn lie(self: &Arc<Self>, bytes: usize) -> HeldResponse {
         let mut answers = self.answers.lock();
         if answers.count == 0 {
             answers.taken = Instant::now();
         }
         answers.count += 1;
         drop(answers);
-        Lying { unread: Arc::clone(self), _bytes: self.hold(bytes) }
+        HeldResponse { unread: Arc::clone(self), _bytes: self.hold(bytes) }
     }
 
     /// Wraps the body of an answer, which counts as unread until the caller has read all of it.
-    pub fn lay(self: &Arc<Self>, mut body: Body, page: Option<OwnedSemaphorePermit>) -> Body {
+    pub fn count_until_read(
+        self: &Arc<Self>,
+        mut body: Body,
+        page: Option<OwnedSemaphorePermit>,
+    ) -> Body {
         // Most bodies are ready, and report their size only when polled.
         let mut first = None;
         let mut cx = Context::from_waker(Waker::noop());
@@ -204,18 +208,18 @@ impl Unread {
         }
         let lying = first.as_ref().map(|first| self.lie(bytes_of(first.as_ref())));
         let unread = Arc::clone(self);
-        Body::new(Answer { body, first, rest: Bytes::new(), unread, lying, _page: page })
+        Body::new(CountedBody { body, first, rest: Bytes::new(), unread, lying, _page: page })
     }
 
     /// How the caller reads its answers.
-    pub(crate) fn taking(&self) -> Taking {
+    pub(crate) fn taking(&self) -> ReadingSpeed {
         let answers = self.answers.lock();
         let is_in_the_way = self.is_crowded() && self.is_full();
         let patience = if is_in_the_way { CROWDED_TAKE_TIME } else { TAKE_TIME };
         match answers.count {
-            0 => Taking::Nothing,
-            _ if answers.taken.elapsed() < patience => Taking::Slowly,
-            _ => Taking::Ignored,
+            0 => ReadingSpeed::Nothing,
+            _ if answers.taken.elapsed() < patience => ReadingSpeed::Slowly,
+            _ => ReadingSpeed::Ignored,
         }
     }
 }
@@ -230,7 +234,7 @@ async fn room_in(pages: &Arc<Semaphore>, until: Instant) -> Option<OwnedSemaphor
     timeout_at(until, Arc::clone(pages).acquire_owned()).await.ok()?.ok()
 }
 
-struct Answer {
+struct CountedBody {
     body: Body,
     /// The first frame, if it was polled before the caller asked for it.
     first: Option<Option<Framed>>,
@@ -238,11 +242,11 @@ struct Answer {
     rest: Bytes,
     unread: Arc<Unread>,
     /// `None` while the caller waits for more.
-    lying: Option<Lying>,
+    lying: Option<HeldResponse>,
     _page: Option<OwnedSemaphorePermit>,
 }
 
-impl Answer {
+impl CountedBody {
     fn next_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Framed>> {
         if let Some(first) = self.first.take() {
             return Poll::Ready(first);
@@ -254,7 +258,7 @@ impl Answer {
     }
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for CountedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -333,23 +337,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_is_taken_slowly_is_not_ignored_and_one_that_is_left_is() {
         let unread = Unread::unbounded();
-        assert_eq!(unread.taking(), Taking::Nothing);
+        assert_eq!(unread.taking(), ReadingSpeed::Nothing);
         let bytes = Bytes::from(vec![7; 2 * PIECE_BYTES + 1]);
-        let mut body = unread.lay(Body::new(axum::body::Body::from(bytes)), None);
+        let mut body = unread.count_until_read(Body::new(axum::body::Body::from(bytes)), None);
         assert_eq!(body.size_hint().exact(), Some(2 * PIECE_BYTES as u64 + 1));
         for piece in [PIECE_BYTES, PIECE_BYTES, 1] {
             tokio::time::advance(TAKE_TIME - Duration::from_secs(1)).await;
-            assert_eq!(unread.taking(), Taking::Slowly);
+            assert_eq!(unread.taking(), ReadingSpeed::Slowly);
             assert_eq!(next(&mut body).await.expect("a piece").len(), piece);
         }
         tokio::time::advance(TAKE_TIME).await;
-        assert_eq!(unread.taking(), Taking::Ignored, "the end was not taken");
-        let mut other = unread.lay(Body::new(axum::body::Body::from("another")), None);
+        assert_eq!(unread.taking(), ReadingSpeed::Ignored, "the end was not taken");
+        let mut other = unread.count_until_read(Body::new(axum::body::Body::from("another")), None);
         assert!(next(&mut other).await.is_some());
-        assert_eq!(unread.taking(), Taking::Slowly, "others are taken meanwhile");
+        assert_eq!(unread.taking(), ReadingSpeed::Slowly, "others are taken meanwhile");
         tokio::time::advance(TAKE_TIME).await;
         drop((body, other));
-        assert_eq!(unread.taking(), Taking::Nothing);
+        assert_eq!(unread.taking(), ReadingSpeed::Nothing);
         assert_eq!(unread.holds(), 0);
     }
 
@@ -361,17 +365,17 @@ mod tests {
         let (greedy, modest) = (unread(), unread());
         let lay = |shares: usize| {
             let bytes = Bytes::from(vec![7; shares * SHARE_BYTES]);
-            greedy.lay(Body::new(axum::body::Body::from(bytes)), None)
+            greedy.count_until_read(Body::new(axum::body::Body::from(bytes)), None)
         };
         let first = lay(2);
         assert!(greedy.room(soon()).await, "there is room for more");
         let second = lay(1);
         assert!(!greedy.room(soon()).await, "it takes nothing");
-        let small = modest.lay(Body::new(axum::body::Body::from("small")), None);
+        let small = modest.count_until_read(Body::new(axum::body::Body::from("small")), None);
         assert!(modest.room(soon()).await, "another one is served");
         tokio::time::advance(CROWDED_TAKE_TIME).await;
-        assert_eq!(greedy.taking(), Taking::Ignored);
-        assert_eq!(modest.taking(), Taking::Slowly, "it is in nobody's way");
+        assert_eq!(greedy.taking(), ReadingSpeed::Ignored);
+        assert_eq!(modest.taking(), ReadingSpeed::Slowly, "it is in nobody's way");
         drop((first, second, small));
         assert!(greedy.room(soon()).await);
         let held = modest.hold(OWN_BYTES);
@@ -389,7 +393,7 @@ mod tests {
             let page = unread.page(soon()).await;
             assert!(page.is_some());
             let body = Body::new(axum::body::Body::from("a page"));
-            pages.push(unread.lay(body, page));
+            pages.push(unread.count_until_read(body, page));
         }
         assert!(unread.page(soon()).await.is_none());
         pages.pop();

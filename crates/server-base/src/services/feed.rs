@@ -153,7 +153,7 @@ impl Feed {
     }
 
     /// Reads entries after a position, and how far this node has applied.
-    fn look(&self, node: &Node, after: Position) -> Result<FeedRead, TablesError> {
+    fn read_rows(&self, node: &Node, after: Position) -> Result<FeedRead, TablesError> {
         self.counts.read();
         node.view(|tables, meta| {
             let found = feed::entries(tables, &self.tenant, after, ROWS_A_LOOK)?;
@@ -163,7 +163,7 @@ impl Feed {
 
     /// Reads rows for a watcher that is behind the shared tail.
     fn read(&self, node: &Node, after: Position, at: UnixMs) -> Result<Next, TablesError> {
-        let (found, position, clock) = self.look(node, after)?;
+        let (found, position, clock) = self.read_rows(node, after)?;
         // Checked after the read, since entries may have been removed meanwhile.
         if !feed::reaches_back_to(at, clock) {
             return Ok(Next::Compacted);
@@ -177,7 +177,7 @@ impl Feed {
     fn refresh(&self, node: &Node, tail: &mut Tail) -> Result<(), TablesError> {
         loop {
             let after = tail.read_to;
-            let (found, position, clock) = self.look(node, after)?;
+            let (found, position, clock) = self.read_rows(node, after)?;
             let more = found.len() == ROWS_A_LOOK;
             (tail.read_to, tail.clock) = match found.last() {
                 Some(last) if more => (last.position, last.at),

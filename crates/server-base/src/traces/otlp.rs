@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use crate::http_client::{Calling, Message};
+use crate::http_client::{HttpClient, Message};
 use crate::traces::context::Trace;
 
 /// How often spans are sent.
@@ -40,12 +40,12 @@ pub(crate) struct TracedCall {
     pub(crate) failure: Option<Failure>,
 }
 
-/// See the module.
+/// Collects traced calls, and sends them to the collector in batches.
 pub struct SpanExporter {
     url: String,
     /// The address for logs: the rest of the URL may contain a key.
     shown: String,
-    calling: Calling,
+    http_client: HttpClient,
     clock: Arc<dyn Clock>,
     ended: Mutex<Vec<TracedCall>>,
 }
@@ -72,9 +72,9 @@ impl SpanExporter {
     pub fn new(url: &str, authorities: &Path, clock: Arc<dyn Clock>) -> Option<Arc<Self>> {
         let host = host_of(url)?;
         let shown = format!("{}://{host}", url.split(':').next()?);
-        let calling = Calling::new(&[host], authorities);
+        let http_client = HttpClient::new(&[host], authorities);
         let url = url.to_owned();
-        Some(Arc::new(Self { url, shown, calling, clock, ended: Mutex::default() }))
+        Some(Arc::new(Self { url, shown, http_client, clock, ended: Mutex::default() }))
     }
 
     pub(crate) fn add(&self, call: TracedCall) {
@@ -95,7 +95,7 @@ impl SpanExporter {
             }
             let body = self.message(&node, &calls).to_string();
             let message = Message { kind: "application/json", body, authorization: None };
-            let why = match self.calling.post(&self.url, &message).await {
+            let why = match self.http_client.post(&self.url, &message).await {
                 Ok(answer) if answer.status.is_success() => None,
                 Ok(answer) => Some(format!("it answered {}: {}", answer.status, answer.why)),
                 Err(why) => Some(why),

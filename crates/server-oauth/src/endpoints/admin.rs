@@ -6,21 +6,21 @@ use jeton_core::oauth_client::{self, Client, KeptOauthClient, OauthClient, PAGE}
 use jeton_core::reply::Refusal;
 use jeton_raft::Node;
 use jeton_server_api::grpc::admin::access::merged;
-use jeton_server_api::grpc::method_table::{Answer, Call, Methods};
-use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_api::grpc::method_table::{Call, MethodResult, MethodTable};
+use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_wire::oauth_client::Asked;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, oauth_client as wire, refusal};
 
-pub fn methods(table: Methods) -> Methods {
+pub fn methods(table: MethodTable) -> MethodTable {
     table.method(set_oauth_client).method(remove_oauth_client).method(list_oauth_clients)
 }
 
 async fn set_oauth_client(
     call: Call<pb::SetOauthClientRequest>,
-) -> Answer<pb::SetOauthClientResponse> {
+) -> MethodResult<pb::SetOauthClientResponse> {
     let Asked { tenant, id, client, secrets, version } = wire::asked(call.asked.client.as_ref())?;
-    let before = call.look(|rows, _| oauth_client::of(rows, &tenant, &id)).await?;
+    let before = call.read_rows(|rows, _| oauth_client::of(rows, &tenant, &id)).await?;
     let found = before.as_ref().map_or(0, |kept| kept.version);
     if found != version {
         return Err(refusal::failure(Refusal::VersionMismatch { version: found }));
@@ -38,7 +38,7 @@ async fn set_oauth_client(
 
 async fn remove_oauth_client(
     call: Call<pb::RemoveOauthClientRequest>,
-) -> Answer<pb::RemoveOauthClientResponse> {
+) -> MethodResult<pb::RemoveOauthClientResponse> {
     let (tenant, id) = wire::named(&call.asked.tenant, &call.asked.id, "")?;
     let set = SetOauthClient { tenant, id, client: None, version: call.asked.version };
     call.change(Operation::SetOauthClient(Box::new(set))).await?;
@@ -47,7 +47,7 @@ async fn remove_oauth_client(
 
 async fn list_oauth_clients(
     call: Call<pb::ListOauthClientsRequest>,
-) -> Answer<pb::ListOauthClientsResponse> {
+) -> MethodResult<pb::ListOauthClientsResponse> {
     if let Some(answer) = call.relayed().await {
         return answer;
     }
@@ -62,7 +62,7 @@ async fn list_oauth_clients(
 pub(crate) fn kept(node: &Node, id: Option<&ClientId>) -> Result<Vec<Client>, Failure> {
     let mut found: Vec<Client> = Vec::new();
     loop {
-        let page = look(node, |rows, _| oauth_client::page(rows, id, found.last()))?;
+        let page = read_state(node, |rows, _| oauth_client::page(rows, id, found.last()))?;
         let more = page.len() == PAGE;
         found.extend(page);
         if !more {

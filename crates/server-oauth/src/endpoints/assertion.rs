@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use jeton_core::issuer;
-use jeton_server_base::calls::local_state::look;
+use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::operations::unary;
 use jeton_wire::check;
 use jeton_wire::pb::v1;
@@ -88,7 +88,8 @@ fn is_for_here(
     path: &str,
 ) -> Result<bool, OAuthError> {
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
-    let kept = look(&endpoints.dispatcher.services().node, |rows, _| issuer::of(rows, &tenant))?;
+    let kept =
+        read_state(&endpoints.dispatcher.services().node, |rows, _| issuer::of(rows, &tenant))?;
     let Some(kept) = kept else { return Ok(false) };
     let here = [kept.issuer.url.to_string(), format!("{}{path}", kept.issuer.endpoints)];
     let here = here.map(|url| url.trim_end_matches('/').to_owned());

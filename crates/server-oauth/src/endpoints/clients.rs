@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 use super::error::OAuthError;
 use crate::endpoints::settings::{GatewayClient, SecretHash};
-use crate::jwt::verify::AllTokenKeys;
+use crate::jwt::verify::TokenVerifier;
 
 /// Longest credentials in a header, before base64.
 const BASIC_BYTES_MAX: usize = 2_048;
@@ -31,7 +31,7 @@ const BASIC_BYTES_MAX: usize = 2_048;
 pub struct Clients {
     configured: Vec<Arc<GatewayClient>>,
     /// Public keys of those that sign who they are.
-    pub(super) keys: AllTokenKeys,
+    pub(super) keys: TokenVerifier,
     clock: Arc<dyn Clock>,
 }
 
@@ -89,7 +89,7 @@ fn of_kept(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClient {
 }
 
 impl Clients {
-    pub fn new(configured: Vec<GatewayClient>, keys: AllTokenKeys, clock: Arc<dyn Clock>) -> Self {
+    pub fn new(configured: Vec<GatewayClient>, keys: TokenVerifier, clock: Arc<dyn Clock>) -> Self {
         Self { configured: configured.into_iter().map(Arc::new).collect(), keys, clock }
     }
 
@@ -231,7 +231,7 @@ mod tests {
             client("both", "acme", ""),
             client("both", "other", ""),
         ];
-        Clients::new(configured, AllTokenKeys::default(), Arc::new(SystemClock))
+        Clients::new(configured, TokenVerifier::default(), Arc::new(SystemClock))
     }
 
     type Kept = Result<Vec<Client>, OAuthError>;

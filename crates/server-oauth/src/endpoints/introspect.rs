@@ -14,7 +14,7 @@ use axum::response::{IntoResponse as _, Response};
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 use jeton_core::{hex, issuer};
 use jeton_server_base::calls::failures::not_created;
-use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_wire::pb::v1;
 use serde_json::{Value, json};
 
@@ -58,7 +58,7 @@ async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
 async fn sign(asked: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
     let node = &asked.endpoints.dispatcher.services().node;
     let now = catch_up(node, asked.deadline).await?;
-    let kept = look(node, |rows, _| issuer::of(rows, &asked.tenant))?;
+    let kept = read_state(node, |rows, _| issuer::of(rows, &asked.tenant))?;
     let Some(kept) = kept else { return Ok(None) };
     let claims = json!({
         "iss": &*kept.issuer.url,

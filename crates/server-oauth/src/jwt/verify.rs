@@ -73,7 +73,7 @@ pub enum KeysError {
 
 /// The keys of all tenants. Clones share them.
 #[derive(Clone, Default)]
-pub struct AllTokenKeys(Arc<[Source]>);
+pub struct TokenVerifier(Arc<[Source]>);
 
 /// One file of keys.
 struct Source {
@@ -147,7 +147,7 @@ impl Source {
     }
 }
 
-impl AllTokenKeys {
+impl TokenVerifier {
     /// Reads all configured files.
     pub fn open(configured: &[TokenKeys]) -> Result<Self, KeysError> {
         let sources = configured.iter().map(|from| {
@@ -253,11 +253,11 @@ mod tests {
         let file = dir.path().join("keys");
         let configured =
             [TokenKeys { tenant: "acme".to_owned(), file: file.clone(), issuer: None }];
-        assert!(matches!(AllTokenKeys::open(&configured), Err(KeysError::Read { .. })));
+        assert!(matches!(TokenVerifier::open(&configured), Err(KeysError::Read { .. })));
         std::fs::write(&file, "{}").unwrap();
-        assert!(matches!(AllTokenKeys::open(&configured), Err(KeysError::None { .. })));
+        assert!(matches!(TokenVerifier::open(&configured), Err(KeysError::None { .. })));
         std::fs::write(&file, set(&KEYS[..1])).unwrap();
-        let all = AllTokenKeys::open(&configured).unwrap();
+        let all = TokenVerifier::open(&configured).unwrap();
         let known = || all.0[0].keys.load().len();
         std::fs::write(&file, set(&KEYS)).unwrap();
         all.reload();

@@ -10,9 +10,9 @@ use jeton_core::issuer::{self, Issuer, KeptIssuer, SigningKey};
 use jeton_core::reply::Refusal;
 use jeton_core::stream::{self, Delivery, Stream};
 use jeton_core::{identity, read, release};
-use jeton_server_api::grpc::method_table::{Answer, Call, Methods};
+use jeton_server_api::grpc::method_table::{Call, MethodResult, MethodTable};
 use jeton_server_base::calls::failures::{nothing, unexecuted, unreadable};
-use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::http_client::is_open;
 use jeton_server_base::services::Services;
 use jeton_wire::failure::reason;
@@ -25,7 +25,7 @@ use super::Transmitter;
 use super::receiver_auth::OF_CLIENT;
 use crate::jwt::sign;
 use crate::signals::events::{self, UPDATED};
-use crate::signals::outbox::{Outbox, Reach};
+use crate::signals::outbox::{Outbox, ReadLimit};
 use crate::signals::retries::problem_of;
 
 /// How long a key is published before it signs, if the request doesn't contain that.
@@ -37,18 +37,18 @@ const CHECKED_FOR: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// How far the feed is read to show whether a stream has pending events. This is short, so that a
 /// stream with few events doesn't delay the answer.
-const SHOWN: Reach = Reach { entries: 128, ..Reach::items(1) };
+const SHOWN: ReadLimit = ReadLimit { entries: 128, ..ReadLimit::items(1) };
 /// The reason that a receiver gets if an operator has paused, disabled or enabled its stream.
 const BY_OPERATOR: &str = "changed by an operator";
 
 /// Adds the methods of this service.
-pub fn methods(table: Methods, transmitter: Arc<Transmitter>) -> Methods {
+pub fn methods(table: MethodTable, transmitter: Arc<Transmitter>) -> MethodTable {
     let table = table.method(set_issuer).method(remove_issuer).method(list_issuers);
     let table = table.method(move |call| set_stream(call, Arc::clone(&transmitter)));
     table.method(remove_stream).method_in_tenant(|it| Some(&it.tenant), list_streams)
 }
 
-async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> Answer<pb::SetIssuerResponse> {
+async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIssuerResponse> {
     let tenant = check::tenant(&call.asked.tenant)?;
     let ahead = call.asked.publish_ahead_ms.map_or(AHEAD, DurationMs);
     if ahead > AHEAD_MAX {
@@ -66,7 +66,7 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> Answer<pb::SetIssuerRes
             Violation::new("algorithm", problem)
         })?),
     };
-    let kept = call.look(|rows, meta| {
+    let kept = call.read_rows(|rows, meta| {
         Ok((issuer::of(rows, &tenant)?, read::tenant(rows, &tenant)?.is_some(), meta.clock))
     });
     let (before, is_there, now) = kept.await?;
@@ -119,20 +119,22 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> Answer<pb::SetIssuerRes
     Ok(pb::SetIssuerResponse { issuer: Some(issuer) })
 }
 
-async fn remove_issuer(call: Call<pb::RemoveIssuerRequest>) -> Answer<pb::RemoveIssuerResponse> {
+async fn remove_issuer(
+    call: Call<pb::RemoveIssuerRequest>,
+) -> MethodResult<pb::RemoveIssuerResponse> {
     let tenant = check::tenant(&call.asked.tenant)?;
-    let kept = call.look(|rows, _| issuer::of(rows, &tenant)).await?;
+    let kept = call.read_rows(|rows, _| issuer::of(rows, &tenant)).await?;
     let version = kept.map_or(0, |kept| kept.version);
     let set = Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer: None, version }));
     call.change(set).await?;
     Ok(pb::RemoveIssuerResponse {})
 }
 
-async fn list_issuers(call: Call<pb::ListIssuersRequest>) -> Answer<pb::ListIssuersResponse> {
+async fn list_issuers(call: Call<pb::ListIssuersRequest>) -> MethodResult<pb::ListIssuersResponse> {
     if let Some(answer) = call.relayed().await {
         return answer;
     }
-    let mut all = call.look(|rows, _| issuer::all(rows)).await?;
+    let mut all = call.read_rows(|rows, _| issuer::all(rows)).await?;
     all.retain(|(tenant, _)| call.asked.tenant.is_empty() || tenant.as_str() == call.asked.tenant);
     let issuers = all.iter().map(|(tenant, kept)| wire::issuer_to_pb(tenant, kept)).collect();
     Ok(pb::ListIssuersResponse { issuers })
@@ -141,10 +143,10 @@ async fn list_issuers(call: Call<pb::ListIssuersRequest>) -> Answer<pb::ListIssu
 async fn set_stream(
     call: Call<pb::SetStreamRequest>,
     transmitter: Arc<Transmitter>,
-) -> Answer<pb::SetStreamResponse> {
+) -> MethodResult<pb::SetStreamResponse> {
     let (tenant, id, asked) = wire::stream_asked(call.asked.clone())?;
     let (services, until) = (&call.services, call.until);
-    let kept = call.look(|rows, _| stream::of(rows, &tenant, &id)).await?;
+    let kept = call.read_rows(|rows, _| stream::of(rows, &tenant, &id)).await?;
     let kept = kept.map(|(kept, _)| kept);
     let version = kept.as_ref().map_or(0, |kept| kept.version);
     let before = kept.map(|kept| kept.stream);
@@ -176,7 +178,7 @@ fn check_stream(
     let services = &transmitter.services;
     let wrong = |field: &str, problem: &str| Err(Violation::new(field, problem).into());
     if before.is_none_or(|before| before.events != stream.events) {
-        stream.events = events::meant(&stream.events)
+        stream.events = events::full_names(&stream.events)
             .and_then(|events| events::check_types(&events).map(|()| events))
             .map_err(|problem| Violation::new("stream.events", problem))?;
     }
@@ -190,10 +192,10 @@ fn check_stream(
     {
         return wrong("authorization", "would be sent without TLS: use https");
     }
-    if let Some(why) = stream.delivery.url().and_then(|url| transmitter.calling.refuses(url)) {
+    if let Some(why) = stream.delivery.url().and_then(|url| transmitter.http_client.refuses(url)) {
         return wrong("stream.delivery", &why);
     }
-    if look(&services.node, |rows, _| issuer::of(rows, tenant))?.is_none() {
+    if read_state(&services.node, |rows, _| issuer::of(rows, tenant))?.is_none() {
         let problem = "has no issuer that could sign events: create one with `jeton issuer set`";
         return wrong("stream.tenant", problem);
     }
@@ -204,7 +206,7 @@ fn check_stream(
     }
     let is_new_owner = before.is_none_or(|before| before.owner != stream.owner);
     if is_new_owner && !stream.owner.is_empty() && !stream.owner.starts_with(OF_CLIENT) {
-        let known = look(&services.node, |rows, _| identity::identities(rows))?;
+        let known = read_state(&services.node, |rows, _| identity::identities(rows))?;
         if known.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
             return wrong("stream.owner", "is no identity: `jeton access list` shows them");
         }
@@ -212,22 +214,24 @@ fn check_stream(
     Ok(())
 }
 
-async fn remove_stream(call: Call<pb::RemoveStreamRequest>) -> Answer<pb::RemoveStreamResponse> {
+async fn remove_stream(
+    call: Call<pb::RemoveStreamRequest>,
+) -> MethodResult<pb::RemoveStreamResponse> {
     let (tenant, id) = wire::stream_named(&call.asked.tenant, &call.asked.id, "")?;
-    let kept = call.look(|rows, _| stream::of(rows, &tenant, &id)).await?;
+    let kept = call.read_rows(|rows, _| stream::of(rows, &tenant, &id)).await?;
     let version = kept.map_or(0, |(kept, _)| kept.version);
     let set = Operation::SetStream(Box::new(SetStream { tenant, id, stream: None, version }));
     call.change(set).await?;
     Ok(pb::RemoveStreamResponse {})
 }
 
-async fn list_streams(call: Call<pb::ListStreamsRequest>) -> Answer<pb::ListStreamsResponse> {
+async fn list_streams(call: Call<pb::ListStreamsRequest>) -> MethodResult<pb::ListStreamsResponse> {
     let tenant = check::tenant(&call.asked.tenant)?;
     if let Some(answer) = call.relayed().await {
         return answer;
     }
     let mut streams = Vec::new();
-    for (id, _) in call.look(|rows, _| stream::of_tenant(rows, &tenant)).await? {
+    for (id, _) in call.read_rows(|rows, _| stream::of_tenant(rows, &tenant)).await? {
         streams.push(show(&call.services, &tenant, &id).await?);
     }
     Ok(pb::ListStreamsResponse { streams })
@@ -238,7 +242,7 @@ async fn show(
     tenant: &TenantId,
     id: &StreamId,
 ) -> Result<pb::Stream, Failure> {
-    let found = look(&services.node, |rows, _| stream::of(rows, tenant, id))?;
+    let found = read_state(&services.node, |rows, _| stream::of(rows, tenant, id))?;
     let (kept, acknowledged) = found.ok_or_else(|| nothing("there is no such stream"))?;
     let outbox = Outbox::read(&services.node, tenant, id, SHOWN, None).await;
     let behind = outbox.map_err(|error| unreadable(&error))?.and_then(|it| it.behind_since());

@@ -70,7 +70,7 @@ pub(crate) fn supported() -> Vec<String> {
 }
 
 /// Resolves types of events, which are given in full or by their last segments.
-pub(crate) fn meant(asked: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
+pub(crate) fn full_names(asked: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
     let known = supported();
     let word = |event: &str| event.rsplit('/').next().unwrap_or_default().to_owned();
     let one = |asked: &Arc<str>| match known.iter().find(|known| word(known) == **asked) {

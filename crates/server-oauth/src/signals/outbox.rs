@@ -71,7 +71,7 @@ type CommandEvents = (Position, UnixMs, Vec<SecurityEvent>);
 
 /// What a look has found. The next one reads only these commands again, and what is new.
 #[derive(Default)]
-pub(crate) struct LookResult {
+pub(crate) struct OutboxRead {
     /// Commands with events that the receiver has yet to accept.
     open: Vec<Position>,
     seen: ReadProgress,
@@ -79,7 +79,7 @@ pub(crate) struct LookResult {
 
 /// How far to read. Reading ends when one of these numbers is reached.
 #[derive(Clone, Copy)]
-pub(crate) struct Reach {
+pub(crate) struct ReadLimit {
     /// Events for the stream, besides those that its receiver has refused.
     pub(crate) items: usize,
     /// Those that the receiver has refused, and gets again later.
@@ -88,7 +88,7 @@ pub(crate) struct Reach {
     pub(crate) entries: usize,
 }
 
-impl Reach {
+impl ReadLimit {
     pub(crate) const fn items(items: usize) -> Self {
         Self { items, refused: 0, entries: usize::MAX }
     }
@@ -104,7 +104,7 @@ impl Reach {
     }
 }
 
-/// See the module.
+/// The events that one stream has yet to receive, as far as the feed was read.
 pub(crate) struct Outbox {
     pub(crate) tenant: TenantId,
     pub(crate) id: StreamId,
@@ -128,8 +128,8 @@ impl Outbox {
         node: &Node,
         tenant: &TenantId,
         id: &StreamId,
-        reach: Reach,
-        before: Option<LookResult>,
+        reach: ReadLimit,
+        before: Option<OutboxRead>,
     ) -> Result<Option<Self>, TablesError> {
         let found = node.view(|rows, meta| {
             Ok((stream::of(rows, tenant, id)?, issuer::of(rows, tenant)?, meta.clock))
@@ -361,10 +361,10 @@ impl Outbox {
     }
 
     /// What this look has found, for the next one.
-    pub(crate) fn known(&self) -> LookResult {
+    pub(crate) fn known(&self) -> OutboxRead {
         let mut open: Vec<_> = self.next.iter().map(|item| item.position.position).collect();
         open.dedup();
-        LookResult { open, seen: self.seen }
+        OutboxRead { open, seen: self.seen }
     }
 
     /// The receiver, in the version of its stream.
@@ -529,10 +529,10 @@ mod tests {
 
     #[test]
     fn refused_events_leave_room_for_another_one() {
-        let reach = Reach { refused: 900, ..Reach::items(16) };
+        let reach = ReadLimit { refused: 900, ..ReadLimit::items(16) };
         assert_eq!([1_024, 124, 1].map(|room| reach.most(room)), [916, 916, 901]);
         assert_eq!(reach.most(0), 1, "the first one has its last attempt");
-        assert_eq!([1_024, 7, 0].map(|room| Reach::items(16).most(room)), [16, 7, 1]);
+        assert_eq!([1_024, 7, 0].map(|room| ReadLimit::items(16).most(room)), [16, 7, 1]);
     }
 
     #[test]

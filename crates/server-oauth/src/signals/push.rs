@@ -22,7 +22,7 @@ use jeton_core::stream::{self, Delivery, EventPosition, Status};
 use jeton_core::tables::TablesError;
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::local_state::catch_up;
-use jeton_server_base::http_client::{Answer, Message};
+use jeton_server_base::http_client::{HttpResponse, Message};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -30,8 +30,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::warn;
 
 use super::Transmitter;
-use super::outbox::{Item, LookResult, Outbox, Reach};
-use super::refused_events::{Why, refuse};
+use super::outbox::{Item, Outbox, OutboxRead, ReadLimit};
+use super::refused_events::{RefusalCause, refuse};
 use crate::signals::retries::Name;
 
 /// How often the node checks whether it leads, and which receivers want to be called.
@@ -77,26 +77,26 @@ const QUIET: Duration = Duration::from_secs(10);
 /// How long the cluster may take to confirm a read or to store progress.
 const NOTED_WITHIN: Duration = Duration::from_secs(5);
 
-/// See the module.
-pub struct Deliveries {
+/// The leader's workers, one for each receiver that wants to be called.
+pub struct PushDelivery {
     transmitter: Arc<Transmitter>,
     turns: Turns,
 }
 
 /// Limits how many calls run at the same time, in all and to each host.
 struct Turns {
-    everywhere: Lines,
+    everywhere: CallPermits,
     slow: Arc<Semaphore>,
-    hosts: Mutex<HashMap<String, Weak<Lines>>>,
+    hosts: Mutex<HashMap<String, Weak<CallPermits>>>,
 }
 
 /// Permits for calls: those to failing receivers don't take any from the others.
-struct Lines {
+struct CallPermits {
     others: Semaphore,
     failing: Semaphore,
 }
 
-impl Lines {
+impl CallPermits {
     fn new(others: usize, failing: usize) -> Self {
         Self { others: Semaphore::new(others), failing: Semaphore::new(failing) }
     }
@@ -109,11 +109,11 @@ impl Lines {
 
 impl Turns {
     fn new() -> Self {
-        let everywhere = Lines::new(CALLS_MAX, FAILING_MAX);
+        let everywhere = CallPermits::new(CALLS_MAX, FAILING_MAX);
         Self { everywhere, slow: Arc::new(Semaphore::new(SLOW_MAX)), hosts: Mutex::default() }
     }
 
-    fn at_host(&self, url: &str) -> Arc<Lines> {
+    fn at_host(&self, url: &str) -> Arc<CallPermits> {
         let url: Option<Uri> = url.parse().ok();
         let host = url.as_ref().and_then(Uri::host).unwrap_or_default();
         let mut hosts = self.hosts.lock();
@@ -121,7 +121,7 @@ impl Turns {
             return turns;
         }
         hosts.retain(|_, turns| turns.strong_count() > 0);
-        let turns = Arc::new(Lines::new(AT_HOST_MAX, FAILING_AT_HOST_MAX));
+        let turns = Arc::new(CallPermits::new(AT_HOST_MAX, FAILING_AT_HOST_MAX));
         hosts.insert(host.to_owned(), Arc::downgrade(&turns));
         turns
     }
@@ -129,9 +129,9 @@ impl Turns {
 
 /// How a receiver has answered recently.
 #[derive(Default)]
-struct Standing {
+struct ReceiverHealth {
     /// What the last look has found.
-    known: Option<LookResult>,
+    known: Option<OutboxRead>,
     /// Accepted events, until the cluster has stored that.
     accepted: HashSet<EventPosition>,
     /// How many it has accepted.
@@ -145,14 +145,14 @@ struct Standing {
     probes: usize,
     /// Calls that take long, with the events' users and `count` at their begin.
     slow: HashMap<EventPosition, (String, u64)>,
-    calls: JoinSet<LateAnswer>,
-    late: Vec<LateAnswer>,
+    calls: JoinSet<LateResponse>,
+    late: Vec<LateResponse>,
 }
 
 /// The answer to a call that took long.
-struct LateAnswer {
+struct LateResponse {
     event: EventPosition,
-    answered: Result<Answer, String>,
+    answered: Result<HttpResponse, String>,
 }
 
 /// All events of a receiver wait.
@@ -188,7 +188,7 @@ impl Drop for Worker {
     }
 }
 
-impl Standing {
+impl ReceiverHealth {
     fn is_failing(&self) -> bool {
         self.failed.is_some() || self.in_a_row > 0
     }
@@ -232,7 +232,7 @@ impl Standing {
     }
 }
 
-impl Deliveries {
+impl PushDelivery {
     /// Calls receivers whenever this node leads, until it is dropped.
     pub async fn run(transmitter: Arc<Transmitter>) {
         let this = Arc::new(Self { transmitter, turns: Turns::new() });
@@ -241,10 +241,10 @@ impl Deliveries {
             let node = &this.transmitter.services.node;
             if node.status().leader != Some(node.id()) {
                 workers.clear();
-                this.transmitter.refusals.tidy(&[], node);
+                this.transmitter.retries.tidy(&[], node);
             } else if let Ok(wanted) = this.wanted() {
                 workers.retain(|name, worker| wanted.contains(name) && !worker.0.is_finished());
-                this.transmitter.refusals.tidy(&wanted, node);
+                this.transmitter.retries.tidy(&wanted, node);
                 for name in wanted {
                     workers.entry(name).or_insert_with_key(|name| {
                         let (this, name) = (Arc::clone(&this), name.clone());
@@ -274,7 +274,7 @@ impl Deliveries {
     async fn serve(&self, name: &Name) {
         let (tenant, id, _) = name;
         let Ok(feed) = self.transmitter.services.feed(tenant) else { return };
-        let (mut wakes, mut pause, mut standing) = (feed.wakes(), PAUSE, Standing::default());
+        let (mut wakes, mut pause, mut standing) = (feed.wakes(), PAUSE, ReceiverHealth::default());
         loop {
             wakes.borrow_and_update();
             let run = self.send_due(name, &mut standing).await;
@@ -296,7 +296,7 @@ impl Deliveries {
                 None if run.received > 0 => continue,
                 None if run.is_quiet => (now + QUIET, false),
                 None => {
-                    let again = self.transmitter.refusals.of(name, |refused| refused.next());
+                    let again = self.transmitter.retries.of(name, |refused| refused.next());
                     // An event may also wait for a call about the same user.
                     (again.map_or(now + IDLE, |again| again.max(now + PAUSE)), true)
                 }
@@ -306,15 +306,16 @@ impl Deliveries {
     }
 
     /// Sends the events that are due.
-    async fn send_due(&self, name: &Name, standing: &mut Standing) -> Result<Run, String> {
-        let ((tenant, id, version), refusals) = (name, &self.transmitter.refusals);
+    async fn send_due(&self, name: &Name, standing: &mut ReceiverHealth) -> Result<Run, String> {
+        let ((tenant, id, version), retries) = (name, &self.transmitter.retries);
         let node = &self.transmitter.services.node;
         let caught_up = catch_up(node, Instant::now() + NOTED_WITHIN).await;
         let began = caught_up.map_err(|failure| failure.message.into_owned())?;
         let since = Instant::now();
         let now = || began.plus(DurationMs(since.elapsed().as_millis() as u64));
-        let postponed = refusals.of(name, |refused| refused.count());
-        let reach = Reach { refused: postponed + standing.slow.len(), ..Reach::items(ITEMS) };
+        let postponed = retries.of(name, |refused| refused.count());
+        let reach =
+            ReadLimit { refused: postponed + standing.slow.len(), ..ReadLimit::items(ITEMS) };
         let outbox = Outbox::read(node, tenant, id, reach, standing.known.take()).await;
         let mut run = Run::default();
         let Some(outbox) = outbox.map_err(|error| error.to_string())? else { return Ok(run) };
@@ -329,7 +330,7 @@ impl Deliveries {
         // the first event alone.
         if !outbox.is_full() {
             let due: HashSet<EventPosition> = outbox.due().map(|item| item.position).collect();
-            refusals.of(name, |refused| refused.retain(|event| due.contains(&event)));
+            retries.of(name, |refused| refused.retain(|event| due.contains(&event)));
         }
         if outbox.is_to_be_renewed() || !standing.accepted.is_empty() {
             self.note(&outbox, standing).await?;
@@ -337,7 +338,7 @@ impl Deliveries {
         while let Some(late) = standing.calls.try_join_next() {
             standing.late.extend(late.ok());
         }
-        for LateAnswer { event, answered } in std::mem::take(&mut standing.late) {
+        for LateResponse { event, answered } in std::mem::take(&mut standing.late) {
             let begun = standing.slow.remove(&event);
             let Some(item) = outbox.find(event) else { continue };
             // It accepted others meanwhile, so it fails only for this one.
@@ -354,7 +355,7 @@ impl Deliveries {
         // New events go first. Otherwise many refused ones, each of which is due once an hour,
         // would take all calls of a receiver that gets only one in a minute.
         let (again, new): (Vec<_>, Vec<_>) =
-            outbox.due().partition(|item| refusals.of(name, |refused| refused.has(item.position)));
+            outbox.due().partition(|item| retries.of(name, |refused| refused.has(item.position)));
         let mut queue: Vec<&Item> = new.into_iter().chain(again).collect();
         if standing.accepts_none() {
             queue.retain(|item| self.is_ready(&outbox, item, standing));
@@ -391,7 +392,7 @@ impl Deliveries {
     }
 
     /// Stores which events the receiver has accepted.
-    async fn note(&self, outbox: &Outbox, standing: &Standing) -> Result<(), String> {
+    async fn note(&self, outbox: &Outbox, standing: &ReceiverHealth) -> Result<(), String> {
         let (progress, until) =
             (outbox.progress_after(&standing.accepted), Instant::now() + NOTED_WITHIN);
         let (permit, node) = (Permit::of_node(), &self.transmitter.services.node);
@@ -401,9 +402,9 @@ impl Deliveries {
 
     /// Whether an event may be sent now. While a call takes long, other events of the same user
     /// wait for it: an old state of an account must not overtake a newer one.
-    fn is_ready(&self, outbox: &Outbox, item: &Item, standing: &Standing) -> bool {
-        let refusals = &self.transmitter.refusals;
-        let waits = refusals.of(&outbox.name(), |refused| refused.waits(item.position));
+    fn is_ready(&self, outbox: &Outbox, item: &Item, standing: &ReceiverHealth) -> bool {
+        let retries = &self.transmitter.retries;
+        let waits = retries.of(&outbox.name(), |refused| refused.waits(item.position));
         let user = item.about();
         !standing.accepted.contains(&item.position)
             && (!waits || outbox.is_full())
@@ -416,8 +417,8 @@ impl Deliveries {
         outbox: &Outbox,
         item: &Item,
         now: UnixMs,
-        standing: &mut Standing,
-    ) -> Result<Option<Result<Answer, String>>, String> {
+        standing: &mut ReceiverHealth,
+    ) -> Result<Option<Result<HttpResponse, String>>, String> {
         let Some(url) = outbox.kept.stream.delivery.url() else { return Ok(None) };
         let at_host = self.turns.at_host(url);
         // First the host's permit, then the general one: a call that waits for a slow host must not
@@ -438,7 +439,7 @@ impl Deliveries {
             Delivery::Poll => return Ok(None),
         };
         let (transmitter, url) = (Arc::clone(&self.transmitter), url.to_owned());
-        let mut call = Box::pin(async move { transmitter.calling.post(&url, &message).await });
+        let mut call = Box::pin(async move { transmitter.http_client.post(&url, &message).await });
         let patience = if standing.slow.is_empty() { SLOW_AFTER } else { SLOW_SOON };
         if let Ok(answered) = timeout(patience, &mut call).await {
             return Ok(Some(answered));
@@ -451,7 +452,7 @@ impl Deliveries {
         standing.calls.spawn(async move {
             let answered = call.await;
             drop(place);
-            LateAnswer { event, answered }
+            LateResponse { event, answered }
         });
         Ok(None)
     }
@@ -463,15 +464,15 @@ impl Deliveries {
         outbox: &Outbox,
         item: &Item,
         now: UnixMs,
-        answered: Result<Answer, String>,
+        answered: Result<HttpResponse, String>,
         fails_alone: bool,
-        standing: &mut Standing,
+        standing: &mut ReceiverHealth,
     ) -> Result<bool, Pause> {
-        let (name, refusals) = (outbox.name(), &self.transmitter.refusals);
+        let (name, retries) = (outbox.name(), &self.transmitter.retries);
         let (status, words, after) = match answered {
-            Ok(Answer { status, .. }) if status.is_success() => {
+            Ok(HttpResponse { status, .. }) if status.is_success() => {
                 self.transmitter.services.metrics.signals.add("told");
-                refusals.of(&name, |refused| {
+                retries.of(&name, |refused| {
                     refused.all_wait = false;
                     refused.forget(item.position);
                     for event in outbox.made_void_by(item) {
@@ -485,16 +486,18 @@ impl Deliveries {
                 standing.accept(item.position);
                 return Ok(true);
             }
-            Ok(Answer { status, why, after }) => (Some(status), format!("{status} {why}"), after),
+            Ok(HttpResponse { status, why, after }) => {
+                (Some(status), format!("{status} {why}"), after)
+            }
             Err(why) => (None, why, None),
         };
         let is_refused = status.is_some_and(|status| !is_unavailable(status));
         let is_repeated = standing.failed.replace(item.position) == Some(item.position);
         let is_down = standing.accepts_none() || outbox.is_full();
-        let is_known = refusals.of(&name, |refused| refused.has(item.position));
+        let is_known = retries.of(&name, |refused| refused.has(item.position));
         let is_postponed = is_refused || fails_alone || is_known || (is_repeated && !is_down);
         if !is_postponed || status.is_some_and(is_about_caller) {
-            refusals.of(&name, |refused| {
+            retries.of(&name, |refused| {
                 refused.all_wait = true;
                 refused.fail(outbox.jti(item.position), item.event(), &words, now);
             });
@@ -506,13 +509,13 @@ impl Deliveries {
             standing.users.insert(item.about());
         }
         let code = status.map_or("unavailable".to_owned(), |status| status.as_str().to_owned());
-        let why = Why { code, words, is_refused };
+        let why = RefusalCause { code, words, is_refused };
         if !refuse(&self.transmitter, outbox, item, now, &why) {
             standing.accepted.insert(item.position);
             return Ok(true);
         }
         let all_wait = standing.accepts_none();
-        refusals.of(&name, |refused| refused.all_wait = all_wait);
+        retries.of(&name, |refused| refused.all_wait = all_wait);
         match all_wait {
             true => {
                 let why = format!("it accepts no event, the last failed with {}", why.words);
@@ -546,7 +549,7 @@ mod tests {
 
     #[test]
     fn a_receiver_that_fails_for_one_user_is_not_down() {
-        let mut standing = Standing::default();
+        let mut standing = ReceiverHealth::default();
         for _ in 1..EVENTS_OF_ALL {
             standing.in_a_row += 1;
             standing.users.insert("alice".to_owned());

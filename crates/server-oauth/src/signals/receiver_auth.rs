@@ -13,7 +13,7 @@ use jeton_core::{issuer, stream};
 use jeton_server_base::access::{AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::{Action, Counting, Permit};
 use jeton_server_base::calls::failures::{self, unexecuted};
-use jeton_server_base::calls::local_state::look;
+use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::operations::unary;
 use jeton_server_base::services::Services;
 use jeton_wire::Failure;
@@ -93,7 +93,7 @@ impl Credentials {
         };
         let owns = || {
             let owner = receiver.owner(services)?;
-            let all = look(&services.node, |rows, _| stream::of_tenant(rows, tenant))?;
+            let all = read_state(&services.node, |rows, _| stream::of_tenant(rows, tenant))?;
             Ok::<_, Failure>(all.iter().any(|(_, kept)| kept.stream.owner == owner))
         };
         caller.forget();
@@ -142,7 +142,7 @@ async fn client(
     if !claims.is_current_at(clock) || !matches!(claims.seconds("exp"), Ok(Some(_))) {
         return Err(unknown("the access token has expired, or is not valid yet"));
     }
-    let kept = look(node, |rows, _| issuer::of(rows, tenant))?;
+    let kept = read_state(node, |rows, _| issuer::of(rows, tenant))?;
     let here = kept.map(|kept| [kept.issuer.url, kept.issuer.endpoints]).unwrap_or_default();
     let is_here = |aud: &str| {
         let aud = aud.trim_end_matches('/');
@@ -169,6 +169,6 @@ async fn client(
     if !matches!(verdict, Some(v1::access::Verdict::Active(_))) {
         return Err(unknown("the access token was revoked"));
     }
-    caller.line.identify();
+    caller.remote.identify();
     Ok(Some(KnownReceiver { caller, client: Some(client) }))
 }

@@ -2,7 +2,7 @@
 
 use jeton_core::ids::UnixMs;
 use jeton_core::limits::ACKNOWLEDGED_AHEAD_MAX;
-use jeton_server_base::audit::{Actor, Deed, Outcome};
+use jeton_server_base::audit::{Actor, AuditEvent, Outcome};
 use serde_json::{Value, json};
 use tracing::warn;
 
@@ -20,7 +20,7 @@ const CODES: [&str; 6] = [
 ];
 
 /// Why an event was not accepted.
-pub(crate) struct Why {
+pub(crate) struct RefusalCause {
     /// An HTTP status, or one of [`CODES`].
     pub(crate) code: String,
     /// What the receiver answered.
@@ -28,7 +28,7 @@ pub(crate) struct Why {
     pub(crate) is_refused: bool,
 }
 
-impl Why {
+impl RefusalCause {
     /// The error that a receiver has reported: `{"err":"invalid_key","description":"…"}`.
     pub(crate) fn reported(error: &Value) -> Self {
         let field = |name| error.get(name).and_then(Value::as_str).unwrap_or_default();
@@ -46,16 +46,16 @@ pub(crate) fn refuse(
     outbox: &Outbox,
     item: &Item,
     now: UnixMs,
-    why: &Why,
+    why: &RefusalCause,
 ) -> bool {
     let (name, position) = (outbox.name(), item.position);
     // While it is not available, no event is given up only for lack of room.
     let is_last = outbox.gives_up(item, now) && (why.is_refused || !outbox.is_full());
     // A receiver that polls and refuses everything would gather all events of a day here.
     let is_polled = outbox.kept.stream.delivery.url().is_none();
-    let refused = transmitter.refusals.of(&name, |refused| refused.count());
+    let refused = transmitter.retries.of(&name, |refused| refused.count());
     let is_last = is_last || (is_polled && refused >= ACKNOWLEDGED_AHEAD_MAX);
-    let is_new = transmitter.refusals.of(&name, |refused| {
+    let is_new = transmitter.retries.of(&name, |refused| {
         let is_new = !refused.has(position);
         refused.is_polled = is_polled;
         refused.fail(outbox.jti(position), item.event(), &why.words, now);
@@ -78,8 +78,8 @@ pub(crate) fn refuse(
         let outcome = Outcome::Failure { reason: &why.code, words };
         let action = if is_last { "GiveUpEvent" } else { "RefuseEvent" };
         let (tenant, request) = (Some(tenant.as_str()), Some(&asked));
-        let deed = Deed { tenant, request, ..Deed::new(&actor, action, outcome) };
-        transmitter.services.access.audit.note(&deed);
+        let event = AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
+        transmitter.services.access.audit.note(&event);
     }
     !is_last
 }
@@ -90,8 +90,9 @@ mod tests {
 
     #[test]
     fn an_error_of_a_receiver_is_text_on_one_line() {
-        let why = Why::reported(&json!({ "err": "invalid_key", "description": "no\nsuch key" }));
+        let why =
+            RefusalCause::reported(&json!({ "err": "invalid_key", "description": "no\nsuch key" }));
         assert_eq!((&*why.code, &*why.words), ("invalid_key", "invalid_key no such key"));
-        assert_eq!(Why::reported(&json!("odd")).code, "other");
+        assert_eq!(RefusalCause::reported(&json!("odd")).code, "other");
     }
 }

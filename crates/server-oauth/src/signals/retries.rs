@@ -33,9 +33,9 @@ const REASON_BYTES_MAX: usize = 256;
 /// events again at once.
 pub(crate) type Name = (TenantId, StreamId, u64);
 
-/// See the module.
+/// The events that each receiver did not accept, and when they are sent again.
 #[derive(Default)]
-pub(crate) struct Refusals(Mutex<HashMap<Name, RefusedEvents>>);
+pub(crate) struct Retries(Mutex<HashMap<Name, RefusedEvents>>);
 
 /// What one receiver did not accept.
 #[derive(Default)]
@@ -141,7 +141,7 @@ impl RefusedEvents {
     }
 }
 
-impl Refusals {
+impl Retries {
     /// Works with what a receiver did not accept.
     pub(crate) fn of<T>(&self, name: &Name, work: impl FnOnce(&mut RefusedEvents) -> T) -> T {
         let mut all = self.0.lock();
@@ -253,29 +253,29 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_receiver_with_a_lasting_problem_is_one_of_the_cluster() {
-        let (refusals, position) = (Refusals::default(), EventPosition::all_of(Position(7)));
+        let (retries, position) = (Retries::default(), EventPosition::all_of(Position(7)));
         let name = |stream| {
             let tenant = TenantId::new("acme").expect("a name");
             (tenant, StreamId::new(stream).expect("a name"), 1)
         };
         for stream in ["siem", "mail"] {
-            refusals.of(&name(stream), |refused| {
+            retries.of(&name(stream), |refused| {
                 refused.last = Some((DeliveryProblem::default(), Instant::now()));
                 refused.postpone(position, true);
             });
         }
-        assert_eq!(refusals.trouble(), None);
+        assert_eq!(retries.trouble(), None);
         tokio::time::advance(REPORTED_AFTER + Duration::from_millis(1)).await;
-        let trouble = refusals.trouble().expect("a trouble");
+        let trouble = retries.trouble().expect("a trouble");
         assert_eq!(
             trouble.what,
             "the receiver mail of the tenant acme refuses an event, and 1 others have problems, \
              too"
         );
-        assert_eq!(refusals.report().receivers.len(), 2);
+        assert_eq!(retries.report().receivers.len(), 2);
         for stream in ["siem", "mail"] {
-            assert!(refusals.of(&name(stream), |refused| refused.forget(position)));
+            assert!(retries.of(&name(stream), |refused| refused.forget(position)));
         }
-        assert_eq!((refusals.trouble(), refusals.report()), (None, Report::default()));
+        assert_eq!((retries.trouble(), retries.report()), (None, Report::default()));
     }
 }

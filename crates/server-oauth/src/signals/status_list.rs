@@ -20,7 +20,7 @@ use jeton_core::status_list::StatusList;
 use jeton_core::tracked;
 use jeton_raft::Node;
 use jeton_server_base::calls::failures::not_created;
-use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::services::Services;
 use jeton_wire::Failure;
 use parking_lot::Mutex;
@@ -95,7 +95,7 @@ impl StatusLists {
         until: Instant,
     ) -> Result<Option<Served>, Failure> {
         // Lists that don't exist must take no memory.
-        let places = look(&services.node, |rows, _| tracked::places(rows, tenant))?;
+        let places = read_state(&services.node, |rows, _| tracked::places(rows, tenant))?;
         if !places.has_list(number) {
             return Ok(None);
         }
@@ -165,12 +165,13 @@ fn make(
     now: UnixMs,
     ttl_s: u64,
 ) -> Result<Option<(StatusList, Signed)>, Failure> {
-    let (kept, places) =
-        look(node, |rows, _| Ok((issuer::of(rows, tenant)?, tracked::places(rows, tenant)?)))?;
+    let (kept, places) = read_state(node, |rows, _| {
+        Ok((issuer::of(rows, tenant)?, tracked::places(rows, tenant)?))
+    })?;
     let Some(kept) = kept else { return Ok(None) };
     let (list, signed) = before.unzip();
     let mut list = list.unwrap_or_else(|| StatusList::new(number));
-    while !look(node, |rows, meta| list.part(rows, meta, tenant, TOKENS_A_LOOK))? {}
+    while !read_state(node, |rows, meta| list.part(rows, meta, tenant, TOKENS_A_LOOK))? {}
     // An unchanged list is signed anew only after half of its TTL. So clients that have it need not
     // fetch it again.
     let is_same = |signed: &Signed| {

@@ -40,7 +40,7 @@ impl Session {
             };
         }
         let script = script?;
-        let mut memory = self.door.pinned.claim(Some(tenant));
+        let mut memory = self.server.pinned.claim(Some(tenant));
         memory.add(script.text.len() + bytes_of(&script.keys) + bytes_of(&script.args))?;
         let permit = self.admit_alone(tenant, false).await?;
         let answers = loop {
@@ -72,7 +72,7 @@ impl Session {
         let (keys, args) = rest.split_at_checked(count).ok_or_else(|| {
             KeyError::new("ERR Number of keys can't be greater than number of args")
         })?;
-        let cache = &self.door.scripts.cache;
+        let cache = &self.server.scripts.cache;
         let (digest, text) = if name.starts_with("evalsha") {
             let digest = digest_in(text);
             let found = cache.lock().get(tenant, &digest);
@@ -92,7 +92,7 @@ impl Session {
     pub(crate) fn script_texts(&self, what: &str, args: &[Bytes]) -> Result<KeyAnswer, KeyError> {
         let tenant =
             self.tenant().ok_or_else(|| KeyError::new("NOAUTH Authentication required."))?;
-        let cache = &self.door.scripts.cache;
+        let cache = &self.server.scripts.cache;
         Ok(match (what, args) {
             ("load", [text]) => {
                 let digest = sha1(text);
@@ -123,7 +123,7 @@ impl Session {
         guards: Vec<KeyGuard>,
     ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
         let job = Job::new(items, guards, self.departure.clone(), permit.clone());
-        self.door.scripts.run(self.door.services()?, tenant, self.db, job).await
+        self.server.scripts.run(self.server.services()?, tenant, self.db, job).await
     }
 }
 

@@ -31,7 +31,7 @@ const SETTINGS: [(&str, &str); 6] = [
     ("timeout", "0"),
 ];
 
-type Answered = Result<KeyAnswer, KeyError>;
+type CommandResult = Result<KeyAnswer, KeyError>;
 
 pub(crate) fn text(text: impl Into<String>) -> KeyAnswer {
     KeyAnswer::Text(Bytes::from(text.into()))
@@ -44,7 +44,7 @@ fn lower(word: &[u8]) -> String {
 impl Session {
     /// Answers commands that need no login, and those that begin or end a transaction. `None`: it
     /// is another one.
-    pub(crate) async fn connecting(&mut self, name: &str, args: &[Bytes]) -> Option<Answered> {
+    pub(crate) async fn connecting(&mut self, name: &str, args: &[Bytes]) -> Option<CommandResult> {
         if let Some(queue) = &mut self.queue {
             match (name, args) {
                 ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
@@ -83,7 +83,7 @@ impl Session {
             // Only for clients that have logged in: what they queue takes memory.
             ("multi", _) => match self.authorize().await {
                 Ok(tenant) => {
-                    self.queue = Some(Queue::new(self.door.pinned.claim(Some(&tenant))));
+                    self.queue = Some(Queue::new(self.server.pinned.claim(Some(&tenant))));
                     Ok(KeyAnswer::Ok)
                 }
                 Err(error) => {
@@ -122,7 +122,7 @@ impl Session {
         error
     }
 
-    async fn hello(&mut self, args: &[Bytes]) -> Answered {
+    async fn hello(&mut self, args: &[Bytes]) -> CommandResult {
         let mut rest = args.iter();
         let version = match rest.next().map(|version| &version[..]) {
             None => self.version,
@@ -158,15 +158,15 @@ impl Session {
     }
 
     /// `TIME`: the cluster's clock.
-    pub(crate) async fn time(&self) -> Answered {
-        let node = self.door.serving()?.node.clone();
+    pub(crate) async fn time(&self) -> CommandResult {
+        let node = self.server.serving()?.node.clone();
         let now = node.time(Instant::now() + PATIENCE).await;
         let now = now.map_err(|error| KeyError::new(&format!("ERR {error}")))?;
         Ok(time_answer(unique_micros(now)))
     }
 
     /// Answers everything else that is not about keys.
-    pub(crate) fn about_node(&mut self, name: &str, args: &[Bytes]) -> Answered {
+    pub(crate) fn about_node(&mut self, name: &str, args: &[Bytes]) -> CommandResult {
         match (name, args) {
             ("select", [db]) => {
                 let db = std::str::from_utf8(db).ok().and_then(|db| db.parse().ok());
@@ -205,7 +205,7 @@ impl Session {
             ])),
             ("lastsave", []) => {
                 // Everything that was answered is on disk.
-                let at = self.door.serving()?.node.view(|_, meta| Ok(meta.clock));
+                let at = self.server.serving()?.node.view(|_, meta| Ok(meta.clock));
                 let at = at.map_err(|error| KeyError::new(&format!("ERR {error}")))?.0;
                 Ok(KeyAnswer::Int((at / 1_000) as i64))
             }
@@ -239,7 +239,7 @@ impl Session {
         Ok(())
     }
 
-    fn client(&mut self, what: &str, args: &[Bytes]) -> Answered {
+    fn client(&mut self, what: &str, args: &[Bytes]) -> CommandResult {
         Ok(match (what, args) {
             ("setname", [name]) => {
                 self.set_name(name)?;
@@ -259,8 +259,7 @@ impl Session {
             // No such message ever comes: a node that stops closes its connections.
             ("maint_notifications", _) => KeyAnswer::Ok,
             ("info" | "list", _) => {
-                let address =
-                    self.admission.line.from.map_or_else(String::new, |it| it.to_string());
+                let address = self.slot.remote.from.map_or_else(String::new, |it| it.to_string());
                 let (number, name) =
                     (self.number, String::from_utf8_lossy(&self.name).into_owned());
                 let (db, library) = (self.db, &self.library);
@@ -278,7 +277,7 @@ impl Session {
 
     fn info(&self) -> String {
         let started =
-            self.door.services.get().map_or(0, |services| services.node.status().up.as_secs());
+            self.server.services.get().map_or(0, |services| services.node.status().up.as_secs());
         format!(
             "# Server\r\nredis_version:{REDIS}\r\nredis_mode:standalone\r\narch_bits:64\r\n\
              uptime_in_seconds:{started}\r\njeton_version:{}\r\n\r\n\

@@ -29,7 +29,7 @@ const BYTES_MAX: usize = 32 * 1024;
 
 /// Neighbouring requests of a pipeline.
 #[derive(Default)]
-pub(crate) struct Group {
+pub(crate) struct CommandGroup {
     /// One for each request, in order. `None`: the answer of the next step.
     answers: Vec<Option<KeyAnswer>>,
     steps: Vec<KeyCommand>,
@@ -44,7 +44,7 @@ pub(crate) struct Group {
     held_until: Option<Instant>,
 }
 
-impl Group {
+impl CommandGroup {
     /// Adds a request whose answer is known.
     pub(crate) fn answer(&mut self, answer: impl Into<KeyAnswer>) {
         self.answers.push(Some(answer.into()));
@@ -59,7 +59,7 @@ impl Session {
     /// Adds a command on keys, if it is admitted. Runs the group when it is full.
     pub(crate) async fn add(
         &mut self,
-        group: &mut Group,
+        group: &mut CommandGroup,
         spoken: &'static Spoken,
         words: &[Bytes],
         out: &mut Output,
@@ -111,7 +111,7 @@ impl Session {
         counting: Counting,
         flushes: bool,
     ) -> Result<Permit, (KeyError, Option<Instant>)> {
-        let admission = &self.door.services().map_err(|error| (error, None))?.admission;
+        let admission = &self.server.services().map_err(|error| (error, None))?.admission;
         let action = Action::method(METHOD).counted(counting);
         let action = action.audited_as(flushes.then_some("FlushKeys"));
         let requester = admission.requester(&self.caller);
@@ -139,10 +139,10 @@ impl Session {
     /// Runs a group, and writes all its answers.
     pub(crate) async fn run_group(
         &mut self,
-        group: &mut Group,
+        group: &mut CommandGroup,
         out: &mut Output,
     ) -> io::Result<()> {
-        let Group { answers, mut steps, names, writes, tenant, permits, held_until, .. } =
+        let CommandGroup { answers, mut steps, names, writes, tenant, permits, held_until, .. } =
             std::mem::take(group);
         let begun = Instant::now();
         if let Some(until) = held_until {
@@ -188,7 +188,8 @@ impl Session {
             one => std::slice::from_ref(one),
         };
         for answer in answers {
-            if let (KeyAnswer::Error(error), Some(services)) = (answer, self.door.services.get()) {
+            if let (KeyAnswer::Error(error), Some(services)) = (answer, self.server.services.get())
+            {
                 count_refusal(&services.metrics, self.tenant(), error);
             }
         }
@@ -209,7 +210,7 @@ impl Session {
                 guards: self.watched.absent(self.db),
                 steps: steps.to_vec(),
                 whole: false,
-                owners: self.door.subjects.of(steps),
+                owners: self.server.subjects.of(steps),
             };
             let ran = match writes {
                 true => self.write(permit, tenant, run).await?,
@@ -229,7 +230,7 @@ impl Session {
         tenant: &TenantId,
         run: RunKeys,
     ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
-        let node = &self.door.services()?.node;
+        let node = &self.server.services()?.node;
         if node.lags() {
             // The state machine answers with newer rows than this node has.
             return self.write(permit, tenant, run).await;
@@ -241,7 +242,7 @@ impl Session {
                 true => keyspace::answer(rows, now, space, &run.steps, run.whole).map(Some),
                 false => Ok(None),
             };
-        keys.look(look).await
+        keys.read_rows(look).await
     }
 
     /// Waits until this node has applied all acknowledged changes. Reads of one `kind` wait for
@@ -251,7 +252,7 @@ impl Session {
         tenant: &'a TenantId,
         kind: &'static str,
     ) -> Result<KeyReader<'a>, KeyError> {
-        let services = self.door.services()?;
+        let services = self.server.services()?;
         let (node, pacer) = (&services.node, &services.read_pacer);
         let point = reach(node, Consistency::Linearizable, Instant::now() + PATIENCE).await;
         let now = point.map_err(|failure| error_of(&failure))?.now;
@@ -266,7 +267,7 @@ impl Session {
         tenant: &TenantId,
         run: RunKeys,
     ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
-        propose(permit, &self.door.services()?.node, tenant, run).await
+        propose(permit, &self.server.services()?.node, tenant, run).await
     }
 }
 
@@ -278,14 +279,15 @@ pub(crate) struct KeyReader<'a> {
 
 impl KeyReader<'_> {
     /// Looks at the rows when its turn has come. `question` also gets the time by which keys end.
-    pub(crate) async fn look<T>(
+    pub(crate) async fn read_rows<T>(
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>, UnixMs) -> Result<T, Error>,
     ) -> Result<T, KeyError> {
         let turn = self.reads.turn(Instant::now() + PATIENCE).await;
         let _turn = turn.map_err(|failure| error_of(&failure))?;
-        let found =
-            self.reads.look(Work::COMMAND, |rows, meta| question(rows, self.now.max(meta.clock)));
+        let found = self
+            .reads
+            .read_rows(Work::COMMAND, |rows, meta| question(rows, self.now.max(meta.clock)));
         let found = found.map_err(|error| error_of(&unreadable(&error)))?;
         found.map_err(|refusal| by_state(self.reads.tenant, &refusal))
     }

@@ -29,7 +29,7 @@ const USUAL_STEPS: usize = 3 * KEY_NAME_BYTES_MAX;
 
 /// Which keys are wanted.
 #[derive(Default)]
-struct Wanted<'a> {
+struct ScanOptions<'a> {
     pattern: Option<&'a Bytes>,
     kind: Option<String>,
 }
@@ -48,10 +48,10 @@ impl Keys<'_> {
         &mut self,
         cursor: u64,
         rows_max: usize,
-        wanted: &Wanted<'_>,
+        wanted: &ScanOptions<'_>,
     ) -> Result<(Vec<KeyAnswer>, u64), KeyError> {
         let space = self.space;
-        let page = self.reader.look(|rows, now| {
+        let page = self.reader.read_rows(|rows, now| {
             let page = keyspace::page(rows, now, space, cursor, rows_max)?;
             let budget = Budget::new(Work::STEP);
             let fits = |(name, kind): &(Bytes, keyspace::KeyType)| {
@@ -83,7 +83,7 @@ impl Session {
         args: &[Bytes],
     ) -> Result<KeyAnswer, KeyError> {
         let _permit = self.admit_alone(tenant, false).await?;
-        let walk = self.door.walks.take(tenant, 1);
+        let walk = self.server.walks.take(tenant, 1);
         let walk = matches!(name, "keys" | "dbsize").then(|| timeout(PATIENCE, walk));
         let _walk = OptionFuture::from(walk)
             .await
@@ -91,11 +91,11 @@ impl Session {
             .map_err(|_| error_of(&failures::reads_too_costly()))?;
         let reader = self.key_reader(tenant, "redis scan").await?;
         let mut keys = Keys { reader, space: (tenant, self.db), unusual: Budget::new(Work::STEP) };
-        let all = Wanted::default();
+        let all = ScanOptions::default();
         match (name, args) {
             ("scan", [cursor, options @ ..]) => scan(&mut keys, cursor, options).await,
             ("keys", [pattern]) => {
-                let wanted = Wanted { pattern: Some(pattern), kind: None };
+                let wanted = ScanOptions { pattern: Some(pattern), kind: None };
                 let (mut names, mut cursor) = (Vec::new(), 0);
                 loop {
                     let (page, next) = keys.page(cursor, ROWS_MAX, &wanted).await?;
@@ -149,7 +149,7 @@ async fn scan(
 ) -> Result<KeyAnswer, KeyError> {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
     let mut cursor = number(cursor).ok_or_else(|| KeyError::new("ERR invalid cursor"))?;
-    let (mut wanted, mut count) = (Wanted { pattern: None, kind: None }, 10);
+    let (mut wanted, mut count) = (ScanOptions { pattern: None, kind: None }, 10);
     let (pairs, rest) = options.as_chunks::<2>();
     for [option, value] in pairs {
         match &*option.to_ascii_lowercase() {

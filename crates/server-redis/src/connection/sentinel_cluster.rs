@@ -15,7 +15,7 @@ const NAMES: [&str; 2] = ["jeton", "mymaster"];
 /// Slots of a Redis cluster.
 const SLOTS: i64 = 16_384;
 
-type Answered = Result<KeyAnswer, KeyError>;
+type CommandResult = Result<KeyAnswer, KeyError>;
 
 /// A node of the cluster, as its clients reach it.
 struct Place {
@@ -68,7 +68,7 @@ impl Place {
 impl Session {
     /// This node, and the others that can take its place.
     fn places(&self) -> Result<(Place, Vec<Place>), KeyError> {
-        let status = self.door.serving()?.node.status();
+        let status = self.server.serving()?.node.status();
         if !status.ready() {
             let words = "LOADING this node can't answer now: use another one";
             return Err(KeyError::new(words));
@@ -87,11 +87,11 @@ impl Session {
 
     /// How many other nodes have every acknowledged write on disk.
     pub(crate) fn copies(&self) -> Result<usize, KeyError> {
-        let status = self.door.serving()?.node.status();
+        let status = self.server.serving()?.node.status();
         Ok(status.members.iter().filter(|member| member.voter).count() / 2)
     }
 
-    pub(crate) fn cluster(&self, what: &str, args: &[Bytes]) -> Answered {
+    pub(crate) fn cluster(&self, what: &str, args: &[Bytes]) -> CommandResult {
         let (own, others) = self.places()?;
         let all_slots = || [0, SLOTS - 1].map(KeyAnswer::Int);
         Ok(match what {
@@ -131,7 +131,7 @@ impl Session {
         })
     }
 
-    pub(crate) fn sentinel(&self, what: &str, args: &[Bytes]) -> Answered {
+    pub(crate) fn sentinel(&self, what: &str, args: &[Bytes]) -> CommandResult {
         let (own, others) = self.places()?;
         let count = others.len();
         Ok(match what {

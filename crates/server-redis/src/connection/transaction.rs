@@ -129,10 +129,10 @@ impl Session {
             let words = format!("ERR a connection can watch {WATCHED_KEYS_MAX} keys: use UNWATCH");
             return Err(KeyError::over_limit("WATCHED_KEYS_MAX", &words));
         }
-        let memory = self.watched.memory.get_or_insert_with(|| self.door.pinned.claim(None));
+        let memory = self.watched.memory.get_or_insert_with(|| self.server.pinned.claim(None));
         memory.set_for(Some(tenant), memory.bytes() + bytes_of(names))?;
         let (keys, db) = (self.key_reader(tenant, "redis watch").await?, self.db);
-        let guards = keys.look(|rows, now| {
+        let guards = keys.read_rows(|rows, now| {
             let guard = |name: &Bytes| keyspace::guard(rows, now, (tenant, db), name);
             names.iter().map(guard).collect::<Result<Vec<_>, _>>()
         });
@@ -178,7 +178,7 @@ impl Session {
         guards: Vec<KeyGuard>,
     ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
         let steps: Vec<_> = queue.items.iter().filter_map(Item::step).cloned().collect();
-        let (count, owners) = (steps.len(), self.door.subjects.of(&steps));
+        let (count, owners) = (steps.len(), self.server.subjects.of(&steps));
         let run = RunKeys { db: self.db, guards, steps, whole: true, owners };
         let writes = queue.items.iter().any(|it| matches!(it, Item::Step { writes: true, .. }));
         let ran = match writes {

@@ -60,7 +60,7 @@ impl Session {
     fn note_refusal(&self, command: &'static str, name: &str) {
         let own = |library: &&&str| self.library.starts_with(**library);
         let library = LIBRARIES.iter().find(own).copied().unwrap_or("other");
-        if let Some(services) = self.door.services.get() {
+        if let Some(services) = self.server.services.get() {
             services.metrics.redis.refuse(command, library);
         }
         let now = Instant::now();

@@ -55,7 +55,7 @@ pub(crate) fn thread_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// See the module. It belongs to the thread that made it.
+/// The steps, memory and time that a script has used, and their limits. It belongs to the thread that made it.
 pub(crate) struct ScriptBudget {
     steps_left: Cell<usize>,
     copied_bytes_left: Cell<usize>,

@@ -23,7 +23,7 @@ use jeton_core::tables::TablesError;
 use jeton_server_base::calls::failures::unreadable;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
-use super::{Answers, Item, Job};
+use super::{Item, Job, JobResult};
 use crate::command_table;
 use crate::errors::error_of;
 use crate::lua::{Commands, Interpreter, SLOW, ScriptBudget, thread_time};
@@ -43,7 +43,7 @@ const FREE_TIME: Duration = Duration::from_millis(1);
 #[derive(Default)]
 pub(super) struct Batch {
     /// For the first jobs, at least one. The others are left for the next batch.
-    pub(super) answers: Vec<Answers>,
+    pub(super) answers: Vec<JobResult>,
     pub(super) answer_bytes: usize,
     pub(super) guards: Vec<KeyGuard>,
     pub(super) steps: Vec<KeyCommand>,

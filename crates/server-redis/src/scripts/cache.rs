@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 64 << 20;
 /// Bytes that a script takes besides its text.
 const ENTRY_BYTES: usize = 256;
 
-/// See the module.
+/// The texts of each tenant's scripts, by their digest.
 #[derive(Default)]
 pub(crate) struct ScriptCache {
     tenants: HashMap<TenantId, Texts>,

@@ -25,7 +25,7 @@ const PARTS_OF_CORE: u32 = 3;
 /// How far a tenant may be ahead of that: its first second of slow scripts causes no pause.
 const CREDIT: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// The threads that run scripts, and each tenant's share of them.
 pub(super) struct ScriptThreads {
     free: Arc<Semaphore>,
     shares: Mutex<HashMap<TenantId, Arc<Share>>>,

@@ -10,9 +10,9 @@ use jeton_server_base::connections::accept;
 use jeton_server_base::limits::Limits;
 use jeton_server_base::logins::history::History;
 use jeton_server_base::metrics::{Metrics, Protection};
-use jeton_server_base::operations::event_fanout::NodeEvents;
+use jeton_server_base::operations::event_fanout::EventFanout;
 use jeton_server_base::traces::otlp::SpanExporter;
-use jeton_server_oauth::jwt::verify::AllTokenKeys;
+use jeton_server_oauth::jwt::verify::TokenVerifier;
 use jeton_storage::disk::Disk;
 use jeton_tls::waiting::{Wait, aside};
 use tokio::sync::watch;
@@ -75,7 +75,7 @@ impl App {
             let (clock, lost) = (Arc::clone(&clock), Arc::clone(&metrics.login_events_lost));
             Arc::new(History::new(&config.data_dir, days, clock, lost))
         });
-        let events = Arc::new(NodeEvents { log, history, ..NodeEvents::default() });
+        let events = Arc::new(EventFanout { log, history, ..EventFanout::default() });
         let seams = Seams {
             events: Some(events.clone()),
             peer_listener: peers,
@@ -136,12 +136,12 @@ impl App {
 }
 
 /// Reads the certificates, and the public keys of access tokens and of OAuth clients.
-fn read_keys(config: &Config) -> Result<(Certificates, AllTokenKeys, AllTokenKeys), StartError> {
+fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerifier), StartError> {
     let certificates = Certificates::open(config.tls())
         .map_err(|(key, source)| StartError::Tls { key, source })?;
-    let token_keys = AllTokenKeys::open(&config.access_token_keys)?;
+    let token_keys = TokenVerifier::open(&config.access_token_keys)?;
     let keys: Vec<_> = config.gateway_clients.iter().filter_map(|it| it.token_keys()).collect();
-    Ok((certificates, token_keys, AllTokenKeys::open(&keys)?))
+    Ok((certificates, token_keys, TokenVerifier::open(&keys)?))
 }
 
 fn audit_log(
@@ -155,7 +155,7 @@ fn audit_log(
         return Ok(Audit::off(clock));
     }
     let required = config.audit_log_required;
-    let limits = audit::Limits {
+    let limits = audit::FileLimits {
         file_bytes: config.audit_log_bytes,
         files: config.audit_log_files,
         encrypt: config.audit_log_encrypted,

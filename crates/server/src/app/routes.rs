@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use jeton_server_api::grpc;
 use jeton_server_api::grpc::in_process::LocalService;
-use jeton_server_api::grpc::method_table::Methods;
+use jeton_server_api::grpc::method_table::MethodTable;
 use jeton_server_api::grpc::pipeline::Pipelines;
-use jeton_server_api::grpc::routes::Routes;
+use jeton_server_api::grpc::routes::GrpcRoutes;
 use jeton_server_api::grpc::watch::Watches;
-use jeton_server_api::http::{JsonApi, Web};
+use jeton_server_api::http::{HttpRouter, JsonApi};
 use jeton_server_api::request_room::{RequestRoom, SMALL_BYTES};
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::resources::memory;
@@ -40,10 +40,10 @@ pub(super) fn open(
         message_bytes_max: bytes_max,
         room: room.clone(),
     };
-    let sized = Methods::new(services, Some(bytes_max))
+    let sized = MethodTable::new(services, Some(bytes_max))
         .of(grpc::wait_for_all::methods)
         .of(grpc::admin::tenants::methods);
-    let others = Methods::new(services, None)
+    let others = MethodTable::new(services, None)
         .of(grpc::admin::access::methods)
         .of(grpc::admin::audit::methods)
         .of(grpc::admin::backup::methods)
@@ -57,7 +57,7 @@ pub(super) fn open(
         pipelines.named(),
         LocalService::named(watches.max_decoding_message_size(SMALL_BYTES)),
     ];
-    let grpc = Routes::new(dispatcher, bytes_max, &room)
+    let grpc = GrpcRoutes::new(dispatcher, bytes_max, &room)
         .with(streams)
         .with(config.reflection.then(jeton_server_api::grpc::reflection::reflection))
         .with(sized.services())
@@ -71,5 +71,5 @@ pub(super) fn open(
         room,
     };
     let others = endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
-    Port { grpc, web: Web::new(api, config.console, others) }
+    Port { grpc, web: HttpRouter::new(api, config.console, others) }
 }

@@ -14,7 +14,7 @@ use jeton_server_base::admission::Admission;
 use jeton_server_base::connections::accept::{self, ClientPort};
 use jeton_server_base::connections::limit::{ConnectionLimit, ConnectionSizes};
 use jeton_server_base::connections::proxies::Proxies;
-use jeton_server_base::http_client::Calling;
+use jeton_server_base::http_client::HttpClient;
 use jeton_server_base::logins::counts::LoginCounts;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::resources::accounts::Account;
@@ -23,9 +23,9 @@ use jeton_server_base::resources::threads::Threads;
 use jeton_server_base::services::Services;
 use jeton_server_oauth::endpoints::{Clients, Endpoints};
 use jeton_server_oauth::signals::Transmitter;
-use jeton_server_oauth::signals::push::Deliveries;
+use jeton_server_oauth::signals::push::PushDelivery;
 use jeton_server_redis;
-use jeton_server_redis::Door;
+use jeton_server_redis::RedisServer;
 use jeton_storage::disk::Disk;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -40,7 +40,7 @@ use crate::health::{self, HealthChecks};
 use crate::port::Port;
 use crate::port::gate::Gate;
 use crate::port::http_server::serve;
-use crate::port::relayed_calls::ForOthers;
+use crate::port::relayed_calls::RelayedCalls;
 use crate::process::open_files;
 use crate::start_error::StartError;
 
@@ -86,10 +86,10 @@ impl App {
                 accept::accept_simulated(connections, limit).right_stream()
             }
         };
-        let (lobby_of_door, access_of_door) = (starting.lobby(), Arc::clone(access));
-        let door =
-            Door::new(lobby_of_door, access_of_door, closing.clone(), &config.redis_subjects);
-        let connections = jeton_server_redis::divert(connections, Arc::clone(&door));
+        let (progress, own_access) = (starting.lobby(), Arc::clone(access));
+        let server =
+            RedisServer::new(progress, own_access, closing.clone(), &config.redis_subjects);
+        let connections = jeton_server_redis::detect_protocol(connections, Arc::clone(&server));
         certificates.follow();
         parts.token_keys.follow();
         parts.client_keys.follow();
@@ -115,7 +115,7 @@ impl App {
         // Before the first call that the audit log must contain.
         tasks.spawn(Arc::clone(&access.audit).follow(services.node.clone()));
         let transmitter = parts.open_port(&services, &open, health_service);
-        door.open(Arc::clone(&services));
+        server.open(Arc::clone(&services));
         let mut healthy = services.node.health();
         tasks.spawn(health::follow(
             Arc::clone(&services),
@@ -193,12 +193,12 @@ impl Parts {
     ) -> Arc<Transmitter> {
         let (config, lock_waiters) = (&self.config, Arc::clone(&self.events.lock_waiters));
         let dispatcher = Dispatcher::new(Arc::clone(services), lock_waiters, self.spans.clone());
-        let calling = Calling::new(&config.receiver_hosts, &config.outgoing_tls_authorities);
+        let http_client = HttpClient::new(&config.receiver_hosts, &config.outgoing_tls_authorities);
         let (token_keys, ttl) =
             (self.token_keys.clone(), Duration::from_secs(config.status_list_ttl_s));
         let transmitter =
-            Transmitter::new(Arc::clone(&dispatcher), token_keys.clone(), calling, ttl);
-        services.node.answer_others(Box::new(ForOthers {
+            Transmitter::new(Arc::clone(&dispatcher), token_keys.clone(), http_client, ttl);
+        services.node.answer_others(Box::new(RelayedCalls {
             dispatcher: Arc::downgrade(&dispatcher),
             transmitter: Arc::downgrade(&transmitter),
             port: Arc::downgrade(port),
@@ -224,7 +224,7 @@ impl Parts {
     ) {
         let node = &services.node;
         tasks.spawn(Arc::clone(&self.events.lock_waiters).run(node.clone()));
-        tasks.spawn(Deliveries::run(transmitter));
+        tasks.spawn(PushDelivery::run(transmitter));
         tasks.spawn(LoginCounts::run(node.clone(), Arc::clone(&self.metrics.logins)));
         if let Some(spans) = self.spans {
             tasks.spawn(spans.run(node.clone()));

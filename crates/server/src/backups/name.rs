@@ -10,7 +10,7 @@ use jeton_core::hex;
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 
-/// The name of a backup. See the module's description.
+/// The name of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub(super) cluster: ClusterId,

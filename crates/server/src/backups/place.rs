@@ -7,7 +7,7 @@ use jeton_storage::disk::{Disk as _, RealDisk};
 
 use super::BackupSettings;
 use super::bucket::Bucket;
-use super::{Steps, Why, explain};
+use super::{BackupError, Steps, explain};
 
 /// A folder, or a bucket of object storage.
 pub(super) enum Place {
@@ -43,7 +43,7 @@ impl Place {
     }
 
     /// The names of all files there.
-    pub(super) async fn list(&self, steps: &Steps) -> Result<Vec<String>, Why> {
+    pub(super) async fn list(&self, steps: &Steps) -> Result<Vec<String>, BackupError> {
         match self {
             Self::Bucket(bucket) => steps.in_bucket(0, bucket.list()).await,
             Self::Folder(folder) => {
@@ -57,7 +57,7 @@ impl Place {
         }
     }
 
-    pub(super) async fn remove(&self, steps: &Steps, name: &str) -> Result<(), Why> {
+    pub(super) async fn remove(&self, steps: &Steps, name: &str) -> Result<(), BackupError> {
         match self {
             Self::Bucket(bucket) => steps.in_bucket(0, bucket.remove(name)).await,
             Self::Folder(folder) => {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::bucket::BYTES_PER_SECOND_MIN;
-use super::{Why, explain};
+use super::{BackupError, explain};
 
 /// The kind of all threads of backups. Only a few of them may be stuck.
 pub(super) const THREADS: &str = "backups";
@@ -36,7 +36,7 @@ impl Steps {
     }
 
     /// Sets the problem that `jeton cluster check` shows.
-    pub(super) fn report(&self, failed: Option<Why>) {
+    pub(super) fn report(&self, failed: Option<BackupError>) {
         *self.metrics.backup_trouble.lock() = failed.map(|why| {
             let what = format!("it can't make backups by itself: {why}");
             Trouble::new(TroubleKind::BackupFailed, what, ADVICE)
@@ -49,7 +49,7 @@ impl Steps {
         path: &Path,
         bytes: u64,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Why> {
+    ) -> Result<T, BackupError> {
         self.run(&path.to_string_lossy(), bytes, aside(THREADS, work)).await
     }
 
@@ -58,7 +58,7 @@ impl Steps {
         &self,
         bytes: u64,
         step: impl Future<Output = io::Result<T>>,
-    ) -> Result<T, Why> {
+    ) -> Result<T, BackupError> {
         self.run("the bucket in backup_to", bytes, step).await
     }
 
@@ -67,7 +67,7 @@ impl Steps {
         storage: &str,
         bytes: u64,
         step: impl Future<Output = io::Result<T>>,
-    ) -> Result<T, Why> {
+    ) -> Result<T, BackupError> {
         let usual = LOG_EVERY + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
         let (begun, mut step) = (Instant::now(), pin!(step));
         loop {

@@ -26,10 +26,10 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use jeton_raft::bootstrap::Lobby;
-use jeton_server_api::grpc::in_process::{Answering, LocalService};
+use jeton_server_api::grpc::in_process::{LocalService, ResponseFuture};
 use jeton_server_base::access::{self, Access, CATCH_UP, Caller};
 use jeton_server_base::calls::{deadline, failures};
-use jeton_server_base::connections::limit::{self, Admission, Line};
+use jeton_server_base::connections::limit::{self, ConnectionSlot, Remote};
 use jeton_server_base::connections::proxies::Proxies;
 use jeton_server_base::resources::unread_responses::{self, Unread};
 use jeton_wire::Failure;
@@ -44,7 +44,7 @@ const HEALTH: &str = "/grpc.health.v1.Health/";
 /// Prefix of the paths of the service that reports the cluster's status, and forms it.
 const CLUSTER: &str = "/jeton.admin.v1.ClusterService/";
 
-/// See the module.
+/// The steps that every HTTP request passes before it is routed.
 #[derive(Clone)]
 pub(crate) struct Gate {
     pub(crate) health: LocalService,
@@ -65,20 +65,20 @@ impl Gate {
     }
 
     /// Runs the steps in their order.
-    fn answer(&self, mut request: Request<Body>) -> Answering {
-        let admission = request.extensions().get::<Arc<Admission>>().cloned();
-        if let Some(admission) = admission {
-            let caller = Caller::of(request.headers(), &self.line(&admission, request.headers()));
+    fn answer(&self, mut request: Request<Body>) -> ResponseFuture {
+        let slot = request.extensions().get::<Arc<ConnectionSlot>>().cloned();
+        if let Some(slot) = slot {
+            let caller = Caller::of(request.headers(), &self.remote(&slot, request.headers()));
             request.extensions_mut().insert(Arc::new(caller));
-            if !admission.probation().has_passed() {
-                return Box::pin(newcomer::answer(self.clone(), admission, request));
+            if !slot.probation().has_passed() {
+                return Box::pin(newcomer::answer(self.clone(), slot, request));
             }
         }
         self.answer_within_limit(request)
     }
 
     /// The steps after that of the connections.
-    fn answer_within_limit(&self, request: Request<Body>) -> Answering {
+    fn answer_within_limit(&self, request: Request<Body>) -> ResponseFuture {
         let Some(port) = self.open.get() else { return self.answer_before_start(request) };
         if port::is_grpc(&request) && deadline::is_passed(request.headers()) {
             return refuse(&request, deadline::expired());
@@ -95,13 +95,13 @@ impl Gate {
     }
 
     /// The origin of a request. A proxy may report another one for each request.
-    fn line(&self, admission: &Admission, headers: &HeaderMap) -> Arc<Line> {
-        let line = &admission.line;
-        let caller = line.is_proxys.then(|| self.proxies.caller(headers)).flatten();
-        caller.map_or_else(|| Arc::clone(line), |caller| Arc::new(line.forwarded_for(caller)))
+    fn remote(&self, slot: &ConnectionSlot, headers: &HeaderMap) -> Arc<Remote> {
+        let remote = &slot.remote;
+        let caller = remote.is_proxys.then(|| self.proxies.caller(headers)).flatten();
+        caller.map_or_else(|| Arc::clone(remote), |caller| Arc::new(remote.forwarded_for(caller)))
     }
 
-    fn answer_before_start(&self, request: Request<Body>) -> Answering {
+    fn answer_before_start(&self, request: Request<Body>) -> ResponseFuture {
         if !port::is_grpc(&request) {
             let answer = port::before_start(&self.lobby, &request);
             return Box::pin(async { Ok(answer) });
@@ -114,7 +114,7 @@ impl Gate {
         if let Err(failure) = self.access.check(path, &caller, None) {
             // Identities are known only after the start, so callers with a proof get this failure
             // instead.
-            let failure = match caller.is_nobody() {
+            let failure = match caller.is_anonymous() {
                 true => self.access.refused(path, &caller, None, failure),
                 false => failures::not_started(&self.lobby),
             };
@@ -131,7 +131,7 @@ impl Gate {
     }
 }
 
-fn refuse(request: &Request<Body>, failure: Failure) -> Answering {
+fn refuse(request: &Request<Body>, failure: Failure) -> ResponseFuture {
     let answer = port::refuse(request, failure);
     Box::pin(async { Ok(answer) })
 }
@@ -156,9 +156,11 @@ async fn answer_late(
 }
 
 /// Answers a call. The answer counts as unread on its connection until the caller has read it.
-fn answer_with_room(port: &Port, request: Request<Body>) -> Answering {
+fn answer_with_room(port: &Port, request: Request<Body>) -> ResponseFuture {
     let path = request.uri().path();
-    if request.extensions().get::<Arc<Admission>>().is_none() || unread_responses::is_stream(path) {
+    if request.extensions().get::<Arc<ConnectionSlot>>().is_none()
+        || unread_responses::is_stream(path)
+    {
         return port.answer(request);
     }
     let unread = limit::unread(request.extensions());
@@ -166,7 +168,7 @@ fn answer_with_room(port: &Port, request: Request<Body>) -> Answering {
         return Box::pin(answer_page(port.clone(), unread, request));
     }
     let answering = port.answer(request);
-    Box::pin(async move { Ok(answering.await?.map(|body| unread.lay(body, None))) })
+    Box::pin(async move { Ok(answering.await?.map(|body| unread.count_until_read(body, None))) })
 }
 
 /// Answers a call for a page of a listing, once there is room for the page.
@@ -177,7 +179,9 @@ async fn answer_page(
 ) -> Result<Response<Body>, Infallible> {
     let until = port::deadline(&request);
     match unread.page(until).await {
-        Some(room) => Ok(port.answer(request).await?.map(|body| unread.lay(body, Some(room)))),
+        Some(room) => {
+            Ok(port.answer(request).await?.map(|body| unread.count_until_read(body, Some(room))))
+        }
         None => Ok(port::refuse(&request, failures::not_taken("pages of listings"))),
     }
 }

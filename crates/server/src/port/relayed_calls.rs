@@ -24,14 +24,14 @@ use tonic::codegen::http::uri::PathAndQuery;
 
 use crate::port::Port;
 
-/// See the module. The references are weak, since the node owns this, and both own the node.
-pub(crate) struct ForOthers {
+/// Answers the calls that other nodes relay. The references are weak, since the node owns this, and both own the node.
+pub(crate) struct RelayedCalls {
     pub(crate) dispatcher: Weak<Dispatcher>,
     pub(crate) transmitter: Weak<Transmitter>,
     pub(crate) port: Weak<OnceLock<Port>>,
 }
 
-impl AnswersOthers for ForOthers {
+impl AnswersOthers for RelayedCalls {
     fn report(&self, status: &Status) -> Bytes {
         let parts = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
         let report = parts.map(|(dispatcher, transmitter)| {
@@ -68,7 +68,8 @@ impl AnswersOthers for ForOthers {
             }
             let operation = relayed::asked(read)?;
             let queue = dispatcher.queue(1, &called);
-            let results = unary::all(&dispatcher, vec![operation], Instant::now(), &queue).await;
+            let results =
+                unary::execute_all(&dispatcher, vec![operation], Instant::now(), &queue).await;
             Some(results.ok()?.pop()?.encode_to_vec().into())
         })
     }

@@ -150,29 +150,29 @@ fn keep(line: &[u8]) {
 }
 
 /// Writes log lines to standard error, and keeps the newest warnings.
-struct Lines;
+struct LogWriter;
 
 /// The writer of one line.
-struct Line {
+struct LogLine {
     kept: bool,
 }
 
-impl<'a> MakeWriter<'a> for Lines {
-    type Writer = Line;
+impl<'a> MakeWriter<'a> for LogWriter {
+    type Writer = LogLine;
 
-    fn make_writer(&'a self) -> Line {
-        Line { kept: false }
+    fn make_writer(&'a self) -> LogLine {
+        LogLine { kept: false }
     }
 
-    fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Line {
-        Line {
+    fn make_writer_for(&'a self, meta: &Metadata<'_>) -> LogLine {
+        LogLine {
             kept: *meta.level() <= Level::WARN
                 && meta.target() != jeton_server_base::audit::security_events::TARGET,
         }
     }
 }
 
-impl io::Write for Line {
+impl io::Write for LogLine {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.write_all(line).map(|()| line.len())
     }
@@ -196,7 +196,7 @@ impl io::Write for Line {
 pub fn init(log_filter: &str, format: LogFormat) -> Result<Reload, LoggingError> {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter(log_filter, REPETITIVE)?)
-        .with_writer(Lines);
+        .with_writer(LogWriter);
     // Standard error may be closed. Reporting that there would end the thread that logs.
     let lines = lines.log_internal_errors(false);
     let replace: Box<Replace> = match format {

@@ -5,21 +5,21 @@ use jeton_core::identity::{self, ApiKey, Identity, KeptIdentity};
 use jeton_core::reply::Refusal;
 use jeton_raft::Node;
 use jeton_server_base::access::leader;
-use jeton_server_base::calls::local_state::look;
+use jeton_server_base::calls::local_state::read_state;
 use jeton_wire::check::Violation;
 use jeton_wire::identity::AskedKey;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, identity as wire, refusal};
 
-use crate::grpc::method_table::{Answer, Call, Methods};
+use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
-pub fn methods(table: Methods) -> Methods {
+pub fn methods(table: MethodTable) -> MethodTable {
     table.method(set_identity).method(remove_identity).method(list_identities).method(who_am_i)
 }
 
-async fn set_identity(call: Call<pb::SetIdentityRequest>) -> Answer<pb::SetIdentityResponse> {
+async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::SetIdentityResponse> {
     let asked = wire::asked(call.asked.identity.as_ref())?;
-    let all = call.look(|rows, _| identity::identities(rows)).await?;
+    let all = call.read_rows(|rows, _| identity::identities(rows)).await?;
     let before = all.into_iter().find(|(name, _)| *name == asked.name);
     let before = before.map(|(_, kept)| kept);
     let version = before.as_ref().map_or(0, |kept| kept.version);
@@ -41,7 +41,7 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> Answer<pb::SetIdent
 
 async fn remove_identity(
     call: Call<pb::RemoveIdentityRequest>,
-) -> Answer<pb::RemoveIdentityResponse> {
+) -> MethodResult<pb::RemoveIdentityResponse> {
     let name = wire::name("name", &call.asked.name)?;
     let set = SetIdentity { name, identity: None, version: call.asked.version };
     call.change(Operation::SetIdentity(Box::new(set))).await?;
@@ -50,16 +50,16 @@ async fn remove_identity(
 
 async fn list_identities(
     call: Call<pb::ListIdentitiesRequest>,
-) -> Answer<pb::ListIdentitiesResponse> {
+) -> MethodResult<pb::ListIdentitiesResponse> {
     if let Some(answer) = call.relayed().await {
         return answer;
     }
-    let all = call.look(|rows, _| identity::identities(rows)).await?;
+    let all = call.read_rows(|rows, _| identity::identities(rows)).await?;
     let identities = all.iter().map(|(name, kept)| wire::to_pb(name, kept)).collect();
     Ok(pb::ListIdentitiesResponse { identities })
 }
 
-async fn who_am_i(call: Call<pb::WhoAmIRequest>) -> Answer<pb::WhoAmIResponse> {
+async fn who_am_i(call: Call<pb::WhoAmIRequest>) -> MethodResult<pb::WhoAmIResponse> {
     Ok(leader::response(call.services.access.who(&call.caller)?))
 }
 
@@ -71,7 +71,7 @@ pub fn merged(
     before: &[ApiKey],
     asked: &[AskedKey],
 ) -> Result<Vec<ApiKey>, Failure> {
-    let made_at = look(node, |_, meta| Ok(meta.clock))?;
+    let made_at = read_state(node, |_, meta| Ok(meta.clock))?;
     let mut next = before.iter().map(|key| key.number).max().unwrap_or(0);
     let keys = asked.iter().map(|key| match *key {
         AskedKey::New { hash, ends_at } => {

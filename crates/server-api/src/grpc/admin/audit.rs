@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use crate::grpc::method_table::{Answer, Call, Methods, Parts};
+use crate::grpc::method_table::{Call, MethodResult, MethodTable, Parts};
 
 /// Lines that one call may check.
 const LINES_MAX: usize = 4_096;
@@ -32,20 +32,20 @@ const PART_BYTES: usize = 256 * 1024;
 /// Messages that wait for the transport.
 const PARTS_WAITING: usize = 2;
 
-pub fn methods(table: Methods) -> Methods {
+pub fn methods(table: MethodTable) -> MethodTable {
     let table = table.method(check_audit_lines);
     table.stream("/jeton.admin.v1.AuditService/ReadAuditLog", read_audit_log)
 }
 
 async fn check_audit_lines(
     call: Call<pb::CheckAuditLinesRequest>,
-) -> Answer<pb::CheckAuditLinesResponse> {
+) -> MethodResult<pb::CheckAuditLinesResponse> {
     let lines = &call.asked.lines;
     if lines.len() > LINES_MAX {
         let problem = format!("has {} entries: the limit is {LINES_MAX}", lines.len());
         return Err(Violation::new("lines", problem).into());
     }
-    let chains = call.look(|rows, _| audit::chains(rows)).await?;
+    let chains = call.read_rows(|rows, _| audit::chains(rows)).await?;
     let known: BTreeMap<_, _> = chains.iter().map(|(id, chain)| (*id, &chain.key)).collect();
     let genuine = |line: &pb::AuditLine| {
         let chain = <[u8; 8]>::try_from(&*line.chain).ok().map(ChainId)?;
@@ -125,7 +125,7 @@ fn send(
 
 async fn read_audit_log(
     call: Call<pb::ReadAuditLogRequest>,
-) -> Answer<Parts<pb::ReadAuditLogResponse>> {
+) -> MethodResult<Parts<pb::ReadAuditLogResponse>> {
     let audit = &call.services.access.audit;
     let Some((file, key)) = audit.file().map(Path::to_owned).zip(audit.key()) else {
         let words = "this node keeps no audit log: set audit_log";

@@ -14,19 +14,19 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tracing::{error, info};
 
-use crate::grpc::method_table::{Answer, Call, Methods, Parts};
+use crate::grpc::method_table::{Call, MethodResult, MethodTable, Parts};
 
 /// How long the read barrier may take. It makes sure that the backup contains every acknowledged
 /// change.
 const BARRIER_TIME: Duration = Duration::from_secs(10);
 
-pub fn methods(table: Methods) -> Methods {
+pub fn methods(table: MethodTable) -> MethodTable {
     table.stream("/jeton.admin.v1.BackupService/CreateBackup", create_backup)
 }
 
 async fn create_backup(
     call: Call<pb::CreateBackupRequest>,
-) -> Answer<Parts<pb::CreateBackupResponse>> {
+) -> MethodResult<Parts<pb::CreateBackupResponse>> {
     let deadline = Instant::now() + BARRIER_TIME;
     let at = catch_up(&call.services.node, deadline).await?;
     let backup = call.services.node.backup(call.asked.encrypt).await;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jeton_core::release;
 use jeton_raft::{Member, MemberStatus, MembersError, Problem, Severity, Status};
 use jeton_server_base::calls::failures::{of_members, unexecuted};
-use jeton_server_base::calls::local_state::look;
+use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::resources::memory;
 use jeton_server_base::services::Services;
 use jeton_wire::Failure;
@@ -22,7 +22,7 @@ use tonic::Code;
 use tracing::error;
 
 use crate::grpc::admin::address::address_problem;
-use crate::grpc::method_table::{Answer, Call, Methods};
+use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
 /// How often a learner that is catching up is checked.
 const PROMOTE_EVERY: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ const PROMOTE_EVERY: Duration = Duration::from_millis(100);
 const ANSWER_TIME: Duration = Duration::from_millis(100);
 
 /// `recent_log` returns the newest lines of the log of this process.
-pub fn methods(table: Methods, recent_log: fn() -> String) -> Methods {
+pub fn methods(table: MethodTable, recent_log: fn() -> String) -> MethodTable {
     let table = table.method(get_status).method(init_cluster).method(add_member);
     let table = table.method(promote_member).method(remove_member).method(transfer_leader);
     table
@@ -39,9 +39,9 @@ pub fn methods(table: Methods, recent_log: fn() -> String) -> Methods {
         .method(move |call| get_diagnostics(call, recent_log))
 }
 
-async fn get_status(call: Call<pb::GetStatusRequest>) -> Answer<pb::GetStatusResponse> {
+async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetStatusResponse> {
     let status = call.services.status();
-    let clock = look(&call.services.node, |_, meta| Ok(meta.clock))?;
+    let clock = read_state(&call.services.node, |_, meta| Ok(meta.clock))?;
     let why_not_ready = status.why_not_ready().map(ToString::to_string);
     let digests = status.digests.iter().map(|(position, digest)| pb::PositionDigest {
         position: position.0,
@@ -89,7 +89,7 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> Answer<pb::GetStatusRes
 async fn get_diagnostics(
     call: Call<pb::GetDiagnosticsRequest>,
     recent_log: fn() -> String,
-) -> Answer<pb::GetDiagnosticsResponse> {
+) -> MethodResult<pb::GetDiagnosticsResponse> {
     let metrics = &call.services.metrics;
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
     Ok(pb::GetDiagnosticsResponse {
@@ -105,7 +105,7 @@ async fn get_diagnostics(
     })
 }
 
-async fn init_cluster(call: Call<pb::InitClusterRequest>) -> Answer<pb::InitClusterResponse> {
+async fn init_cluster(call: Call<pb::InitClusterRequest>) -> MethodResult<pb::InitClusterResponse> {
     // A running node belongs to a cluster, which it formed or joined at its start.
     let cluster = call.services.node.cluster();
     if call.services.node.status().members.is_empty() {
@@ -119,7 +119,7 @@ async fn init_cluster(call: Call<pb::InitClusterRequest>) -> Answer<pb::InitClus
     Ok(pb::InitClusterResponse { cluster_id, created: false })
 }
 
-async fn add_member(call: Call<pb::AddMemberRequest>) -> Answer<pb::AddMemberResponse> {
+async fn add_member(call: Call<pb::AddMemberRequest>) -> MethodResult<pb::AddMemberResponse> {
     if let Some(problem) = address_problem(&call.asked.peer_address) {
         return Err(Violation::new("peer_address", problem).into());
     }
@@ -151,13 +151,17 @@ async fn promote_when_caught_up(call: &Call<impl Asks>, node: u64) -> Result<(),
     }
 }
 
-async fn promote_member(call: Call<pb::PromoteMemberRequest>) -> Answer<pb::PromoteMemberResponse> {
+async fn promote_member(
+    call: Call<pb::PromoteMemberRequest>,
+) -> MethodResult<pb::PromoteMemberResponse> {
     let (node, member) = (&call.services.node, named(call.asked.node_id)?);
     node.promote(member, call.until).await.map_err(of_members)?;
     Ok(pb::PromoteMemberResponse {})
 }
 
-async fn remove_member(call: Call<pb::RemoveMemberRequest>) -> Answer<pb::RemoveMemberResponse> {
+async fn remove_member(
+    call: Call<pb::RemoveMemberRequest>,
+) -> MethodResult<pb::RemoveMemberResponse> {
     let (node, member) = (&call.services.node, named(call.asked.node_id)?);
     node.remove(member, call.until).await.map_err(of_members)?;
     Ok(pb::RemoveMemberResponse {})
@@ -165,7 +169,7 @@ async fn remove_member(call: Call<pb::RemoveMemberRequest>) -> Answer<pb::Remove
 
 async fn transfer_leader(
     call: Call<pb::TransferLeaderRequest>,
-) -> Answer<pb::TransferLeaderResponse> {
+) -> MethodResult<pb::TransferLeaderResponse> {
     let node = &call.services.node;
     let heir = if call.asked.node_id == 0 { node.heir().await } else { Ok(call.asked.node_id) };
     let leader_id = heir.map_err(of_members)?;
@@ -173,14 +177,16 @@ async fn transfer_leader(
     Ok(pb::TransferLeaderResponse { leader_id })
 }
 
-async fn set_clock_back(call: Call<pb::SetClockBackRequest>) -> Answer<pb::SetClockBackResponse> {
+async fn set_clock_back(
+    call: Call<pb::SetClockBackRequest>,
+) -> MethodResult<pb::SetClockBackResponse> {
     let by = call.services.node.set_clock_back(call.until).await.map_err(of_members)?;
     Ok(pb::SetClockBackResponse { by_ms: by.0 })
 }
 
 /// A checkpoint continues after the deadline, since a retry would start it anew. The deadline is
 /// still required, so that no caller waits for ever.
-async fn checkpoint(call: Call<pb::CheckpointRequest>) -> Answer<pb::CheckpointResponse> {
+async fn checkpoint(call: Call<pb::CheckpointRequest>) -> MethodResult<pb::CheckpointResponse> {
     let node = &call.services.node;
     let made = if call.asked.base { node.rebase().await } else { node.checkpoint().await };
     made.map_err(|source| {

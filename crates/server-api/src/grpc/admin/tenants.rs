@@ -6,19 +6,19 @@ use jeton_core::read;
 use jeton_core::reply::{Done, Refusal, TenantView};
 use jeton_raft::Consistency;
 use jeton_server_base::calls::failures;
-use jeton_server_base::calls::local_state::{look, reach};
+use jeton_server_base::calls::local_state::{reach, read_state};
 use jeton_server_base::resources::random::random;
 use jeton_wire::check::{self, Violation};
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::Asks;
 use jeton_wire::{Failure, admin, refusal, reply};
 
-use crate::grpc::method_table::{Answer, Call, Methods};
+use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
 /// Rows of a page if the request contains no size.
 const PAGE_DEFAULT: u32 = 100;
 
-pub fn methods(table: Methods) -> Methods {
+pub fn methods(table: MethodTable) -> MethodTable {
     let table = table
         .method(create_tenant)
         .method(set_tenant)
@@ -41,7 +41,7 @@ async fn read_tenant(
 ) -> Result<TenantView, Failure> {
     let tenant = check::tenant(name)?;
     reach(&call.services.node, consistency, call.until).await?;
-    let view = look(&call.services.node, |rows, _| read::tenant(rows, &tenant))?;
+    let view = read_state(&call.services.node, |rows, _| read::tenant(rows, &tenant))?;
     let view = view.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
     Ok(TenantView { logins: call.services.metrics.logins.of(&view.tenant), ..view })
 }
@@ -57,17 +57,19 @@ async fn change(
     seen.map(|view| Some(admin::tenant(&view))).map_err(|why| failures::unshown(&why))
 }
 
-async fn create_tenant(call: Call<pb::CreateTenantRequest>) -> Answer<pb::CreateTenantResponse> {
+async fn create_tenant(
+    call: Call<pb::CreateTenantRequest>,
+) -> MethodResult<pb::CreateTenantResponse> {
     let command = admin::create_tenant(&call.asked, KeyMaterial(random()?))?;
     Ok(pb::CreateTenantResponse { tenant: change(&call, &call.asked.tenant, command).await? })
 }
 
-async fn set_tenant(call: Call<pb::SetTenantRequest>) -> Answer<pb::SetTenantResponse> {
+async fn set_tenant(call: Call<pb::SetTenantRequest>) -> MethodResult<pb::SetTenantResponse> {
     let command = admin::set_tenant(&call.asked)?;
     Ok(pb::SetTenantResponse { tenant: change(&call, &call.asked.tenant, command).await? })
 }
 
-async fn get_tenant(call: Call<pb::GetTenantRequest>) -> Answer<pb::GetTenantResponse> {
+async fn get_tenant(call: Call<pb::GetTenantRequest>) -> MethodResult<pb::GetTenantResponse> {
     if let Some(answer) = call.relayed().await {
         return answer;
     }
@@ -75,7 +77,7 @@ async fn get_tenant(call: Call<pb::GetTenantRequest>) -> Answer<pb::GetTenantRes
     Ok(pb::GetTenantResponse { tenant: Some(admin::tenant(&view)) })
 }
 
-async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> Answer<pb::ListTenantsResponse> {
+async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::ListTenantsResponse> {
     if let Some(answer) = call.relayed().await {
         return answer;
     }
@@ -86,7 +88,7 @@ async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> Answer<pb::ListTena
             Violation::new("page_token", "is invalid: send the last page's next_page_token")
         })?),
     };
-    let mut views = call.look(|rows, _| read::tenants(rows, after.as_ref(), size + 1)).await?;
+    let mut views = call.read_rows(|rows, _| read::tenants(rows, after.as_ref(), size + 1)).await?;
     let more = views.len() > size;
     views.truncate(size);
     let next_page_token = match views.last() {
@@ -103,7 +105,7 @@ async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> Answer<pb::ListTena
 
 async fn rotate_tenant_key(
     call: Call<pb::RotateTenantKeyRequest>,
-) -> Answer<pb::RotateTenantKeyResponse> {
+) -> MethodResult<pb::RotateTenantKeyResponse> {
     let command = admin::rotate_tenant_key(&call.asked, KeyMaterial(random()?))?;
     match propose(&call, command).await? {
         (_, Done::TenantKeyRotated { kid }) => {
@@ -115,26 +117,26 @@ async fn rotate_tenant_key(
 
 async fn mark_key_compromised(
     call: Call<pb::MarkKeyCompromisedRequest>,
-) -> Answer<pb::MarkKeyCompromisedResponse> {
+) -> MethodResult<pb::MarkKeyCompromisedResponse> {
     propose(&call, admin::mark_key_compromised(&call.asked)?).await?;
     Ok(pb::MarkKeyCompromisedResponse {})
 }
 
 async fn set_record_kind(
     call: Call<pb::SetRecordKindRequest>,
-) -> Answer<pb::SetRecordKindResponse> {
+) -> MethodResult<pb::SetRecordKindResponse> {
     propose(&call, admin::set_record_kind(&call.asked)?).await?;
     Ok(pb::SetRecordKindResponse {})
 }
 
 async fn list_record_kinds(
     call: Call<pb::ListRecordKindsRequest>,
-) -> Answer<pb::ListRecordKindsResponse> {
+) -> MethodResult<pb::ListRecordKindsResponse> {
     if let Some(answer) = call.relayed().await {
         return answer;
     }
     let tenant = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?.tenant;
-    let kinds = look(&call.services.node, |rows, _| read::record_kinds(rows, &tenant))?;
+    let kinds = read_state(&call.services.node, |rows, _| read::record_kinds(rows, &tenant))?;
     let kinds = kinds.iter().map(|(kind, settings)| admin::record_kind(kind, settings));
     Ok(pb::ListRecordKindsResponse { kinds: kinds.collect() })
 }

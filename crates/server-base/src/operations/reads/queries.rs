@@ -33,11 +33,11 @@ use jeton_wire::token::list_families::{self, FamiliesAsked};
 use jeton_wire::token::{get_family, validate};
 use tokio::time::Instant;
 
-use super::rows::{NoAnswer, ROWS_A_LOOK, RowReader};
-use super::{Asking, ReadResult};
+use super::rows::{ROWS_A_LOOK, ReadError, RowReader};
+use super::{PendingRead, ReadResult};
 use crate::admission::Permit;
-use crate::operations::lock_waiters::{Awaiting, Patient};
-use crate::operations::mac_keys::{KeyCache, Verdict};
+use crate::operations::lock_waiters::{Awaiting, WaitingCaller};
+use crate::operations::mac_keys::{MacCheck, MacKeys};
 use crate::operations::response_queue::ResponseQueue;
 use crate::resources::random::random;
 
@@ -47,7 +47,7 @@ type Token<'a> = (&'a Presented, Option<&'a Mac>);
 
 pub(super) fn validate(
     rows: &RowReader<'_>,
-    keys: &KeyCache,
+    keys: &MacKeys,
     token: Token<'_>,
     client: Option<&ClientId>,
     binding: &Binding,
@@ -55,29 +55,31 @@ pub(super) fn validate(
     genuine(rows, keys, token)?;
     // A resource server without a proof of possession sends no binding.
     let binding = (*binding != Binding::default()).then_some(binding);
-    let family = rows.look(|tables, _| {
+    let family = rows.read_rows(|tables, _| {
         read::validate(tables, rows.now, rows.tenant, token.0, client, binding)
     })?;
     Ok(Response::Validate(validate::reply(rows.read, family)?))
 }
 
 pub(super) fn family(rows: &RowReader<'_>, family: FamilyId) -> ReadResult {
-    let family = rows.look(|tables, _| read::family(tables, rows.now, rows.tenant, family))?;
+    let family = rows.read_rows(|tables, _| read::family(tables, rows.now, rows.tenant, family))?;
     Ok(Response::GetFamily(get_family::reply(rows.read, family)?))
 }
 
-pub(super) fn family_of(rows: &RowReader<'_>, keys: &KeyCache, token: Token<'_>) -> ReadResult {
+pub(super) fn family_of(rows: &RowReader<'_>, keys: &MacKeys, token: Token<'_>) -> ReadResult {
     genuine(rows, keys, token)?;
-    let family = rows.look(|tables, _| read::family_of(tables, rows.now, rows.tenant, token.0))?;
+    let family =
+        rows.read_rows(|tables, _| read::family_of(tables, rows.now, rows.tenant, token.0))?;
     Ok(Response::GetFamily(get_family::reply(rows.read, family)?))
 }
 
 /// Checks that a token is genuine. The requested barrier has passed, so the result is final.
-fn genuine(rows: &RowReader<'_>, keys: &KeyCache, (token, mac): Token<'_>) -> Result<(), NoAnswer> {
+fn genuine(rows: &RowReader<'_>, keys: &MacKeys, presented: Token<'_>) -> Result<(), ReadError> {
+    let (token, mac) = presented;
     match keys.verify(rows.tenant, token, mac)? {
-        Verdict::Genuine => Ok(()),
-        Verdict::Forged => Err(Refusal::NotFound.into()),
-        Verdict::Unknown => Err(keys.why_unknown(rows.tenant)?.into()),
+        MacCheck::Genuine => Ok(()),
+        MacCheck::Forged => Err(Refusal::NotFound.into()),
+        MacCheck::Unknown => Err(keys.why_unknown(rows.tenant)?.into()),
     }
 }
 
@@ -86,7 +88,7 @@ const CHECKS_A_LOOK: usize = 8;
 
 pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
     let answers =
-        rows.look(|tables, _| read::check_access(tables, rows.now, rows.tenant, tokens))?;
+        rows.read_rows(|tables, _| read::check_access(tables, rows.now, rows.tenant, tokens))?;
     Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))
 }
 
@@ -150,7 +152,8 @@ pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> 
 }
 
 pub(super) fn session(rows: &RowReader<'_>, session: &SessionId) -> ReadResult {
-    let session = rows.look(|tables, _| read::session(tables, rows.now, rows.tenant, session))?;
+    let session =
+        rows.read_rows(|tables, _| read::session(tables, rows.now, rows.tenant, session))?;
     Ok(Response::GetSession(get_session::reply(rows.read, session)?))
 }
 
@@ -183,7 +186,7 @@ fn session_bytes(view: &SessionView) -> usize {
 const RENEW_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) fn record(rows: &RowReader<'_>, kind: &RecordKind, by: &RecordName) -> ReadResult {
-    let record = rows.look(|tables, _| match by {
+    let record = rows.read_rows(|tables, _| match by {
         RecordName::Key(key) => read::record(tables, rows.now, rows.tenant, kind, key),
         RecordName::Index(index) => read::newest_record(tables, rows.now, rows.tenant, kind, index),
     })?;
@@ -218,14 +221,15 @@ pub(super) async fn records(rows: RowReader<'_>, asked: &RecordsAsked) -> ReadRe
 }
 
 pub(super) fn lock(rows: &RowReader<'_>, lock: &LockName) -> ReadResult {
-    let lock = rows.look(|tables, meta| read::lock(tables, meta, rows.tenant, lock))?;
+    let lock = rows.read_rows(|tables, meta| read::lock(tables, meta, rows.tenant, lock))?;
     Ok(Response::GetLock(get_lock::reply(rows.read, &lock)))
 }
 
 /// The result of a flight. `None` if it is still in progress, and the caller wants to wait.
 pub(super) fn flight(rows: &RowReader<'_>, asked: &FlightAsked) -> Option<ReadResult> {
     let FlightAsked { lock, after, wait } = asked;
-    let flight = rows.look(|tables, meta| read::flight(tables, meta, rows.tenant, lock, *after));
+    let flight =
+        rows.read_rows(|tables, meta| read::flight(tables, meta, rows.tenant, lock, *after));
     match flight {
         Ok(Flight::Flying(_)) if wait.0 > 0 => None,
         Ok(flight) => Some(Ok(Response::Await(r#await::reply(rows.read, flight)))),
@@ -235,7 +239,7 @@ pub(super) fn flight(rows: &RowReader<'_>, asked: &FlightAsked) -> Option<ReadRe
 
 /// The caller, as one that waits for the result.
 pub(super) fn awaiting(
-    asking: &Asking,
+    asking: &PendingRead,
     asked: &FlightAsked,
     caller: &Arc<ResponseQueue>,
 ) -> Awaiting {
@@ -243,12 +247,13 @@ pub(super) fn awaiting(
     Awaiting {
         tenant: asking.read.tenant.clone(),
         asked: asked.clone(),
-        by: Patient::new(caller, asking.slot, until.min(asking.deadline)),
+        by: WaitingCaller::new(caller, asking.slot, until.min(asking.deadline)),
     }
 }
 
 pub(super) fn revocation(rows: &RowReader<'_>, at: Position) -> ReadResult {
-    let revocation = rows.look(|tables, _| read::revocation(tables, rows.now, rows.tenant, at))?;
+    let revocation =
+        rows.read_rows(|tables, _| read::revocation(tables, rows.now, rows.tenant, at))?;
     Ok(Response::GetRevocation(get_revocation::reply(rows.read, &revocation)))
 }
 
@@ -263,7 +268,7 @@ pub(crate) async fn count_matching(
     rows: &RowReader<'_>,
     matching: Criteria,
     counted: Counted,
-) -> Result<MatchCount, NoAnswer> {
+) -> Result<MatchCount, ReadError> {
     let mut walk = MatchWalk::new(matching, counted);
     loop {
         let look =

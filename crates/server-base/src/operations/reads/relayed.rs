@@ -12,7 +12,7 @@ use jeton_wire::pb::v1::operation_result::Response;
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{Asking, Reader};
+use super::{PendingRead, Reader};
 use crate::calls::failures;
 use crate::operations::response_queue::ResponseQueue;
 use crate::resources::unread_responses;
@@ -34,7 +34,7 @@ pub fn asked(read: Bytes) -> Option<v1::Operation> {
 
 impl Reader {
     /// Lets the leader answer a read. If it can't, this node answers.
-    pub(super) async fn relay(&self, mut asking: Asking, caller: &Arc<ResponseQueue>) {
+    pub(super) async fn relay(&self, mut asking: PendingRead, caller: &Arc<ResponseQueue>) {
         let mut room = None;
         if unread_responses::is_page(asking.kind.path()) {
             room = caller.page(asking.deadline).await;

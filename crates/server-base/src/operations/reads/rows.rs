@@ -25,24 +25,24 @@ pub(crate) const ROWS_A_LOOK: u32 = 32;
 const ROWS_A_PAGE: u32 = 20_000;
 
 /// Why a read has no result.
-pub(crate) enum NoAnswer {
+pub(crate) enum ReadError {
     Refused(Refusal),
     Failed(Failure),
 }
 
-impl From<Refusal> for NoAnswer {
+impl From<Refusal> for ReadError {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
 }
 
-impl From<Failure> for NoAnswer {
+impl From<Failure> for ReadError {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
     }
 }
 
-/// See the module.
+/// Reads rows for one caller, in short and metered steps.
 pub(crate) struct RowReader<'a> {
     pub(super) reads: PacedReads<'a>,
     pub(crate) tenant: &'a TenantId,
@@ -60,10 +60,10 @@ impl<'a> RowReader<'a> {
     }
 
     /// Runs the only look of a read, whose turn has come.
-    pub(crate) fn look<T>(
+    pub(crate) fn read_rows<T>(
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
-    ) -> Result<T, NoAnswer> {
+    ) -> Result<T, ReadError> {
         self.look_within(Work::COMMAND, question)
     }
 
@@ -72,7 +72,7 @@ impl<'a> RowReader<'a> {
     pub(crate) async fn next_look<T>(
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
-    ) -> Result<T, NoAnswer> {
+    ) -> Result<T, ReadError> {
         tokio::task::yield_now().await;
         self.look_in_turn(question).await
     }
@@ -81,7 +81,7 @@ impl<'a> RowReader<'a> {
     pub(crate) async fn look_in_turn<T>(
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
-    ) -> Result<T, NoAnswer> {
+    ) -> Result<T, ReadError> {
         let _turn = self.reads.turn(self.deadline).await?;
         self.look_within(Work::STEP, |rows, _| question(rows))
     }
@@ -91,11 +91,11 @@ impl<'a> RowReader<'a> {
         &self,
         max: Work,
         question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
-    ) -> Result<T, NoAnswer> {
+    ) -> Result<T, ReadError> {
         if self.deadline <= Instant::now() {
             return Err(failures::overdue().not_executed().into());
         }
-        Ok(self.reads.look(max, question).map_err(|error| unreadable(&error))??)
+        Ok(self.reads.read_rows(max, question).map_err(|error| unreadable(&error))??)
     }
 
     /// Reads a page of at most `rows_max` rows after `after`. `look` returns up to a number of rows
@@ -106,7 +106,7 @@ impl<'a> RowReader<'a> {
         rows_max: u32,
         bytes_of: impl Fn(&Row) -> usize,
         look: impl Fn(&MeteredRows<'_, '_>, Option<&Key>, u32) -> Result<Page<Row, Key>, Error>,
-    ) -> Result<Page<Row, Key>, NoAnswer> {
+    ) -> Result<Page<Row, Key>, ReadError> {
         let (mut rows, mut bytes, mut looked_at) = (Vec::new(), 0, 0);
         loop {
             // Reads no more rows than fit into the page, so that none is read twice.

@@ -15,7 +15,7 @@ use jeton_core::hex;
 use jeton_core::issuer::{self, Issuer};
 use jeton_server_api::http::json;
 use jeton_server_base::calls::failures::not_created;
-use jeton_server_base::calls::local_state::look;
+use jeton_server_base::calls::local_state::read_state;
 use jeton_wire::failure::reason;
 use jeton_wire::{Failure, check};
 use serde_json::json;
@@ -40,7 +40,7 @@ pub(super) async fn discover(
     let path = request.uri().path().trim_start_matches("/.well-known/ssf-configuration");
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let host = host.or(request.uri().host()).unwrap_or_default();
-    let mut all = look(&transmitter.services.node, |rows, _| issuer::all(rows))?;
+    let mut all = read_state(&transmitter.services.node, |rows, _| issuer::all(rows))?;
     let named = |issuer: &Issuer| {
         let url = issuer.url.split_once("://").map_or(&*issuer.url, |(_, rest)| rest);
         let (host, path) = url.split_at(url.find('/').unwrap_or(url.len()));
@@ -91,7 +91,7 @@ pub(super) async fn keys(
     Path(tenant): Path<String>,
 ) -> HttpResult {
     let tenant = check::tenant(&tenant).map_err(Failure::from)?;
-    let (kept, now) = look(&transmitter.services.node, |rows, meta| {
+    let (kept, now) = read_state(&transmitter.services.node, |rows, meta| {
         Ok((issuer::of(rows, &tenant)?, meta.clock))
     })?;
     let kept = kept.ok_or_else(|| not_found("this tenant has no issuer"))?;

@@ -16,8 +16,8 @@ use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout_at};
 
 use super::receiver::{HttpResult, Receiver, json_response, not_found, parsed};
-use crate::signals::outbox::{Item, Outbox, Reach};
-use crate::signals::refused_events::{Why, refuse};
+use crate::signals::outbox::{Item, Outbox, ReadLimit};
+use crate::signals::refused_events::{RefusalCause, refuse};
 
 /// Most events in the answer to one poll.
 const EVENTS_MAX: usize = 100;
@@ -51,14 +51,14 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     let transmitter = Arc::clone(&receiver.transmitter);
     let services = &transmitter.services;
     let name = (receiver.tenant.clone(), id.clone(), kept.version);
-    let postponed = transmitter.refusals.of(&name, |refused| refused.count());
+    let postponed = transmitter.retries.of(&name, |refused| refused.count());
     // Must not be dropped while the poll waits: a dropped feed sends no notifications.
     let feed = services.feed(&receiver.tenant)?;
     let mut wakes = feed.wakes();
     let max = polled.max_events.unwrap_or(EVENTS_MAX).min(EVENTS_MAX);
     // Read enough to find all events that the last poll may have returned, whatever its maximum
     // was, and one more to know whether there are more.
-    let reach = Reach { refused: postponed, ..Reach::items(2 * EVENTS_MAX + 1) };
+    let reach = ReadLimit { refused: postponed, ..ReadLimit::items(2 * EVENTS_MAX + 1) };
     let look = async |before| {
         let looked = Outbox::read(&services.node, &receiver.tenant, &id, reach, before).await;
         let gone = || not_found("you have no such stream here");
@@ -72,19 +72,19 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     for (jti, error) in &errors {
         let item = outbox.named(jti).and_then(|event| outbox.find(event));
         let Some(item) = item.filter(|item| !settled.contains(&item.position)) else { continue };
-        let why = Why::reported(error);
+        let why = RefusalCause::reported(error);
         if !refuse(&transmitter, &outbox, item, receiver.now, &why) {
             settled.insert(item.position);
         }
     }
-    transmitter.refusals.of(&name, |refused| refused.retain(|event| !settled.contains(&event)));
+    transmitter.retries.of(&name, |refused| refused.retain(|event| !settled.contains(&event)));
     if !settled.is_empty() || outbox.is_to_be_renewed() {
         outbox
             .note(&receiver.permit, &services.node, outbox.progress_after(&settled), receiver.until)
             .await?;
     }
     let is_new = |outbox: &Outbox, item: &Item| {
-        let waits = transmitter.refusals.of(&name, |refused| refused.waits(item.position));
+        let waits = transmitter.retries.of(&name, |refused| refused.waits(item.position));
         !settled.contains(&item.position) && (!waits || outbox.is_full())
     };
     let has_new = |outbox: &Outbox| outbox.due().any(|item| is_new(outbox, item));

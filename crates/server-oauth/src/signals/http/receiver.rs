@@ -18,7 +18,7 @@ use jeton_server_api::http::problem::Problem;
 use jeton_server_base::access;
 use jeton_server_base::admission::{Counting, Permit};
 use jeton_server_base::calls::failures::nothing;
-use jeton_server_base::calls::local_state::{catch_up, look};
+use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_wire::{Violation, check};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -95,7 +95,7 @@ impl Receiver {
         let query = Form::parse(parts.uri.query().unwrap_or_default().as_bytes());
         let query = query.map_err(|_| Violation::new("query", "is malformed"))?;
         let now = catch_up(&services.node, until).await?;
-        let kept = look(&services.node, |rows, _| issuer::of(rows, &tenant))?;
+        let kept = read_state(&services.node, |rows, _| issuer::of(rows, &tenant))?;
         let issuer = kept.ok_or_else(|| not_found("this tenant has no issuer"))?.issuer;
         let (body, polls_until) = (body.to_vec(), received + polls.unwrap_or(POLL_WAITS));
         Ok(Self {
@@ -120,7 +120,7 @@ impl Receiver {
         let gone = || not_found("you have no such stream here");
         let id = StreamId::new(id).map_err(|_| gone())?;
         let node = &self.transmitter.services.node;
-        let found = look(node, |rows, _| stream::of(rows, &self.tenant, &id))?;
+        let found = read_state(node, |rows, _| stream::of(rows, &self.tenant, &id))?;
         let own = found.map(|(kept, _)| kept).filter(|kept| self.owns(&kept.stream));
         Ok((id, own.ok_or_else(gone)?))
     }

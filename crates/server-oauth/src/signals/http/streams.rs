@@ -12,7 +12,7 @@ use jeton_core::stream::{self, Delivery, KeptStream, Status, Stream};
 use jeton_core::{hex, identity};
 use jeton_server_api::http::problem::Problem;
 use jeton_server_base::calls::failures::not_created;
-use jeton_server_base::calls::local_state::look;
+use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::http_client::is_open;
 use jeton_server_base::resources::random::random;
 use jeton_wire::Violation;
@@ -67,7 +67,7 @@ impl Receiver {
             return Err(Violation::new("aud", "must be a string").into());
         };
         let node = &self.transmitter.services.node;
-        let (streams, identities) = look(node, |rows, _| {
+        let (streams, identities) = read_state(node, |rows, _| {
             Ok((stream::of_tenant(rows, &self.tenant)?, identity::identities(rows)?))
         })?;
         let is_others = |name: &str| !self.name.is_empty() && *name != *self.name;
@@ -93,7 +93,7 @@ impl Receiver {
             Some(PUSH | OLDER_PUSH) => {
                 let url = endpoint_url.unwrap_or_default();
                 let is_known = before.and_then(Delivery::url) == Some(&*url);
-                let why = self.transmitter.calling.refuses(&url);
+                let why = self.transmitter.http_client.refuses(&url);
                 // RFC 8935 §5.3. Only operators can choose otherwise.
                 let is_bare = is_open(&url) && !is_known;
                 let why = why.or(is_bare.then(|| "would get events without TLS: use https".into()));
@@ -184,7 +184,7 @@ impl Receiver {
 
 fn requested(events: Vec<String>) -> Result<Vec<Arc<str>>, Violation> {
     let events: Vec<_> = events.into_iter().map(Arc::from).collect();
-    let events = events::meant(&events);
+    let events = events::full_names(&events);
     let events = events.map_err(|problem| Violation::new("events_requested", problem))?;
     // Who wants all gets those of later releases, too.
     let is_all = events::supported().iter().all(|known| events.iter().any(|it| **it == **known));
@@ -226,7 +226,7 @@ pub(super) async fn read(receiver: Receiver) -> HttpResult {
         return Ok(json_response(&receiver.shown(&id, &kept.stream)));
     }
     let node = &receiver.transmitter.services.node;
-    let all = look(node, |rows, _| stream::of_tenant(rows, &receiver.tenant))?;
+    let all = read_state(node, |rows, _| stream::of_tenant(rows, &receiver.tenant))?;
     let own = all.iter().filter(|(_, kept)| receiver.owns(&kept.stream));
     Ok(json_response(&own.map(|(id, kept)| receiver.shown(id, &kept.stream)).collect()))
 }

@@ -38,7 +38,7 @@ pub struct Replied(pub String, pub String, pub String, #[serde(default)] pub Str
 #[derive(Debug, Clone, Deserialize)]
 pub struct Failed(pub String, pub String);
 
-/// See the module.
+/// What the reference says of one operation, beside its descriptor.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 use jeton_server_base::access;
 use jeton_server_base::calls::{deadline, failures};
-use jeton_server_base::connections::limit::Admission;
+use jeton_server_base::connections::limit::ConnectionSlot;
 use jeton_tls::Probation;
 use tonic::Status;
 use tonic::body::Body;
@@ -35,21 +35,21 @@ const LAST_ANSWER_AFTER_BYTES: usize = 16 * 1024;
 /// Answers a request on a connection on probation.
 pub(super) async fn answer(
     gate: Gate,
-    admission: Arc<Admission>,
+    slot: Arc<ConnectionSlot>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
-    let (probation, is_open_to_all) = (admission.probation(), !gate.access.is_on());
+    let (probation, is_open_to_all) = (slot.probation(), !gate.access.is_on());
     if !is_open_to_all {
         gate.access.recognize(&access::caller(request.extensions()));
-    } else if request.body().is_end_stream() || !admission.is_within_limit() {
-        admission.line.identify();
+    } else if request.body().is_end_stream() || !slot.is_within_limit() {
+        slot.remote.identify();
     } else {
-        let line = Arc::clone(&admission.line);
-        request = request.map(|body| ObservedBody::wrap(body, move || line.identify()));
+        let remote = Arc::clone(&slot.remote);
+        request = request.map(|body| ObservedBody::wrap(body, move || remote.identify()));
     }
     let stream = (request.version() >= Version::HTTP_2).then(|| OpenStream::count(probation));
-    let is_admitted = admission.allows(request.uri().path())
-        || admission.wait(deadline::within(request.headers(), CONNECTION_WAIT)).await;
+    let is_admitted = slot.allows(request.uri().path())
+        || slot.wait(deadline::within(request.headers(), CONNECTION_WAIT)).await;
     let mut response = match is_admitted {
         true => gate.answer_within_limit(request).await?,
         false => port::refuse(&request, failures::no_connection_left()),
@@ -57,7 +57,7 @@ pub(super) async fn answer(
     // A stream is accepted before its request has ended. gRPC refuses with a header.
     let is_refused = response.headers().contains_key(Status::GRPC_STATUS);
     if is_open_to_all && response.status().is_success() && !is_refused {
-        admission.line.identify();
+        slot.remote.identify();
     }
     if probation.has_passed() {
         return Ok(response);
