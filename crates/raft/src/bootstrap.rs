@@ -87,9 +87,8 @@
 //! If the leader crashes in the last step, the addition may be lost. The node has received nothing
 //! by then, so it is still what the third step left: see `peer/admitted.rs`.
 
-mod doorkeeper;
 mod join;
-mod lobby;
+mod start_progress;
 #[cfg(test)]
 mod tests;
 
@@ -103,13 +102,13 @@ use jeton_storage::data_dir::DataDirError;
 use jeton_storage::init_plan::InitPlan;
 use tokio::time::{sleep, timeout};
 
-pub use doorkeeper::{Doorkeeper, Offer, OfferAnswer, OfferRefused, Purpose, Visit};
+pub use crate::peer::join_handler::{Doorkeeper, Offer, OfferAnswer, OfferRefused, Purpose, Visit};
 pub use join::{Invitation, JoinError, offer_place};
-pub use lobby::{InitError, Lobby, Phase, Scene};
+pub use start_progress::{InitError, Lobby, Phase, Scene};
 
 use crate::peer::handler::Identity;
+use crate::peer::resolver::{self, Resolver};
 use crate::peer::{Connector, DoorCalls};
-use crate::resolver::{self, Resolver};
 use crate::types::{Member, NodeId};
 
 /// Largest number of first members. The ids up to this number are reserved for them.

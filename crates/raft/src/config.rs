@@ -13,11 +13,11 @@ use jeton_storage::encryption::OperatorKeys;
 use jeton_tls::{Accepted, Port};
 use tokio::sync::mpsc;
 
-use crate::clock::{Clock, SystemClock};
-use crate::command_id::CommandId;
+use crate::peer::resolver::{Resolver, SystemResolver};
 use crate::peer::{Connector, TcpConnector};
-use crate::resolver::{Resolver, SystemResolver};
-use crate::state_machine::EventSink;
+use crate::store::state_machine::EventSink;
+use crate::time::clock::{Clock, SystemClock};
+use crate::types::command_id::CommandId;
 
 /// Settings of a node. Every field has a default, except the directory and the addresses.
 #[derive(Debug, Clone)]
@@ -165,7 +165,7 @@ impl NodeConfig {
     ///   have already seen.
     /// - `enable_pre_vote` on: a node that was cut off doesn't depose a healthy leader.
     /// - `install_snapshot_timeout` long: the transfer itself watches its progress.
-    /// - `enable_heartbeat` off: [`crate::heartbeats`] explains why.
+    /// - `enable_heartbeat` off: [`crate::leader::heartbeats`] explains why.
     /// - `quorum_loss_probe_interval` long: a leader without a quorum stops its heartbeats.
     ///   Otherwise the few nodes that still receive them would never vote for another. While a
     ///   majority can elect a leader, no node needs these heartbeats, and the log is replicated all

@@ -5,100 +5,88 @@
 //! nothing public here is generic.
 //!
 //! ```text
-//!  submit ─► engine ─► queue ─► batcher ─► openraft ─► log_store ─► jeton_storage::log
-//!              │         ▲  └──► forwarding ═ peers ═► the leader's queue
-//!              └► reads ◄┘                     openraft ─► state_machine ─► jeton_core::machine
-//!  upkeep: clock reports, digests, sweeps, bases           └─► jeton_storage::state
-//!  member_names: which certificate identifies which member
-//!  leases: ends of leases · levels: what all members can read and apply
-//!  liveness: reachable members · problem: decides what is wrong, for all interfaces
-//!  clock, cluster_clock: the stamps of entries · clock_jumps: how a wrong jump is reverted
-//!  suspects: names a command that stops the node · skipped: commands that an operator gave up
+//!  submit ─► write ─► command_queue ─► batcher ─► openraft ─► log_store ─► jeton_storage::log
+//!              │        ▲   └─► forwarding ═ peer ═► the leader's queue
+//!              └► read ─┘                         openraft ─► state_machine ─► jeton_core::machine
+//!                                                                  └─► jeton_storage::state
 //! ```
+//!
+//! The modules below are layers, the lowest first. A module imports only from those before it.
 //!
 //! This crate must never judge a command itself: only `jeton_core` knows what commands mean.
 
 #![forbid(unsafe_code)]
 
-mod answering;
-mod applier;
-mod apply_speed;
-mod backup;
-mod batcher;
-pub mod bootstrap;
-mod clock;
-mod clock_jumps;
-mod cluster_clock;
-mod command_id;
-mod command_queue;
-mod config;
-mod confirming;
-mod digests;
-mod durations;
-mod engine;
-mod errors;
-mod failover;
-mod forwarding;
-#[doc(hidden)]
-pub mod fuzzing;
-mod heartbeats;
-pub mod inspect;
-mod leadership;
-mod leases;
-mod levels;
-mod liveness;
-mod log_store;
-mod member_names;
-mod members;
-mod node;
-pub mod offline;
-mod pacing;
-pub mod peer;
-mod peer_seam;
-mod problem;
-mod progress;
-mod reads;
-mod relayed;
-pub mod resolver;
-mod revocations;
-mod skipped;
-mod snapshot;
-mod space;
-mod stalls;
-mod start;
-mod state_machine;
-mod status;
-#[cfg(test)]
-mod storage_suite;
-mod stores;
-mod strangers;
-mod succession;
-mod suspects;
-mod timeline;
-mod troubles;
-mod types;
-mod unfinished;
-mod upkeep;
-mod whereabouts;
-mod worker;
+// Threads and randomness.
+mod host;
 
-pub use backup::{Backup, pieces};
-pub use clock::{Clock, SystemClock};
-pub use command_id::{CommandId, CommandSummary, NoCommandId};
-pub use command_queue::ReplySink;
+// Plain data and errors that all layers share.
+mod types;
+
+// The host's clocks and the cluster's clock.
+mod time;
+
+// The settings of a node.
+mod config;
+
+// The log and the state machine.
+mod store;
+
+// The protocol between nodes.
+pub mod peer;
+
+// How a node finds its place in a cluster.
+pub mod bootstrap;
+
+// Work on backups and directories without a running node.
+pub mod offline;
+
+// The running consensus: log, state, role and health of this node.
+mod replica;
+
+// The points at which reads are safe.
+mod read;
+
+// The way of a command into the log.
+mod write;
+
+// Changes of the members, of their addresses and of their names.
+mod membership;
+
+// Sweeps, expiry of locks, levels, disk space and backups.
+mod maintenance;
+
+// Reports between members, the status and its problems.
+mod health;
+
+// Heartbeats, failover and transfers of leadership.
+mod leader;
+
+// The public node: it assembles the parts, and starts and stops their tasks.
+mod node;
+
 pub use config::{Incoming, NodeConfig, Seams, Timers};
-pub use durations::Durations;
-pub use engine::Stages;
-pub use errors::{DISK_FULL_PAUSE, MembersError, ProposeError, ReadError, StartError};
-pub use leadership::Health;
+pub use health::problem::{Problem, Severity};
+pub use health::status::{MemberStatus, Status};
+pub use maintenance::backup::{Backup, pieces};
+pub use node::start::has_place;
 pub use node::{Node, Starting};
-pub use pacing::{RecentTenants, WorkDebt, timed_work};
-pub use problem::{Problem, Severity};
-pub use reads::{Consistency, ReadPoint};
-pub use relayed::AnswersOthers;
-pub use start::has_place;
-pub use state_machine::EventSink;
-pub use status::{MemberStatus, Status};
-pub use timeline::EntryTimes;
-pub use troubles::{Trouble, TroubleKind};
+#[doc(hidden)]
+pub use peer::fuzzing;
+pub use read::relay::AnswersOthers;
+pub use read::{Consistency, ReadPoint};
+pub use store::state_machine::EventSink;
+pub use store::timeline::EntryTimes;
+pub use time::clock::{Clock, SystemClock};
+pub use types::command_id::{CommandId, CommandSummary, NoCommandId};
+pub use types::durations::Durations;
+pub use types::errors::{DISK_FULL_PAUSE, MembersError, ProposeError, ReadError, StartError};
+pub use types::leadership::Health;
+pub use types::trouble::{Trouble, TroubleKind};
 pub use types::{Member, NodeId};
+pub use write::Stages;
+pub use write::command_queue::ReplySink;
+pub use write::pacing::{RecentTenants, WorkDebt, timed_work};
+
+pub use offline::inspect; // MERGE
+pub use peer::resolver; // MERGE

@@ -7,12 +7,15 @@
 //!    which the same node begins again.
 //! 3. Open log and state: they complete or undo their own steps.
 //! 4. Mark log, state and stamp as having taken part (see [`jeton_storage::ownership`]). Save
-//!    the commands to skip (see [`crate::skipped`]).
+//!    the commands to skip (see [`crate::store::skipped_commands`]).
 //! 5. Apply the committed entries: the next start applies them again.
 //! 6. Initialise the membership, only on one node of a new cluster: repeatable.
 //!
 //! Public functions return boxed futures. The body of an `async fn` is compiled wherever it is
 //! awaited, with all of consensus behind it.
+
+pub(crate) mod peer_handler;
+pub(crate) mod start;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,20 +36,20 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::backup::Backup;
 use crate::bootstrap::Lobby;
-use crate::command_queue::ReplySink;
 use crate::config::{NodeConfig, Seams};
-use crate::engine::Engine;
-use crate::errors::{MembersError, ProposeError, ReadError, StartError};
-use crate::leadership::Health;
-use crate::reads::{Consistency, ReadPoint};
-use crate::relayed::AnswersOthers;
-use crate::status::Status;
-use crate::timeline::EntryTimes;
-use crate::troubles::Trouble;
+use crate::health::status::Status;
+use crate::host::worker;
+use crate::maintenance::backup::Backup;
+use crate::read::relay::AnswersOthers;
+use crate::read::{Consistency, ReadPoint};
+use crate::store::timeline::EntryTimes;
+use crate::types::errors::{MembersError, ProposeError, ReadError, StartError};
+use crate::types::leadership::Health;
+use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
-use crate::{start, worker};
+use crate::write::Engine;
+use crate::write::command_queue::ReplySink;
 
 /// How long a stopping node waits for the commands that it has proposed.
 const DRAIN_WAIT: Duration = Duration::from_secs(5);

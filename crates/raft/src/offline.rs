@@ -18,10 +18,11 @@
 //! So no half-made directory is ever used by a node, and nothing has to be undone: empty it and
 //! begin again. Nodes of the old cluster have another cluster id, which peers compare on each call.
 
-#[cfg(test)]
-mod cuts;
 mod file;
+pub mod inspect;
 mod pipe;
+#[cfg(test)]
+mod power_cut_tests;
 mod recover;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,10 +44,10 @@ pub use jeton_storage::sealed::Passphrase;
 use jeton_storage::sealed::SealedError;
 use jeton_storage::state::{BackupReader, Marker, State, StateError, StateOptions, base_of_backup};
 
-use crate::clock::{Clock, SystemClock};
-use crate::inspect::InspectError;
-use crate::start;
-use crate::state_machine::MarkerForm;
+use crate::node::start;
+use crate::offline::inspect::InspectError;
+use crate::store::state_machine::MarkerForm;
+use crate::time::clock::{Clock, SystemClock};
 use crate::types::{Member, Membership, NodeId, Vote, encode_log_id, encode_vote, log_id};
 pub use file::Incoming;
 use file::Source;

@@ -4,6 +4,12 @@
 //! openraft changes its own serialized forms with every alpha, so none of them is stored. Every
 //! byte that outlives the process is written here, with a version in front.
 
+pub(crate) mod command_id;
+pub(crate) mod durations;
+pub(crate) mod errors;
+pub(crate) mod leadership;
+pub(crate) mod trouble;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +22,7 @@ use jeton_core::reply::Reply;
 use openraft::vote::RaftLeaderId;
 use serde::{Deserialize, Serialize};
 
-use crate::state_machine::StateMachine;
+use crate::store::state_machine::StateMachine;
 
 /// Number of a node, from 1. Never reused with another data directory.
 pub type NodeId = u64;
@@ -66,7 +72,8 @@ pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, Member>
 /// The position and membership of a snapshot.
 pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, NodeId, Member>;
 /// A snapshot: a base file and its position.
-pub type Snapshot = openraft::Snapshot<LeaderId, NodeId, Member, crate::snapshot::SnapshotFile>;
+pub type Snapshot =
+    openraft::Snapshot<LeaderId, NodeId, Member, crate::store::snapshot::SnapshotFile>;
 
 /// Entries for a follower's log, or a heartbeat.
 pub type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::file::{Source, Writer};
 use super::{OfflineError, Verified, io_error, read_all};
-use crate::worker;
+use crate::host::worker;
 
 /// Number of parts that the reader may lag behind.
 const BEHIND_MAX: usize = 64;

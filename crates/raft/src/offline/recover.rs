@@ -27,18 +27,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::backup;
 use jeton_core::ids::{ClusterId, Position, UnixMs};
-use jeton_core::rows;
 use jeton_core::tables::TablesError;
+use jeton_core::{backup, rows};
 use jeton_storage::state::{Marker, write_backup};
 
 use super::file::Source;
 use super::{OfflineError, Restore, Restored, Target, restore_on};
-use crate::backup::header;
-use crate::clock::{Clock, SystemClock};
-use crate::inspect::Inspection;
+use crate::maintenance::backup::header;
+use crate::offline::inspect::Inspection;
 use crate::peer::handler::Identity;
+use crate::time::clock::{Clock, SystemClock};
 use crate::types::NodeId;
 
 /// The result of a recovery.

@@ -1,6 +1,15 @@
 //! The calls from a node to its peers: openraft's network factory, the leader's services, and the
 //! calls that need no cluster.
 
+pub(crate) mod commit_notice;
+pub(crate) mod connect;
+pub(crate) mod forward;
+pub(crate) mod log_recipients;
+pub(crate) mod network;
+pub(crate) mod replicate;
+pub(crate) mod send_snapshot;
+pub(crate) mod vote_stream;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,22 +25,22 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::addresses::Addresses;
-use super::admitted::Admitted;
-use super::commit_notice::Waited;
-use super::connect::{Connections, Connector, Lane, PeerCallError};
+use super::client::commit_notice::Waited;
+use super::client::connect::{Connections, Connector, Lane, PeerCallError};
+use super::client::forward::ForwardLink;
+use super::client::log_recipients::Admitted;
+use super::client::network::PeerNetwork;
+use super::client::vote_stream::{Held, HeldVotes};
+use super::convert::health::{health_from_pb, trouble_to_pb};
 use super::convert::{
     Broken, append_result_from_pb, digests_from_pb, digests_to_pb, introduced_from_pb,
     introduction_to_pb, not_leader_from_pb, offer_to_pb, visit_from_pb, vote_to_pb,
 };
-use super::forward::{self, ForwardLink};
 use super::handler::{
     CallError, ClockReport, ClockVerdict, ConfirmedIndex, ForwardAnswers, Identity, Introduction,
     IntroductionAnswer, PeerLinks,
 };
 use super::headers::addressed;
-use super::health::{health_from_pb, trouble_to_pb};
-use super::held_votes::{Held, HeldVotes};
-use super::network::PeerNetwork;
 use super::pb::door_service_client::DoorServiceClient;
 use super::pb::leader_service_client::LeaderServiceClient;
 use super::pb::raft_service_client::RaftServiceClient;

@@ -1,6 +1,8 @@
 //! Converts plain types to protobuf and back. Simple on purpose: each function converts one type,
 //! and its error names the missing field of a broken message.
 
+pub(crate) mod health;
+
 use std::fmt;
 
 use bytes::Bytes;

@@ -18,11 +18,11 @@ use tokio::time::Instant;
 use super::ForwardLink;
 /// One forwarded command. `peer.proto` describes the fields.
 pub use super::pb::ForwardedCommand as Forwarded;
-use crate::command_queue::ReplySink;
-use crate::errors::ProposeError;
-pub use crate::liveness::{ClusterHealth, MemberHealth};
-use crate::troubles::Trouble;
+pub use crate::replica::liveness::{ClusterHealth, MemberHealth};
+use crate::types::errors::ProposeError;
+use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId, Raft, Snapshot, Vote};
+use crate::write::command_queue::ReplySink;
 
 /// The calls of the peer server. Implemented by the node.
 #[tonic::async_trait]
@@ -45,7 +45,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// round.
     async fn read_index(&self, deadline: Instant) -> Result<ConfirmedIndex, ReadIndexError>;
 
-    /// Answers a client's read for a member that lags, see [`crate::relayed`]. `None`: this node
+    /// Answers a client's read for a member that lags, see [`crate::read::relay`]. `None`: this node
     /// can't.
     async fn read_for_another(&self, operation: Bytes, deadline: Instant) -> Option<Bytes>;
 
@@ -133,7 +133,7 @@ pub struct Known {
     pub members: Vec<(NodeId, Member)>,
     /// The leader.
     pub leader: Option<NodeId>,
-    /// Where the cluster's positions begin, see [`crate::strangers`]. `None` from an older release,
+    /// Where the cluster's positions begin, see [`crate::health::other_clusters`]. `None` from an older release,
     /// or a node that doesn't run yet.
     pub begins_at: Option<u64>,
     /// Whether the node serves, so that there is a majority, and has tenants.

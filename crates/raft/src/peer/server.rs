@@ -5,6 +5,11 @@
 //! all other calls with "starting". When the server stops, it ends all streams, so that a shutdown
 //! doesn't wait for connections that would stay open for ever.
 
+pub(crate) mod forwarded;
+pub(crate) mod raft_rpc;
+pub(crate) mod receive_snapshot;
+pub(crate) mod routes;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,24 +28,24 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::connect::{PING_INTERVAL, PING_TIMEOUT};
+use super::client::connect::{PING_INTERVAL, PING_TIMEOUT};
+use super::convert::health::{health_to_pb, trouble_from_pb};
 use super::convert::{
     Broken, append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb, introduced_to_pb,
     introduction_from_pb, not_leader_to_pb, offer_from_pb, transfer_from_pb, transfer_result_to_pb,
     visit_to_pb, vote_request_from_pb, vote_response_to_pb, vote_to_pb,
 };
-use super::forwarded::ForwardedStream;
 use super::handler::{ClockReport, PeerHandler, ReadIndexError};
-use super::health::{health_to_pb, trouble_from_pb};
 use super::pb::door_service_server::DoorService;
 use super::pb::leader_service_server::LeaderService;
 use super::pb::raft_service_server::RaftService;
-use super::raft_door::{RaftDoor, Stopped};
-use super::receive::receive;
-use super::routes::Routes;
+use super::server::forwarded::ForwardedStream;
+use super::server::raft_rpc::{RaftDoor, Stopped};
+use super::server::receive_snapshot::receive;
+use super::server::routes::Routes;
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, headers, pb};
 use crate::bootstrap::Doorkeeper;
-use crate::member_names::MemberNames;
+use crate::peer::member_names::MemberNames;
 use crate::types::NodeId;
 
 /// Progress messages that wait for the sender of a base file.

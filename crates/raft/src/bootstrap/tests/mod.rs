@@ -26,14 +26,14 @@ use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 
 use super::{BootstrapError, Doorkeeper, Flags, Formed, Lobby, form};
-use crate::command_queue::ReplySink;
 use crate::peer::handler::{
     ClockReport, ClockVerdict, ConfirmedIndex, Forwarded, Identity, Introduction,
     IntroductionAnswer, Known, NotLeader, PeerHandler, ReadIndexError, Welcome,
 };
+use crate::peer::resolver::Resolver;
 use crate::peer::{PeerServer, TcpConnector};
-use crate::resolver::Resolver;
 use crate::types::{Member, NodeId, Raft, Snapshot, Vote};
+use crate::write::command_queue::ReplySink;
 
 /// Timeout of every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -13,9 +13,9 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::*;
-use crate::peer::connect::Lane;
+use crate::peer::client::connect::Lane;
+use crate::peer::client::network::PeerNetwork;
 use crate::peer::convert::append_to_pb;
-use crate::peer::network::PeerNetwork;
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
 
 async fn network(served: &Served) -> PeerNetwork {

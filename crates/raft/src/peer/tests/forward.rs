@@ -3,9 +3,9 @@
 use jeton_core::reply::{Done, Reply};
 
 use super::*;
-use crate::errors::ProposeError;
 use crate::peer::handler::{ForwardAnswers, PeerLinks};
 use crate::peer::{ForwardLink, LinkBroken};
+use crate::types::errors::ProposeError;
 
 const NOT_PROPOSED: Result<Reply, ProposeError> =
     Err(ProposeError::NotProposed { retry_after: Duration::ZERO });

@@ -1,15 +1,14 @@
 //! Every call reaches only the node that it is meant for.
 
-use openraft::{RaftNetworkFactory, RaftNetworkV2};
-
 use jeton_core::reply::Reply;
 use jeton_storage::data_dir::Incarnation;
+use openraft::{RaftNetworkFactory, RaftNetworkV2};
 
 use super::*;
-use crate::errors::ProposeError;
-use crate::peer::connect::PeerCallError;
-use crate::peer::forward::LinkBroken;
+use crate::peer::client::connect::PeerCallError;
+use crate::peer::client::forward::LinkBroken;
 use crate::peer::handler::{CallError, ForwardAnswers, PeerLinks};
+use crate::types::errors::ProposeError;
 
 /// Makes every call, and returns the error of each.
 async fn call_everything(peers: &Peers, target: NodeId, member: &Member) -> Vec<(String, String)> {

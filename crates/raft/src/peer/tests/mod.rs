@@ -30,21 +30,21 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 
-use super::connect::TcpConnector;
+use super::client::connect::TcpConnector;
 use super::handler::{
     ClockReport, ClockVerdict, ClusterHealth, ConfirmedIndex, Forwarded, Identity, Introduction,
     IntroductionAnswer, Known, MemberHealth, NotLeader, PeerHandler, ReadIndexError, Welcome,
 };
-use super::raft_door::{AppendRequests, AppendResults, RaftDoor, Stopped};
+use super::server::raft_rpc::{AppendRequests, AppendResults, RaftDoor, Stopped};
 use super::{PeerServer, Peers, Running};
 use crate::bootstrap::Doorkeeper;
-use crate::command_queue::ReplySink;
-use crate::snapshot::SnapshotFile;
-use crate::troubles::{Trouble, TroubleKind};
+use crate::store::snapshot::SnapshotFile;
+use crate::types::trouble::{Trouble, TroubleKind};
 use crate::types::{
     Entry, LogId, Member, NodeId, Payload, Proposal, Raft, Snapshot, SnapshotMeta, TypeConfig,
     Vote, log_id,
 };
+use crate::write::command_queue::ReplySink;
 
 /// Information about a cluster that sets every field.
 fn everything(node: NodeId) -> ClusterHealth {

@@ -7,11 +7,12 @@ use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::*;
-use crate::peer::connect::Lane;
+use crate::peer::client::connect::Lane;
+use crate::peer::client::send_snapshot;
 use crate::peer::convert::snapshot_begin_to_pb;
+use crate::peer::pb;
 use crate::peer::pb::snapshot_request::Step;
 use crate::peer::pb::snapshot_response::Progress;
-use crate::peer::{pb, transfer};
 use crate::types::{Snapshot, StoredMembership};
 
 const FILE_BYTES: usize = 9 * 1024 * 1024 + 17;
@@ -42,7 +43,7 @@ async fn send(
 }
 
 fn part(snapshot: &Snapshot) -> PathBuf {
-    incoming().join(format!("{}.part", transfer::name(snapshot, CLIENT)))
+    incoming().join(format!("{}.part", send_snapshot::name(snapshot, CLIENT)))
 }
 
 #[tokio::test]
@@ -107,7 +108,7 @@ async fn what_a_broken_transfer_has_written_stays() {
     let (snapshot, content) = base(&disk);
     let mut client = peers.raft_client(SERVER, &served.address, Lane::Bulk).unwrap();
     let (sender, body) = mpsc::channel(16);
-    let name = transfer::name(&snapshot, CLIENT);
+    let name = send_snapshot::name(&snapshot, CLIENT);
     let begin = snapshot_begin_to_pb(&leader_vote(), &snapshot.meta, name, FILE_BYTES as u64);
     let step = |step| pb::SnapshotRequest { step: Some(step) };
     sender.send(step(Step::Begin(begin))).await.unwrap();

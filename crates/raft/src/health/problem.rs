@@ -1,0 +1,426 @@
+//! Decides what is wrong with a node and its cluster, once for all interfaces.
+//!
+//! `/readyz`, `grpc.health.v1`, the status, the metrics and `jeton cluster check` only report these
+//! problems, and never decide by themselves. A node is ready as long as it serves linearizable
+//! reads and revocations. It proves that by reading (see [`crate::read`]). It is no longer ready
+//! when its last proof is older than an ordinary election takes.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_core::ids::DurationMs;
+
+use crate::config::{NodeConfig, millis};
+use crate::health::status::Status;
+use crate::types::NodeId;
+use crate::types::leadership::Health;
+use crate::types::trouble::Trouble;
+
+/// A member that lacks more entries than this does not keep up.
+const LAG_MAX: u64 = 10_000;
+/// From this difference on, the hosts' clocks are reported as wrong, in milliseconds.
+const CLOCKS_APART_MS: u64 = 10_000;
+
+/// A cluster of fewer voters stops if one of them fails.
+const VOTERS_MIN: usize = 3;
+
+/// A planned stop is shorter: only a clock that went ahead by more is a problem.
+const PLANNED_STOP_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
+
+/// How severe a problem is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Everything is served, but the next fault may end that.
+    Warning,
+    /// This node doesn't serve, or the cluster refuses writes.
+    Critical,
+}
+
+/// A problem of this node or its cluster. Its `Display` describes it from the node's point of view.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Problem {
+    /// The node is shutting down.
+    Stopping,
+    /// The node's disk or log failed.
+    Failed(Arc<str>),
+    /// The node's state differs from the cluster's.
+    Fenced(Arc<str>),
+    /// The node was removed from its cluster.
+    Removed,
+    /// The node knows no leader.
+    NoLeader,
+    /// The node leads, but no majority answers it.
+    NoMajority,
+    /// The leader doesn't answer this node.
+    LeaderSilent(NodeId),
+    /// The leader answers this node, but no majority answers the leader.
+    LeaderAlone(NodeId),
+    /// The node has just started and is catching up.
+    CatchingUp,
+    /// The node is late to apply committed entries. `disk_full`: its disk has no room for the log.
+    Behind { disk_full: bool },
+    /// The node's clock is too far from the voters' time. Positive: it is ahead.
+    ClockSkewed { skew_ms: i64 },
+    /// All writes but revocations are refused, since this node's full disk prevents a majority.
+    WritesRefused(NodeId),
+    /// A member is down or unreachable: it has been silent for this long.
+    MemberSilent { node: NodeId, addr: String, silent: Duration },
+    /// A member's disk is full.
+    DiskFull(NodeId),
+    /// A member doesn't keep up: it lacks this many entries.
+    MemberBehind { node: NodeId, lag: u64 },
+    /// A member's clock is too far from the voters' time. Positive: it is ahead.
+    MemberClock { node: NodeId, skew_ms: i64 },
+    /// There are enough members, but so few vote that the next failure stops the cluster.
+    FewVoters { voters: usize, members: usize },
+    /// The node has reached its maximum of client connections. Only its server can see this.
+    ConnectionsExhausted { connections_max: usize },
+    /// A trouble that a node reports of itself. `None`: this node.
+    Own { node: Option<NodeId>, trouble: Trouble },
+    /// All hosts' clocks have jumped. The cluster's clock is ahead of them by this much.
+    ClocksApart { ahead_ms: i64 },
+    /// The cluster's clock jumped when the cluster was started.
+    ClockJumped(DurationMs),
+}
+
+/// Whether a node with this problem should still receive traffic.
+const READY: bool = true;
+const UNREADY: bool = false;
+
+impl Problem {
+    /// The problem's name, and whether a node that has it should receive traffic.
+    fn name_and_readiness(&self) -> (&'static str, bool) {
+        match self {
+            Self::Stopping => ("stopping", UNREADY),
+            Self::Failed(_) => ("failed", UNREADY),
+            Self::Fenced(_) => ("fenced", UNREADY),
+            Self::Removed => ("removed", UNREADY),
+            Self::NoLeader => ("no_leader", UNREADY),
+            Self::NoMajority => ("no_majority", UNREADY),
+            Self::LeaderSilent(_) => ("leader_silent", UNREADY),
+            Self::LeaderAlone(_) => ("leader_alone", UNREADY),
+            Self::CatchingUp => ("catching_up", UNREADY),
+            Self::Behind { .. } => ("behind", UNREADY),
+            Self::ClockSkewed { .. } => ("clock_skewed", UNREADY),
+            Self::WritesRefused(_) => ("writes_refused", READY),
+            Self::MemberSilent { .. } => ("member_silent", READY),
+            Self::DiskFull(_) => ("disk_full", READY),
+            Self::MemberBehind { .. } => ("member_behind", READY),
+            Self::MemberClock { .. } => ("member_clock", READY),
+            Self::FewVoters { .. } => ("few_voters", READY),
+            Self::ConnectionsExhausted { .. } => ("connections_exhausted", READY),
+            Self::Own { trouble, .. } => (trouble.kind.name(), READY),
+            Self::ClocksApart { .. } => ("clocks_apart", READY),
+            Self::ClockJumped(_) => ("clock_jumped", READY),
+        }
+    }
+
+    /// The problem's name for programs; it never changes.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        self.name_and_readiness().0
+    }
+
+    /// Whether a node with this problem should receive no traffic.
+    #[must_use]
+    pub fn makes_unready(&self) -> bool {
+        self.name_and_readiness().1 == UNREADY
+    }
+
+    /// How severe the problem is.
+    #[must_use]
+    pub fn severity(&self) -> Severity {
+        if let Self::Own { trouble, .. } = self {
+            return trouble.kind.severity();
+        }
+        match self.makes_unready() || matches!(self, Self::WritesRefused(_)) {
+            true => Severity::Critical,
+            false => Severity::Warning,
+        }
+    }
+
+    /// The member that has the problem, if it is another one or the problem affects the whole
+    /// cluster.
+    #[must_use]
+    pub fn node(&self) -> Option<NodeId> {
+        match self {
+            Self::LeaderSilent(node)
+            | Self::LeaderAlone(node)
+            | Self::WritesRefused(node)
+            | Self::DiskFull(node)
+            | Self::MemberSilent { node, .. }
+            | Self::MemberBehind { node, .. }
+            | Self::MemberClock { node, .. } => Some(*node),
+            Self::Own { node, .. } => *node,
+            _ => None,
+        }
+    }
+
+    /// What an operator can do.
+    #[must_use]
+    pub fn advice(&self) -> String {
+        let words = match self {
+            Self::Stopping => "use another node",
+            Self::Failed(_) => "check its disk and its log, then restart or replace it",
+            Self::Fenced(_) => "replace it: remove it, empty its data directory, and add it again",
+            Self::Removed => {
+                "stop it; to have it back, empty its data directory, start it, and add it \
+                 (jeton cluster add --voter)"
+            }
+            Self::NoLeader | Self::NoMajority | Self::LeaderAlone(_) => {
+                "start the members that are down, and check the network between them; if the \
+                 disks of a majority are lost for good, use jeton recover"
+            }
+            Self::LeaderSilent(_) => "check that node, and the network between the two",
+            Self::CatchingUp => "wait",
+            Self::Behind { disk_full: true } | Self::WritesRefused(_) => "make room on it",
+            Self::Behind { disk_full: false } | Self::MemberBehind { .. } => {
+                "wait; if that doesn't help, check its load, disk and network"
+            }
+            Self::ClockSkewed { .. } | Self::MemberClock { .. } => "check its time service",
+            Self::MemberSilent { node, .. } => {
+                return format!(
+                    "restart it, or check the network to it; if its host is lost for good, remove \
+                     it (jeton cluster remove {node})"
+                );
+            }
+            Self::DiskFull(_) => "free space on it, before it falls behind",
+            Self::FewVoters { .. } => "let others vote, too (jeton cluster promote)",
+            Self::ConnectionsExhausted { .. } => {
+                "raise connections_max, or let clients close idle connections"
+            }
+            Self::Own { trouble, .. } => return trouble.advice.clone(),
+            Self::ClocksApart { .. } => "check their time service",
+            Self::ClockJumped(_) => {
+                "if the hosts' clocks were wrong, correct them within ten minutes, or run jeton \
+                 cluster set-clock-back"
+            }
+        };
+        words.to_owned()
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stopping => f.write_str("it is stopping"),
+            Self::Failed(why) | Self::Fenced(why) => f.write_str(why),
+            Self::Removed => f.write_str("it was removed from the cluster"),
+            Self::NoLeader => f.write_str("there is no leader"),
+            Self::NoMajority => f.write_str("it leads, but no majority of the voters answers it"),
+            Self::LeaderSilent(leader) => {
+                write!(f, "the leader, node {leader}, does not answer it")
+            }
+            Self::LeaderAlone(leader) => {
+                write!(f, "the leader, node {leader}, gets no answer from a majority of the voters")
+            }
+            Self::CatchingUp => f.write_str("it has not caught up with the leader yet"),
+            Self::Behind { disk_full: true } => {
+                f.write_str("its disk is full, and it falls behind the leader")
+            }
+            Self::Behind { disk_full: false } => f.write_str("it falls behind the leader"),
+            Self::ClockSkewed { skew_ms } => {
+                write!(f, "its clock is {skew_ms} ms from the median of the voters'")
+            }
+            Self::WritesRefused(node) => {
+                write!(f, "all writes but revocations are refused: the disk of node {node} is full")
+            }
+            Self::MemberSilent { node, addr, silent } => {
+                write!(f, "node {node} at {addr} is unreachable for {} s", silent.as_secs())
+            }
+            Self::DiskFull(node) => write!(f, "the disk of node {node} is full"),
+            Self::MemberBehind { node, lag } => write!(f, "node {node} is {lag} entries behind"),
+            Self::MemberClock { node, skew_ms } => {
+                write!(f, "the clock of node {node} is {skew_ms} ms from the voters' median")
+            }
+            Self::FewVoters { voters, members } => write!(
+                f,
+                "only {voters} of {members} members vote, so the cluster stops if one of these \
+                 fails"
+            ),
+            Self::ConnectionsExhausted { connections_max } => {
+                write!(
+                    f,
+                    "all {connections_max} client connections are in use, and more clients wait"
+                )
+            }
+            Self::Own { node: None, trouble } => trouble.fmt(f),
+            Self::Own { node: Some(node), trouble } => write!(f, "node {node}: {trouble}"),
+            Self::ClocksApart { ahead_ms } => {
+                let side = if *ahead_ms > 0 { "behind" } else { "ahead of" };
+                write!(
+                    f,
+                    "the hosts' clocks are {} s {side} the cluster's, which does not follow their \
+                     jumps",
+                    ahead_ms.unsigned_abs() / 1_000
+                )
+            }
+            Self::ClockJumped(by) => write!(
+                f,
+                "the cluster's clock jumped ahead by {} s when it started; expired data is kept \
+                 for ten minutes",
+                by.0 / 1_000
+            ),
+        }
+    }
+}
+
+/// All problems, the most severe first.
+pub(crate) fn judge(status: &Status, config: &NodeConfig) -> Vec<Problem> {
+    let unready = why_not_ready(status, config.timers.patience());
+    if let Some(own @ (Problem::Removed | Problem::Failed(_) | Problem::Fenced(_))) = unready {
+        // This node's view of the cluster is useless then.
+        return vec![own];
+    }
+    let refused = status.writes_refused.map(Problem::WritesRefused);
+    let members = status.members.iter().filter(|member| member.id != status.node);
+    let members = members.filter_map(|member| {
+        let node = member.id;
+        let skewed = |ms: &i64| ms.unsigned_abs() > millis(config.clock_skew_max);
+        if let Some(silent_ms) = member.health.silent_ms {
+            let (addr, silent) =
+                (member.member.peer_addr.clone(), Duration::from_millis(silent_ms));
+            return Some(Problem::MemberSilent { node, addr, silent });
+        }
+        let behind = member.health.lag_entries.filter(|lag| *lag > LAG_MAX);
+        let behind = behind.map(|lag| Problem::MemberBehind { node, lag });
+        let clock = member.health.clock_skew_ms.filter(skewed);
+        behind.or_else(|| clock.map(|skew_ms| Problem::MemberClock { node, skew_ms }))
+    });
+    let full = status.members.iter().filter(|member| member.health.disk_full == Some(true));
+    let full = full.filter(|member| status.writes_refused != Some(member.id));
+    let (voters, members_count) =
+        (status.members.iter().filter(|member| member.voter).count(), status.members.len());
+    let few = Problem::FewVoters { voters, members: members_count };
+    let few = (members_count >= VOTERS_MIN && voters < VOTERS_MIN).then_some(few);
+    let own = status.troubles.iter().map(|(node, trouble)| Problem::Own {
+        node: (*node != status.node).then_some(*node),
+        trouble: trouble.clone(),
+    });
+    let apart = status.cluster_clock_ahead_ms.filter(|ms| ms.unsigned_abs() >= CLOCKS_APART_MS);
+    let apart = apart.map(|ahead_ms| Problem::ClocksApart { ahead_ms });
+    let jumped = status.clock_jump > PLANNED_STOP_MAX;
+    let jumped = jumped.then_some(Problem::ClockJumped(status.clock_jump));
+    unready
+        .into_iter()
+        .chain(refused)
+        .chain(members)
+        .chain(full.map(|member| Problem::DiskFull(member.id)))
+        .chain(few)
+        .chain(own)
+        .chain(apart)
+        .chain(jumped)
+        .collect()
+}
+
+/// The reason why the node is not ready. `patience`: longer than an ordinary election takes.
+fn why_not_ready(status: &Status, patience: Duration) -> Option<Problem> {
+    match &status.health {
+        Health::Serving => {}
+        Health::ClockSkewed { skew_ms } => return Some(Problem::ClockSkewed { skew_ms: *skew_ms }),
+        Health::Fenced(why) => return Some(Problem::Fenced(Arc::clone(why))),
+        Health::Failed(why) => return Some(Problem::Failed(Arc::clone(why))),
+        Health::Stopping => return Some(Problem::Stopping),
+        Health::Removed(_) => return Some(Problem::Removed),
+    }
+    let lately = |age: Option<Duration>| age.is_some_and(|age| age < patience);
+    if lately(status.proven) {
+        return None;
+    }
+    let started = status.proven.is_none() && status.up < patience;
+    Some(match status.leader {
+        None => Problem::NoLeader,
+        Some(_) if started => Problem::CatchingUp,
+        Some(_) if lately(status.confirmed) && status.proven.is_none() => Problem::CatchingUp,
+        Some(_) if lately(status.confirmed) => Problem::Behind { disk_full: !status.log_has_room },
+        Some(leader) if leader == status.node => Problem::NoMajority,
+        Some(leader) if lately(status.answered) => Problem::LeaderAlone(leader),
+        Some(leader) => Problem::LeaderSilent(leader),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::trouble::TroubleKind;
+
+    /// One of each kind.
+    fn one_of_each() -> Vec<Problem> {
+        // Add a new kind here and in the list below.
+        let _known = |problem: &Problem| match problem {
+            Problem::Stopping
+            | Problem::Failed(_)
+            | Problem::Fenced(_)
+            | Problem::Removed
+            | Problem::NoLeader
+            | Problem::NoMajority
+            | Problem::LeaderAlone(_)
+            | Problem::LeaderSilent(_)
+            | Problem::CatchingUp
+            | Problem::Behind { .. }
+            | Problem::ClockSkewed { .. }
+            | Problem::WritesRefused(_)
+            | Problem::MemberSilent { .. }
+            | Problem::DiskFull(_)
+            | Problem::MemberBehind { .. }
+            | Problem::MemberClock { .. }
+            | Problem::FewVoters { .. }
+            | Problem::ConnectionsExhausted { .. }
+            | Problem::Own { .. }
+            | Problem::ClocksApart { .. }
+            | Problem::ClockJumped(_) => {}
+        };
+        let own = TroubleKind::ALL.map(|kind| Problem::Own {
+            node: None,
+            trouble: Trouble::new(kind, String::new(), ""),
+        });
+        let why: Arc<str> = "why".into();
+        let mut all = vec![
+            Problem::Stopping,
+            Problem::Failed(Arc::clone(&why)),
+            Problem::Fenced(why),
+            Problem::Removed,
+            Problem::NoLeader,
+            Problem::NoMajority,
+            Problem::LeaderAlone(1),
+            Problem::LeaderSilent(1),
+            Problem::CatchingUp,
+            Problem::Behind { disk_full: true },
+            Problem::ClockSkewed { skew_ms: 1 },
+            Problem::WritesRefused(1),
+            Problem::MemberSilent { node: 1, addr: String::new(), silent: Duration::ZERO },
+            Problem::DiskFull(1),
+            Problem::MemberBehind { node: 1, lag: 1 },
+            Problem::MemberClock { node: 1, skew_ms: 1 },
+            Problem::FewVoters { voters: 1, members: 3 },
+            Problem::ConnectionsExhausted { connections_max: 1 },
+        ];
+        all.extend(own);
+        all.extend([Problem::ClocksApart { ahead_ms: 1 }, Problem::ClockJumped(DurationMs(1))]);
+        all
+    }
+
+    #[test]
+    fn the_documented_problems_are_those_that_there_are() {
+        let page = include_str!("../../../../docs/reference/health.md");
+        let rows = page.lines().filter(|line| line.contains("| critical |"));
+        let rows = rows.chain(page.lines().filter(|line| line.contains("| warning |")));
+        let documented: Vec<String> =
+            rows.map(|line| line.split(" | ").take(3).collect::<Vec<_>>().join(" | ")).collect();
+        let mut judged: Vec<String> = one_of_each()
+            .iter()
+            .map(|problem| {
+                let severity = match problem.severity() {
+                    Severity::Warning => "warning",
+                    Severity::Critical => "critical",
+                };
+                let ready = if problem.makes_unready() { "no" } else { "yes" };
+                format!("| `{}` | {severity} | {ready}", problem.kind())
+            })
+            .collect();
+        judged.sort_by_key(|row| row.contains("| warning |"));
+        assert_eq!(documented, judged);
+    }
+}

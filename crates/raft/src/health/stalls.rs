@@ -1,0 +1,71 @@
+//! Measures whether the host lets this node run. A virtual machine that is paused again and again,
+//! or a container that has used up its CPU quota, still leads, but slows the whole cluster down.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::types::trouble::{Trouble, TroubleKind};
+use crate::write::Engine;
+
+/// How often the node checks whether it is late.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The share of time is measured over about this period.
+const LATELY: Duration = Duration::from_secs(20);
+/// Beyond this share of lost time, the host is reported as a problem.
+const PERCENT_MAX: u32 = 40;
+
+/// How much of the time the node did not run, in percent.
+#[derive(Default)]
+pub(crate) struct Stalls(AtomicU32);
+
+impl Stalls {
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
+        let percent = self.0.load(Ordering::Relaxed);
+        (percent > PERCENT_MAX).then(|| {
+            let what = format!("its host did not let it run for {percent} % of the last minutes");
+            let advice = "check the load of that host; if this node leads, move leadership (jeton \
+                          cluster transfer-leader)";
+            Trouble::new(TroubleKind::HostStalls, what, advice)
+        })
+    }
+}
+
+/// The share of lost time after one more check that was this late.
+fn after(share: f64, late: Duration) -> f64 {
+    let took = LOOK_EVERY + late;
+    let weight = 1.0 - (-took.as_secs_f64() / LATELY.as_secs_f64()).exp();
+    share + weight * (late.as_secs_f64() / took.as_secs_f64() - share)
+}
+
+impl Engine {
+    /// Measures the share as long as the node runs.
+    pub(crate) async fn run_stalls(self: Arc<Self>) {
+        let mut share = 0.0;
+        loop {
+            let due = Instant::now() + LOOK_EVERY;
+            sleep_until(due).await;
+            share = after(share, due.elapsed());
+            self.stalls.0.store((share * 100.0) as u32, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_that_stands_still_again_and_again_is_noticed_and_one_pause_is_not() {
+        let late = |share, ms, times| {
+            (0..times).fold(share, |share, _| after(share, Duration::from_millis(ms)))
+        };
+        assert!(late(0.0, 300, 60) > 0.5, "300 of 400 ms for 24 s");
+        let pause = late(0.0, 3_000, 1);
+        assert!(pause < 0.2, "an election's worth, once: {pause}");
+        assert!(late(0.0, 10, 1_000) < 0.1, "a busy machine");
+        assert!(late(0.75, 1, 600) < 0.1, "a minute later");
+    }
+}

@@ -1,0 +1,228 @@
+//! The status of a node, for operators, health checks and metrics.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use jeton_core::ids::{ClusterId, DurationMs, Position};
+use jeton_core::level::Level;
+use jeton_core::reply::StateDigest;
+use jeton_storage::log::LogStats;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use crate::health::problem::{self, Problem};
+use crate::replica::liveness::MemberHealth;
+use crate::types::leadership::Health;
+use crate::types::trouble::Trouble;
+use crate::types::{Member, NodeId};
+use crate::write::{Engine, Stages};
+
+/// The status of a node, and of its cluster as this node sees it.
+#[derive(Debug, Clone)]
+pub struct Status {
+    /// The node's cluster.
+    pub cluster: ClusterId,
+    /// The node's number.
+    pub node: NodeId,
+    /// The leader, as far as this node knows.
+    pub leader: Option<NodeId>,
+    /// Raft's term.
+    pub term: u64,
+    /// Index of the first entry in the log.
+    pub first_log: u64,
+    /// Index of the last entry in the log.
+    pub last_log: u64,
+    /// Index of the last entry known to be on a majority.
+    pub committed: u64,
+    /// Index of the last applied entry.
+    pub applied: u64,
+    /// Position of the last applied command.
+    pub position: Position,
+    /// All members, by number.
+    pub members: Vec<MemberStatus>,
+    /// Whether the voters are changing: until that is finished, majorities of both the old and the
+    /// new ones are needed.
+    pub changing: bool,
+    /// The level in force, as far as this node has applied.
+    pub level: Level,
+    /// Newest digests of the whole state, oldest first.
+    pub digests: Vec<(Position, StateDigest)>,
+    /// Whether the node may serve.
+    pub health: Health,
+    /// Problems of the node and its cluster, the most severe first.
+    pub problems: Vec<Problem>,
+    /// Troubles that members report of themselves. This node's come first.
+    pub troubles: Vec<(NodeId, Trouble)>,
+    /// How long this process has been running the node.
+    pub up: Duration,
+    /// Time since this node last proved that it could serve a linearizable read; `None` if it never
+    /// has since its start.
+    pub proven: Option<Duration>,
+    /// Time since a majority confirmed a leader to this node, whether or not the node had applied
+    /// everything committed by then.
+    pub confirmed: Option<Duration>,
+    /// Time since a leader answered this node's report; only if this node doesn't lead.
+    pub answered: Option<Duration>,
+    /// Difference between this node's clock and the median of the voters', in milliseconds.
+    /// Positive: it is ahead.
+    pub clock_skew_ms: Option<i64>,
+    /// The node whose full disk makes a leader refuse writes except revocations: this one or, if
+    /// this node leads, a voter without which there is no majority.
+    pub disk_full: Option<NodeId>,
+    /// The node whose full disk makes the leader refuse all writes except revocations, as far as
+    /// this node knows.
+    pub writes_refused: Option<NodeId>,
+    /// Whether the log accepts entries. A follower with a full disk stops accepting them at some
+    /// point, and falls behind.
+    pub log_has_room: bool,
+    /// Difference between the cluster's clock and that median, in milliseconds. Positive: it is
+    /// ahead.
+    pub cluster_clock_ahead_ms: Option<i64>,
+    /// How far the cluster's clock jumped within the last ten minutes; zero if it didn't. For that
+    /// long nothing is removed that expired by the jump.
+    pub clock_jump: DurationMs,
+    /// Statistics of the log since the start.
+    pub log: LogStats,
+    /// Free bytes on the node's disk, if known.
+    pub disk_free: Option<u64>,
+    /// Whether the node encrypts the files that it writes.
+    pub encrypted: bool,
+    /// Files that are still in clear, or encrypted with an earlier key; if encryption is off, those
+    /// that are encrypted.
+    pub files_to_replace: usize,
+    /// Bytes of changes that are only in the log and in memory.
+    pub overlay_bytes: usize,
+    /// Index of the last checkpoint; 0 before the first one.
+    pub checkpoint: u64,
+    /// The base file's index and length, if there is one.
+    pub base: Option<(u64, u64)>,
+    /// Commands that wait on this node to be proposed or forwarded.
+    pub waiting: usize,
+    /// Since the start: batches proposed here as leader.
+    pub batches: u64,
+    /// Since the start: commands in those batches.
+    pub commands: u64,
+    /// Since the start: commands applied here, from all proposers.
+    pub commands_applied: u64,
+    /// Since the start: rotations answered together with an equal one.
+    pub collapsed: u64,
+    /// Since the start: base files built.
+    pub bases: u64,
+    /// Since the start: how long building them took.
+    pub base_time: Duration,
+    /// Since the start: rounds that confirmed a read index for all waiting reads.
+    pub read_rounds: u64,
+    /// Since the start: duration of the stages of operations.
+    pub stages: Stages,
+}
+
+/// A member as this node sees it.
+#[derive(Debug, Clone)]
+pub struct MemberStatus {
+    /// Its number.
+    pub id: NodeId,
+    /// Its addresses.
+    pub member: Member,
+    /// The member's name in its certificate, if the members speak TLS.
+    pub name: Option<Arc<str>>,
+    /// Whether it votes; a learner does not.
+    pub voter: bool,
+    /// Whether it has recently given a sign of life; `None` while this node can't know.
+    pub reachable: Option<bool>,
+    /// The leader's information about it, and for how long it has been silent.
+    pub health: MemberHealth,
+}
+
+impl Status {
+    /// The problem because of which the node should receive no traffic; `None` while it serves
+    /// linearizable reads and revocations.
+    #[must_use]
+    pub fn why_not_ready(&self) -> Option<&Problem> {
+        self.problems.iter().find(|problem| problem.makes_unready())
+    }
+
+    /// Whether the node serves linearizable reads and revocations, and all other writes as long as
+    /// no disk is full.
+    #[must_use]
+    pub fn ready(&self) -> bool {
+        self.why_not_ready().is_none()
+    }
+}
+
+impl Engine {
+    pub(crate) fn status(&self) -> Status {
+        let leadership = self.leadership();
+        let (last_log, committed) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            // A follower's request says nothing about what is committed.
+            let committed = metrics.cluster_committed.max(metrics.local_committed);
+            let committed = committed.map_or(0, |id| id.index());
+            (metrics.last_log_index.unwrap_or(0), committed)
+        };
+        let members = self.members(&leadership);
+        // One after the other: a lock taken within the expression below is held until its end. Then
+        // this function would wait for threads that apply and report, and they for it.
+        let applied = *self.progress.applied.borrow();
+        let digests = self.progress.digests.lock().iter().copied().collect();
+        let health = self.health.borrow().clone();
+        let clock_jump = self.clock_jump().map_or(DurationMs(0), |jump| jump.span());
+        let log_first = self.log.state().first;
+        let base = self.state.base().map(|base| (base.marker.index, base.bytes));
+        let (proven, confirmed) = self.reads.last_proof();
+        let keys = self.disk.encryption().and_then(|encrypted| encrypted.change());
+        let changing = keys.filter(|change| !change.is_complete());
+        let mut status = Status {
+            cluster: self.cluster,
+            node: self.id,
+            leader: leadership.role.leader(self.id),
+            term: leadership.term,
+            first_log: log_first.unwrap_or(last_log + 1),
+            last_log,
+            committed,
+            applied,
+            position: Position(self.progress.position.load(Ordering::Acquire)),
+            members,
+            changing: leadership.is_changing(),
+            level: self.progress.levels.in_force(),
+            digests,
+            health,
+            problems: Vec::new(),
+            troubles: self.troubles(&leadership),
+            up: self.liveness.up(),
+            proven: proven.map(|at| at.elapsed()),
+            confirmed: confirmed.map(|at| at.elapsed()),
+            answered: self.liveness.answered_ago(),
+            writes_refused: self.writes_refused(&leadership),
+            disk_full: self.short_of_space(),
+            log_has_room: self.log.has_room(0),
+            clock_skew_ms: self.stamps.own_skew(),
+            cluster_clock_ahead_ms: self.stamps.cluster_ahead_ms(),
+            clock_jump,
+            log: self.log.stats(),
+            disk_free: self.space.free(),
+            encrypted: keys.is_some_and(|change| change.operator_key().is_some()),
+            // After the last file, earlier keys are still to be removed.
+            files_to_replace: changing.map_or(0, |change| change.outdated().max(1)),
+            overlay_bytes: self.state.overlay_bytes(),
+            checkpoint: self.state.checkpointed(),
+            base,
+            waiting: self.queue.waiting().0,
+            batches: self.counters.batches.load(Ordering::Relaxed),
+            commands: self.counters.commands.load(Ordering::Relaxed),
+            commands_applied: self.progress.commands.load(Ordering::Relaxed),
+            collapsed: self.counters.collapsed.load(Ordering::Relaxed),
+            bases: self.counters.bases.load(Ordering::Relaxed),
+            base_time: Duration::from_micros(self.counters.base_micros.load(Ordering::Relaxed)),
+            read_rounds: self.counters.read_rounds.load(Ordering::Relaxed),
+            stages: self.counters.stages.clone(),
+        };
+        status.problems = problem::judge(&status, &self.config);
+        let report = self.relayed.answers.get().map(|server| server.report(&status));
+        let own = status.members.iter_mut().find(|member| member.id == self.id);
+        if let (Some(own), Some(report)) = (own, report) {
+            own.health.report = report;
+        }
+        status
+    }
+}

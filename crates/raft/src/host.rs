@@ -1,0 +1,3 @@
+//! What the node takes from its host beside disk, network and clocks: threads and randomness.
+
+pub(crate) mod worker;

@@ -1,0 +1,116 @@
+//! Replaces a killed leader at once. Its connections break, which needs no timer to notice.
+//!
+//! Every follower has an idle stream to its leader. When the stream breaks and the port at the
+//! leader's address is closed, the follower withdraws its promise to vote for no other node. Then
+//! the voters stand for election, one after the other. Pre-votes protect a healthy leader: they
+//! need a majority of voters that saw it go, or whose promises have expired. Nothing else depends
+//! on these promises, since a quorum confirms reads.
+//!
+//! If the connections show nothing (a lost host, a cut network), openraft's timers decide.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_core::reply::Reply;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use crate::peer::handler::{CallError, ForwardAnswers, PeerLinks};
+use crate::types::errors::ProposeError;
+use crate::types::leadership::{Leadership, Role};
+use crate::types::{Member, NodeId};
+use crate::write::Engine;
+
+/// The voters see a leader go at about the same time. The first one gives the others this long to
+/// see it, too.
+const OTHERS_NOTICE_WITHIN: Duration = Duration::from_millis(5);
+/// Pause before a broken stream is opened again. Short: the first call after a break may still use
+/// the broken connection, and only the next one finds the port closed.
+const REOPEN_PAUSE: Duration = Duration::from_millis(20);
+
+/// Notifies when a stream breaks. Nothing is sent on that stream.
+struct Lifeline(Mutex<Option<oneshot::Sender<()>>>);
+
+impl ForwardAnswers for Lifeline {
+    fn reply(&self, _tag: u64, _result: Result<Reply, ProposeError>) {}
+
+    fn broken(&self, _sent_anything: bool) {
+        if let Some(broken) = self.0.lock().take() {
+            // The receiver is gone if this node follows another leader by now.
+            let _ = broken.send(());
+        }
+    }
+}
+
+impl Engine {
+    /// Watches the leader, and helps to replace it when it is gone.
+    pub(crate) async fn run_failover(self: Arc<Self>) {
+        let mut leadership = self.leadership.subscribe();
+        loop {
+            let now = leadership.borrow_and_update().clone();
+            let replacing = async {
+                if let Role::Follower { leader, member } = &now.role
+                    && now.is_voter(self.id)
+                {
+                    self.leader_is_gone(*leader, member).await;
+                    tracing::info!(
+                        leader,
+                        "the leader does not answer: the nodes elect another one"
+                    );
+                    self.replace_leader(&now, *leader).await;
+                }
+                // From here on the timers decide.
+                std::future::pending::<()>().await;
+            };
+            // Another node leads, or the same one in another term, or the voters have changed.
+            let differs = |new: &Leadership| {
+                (&new.role, new.term, &new.configs) != (&now.role, now.term, &now.configs)
+            };
+            let replaced = async { leadership.wait_for(differs).await.map(drop) };
+            tokio::select! {
+                biased;
+                changed = replaced => if changed.is_err() { return },
+                () = replacing => {}
+            }
+        }
+    }
+
+    /// Returns when the leader's port is closed.
+    async fn leader_is_gone(&self, leader: NodeId, member: &Member) {
+        loop {
+            let (broken, breaks) = oneshot::channel();
+            let answers = Arc::new(Lifeline(Mutex::new(Some(broken))));
+            let _stream = self.peers.forward(leader, member, answers);
+            // A dropped sender also means that the stream broke.
+            let _ = breaks.await;
+            let asked = self.peers.report(leader, member, self.own_report()).await;
+            if matches!(asked, Err(CallError::Closed { .. })) {
+                return;
+            }
+            sleep(REOPEN_PAUSE).await;
+        }
+    }
+
+    async fn replace_leader(&self, now: &Leadership, gone: NodeId) {
+        // This request names the lost leader as its own successor. That transfers nothing, but
+        // releases this node from its promise.
+        let vote = self.raft.metrics().borrow_watched().vote;
+        let release = TransferLeaderRequest::new(vote, gone, None);
+        if self.raft.handle_transfer_leader(release).await.is_err() {
+            return;
+        }
+        let others = || now.voters().into_iter().filter(|voter| *voter != gone);
+        let turn = self.config.timers.round_trip_max();
+        let count = |voters: usize| u32::try_from(voters).unwrap_or(u32::MAX);
+        let rank = count(others().filter(|voter| *voter < self.id).count());
+        let round = turn.saturating_mul(count(others().count()));
+        let until = Instant::now() + self.config.timers.election_max;
+        sleep(OTHERS_NOTICE_WITHIN + turn * rank).await;
+        while Instant::now() < until && self.raft.trigger().elect(true).await.is_ok() {
+            sleep(round).await;
+        }
+    }
+}

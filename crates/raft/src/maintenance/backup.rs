@@ -1,0 +1,148 @@
+//! Makes a backup of this node's state: a base file at one position, without the data that must not
+//! leave, as a stream. Applying continues meanwhile, since a base is made beside it.
+//!
+//! If the caller wants that, and the node's files are encrypted, the backup is encrypted with the
+//! operator's key, in a second file without a name. So the key opens it like a passphrase.
+//!
+//! `jeton_storage::state`'s module of backups describes what a crash leaves.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use jeton_core::backup::{self, Header};
+use jeton_core::ids::UnixMs;
+use jeton_storage::disk::{Disk, DiskFile};
+use jeton_storage::encryption::OperatorKeys;
+use jeton_storage::sealed::Passphrase;
+use jeton_storage::state::{Marker, StateError, write_backup};
+use tokio::sync::mpsc;
+
+use crate::host::worker;
+use crate::offline::Writer;
+use crate::peer::handler::Identity;
+use crate::store::state_machine::MarkerForm;
+use crate::write::Engine;
+
+/// Bytes sent at once.
+const PIECE_BYTES: usize = 256 << 10;
+/// Pieces that wait for the receiver.
+const PIECES_WAITING: usize = 4;
+/// Distinguishes the files of simultaneous backups.
+static NEXT: AtomicU64 = AtomicU64::new(0);
+
+/// A backup that is ready to be sent.
+pub struct Backup {
+    /// The backup's header.
+    pub header: Header,
+    /// The backup's length.
+    pub bytes: u64,
+    file: Arc<dyn DiskFile>,
+}
+
+impl Backup {
+    /// Encrypts the backup. `path` is free for a file.
+    fn seal(self, disk: &dyn Disk, path: PathBuf, key: &Passphrase) -> io::Result<Self> {
+        let file = disk.create_new(&path)?;
+        disk.remove(&path)?;
+        let under = Some((key, OperatorKeys::default().cost));
+        let mut writer = Writer::begin(path, Arc::clone(&file), under).map_err(io::Error::other)?;
+        while writer.bytes < self.bytes {
+            let left = usize::try_from(self.bytes - writer.bytes).unwrap_or(usize::MAX);
+            let mut piece = vec![0; left.min(PIECE_BYTES)];
+            self.file.read_exact_at(&mut piece, writer.bytes)?;
+            writer.write(&piece).map_err(io::Error::other)?;
+        }
+        writer.finish().map_err(io::Error::other)?;
+        Ok(Self { bytes: file.len()?, file, ..self })
+    }
+
+    /// Sends the bytes of the file, in order. An error is the last item.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    pub fn stream(self) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
+        pieces(self.file, self.bytes)
+    }
+}
+
+/// Sends the first `bytes` of a file, in order. An error is the last item.
+///
+/// # Errors
+/// If no thread can be started.
+pub fn pieces(
+    file: Arc<dyn DiskFile>,
+    bytes: u64,
+) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
+    let (pieces, taken) = mpsc::channel(PIECES_WAITING);
+    worker::start("jeton-backup-send", move || {
+        let mut at = 0;
+        while at < bytes {
+            let left = usize::try_from(bytes - at).unwrap_or(usize::MAX);
+            let mut piece = vec![0; left.min(PIECE_BYTES)];
+            let read = file.read_exact_at(&mut piece, at);
+            at += piece.len() as u64;
+            let failed = read.is_err();
+            // The receiver may be gone.
+            if pieces.blocking_send(read.map(|()| piece.into())).is_err() || failed {
+                return;
+            }
+        }
+    })?;
+    Ok(taken)
+}
+
+impl Engine {
+    /// Makes a backup of the state that this node has applied. `encrypt`: with this node's key, if
+    /// it has one.
+    pub(crate) async fn backup(&self, encrypt: bool) -> io::Result<Backup> {
+        if !self.machine.build_base().await? {
+            let words = "too much changed while the base file was made: try again";
+            return Err(io::Error::other(words));
+        }
+        let base = self.state.base().ok_or_else(|| io::Error::other("there is no base file"))?;
+        let (of, made_at) = (Identity { cluster: self.cluster, node: self.id }, self.clock.wall());
+        let nth = NEXT.fetch_add(1, Ordering::Relaxed);
+        let name = format!("outgoing-{nth}.tmp");
+        let path = self.config.data_dir.join("state").join(name);
+        let disk = Arc::clone(&self.disk);
+        let work = move || {
+            let header =
+                |marker: &Marker, rows| header(marker, Path::new("base"), of, made_at, rows);
+            let encoded = |marker: &Marker, rows: u64| header(marker, rows).map(|it| it.encode());
+            let disk = disk.as_ref();
+            let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encoded)
+                .map_err(io::Error::other)?;
+            let header = header(&base.marker, 0).map_err(io::Error::other)?;
+            let backup = Backup { header, bytes, file };
+            let change = disk.encryption().and_then(|encrypted| encrypted.change());
+            match change.and_then(|change| change.operator_key()).filter(|_| encrypt) {
+                Some(key) => backup.seal(disk, path, key),
+                None => Ok(backup),
+            }
+        };
+        worker::run("jeton-backup", work).await?
+    }
+}
+
+/// Makes the header for a backup of the base at `path` with this marker.
+pub(crate) fn header(
+    marker: &Marker,
+    path: &Path,
+    Identity { cluster, node }: Identity,
+    made_at: UnixMs,
+    rows: u64,
+) -> Result<Header, StateError> {
+    let form = MarkerForm::decode(&marker.opaque)
+        .map_err(|error| StateError::Damaged { path: path.into(), why: error.to_string() })?;
+    Ok(Header {
+        cluster,
+        node,
+        meta: form.meta().clone(),
+        made_at,
+        rows,
+        release: jeton_core::release::name().to_owned(),
+    })
+}

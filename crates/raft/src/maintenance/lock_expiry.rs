@@ -1,0 +1,95 @@
+//! Ends expired leases, and expired waits for leases. The leader proposes an entry when lease time
+//! has reached the next end, and apply checks again.
+//!
+//! Lease time advances only with entries. Between two entries the leader continues with its own
+//! monotonic clock, and proposes an entry when the sum reaches the next end. Each leader counts
+//! from its own first entry. If something is due to end and there is none yet, it makes one. So the
+//! time without a leader does not count for any lease.
+//!
+//! Nothing is stored: this node looks up the next end when it begins to lead, and after each
+//! proposal. In between, applied entries report what they add.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use jeton_core::command::{Operation, Sweep};
+use jeton_core::ids::LeaseMs;
+use jeton_core::{limits, read};
+use tokio::time::Instant;
+
+use crate::config::millis;
+use crate::write::Engine;
+
+/// Pause after a failed proposal: leaders change in milliseconds.
+const FAILED_PAUSE: Duration = Duration::from_millis(20);
+
+impl Engine {
+    /// As leader, proposes an entry whenever lease time has reached the next end.
+    pub(crate) async fn run_leases(self: Arc<Self>) {
+        let mut leadership = self.leadership.subscribe();
+        let mut leading = None;
+        loop {
+            let (leads, term) = {
+                let now = leadership.borrow_and_update();
+                (now.leads(), now.term)
+            };
+            if !leads || self.not_serving().is_some() {
+                leading = None;
+                if leadership.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            if leading != Some(term) {
+                self.look_for_leases();
+                leading = Some(term);
+            }
+            let left = self.until_lease_due();
+            if left == Some(Duration::ZERO) {
+                let sweep = Sweep { rows_max: limits::SWEEP_ROWS_MAX };
+                if self.propose_own(Operation::ExpireLeases(sweep)).await.is_err() {
+                    tokio::time::sleep(FAILED_PAUSE).await;
+                }
+                self.look_for_leases();
+                continue;
+            }
+            tokio::select! {
+                biased;
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = self.progress.lease_due_earlier.notified() => {}
+                () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => {}
+            }
+        }
+    }
+
+    /// Looks up the next end. An entry that reports one meanwhile is not lost, since it can only
+    /// make it earlier.
+    fn look_for_leases(&self) {
+        self.progress.lease_due.store(u64::MAX, Ordering::Release);
+        match self.with_view(|view, _| read::next_lease_due(view)) {
+            Ok(Ok(Some(due))) => self.progress.note_lease_due(due),
+            Ok(Ok(None)) => {}
+            Ok(Err(error)) | Err(error) => {
+                tracing::error!(%error, "the next lease to expire can't be read");
+                // Try again after that time. Other parts report a state that can't be read.
+                let now = LeaseMs(self.progress.lease_clock.load(Ordering::Acquire));
+                self.progress.note_lease_due(now.plus(jeton_core::ids::DurationMs::from_secs(1)));
+            }
+        }
+    }
+
+    /// Time until an entry would end something; `None` if nothing is due ever.
+    fn until_lease_due(&self) -> Option<Duration> {
+        let due = self.progress.lease_due.load(Ordering::Acquire);
+        if due == u64::MAX {
+            return None;
+        }
+        // Read first: an entry that is applied in between makes the sum smaller, never larger.
+        let counted = self.progress.lease_clock.load(Ordering::Acquire);
+        let uncounted = self.stamps.lease_uncounted(Instant::now());
+        // A leader without an entry of its own counts no time.
+        let Some(uncounted) = uncounted else { return Some(Duration::ZERO) };
+        Some(Duration::from_millis(due.saturating_sub(counted.saturating_add(millis(uncounted)))))
+    }
+}

@@ -1,0 +1,236 @@
+//! Changes of the cluster's members.
+//!
+//! A node always joins as a learner, and is promoted when it has caught up. openraft changes voters
+//! through a joint configuration. If the leader crashes in between, majorities of both sets are
+//! needed until the next leader finishes the change ([`crate::membership::resume_changes`]).
+//!
+//! If too few voters would answer after a change, it is refused before anything is written. Such a
+//! change would stop the cluster, and reverting it would need the missing majority. There is no
+//! `--force`, since such a change could not even be committed.
+//!
+//! A new node's number comes from the index of a log entry written for it. So no number is ever
+//! used twice, whichever members were removed meanwhile.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use openraft::ChangeMembers;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use tokio::time::{Instant, timeout_at};
+
+use crate::bootstrap::{Invitation, JoinError, node_id_at, offer_place};
+use crate::types::errors::MembersError;
+use crate::types::leadership::Leadership;
+use crate::types::{Member, NodeId, TypeConfig};
+use crate::write::Engine;
+
+/// A learner may lack at most this many entries when it is promoted.
+const PROMOTE_LAG_MAX: u64 = 1_000;
+
+/// Names the leader's client address in the error, unless the leader has none.
+fn leads_elsewhere(leader: Option<Member>) -> MembersError {
+    let leader = leader.map(|member| member.client_addr).filter(|address| !address.is_empty());
+    MembersError::NotLeader { leader }
+}
+
+type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
+
+impl Engine {
+    pub(crate) fn not_leader(&self) -> MembersError {
+        let leader = self.leadership().role.not_leader().leader;
+        leads_elsewhere(leader.map(|(_, member)| member))
+    }
+
+    fn refused(&self, error: WriteError) -> MembersError {
+        // The change may have been written before consensus stopped here, and other nodes may keep
+        // it.
+        let RaftError::APIError(error) = error else { return MembersError::InDoubt };
+        match error {
+            ClientWriteError::ChangeMembershipError(error) => match error {
+                ChangeMembershipError::InProgress(_) => MembersError::InProgress,
+                ChangeMembershipError::LearnerNotFound(it) => MembersError::Unknown(it.node_id),
+                other => MembersError::refused(other),
+            },
+            // This error may know the leader better than `leadership`, which is updated a moment
+            // later.
+            ClientWriteError::ForwardToLeader(forward) => {
+                match forward.leader_node.filter(|_| forward.leader_id != Some(self.id)) {
+                    Some(leader) => leads_elsewhere(Some(leader)),
+                    None => self.not_leader(),
+                }
+            }
+            ClientWriteError::LogEntryDiscarded(_) => MembersError::InDoubt,
+            other => MembersError::refused(other),
+        }
+    }
+
+    /// Returns a number that no node has ever had. Needs a quorum.
+    async fn fresh_id(&self) -> Result<NodeId, String> {
+        let written = self.raft.write_blank().await.map_err(|error| error.to_string())?;
+        Ok(node_id_at(written.log_id.index()))
+    }
+
+    /// Waits until no other change is under way, and finishes an earlier one that was interrupted.
+    async fn turn_to_change(
+        &self,
+        deadline: Instant,
+    ) -> Result<(tokio::sync::MutexGuard<'_, ()>, Leadership), MembersError> {
+        let turn = timeout_at(deadline, self.progress.levels.members.lock()).await?;
+        let mut leadership = self.leadership.subscribe();
+        let now = leadership.borrow_and_update().clone();
+        if !now.leads() {
+            return Err(self.not_leader());
+        }
+        if !now.is_changing() {
+            return Ok((turn, now));
+        }
+        self.finish_change(deadline).await?;
+        let settled = leadership.wait_for(|now| !now.leads() || !now.is_changing());
+        let now = timeout_at(deadline, settled).await?;
+        let now = now.map_err(|_| MembersError::DeadlineExceeded)?.clone();
+        if now.leads() { Ok((turn, now)) } else { Err(self.not_leader()) }
+    }
+
+    /// Checks that the node at that address is empty, gives it a place in this cluster, and adds
+    /// it. If it is to be a `voter`, the leader at that time promotes it when it has caught up.
+    /// Returns its id, also if an earlier attempt has added it.
+    pub(crate) async fn invite(
+        &self,
+        member: Member,
+        voter: bool,
+        deadline: Instant,
+    ) -> Result<NodeId, MembersError> {
+        let levels = &self.progress.levels;
+        let (_turn, leadership) = self.turn_to_change(deadline).await?;
+        // An earlier leader may have raised the level in an entry that is not applied here yet.
+        self.confirmed(deadline).await.map_err(MembersError::refused)?;
+        let place = Invitation {
+            cluster: self.cluster,
+            leader_address: self.config.peer_addr.clone(),
+            members: leadership.members.as_ref().clone(),
+            level: levels.in_force(),
+            voter,
+        };
+        let connector = Arc::clone(&self.connector);
+        let offered = offer_place(connector, &place, &member.peer_addr, || self.fresh_id());
+        let offered = timeout_at(deadline, offered).await?;
+        let (node, own) = match offered {
+            Err(JoinError::AlreadyMember { node, .. }) => {
+                let wants_vote = self.liveness.last_report(node, |report| report.wants_vote);
+                if voter && wants_vote != Some(true) {
+                    self.promote_in_turn(&leadership, node, deadline).await?;
+                }
+                return Ok(node);
+            }
+            offered => offered.map_err(MembersError::refused)?,
+        };
+        // The node's own client address takes precedence.
+        let client_addr =
+            if own.client_addr.is_empty() { member.client_addr } else { own.client_addr };
+        let member = Member { peer_addr: member.peer_addr, client_addr };
+        self.add_learner(node, member, deadline).await?;
+        // Callers that count the members after this must also count the new one.
+        let mut leadership = self.leadership.subscribe();
+        let known = leadership.wait_for(|now| now.has_member(node));
+        // The node is added, even if this node doesn't see it in time.
+        let _ = timeout_at(deadline, known).await;
+        Ok(node)
+    }
+
+    /// Adds a learner: it receives all entries, and has no vote.
+    pub(crate) async fn add_learner(
+        &self,
+        node: NodeId,
+        member: Member,
+        deadline: Instant,
+    ) -> Result<(), MembersError> {
+        if !self.leadership.borrow().leads() {
+            return Err(self.not_leader());
+        }
+        let added = timeout_at(deadline, self.raft.add_learner(node, member, false)).await?;
+        added.map_err(|error| self.refused(error))?;
+        Ok(())
+    }
+
+    /// Makes a learner a voter, if it has caught up.
+    pub(crate) async fn promote(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<(), MembersError> {
+        let (_turn, leadership) = self.turn_to_change(deadline).await?;
+        self.promote_in_turn(&leadership, node, deadline).await
+    }
+
+    /// As [`Self::promote`], for a caller that already has its turn.
+    pub(crate) async fn promote_in_turn(
+        &self,
+        now: &Leadership,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<(), MembersError> {
+        if !now.has_member(node) {
+            return Err(MembersError::Unknown(node));
+        }
+        if now.is_voter(node) {
+            return Ok(());
+        }
+        let lag = if node == self.id { Some(0) } else { self.lag(node) };
+        if lag.is_none_or(|lag| lag > PROMOTE_LAG_MAX) {
+            return Err(MembersError::Lagging { node, lag: lag.unwrap_or(u64::MAX) });
+        }
+        let mut then = now.voters();
+        then.insert(node);
+        self.check_quorum(now, &then).await?;
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), deadline).await
+    }
+
+    /// Removes a member, voter or learner. Its data directory can't be used again.
+    pub(crate) async fn remove(&self, node: NodeId, deadline: Instant) -> Result<(), MembersError> {
+        let (_turn, leadership) = self.turn_to_change(deadline).await?;
+        let Some((_, member)) = leadership.members.iter().find(|(id, _)| *id == node) else {
+            return Err(MembersError::Unknown(node));
+        };
+        let mut then = leadership.voters();
+        let votes = then.remove(&node);
+        if then.is_empty() {
+            return Err(MembersError::refused("it is the last voter"));
+        }
+        self.check_quorum(&leadership, &then).await?;
+        let remove = if votes { ChangeMembers::RemoveVoters } else { ChangeMembers::RemoveNodes };
+        self.change(remove(BTreeSet::from([node])), deadline).await?;
+        self.peers.forget(&member.peer_addr);
+        Ok(())
+    }
+
+    /// Takes the second step of a change of voters whose first step was completed.
+    pub(crate) async fn finish_change(&self, deadline: Instant) -> Result<(), MembersError> {
+        // An empty change: openraft then moves on to the later of the two sets.
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await
+    }
+
+    pub(crate) async fn change(
+        &self,
+        change: ChangeMembers<NodeId, Member>,
+        deadline: Instant,
+    ) -> Result<(), MembersError> {
+        let changed = timeout_at(deadline, self.raft.change_membership(change, false)).await?;
+        match changed.map_err(|error| self.refused(error)) {
+            Ok(_) => Ok(()),
+            // A change takes two entries, and the error doesn't say for which of them this node was
+            // not the leader.
+            Err(MembersError::NotLeader { .. }) => Err(MembersError::InDoubt),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Number of entries that `node` lacks, if this node leads and knows it.
+    pub(crate) fn lag(&self, node: NodeId) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let last = metrics.last_log_index.unwrap_or(0);
+        let matched = metrics.replication.as_ref()?.get(&node)?.as_ref()?.index();
+        Some(last.saturating_sub(matched))
+    }
+}

@@ -1,0 +1,343 @@
+//! Members that move to another address.
+//!
+//! The log contains each member's address. But a node that returns with a new address can't change
+//! the log before there is a leader, and a node that can't be reached is not elected. So a member
+//! introduces itself: at its start, and while no leader accepts its reports or knows its address.
+//! It calls every address that it knows, including those of `--join`. It sends its identity and
+//! address, and receives those of the other node. The next leader then writes the new address to
+//! the log ([`crate::membership::resume_changes`]).
+//!
+//! A name and a number can be copied. So each side also sends the incarnation of its directory,
+//! which distinguishes it from a stranger. It also sends the directory's lives, which distinguish
+//! it from an old copy ([`jeton_storage::lives`]). A node accepts the first directory that it meets
+//! for a member, and later only the same one. One case remains: a copy made in the latest life. If
+//! the original still answers at its address, the copy is refused. If not, no node can distinguish
+//! them.
+//!
+//! A removed member learns of its removal here, from a leader that a quorum has just confirmed.
+//!
+//! This protects from mistakes. TLS protects from attackers: see [`crate::peer::member_names`].
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use jeton_storage::data_dir::{DataDir, Incarnation};
+use jeton_storage::lives::{Lives, Met};
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::host::worker;
+use crate::peer::handler::{
+    CallError, ClockVerdict, Identity, Introduction, IntroductionAnswer, Welcome,
+};
+use crate::peer::{DoorCalls, resolver};
+use crate::types::leadership::{Health, Role};
+use crate::types::{Member, NodeId};
+use crate::write::Engine;
+
+/// How often a node checks whether a leader accepts its reports.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Timeout of an introduction: a leader may have to ask its quorum.
+const INTRODUCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of that question to the quorum.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// When a member reports a new address, a node at its old address has this long to answer.
+const STILL_THERE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// A leader that no majority has acknowledged for this many of the longest elections has lost its
+/// quorum.
+const QUORUM_ELECTIONS: u32 = 3;
+
+/// This node's address and directory, and those of the members that it has met.
+pub(crate) struct Whereabouts {
+    own: Member,
+    /// The incarnation of this node's directory.
+    pub(crate) incarnation: Incarnation,
+    lives: Mutex<Lives>,
+    /// The node's directory. Weak, since a stopping node releases it.
+    pub(crate) dir: Weak<DataDir>,
+    /// Whether the leader has accepted this node's last report, and knows its address.
+    known_to_leader: AtomicBool,
+}
+
+impl Whereabouts {
+    /// For a node whose directory has begun a new life.
+    pub(crate) fn new(own: Member, lives: Lives, dir: &Arc<DataDir>) -> Self {
+        let incarnation = dir.stamped().and_then(|stamp| stamp.incarnation);
+        Self {
+            own,
+            incarnation: incarnation.unwrap_or(Incarnation([0; 16])),
+            lives: Mutex::new(lives),
+            dir: Arc::downgrade(dir),
+            known_to_leader: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether a member can have this directory: the first one met for this member counts.
+    pub(crate) fn believes(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        let lives = self.lives.lock();
+        lives.met.get(&node).is_none_or(|met| met.incarnation == incarnation)
+    }
+
+    /// The life in which this member was last met, if it is in another one now.
+    fn earlier_life(&self, who: &Introduction) -> Option<u64> {
+        let lives = self.lives.lock();
+        let met = lives.met.get(&who.identity.node)?;
+        (who.lives.last() != Some(&met.life)).then_some(met.life)
+    }
+
+    /// Remembers the current life of a member, if the caller can be that member. Returns whether
+    /// the life is new, or why the caller can't be the member.
+    fn recognise(&self, who: &Introduction) -> Result<bool, String> {
+        let node = who.identity.node;
+        let life = who.lives.last().copied();
+        let life = life
+            .ok_or_else(|| format!("node {node} doesn't report which copy of its data it runs"))?;
+        let new = Met { incarnation: who.incarnation, life };
+        let mut lives = self.lives.lock();
+        match lives.met.get(&node) {
+            Some(met) if *met == new => return Ok(false),
+            Some(met) if met.incarnation != new.incarnation => Err(format!(
+                "node {node} uses another data directory than this one: its STAMP was copied, or \
+                 two nodes were mixed up"
+            )),
+            Some(met) if !who.lives.contains(&met.life) => Err(format!(
+                "this is an old copy of the data directory of node {node}, which has run since: \
+                 votes and acknowledged entries are missing here. Use the latest directory, or \
+                 replace the node: remove it (jeton cluster remove {node}), and add one with an \
+                 empty directory"
+            )),
+            _ => Ok(()),
+        }?;
+        lives.met.insert(node, new);
+        Ok(true)
+    }
+
+    /// Makes the met lives durable. Without that, a node may accept an old copy after a restart.
+    async fn remember(&self) {
+        let Some(dir) = self.dir.upgrade() else { return };
+        let lives = self.lives.lock().clone();
+        let written = worker::run("jeton-lives", move || lives.write(&dir)).await;
+        if let Err(error) = written.and_then(|written| written) {
+            tracing::debug!(%error, "the incarnations of the members were not written");
+        }
+    }
+}
+
+impl Engine {
+    fn introduction(&self) -> Introduction {
+        Introduction {
+            identity: Identity { cluster: self.cluster, node: self.id },
+            incarnation: self.whereabouts.incarnation,
+            lives: self.whereabouts.lives.lock().own.clone(),
+            place: self.whereabouts.own.clone(),
+        }
+    }
+
+    /// Notes the leader's answer to this node's report.
+    pub(crate) fn note_report(&self, verdict: &Result<ClockVerdict, CallError>) {
+        let own = &self.whereabouts.own.peer_addr;
+        let is_known = verdict.as_ref().is_ok_and(|verdict| {
+            // A leader of an older release doesn't send the address at which it reaches this node.
+            verdict.known_address.as_ref().is_none_or(|known| known == own)
+        });
+        self.whereabouts.known_to_leader.store(is_known, Ordering::Release);
+    }
+
+    /// Whether this node leads with a quorum, or the leader knows its address.
+    fn is_in_touch(&self) -> bool {
+        let leadership = self.leadership();
+        match leadership.role {
+            Role::Leader => {
+                let lasting = self.config.timers.election_max * QUORUM_ELECTIONS;
+                self.has_quorum(&leadership.configs, lasting)
+            }
+            Role::Follower { .. } => self.whereabouts.known_to_leader.load(Ordering::Acquire),
+            Role::Nobody => false,
+        }
+    }
+
+    /// Introduces this node at its start, and whenever it has lost touch.
+    pub(crate) async fn run_introductions(self: Arc<Self>) {
+        let calls = DoorCalls::new(Arc::clone(&self.connector));
+        let (mut hints, mut logged) = (BTreeSet::new(), BTreeSet::new());
+        let mut leadership = self.leadership.subscribe();
+        // A node that was not added yet knows no members, and no member knows it.
+        if leadership.wait_for(|now| !now.members.is_empty()).await.is_err() {
+            return;
+        }
+        while self.not_serving().is_none() {
+            hints = self.introduce(&calls, hints, &mut logged).await;
+            sleep(LOOK_EVERY).await;
+            while self.is_in_touch() {
+                logged.clear();
+                sleep(LOOK_EVERY).await;
+            }
+        }
+    }
+
+    /// Introduces this node at all known addresses at once. Returns the addresses that others have
+    /// named.
+    async fn introduce(
+        &self,
+        calls: &DoorCalls,
+        hints: BTreeSet<String>,
+        logged: &mut BTreeSet<String>,
+    ) -> BTreeSet<String> {
+        let mut addresses = hints;
+        addresses.extend(self.peers.addresses().all());
+        let named = resolver::all_behind(self.resolver.as_ref(), &self.config.join).await;
+        addresses.extend(named.addresses);
+        addresses.remove(&self.whereabouts.own.peer_addr);
+        let own = self.introduction();
+        let visits = addresses.iter().map(|at| calls.introduce(at, &own, INTRODUCE_TIMEOUT));
+        let mut named = BTreeSet::new();
+        for answer in futures::future::join_all(visits).await {
+            match answer {
+                Ok(IntroductionAnswer { answer, members }) => {
+                    named.extend(members);
+                    self.handle_welcome(answer, logged).await;
+                }
+                // The node is down, has moved, or runs a release that doesn't know introductions.
+                Err(error) => tracing::debug!(%error, "no member was found there"),
+            }
+        }
+        named
+    }
+
+    async fn handle_welcome(&self, welcome: Welcome, logged: &mut BTreeSet<String>) {
+        let why = match welcome {
+            Welcome::Met(who) => match self.meet(&who).await {
+                Ok(()) => return,
+                Err(why) => format!("{} is not a member: {why}", who.place.peer_addr),
+            },
+            Welcome::Removed => return self.retire().await,
+            Welcome::Impostor(why) => {
+                tracing::error!(why, "another member refuses this node");
+                self.health.send_replace(Health::Failed(why.into()));
+                return;
+            }
+            Welcome::Later(why) => why,
+        };
+        if logged.insert(why.clone()) {
+            tracing::info!(why, "a member has not answered yet");
+        }
+    }
+
+    /// Accepts a member's new address, if the caller is that member.
+    async fn meet(&self, who: &Introduction) -> Result<(), String> {
+        let (Identity { cluster, node }, place) = (who.identity, &who.place);
+        if cluster != self.cluster {
+            return Err(format!("it belongs to cluster {cluster}"));
+        }
+        if node == self.id {
+            return Ok(());
+        }
+        let before = self.peers.addresses().of(node);
+        let moved = before.filter(|before| before.peer_addr != place.peer_addr);
+        if let (Some(life), Some(before)) = (self.whereabouts.earlier_life(who), &moved)
+            && self.still_there(before, life).await
+        {
+            return Err(format!(
+                "node {node} still runs at {}: this is a copy of its data directory",
+                before.peer_addr
+            ));
+        }
+        if self.whereabouts.recognise(who)? {
+            self.whereabouts.remember().await;
+        }
+        if self.peers.addresses().moved(node, place)
+            && let Some(before) = moved
+        {
+            let (from, to) = (before.peer_addr, &place.peer_addr);
+            self.peers.forget(&from);
+            tracing::info!(node, from, to, "a member has moved");
+        }
+        Ok(())
+    }
+
+    /// Whether a member still answers at its old address, in the last known life.
+    async fn still_there(&self, before: &Member, life: u64) -> bool {
+        let calls = DoorCalls::new(Arc::clone(&self.connector));
+        let visit = calls.probe(&before.peer_addr, STILL_THERE_TIMEOUT).await;
+        visit.is_ok_and(|visit| visit.boot_id == life)
+    }
+
+    /// Answers a node that introduces itself as a member.
+    pub(crate) async fn welcome(&self, caller: Introduction) -> IntroductionAnswer {
+        let answer = self.judge_caller(&caller).await;
+        if let Welcome::Impostor(why) = &answer {
+            tracing::warn!(at = caller.place.peer_addr, why, "a node was refused");
+        }
+        IntroductionAnswer { answer, members: self.peers.addresses().all() }
+    }
+
+    async fn judge_caller(&self, caller: &Introduction) -> Welcome {
+        let (Identity { cluster, node }, own) = (caller.identity, self.introduction());
+        if cluster != self.cluster {
+            return Welcome::Later(format!(
+                "{} belongs to cluster {}, not to {cluster}",
+                own.place.peer_addr, self.cluster
+            ));
+        }
+        if node == self.id {
+            return match own.lives.last() == caller.lives.last() {
+                true => Welcome::Met(own),
+                // The other members can find out which of the two is the copy.
+                false => Welcome::Later(format!(
+                    "node {node} runs at {}, too, with a copy of the same data directory: stop one \
+                     of them",
+                    own.place.peer_addr
+                )),
+            };
+        }
+        if !self.has_member(node) {
+            // Only a leader can know this, and only one that a quorum has just confirmed.
+            let leads = self.leadership.borrow().leads();
+            if leads && self.confirmed(Instant::now() + CONFIRM_TIMEOUT).await.is_ok() {
+                if !self.has_member(node) {
+                    return Welcome::Removed;
+                }
+            } else {
+                return Welcome::Later(format!("node {} has no member {node}", self.id));
+            }
+        }
+        match self.meet(caller).await {
+            Ok(()) => Welcome::Met(own),
+            Err(why) => Welcome::Impostor(why),
+        }
+    }
+
+    /// Whether the log contains this member. Until its removal is committed, it does.
+    fn has_member(&self, node: NodeId) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        [&metrics.membership_config, &metrics.committed_membership_config]
+            .iter()
+            .any(|config| config.membership().get_node(&node).is_some())
+    }
+
+    /// This node was removed from its cluster: it reports so, and calls the other members no more.
+    async fn retire(&self) {
+        let why = format!(
+            "node {} was removed from cluster {}: stop it. To use this machine again, empty the \
+             data directory, start the node, and add it as a new member (jeton cluster add {} \
+             --voter)",
+            self.id, self.cluster, self.whereabouts.own.peer_addr
+        );
+        let news = self.health.send_if_modified(|health| {
+            let news = !matches!(health, Health::Stopping | Health::Failed(_) | Health::Removed(_));
+            if news {
+                tracing::warn!("{why}");
+                *health = Health::Removed(why.into());
+            }
+            news
+        });
+        if news && let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(%error, "consensus did not stop cleanly");
+        }
+    }
+}

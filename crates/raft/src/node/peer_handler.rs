@@ -1,0 +1,153 @@
+//! This node's answers to its peers.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use jeton_core::ids::{ClusterId, Position};
+use jeton_core::read;
+use jeton_storage::disk::Disk;
+use jeton_storage::log::LogError;
+use jeton_storage::state::{BaseReader, StateError};
+use tokio::time::Instant;
+
+use crate::host::worker;
+use crate::peer::handler::{
+    ClockReport, ClockVerdict, ConfirmedIndex, Forwarded, Introduction, IntroductionAnswer, Known,
+    NotLeader, PeerHandler, ReadIndexError,
+};
+use crate::store::open;
+use crate::store::state_machine::MarkerForm;
+use crate::types::errors::ReadError;
+use crate::types::leadership::Health;
+use crate::types::{NodeId, Raft, Snapshot, Vote};
+use crate::write::Engine;
+use crate::write::command_queue::ReplySink;
+
+#[tonic::async_trait]
+impl PeerHandler for Engine {
+    fn identity(&self) -> (ClusterId, NodeId) {
+        (self.cluster, self.id)
+    }
+
+    fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    fn held_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
+        match *self.health.borrow() {
+            Health::Stopping => Err(ReadIndexError::Stopping),
+            _ => Ok(self.log_store.held_vote()),
+        }
+    }
+
+    fn forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>) {
+        self.take_forwarded(from, commands, replies);
+    }
+
+    async fn read_index(&self, deadline: Instant) -> Result<ConfirmedIndex, ReadIndexError> {
+        let leadership = self.leadership();
+        if !leadership.leads() {
+            return Err(leadership.role.not_leader().into());
+        }
+        match self.reads.round(deadline).await {
+            Ok(confirmed) => {
+                self.progress.waited.begin();
+                Ok(confirmed.index())
+            }
+            Err(ReadError::Shutdown) => Err(ReadIndexError::Stopping),
+            Err(_) => Err(ReadIndexError::NoQuorum),
+        }
+    }
+
+    async fn read_for_another(&self, operation: Bytes, deadline: Instant) -> Option<Bytes> {
+        self.relayed.answer(operation, deadline).await
+    }
+
+    async fn applied(&self, position: Position, deadline: Instant) -> bool {
+        self.progress.waited.begin();
+        self.has_applied(position, deadline).await
+    }
+
+    fn clock_report(&self, report: ClockReport) -> Result<ClockVerdict, NotLeader> {
+        let leadership = self.leadership();
+        if !leadership.leads() {
+            return Err(leadership.role.not_leader());
+        }
+        // The node was removed. If its reports were accepted, it would not introduce itself, and so
+        // not learn of its removal.
+        if !leadership.has_member(report.node) {
+            return Err(NotLeader { leader: None });
+        }
+        Ok(self.judge_report(report))
+    }
+
+    fn has_room(&self, bytes: usize) -> bool {
+        self.log.has_room(bytes)
+    }
+
+    fn incoming_dir(&self) -> PathBuf {
+        open::state_dir(&self.config)
+    }
+
+    fn disk(&self) -> Arc<dyn Disk> {
+        Arc::clone(&self.disk)
+    }
+
+    async fn synced(&self, index: u64) -> Result<(), String> {
+        let log = self.log.clone();
+        let waited = worker::run("jeton-synced", move || log.wait_synced(index)).await;
+        match waited.map_err(|error| error.to_string())? {
+            // The log begins behind the base file.
+            Ok(()) | Err(LogError::Absent { .. }) => Ok(()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Reads the whole file, which may take long: on a separate thread.
+    async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String> {
+        let Snapshot { meta, snapshot: file } = received;
+        let (state, disk, path) = (self.state.clone(), Arc::clone(&self.disk), file.path.clone());
+        let read = worker::run("jeton-verify", move || match state.receive(&path) {
+            Ok(received) => Ok((received.marker().clone(), Some(Box::new(received)))),
+            // This node has already applied as much: openraft will see that there is nothing to do.
+            Err(StateError::NotNewer { .. }) => {
+                Ok((BaseReader::open(disk.as_ref(), &path)?.marker().clone(), None))
+            }
+            Err(error) => Err(error),
+        });
+        let (marker, received) = read
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error: StateError| error.to_string())?;
+        let form = MarkerForm::decode(&marker.opaque).map_err(|error| error.to_string())?;
+        let membership = form.membership().map_err(|error| error.to_string())?;
+        if let Err(beyond) = form.level().admit(self.progress.levels.known) {
+            // The entries that this node lacks can only arrive in this way.
+            self.health.send_replace(Health::Failed(beyond.to_string().into()));
+            return Err(beyond.to_string());
+        }
+        if form.applied() != meta.last_log_id || membership != meta.last_membership {
+            return Err("the file is at another index than announced".to_owned());
+        }
+        *file.received.lock() = received;
+        Ok(())
+    }
+
+    async fn introduced(&self, caller: Introduction) -> IntroductionAnswer {
+        self.welcome(caller).await
+    }
+
+    fn known(&self) -> Known {
+        let leadership = self.leadership();
+        let tenants = self.with_view(|rows, _| read::tenants(rows, None, 1));
+        let is_used = matches!(tenants, Ok(Ok(found)) if !found.is_empty());
+        Known {
+            members: leadership.members.as_ref().clone(),
+            leader: leadership.role.leader(self.id),
+            begins_at: Some(self.progress.base.load(Ordering::Acquire)),
+            serves: self.reads.last_proof().0.is_some() && !self.serves_no_more() && is_used,
+        }
+    }
+}

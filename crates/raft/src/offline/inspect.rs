@@ -1,0 +1,665 @@
+//! Reads the data directory of a stopped node, as its next start would find it.
+//!
+//! Opening a log or a state completes and repairs what a crash interrupted. So this module copies
+//! both first and opens only the copies. It locks the directory while it copies, and never changes
+//! it. Copies of an encrypted directory are encrypted, too. [`Inspection::problems`] lists what a
+//! start would refuse or repair, and a damaged base file. [`Inspection::notes`] lists what is usual
+//! after a crash.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jeton_core::causes::in_words;
+use jeton_core::digest::row_digest;
+use jeton_core::ids::{TenantId, UnixMs};
+use jeton_core::machine::Meta;
+use jeton_core::tables::{ReadTables as _, TablesError};
+use jeton_core::{codec, rows};
+use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Stamp};
+use jeton_storage::disk::{Disk, RealDisk};
+use jeton_storage::encryption::{self, EncryptionError, OperatorKeys};
+use jeton_storage::log::{LogError, LogOptions, LogReport, RaftLog};
+use jeton_storage::ownership::{OwnershipError, Parts};
+use jeton_storage::state::{BaseReader, Checkpointer, Finding, State, StateError, StateOptions};
+
+use crate::node::start;
+use crate::store::applier;
+use crate::store::open;
+use crate::store::skipped_commands::{SkippedCommands, is_placeholder};
+use crate::store::state_machine::MarkerForm;
+pub use crate::types::command_id::{CommandId, CommandSummary};
+use crate::types::{FormError, Member, NodeId, Payload, decode_log_id, decode_record, decode_vote};
+
+/// Rows read at a time.
+const PAGE_ROWS: usize = 1_000;
+/// Bytes of entries read at a time.
+const READ_BYTES: usize = 4 << 20;
+/// Greater than every key.
+const BEHIND_ALL: [u8; 1] = [0xff];
+
+/// Why a directory can't be inspected.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InspectError {
+    /// The directory is not that of a node.
+    #[error("{} is not the data directory of a node: it has no STAMP", .0.display())]
+    NoNode(PathBuf),
+    /// A running node has locked the directory, or this release can't read it.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The directory can't be decrypted.
+    #[error(transparent)]
+    Encryption(#[from] EncryptionError),
+    /// The log can't be read, for a reason that is not damage.
+    #[error("the log can't be read")]
+    Log(#[source] LogError),
+    /// The state can't be read, for a reason that is not damage.
+    #[error("the state can't be read")]
+    State(#[source] StateError),
+    /// The files that mark log and state as one node's can't be read.
+    #[error(transparent)]
+    Ownership(OwnershipError),
+    /// The rows can't be read.
+    #[error("the rows can't be read")]
+    Rows(#[from] TablesError),
+    /// Another release wrote the data that stands beside log and state.
+    #[error(transparent)]
+    Form(#[from] FormError),
+    /// The entries after the checkpoint can't be applied.
+    #[error("the log can't be applied")]
+    Replay(#[source] io::Error),
+    /// The copy can't be made.
+    #[error("can't copy {}", path.display())]
+    Copy { path: PathBuf, source: io::Error },
+}
+
+impl InspectError {
+    /// Whether the directory needs a key, or another one than the given ones.
+    #[must_use]
+    pub fn is_about_the_key(&self) -> bool {
+        matches!(self, Self::Encryption(error) if error.is_about_the_key())
+    }
+
+    /// Whether the directory itself is the cause: trying again is no use.
+    #[must_use]
+    pub fn is_verdict(&self) -> bool {
+        match self {
+            Self::DataDir(error) => {
+                !matches!(error, DataDirError::InUse { .. } | DataDirError::Io { .. })
+            }
+            Self::NoNode(_) | Self::Form(_) | Self::Rows(_) | Self::Replay(_) => true,
+            _ => false,
+        }
+    }
+}
+
+/// What a log holds.
+#[derive(Debug)]
+pub struct LogSeen {
+    /// Number of files.
+    pub segments: usize,
+    /// Index of the first entry.
+    pub first: Option<u64>,
+    /// Index of the last entry.
+    pub last: Option<u64>,
+    /// The last index that was purged.
+    pub purged: Option<u64>,
+    /// The last index that the log knows to be committed. The cluster may have committed more.
+    pub committed: Option<u64>,
+    /// The latest vote.
+    pub vote: Option<VoteSeen>,
+}
+
+/// A vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VoteSeen {
+    /// The term that the vote is for.
+    pub term: u64,
+    /// The candidate that received the vote.
+    pub node: NodeId,
+    /// Whether a quorum granted the vote: that node led then.
+    pub committed: bool,
+}
+
+/// One entry of a log.
+#[derive(Debug)]
+pub struct EntrySeen {
+    /// The entry's index.
+    pub index: u64,
+    /// The term in which the entry was proposed.
+    pub term: u64,
+    /// The leader of that term.
+    pub leader: NodeId,
+    /// Bytes in the log.
+    pub bytes: usize,
+    /// The entry's content.
+    pub content: EntryContent,
+}
+
+/// What an entry of a log holds.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum EntryContent {
+    /// Nothing: the first entry of a leader.
+    Blank,
+    /// A change of members: the voters and learners from then on.
+    Membership { voters: BTreeSet<NodeId>, learners: BTreeSet<NodeId> },
+    /// Commands: the leader's stamp, and the number of commands by operation.
+    Commands { stamp: UnixMs, operations: BTreeMap<&'static str, usize> },
+    /// The entry can't be read. Contains the reason.
+    Damaged(String),
+}
+
+/// One command of a log.
+#[derive(Debug)]
+pub struct CommandSeen {
+    /// Its id, operation, tenant and size.
+    pub summary: CommandSummary,
+    /// Whether the node skips it.
+    pub is_skipped: bool,
+    /// What a revocation names, as JSON.
+    pub revoked: Option<String>,
+}
+
+/// The position of a state, and what it contains beside its rows.
+#[derive(Debug)]
+pub struct StateSeen {
+    /// The counters of the state machine.
+    pub meta: Meta,
+    /// Index of the newest checkpoint; of the last entry applied, after [`Inspection::replay`].
+    pub applied: Option<u64>,
+    /// Index of the newest base file.
+    pub base: Option<u64>,
+    /// The members at that index.
+    pub members: BTreeMap<NodeId, Member>,
+    /// The voters at that index.
+    pub voters: BTreeSet<NodeId>,
+}
+
+/// Numbers of rows.
+#[derive(Debug, Default)]
+pub struct RowsSeen {
+    /// Number of rows of each kind.
+    pub kinds: BTreeMap<&'static str, Tally>,
+    /// Number of all rows.
+    pub all: Tally,
+    /// The tenants' names.
+    pub tenants: BTreeSet<TenantId>,
+    /// Sum of the rows' digests, wrapping.
+    pub digest: u128,
+    /// Rows that can't be read, and what is wrong with the first of them.
+    pub damaged: Option<(u64, String)>,
+}
+
+/// A number of rows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// Number of rows.
+    pub rows: u64,
+    /// Bytes of their keys and values.
+    pub bytes: u64,
+}
+
+impl Tally {
+    fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.rows += 1;
+        self.bytes += (key.len() + value.len()) as u64;
+    }
+}
+
+/// Opened copies of a node's log and state.
+pub struct Inspection {
+    stamp: Option<Stamp>,
+    format: u32,
+    disk: Arc<dyn Disk>,
+    log: Option<RaftLog>,
+    segments: usize,
+    state: Option<State>,
+    skipped: SkippedCommands,
+    problems: Vec<String>,
+    /// How many of the problems the next start repairs, as these copies were.
+    repaired: usize,
+    notes: Vec<String>,
+}
+
+impl Inspection {
+    /// Copies a node's log and state from `dir` into `scratch`, and opens the copies. `scratch`
+    /// must be an empty directory with enough room. `keys` are only used if `dir` is encrypted.
+    ///
+    /// # Errors
+    /// [`InspectError`]. Damage to log or state is no error: it is listed among the problems.
+    pub fn open(dir: &Path, scratch: &Path, keys: &OperatorKeys) -> Result<Self, InspectError> {
+        if !["STAMP", "RESTORE", "log"].iter().any(|name| dir.join(name).exists()) {
+            return Err(InspectError::NoNode(dir.to_owned()));
+        }
+        let held = DataDir::open(Arc::new(RealDisk), dir, Expect::default())?;
+        let disk = encryption::open_copies(&held, keys, &start::random)?;
+        for part in ["log", "state"] {
+            copy(&dir.join(part), &scratch.join(part))?;
+        }
+        let mut inspection = Self {
+            stamp: held.stamped(),
+            format: held.format(),
+            disk: Arc::clone(&disk),
+            log: None,
+            segments: 0,
+            state: None,
+            skipped: SkippedCommands::default(),
+            problems: Vec::new(),
+            repaired: 0,
+            notes: Vec::new(),
+        };
+        let (log, state) = (dir.join("log"), dir.join("state"));
+        let parts = Parts { dir: &held, log: &log, state: &state };
+        match parts.check_log_exists() {
+            Ok(()) => inspection.open_log(&disk, &scratch.join("log"))?,
+            Err(lost) => inspection.problems.push(ownership(lost)?),
+        }
+        inspection.open_state(&disk, &scratch.join("state"))?;
+        inspection.compare(&parts)?;
+        match SkippedCommands::read(&held) {
+            Ok(skipped) => inspection.skipped = skipped,
+            Err(error) => inspection.problems.push(error.to_string()),
+        }
+        for text in inspection.problems.iter_mut().chain(&mut inspection.notes) {
+            *text = text.replace(&*scratch.to_string_lossy(), &dir.to_string_lossy());
+        }
+        Ok(inspection)
+    }
+
+    fn open_log(&mut self, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), InspectError> {
+        if !RaftLog::exists(disk.as_ref(), dir).map_err(InspectError::Log)? {
+            return Ok(());
+        }
+        match RaftLog::open(Arc::clone(disk), dir, LogOptions::default()) {
+            Ok((log, LogReport { segments, torn, .. })) => {
+                let cut = torn.map(|torn| {
+                    format!("the log ends with {} bytes of an incomplete batch", torn.bytes)
+                });
+                self.notes.extend(cut);
+                (self.log, self.segments) = (Some(log), segments);
+            }
+            Err(
+                error @ (LogError::Damaged { .. }
+                | LogError::Missing { .. }
+                | LogError::NewerFormat { .. }),
+            ) => self.problems.push(in_words(&error)),
+            Err(error) => return Err(InspectError::Log(error)),
+        }
+        Ok(())
+    }
+
+    fn open_state(&mut self, disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), InspectError> {
+        let (state, report) = match State::open(Arc::clone(disk), dir, StateOptions::default()) {
+            Ok(opened) => opened,
+            Err(error) => {
+                self.problems.push(damage(error)?);
+                return Ok(());
+            }
+        };
+        let log = self.log.as_ref().map(RaftLog::state);
+        let last = log.and_then(|log| log.last.max(log.purged.map(|(index, _)| index)));
+        for finding in &report.findings {
+            self.repaired += usize::from(match finding {
+                Finding::RowsDamaged { .. } => true,
+                // The log was synced up to there before the file was written.
+                Finding::RedoDamaged { index, .. } | Finding::BaseDamaged { index, .. } => {
+                    last >= Some(*index)
+                }
+                _ => false,
+            });
+            match finding {
+                Finding::CheckpointFinished { index } => self.notes.push(format!(
+                    "a checkpoint at index {index} was interrupted: the next start finishes it"
+                )),
+                Finding::BaseAhead { base, rows } => self.notes.push(format!(
+                    "the base file is at index {base}, ahead of the rows ({rows:?}): the next \
+                     start rebuilds the rows from it"
+                )),
+                Finding::RowsDamaged { why } => self.problems.push(format!(
+                    "the rows are damaged: {why}; the next start rebuilds them from the base file \
+                     and the log. Shown here are the rebuilt ones"
+                )),
+                Finding::RedoDamaged { index, why } => self
+                    .problems
+                    .push(format!("redo-{index} is damaged: {why}; the log still has its content")),
+                Finding::BaseDamaged { index, why } => {
+                    self.problems.push(format!("base-{index} is damaged: {why}"));
+                }
+                other => self.problems.push(format!("{other:?}")),
+            }
+        }
+        // Opening a base reads only its head, as long as the rows are whole.
+        if let Some(base) = state.base()
+            && let Err(error) = BaseReader::verify(disk.as_ref(), &base.path)
+        {
+            self.problems.push(damage(error)?);
+        }
+        self.state = Some(state);
+        Ok(())
+    }
+
+    /// Checks that log, state and stamp belong to one node, and that no entries are missing between
+    /// log and state.
+    fn compare(&mut self, parts: &Parts<'_>) -> Result<(), InspectError> {
+        let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(()) };
+        let base = state.base().map(|base| base.marker.index);
+        let applied = state.marker().map(|marker| marker.index);
+        if let Err(error) = parts.check(log, applied.is_some() || base.is_some()) {
+            self.problems.push(ownership(error)?);
+        }
+        if let Err(error) = open::meet(&log.state(), applied, base) {
+            self.problems.push(in_words(&error));
+        }
+        Ok(())
+    }
+
+    /// The cluster and node that the directory belongs to; `None` if the node never got a place.
+    #[must_use]
+    pub fn stamp(&self) -> Option<Stamp> {
+        self.stamp
+    }
+
+    /// The format of the directory.
+    #[must_use]
+    pub fn format(&self) -> u32 {
+        self.format
+    }
+
+    /// The disk of the copies.
+    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    /// Problems in words: damage, loss, and parts that belong to different nodes.
+    #[must_use]
+    pub fn problems(&self) -> &[String] {
+        &self.problems
+    }
+
+    /// Whether the copies contain everything: there is no problem, or each was repaired.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.problems.len() == self.repaired
+    }
+
+    /// Leftovers of a crash that the next start cleans up.
+    #[must_use]
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
+    /// Describes the log; `None` if there is none, or it can't be opened.
+    ///
+    /// # Errors
+    /// [`InspectError::Form`].
+    pub fn log(&self) -> Result<Option<LogSeen>, InspectError> {
+        let Some(log) = &self.log else { return Ok(None) };
+        let found = log.state();
+        let committed = found.committed.as_deref().map(decode_log_id).transpose()?;
+        let vote = found.vote.as_deref().map(decode_vote).transpose()?;
+        Ok(Some(LogSeen {
+            segments: self.segments,
+            first: found.first,
+            last: found.last,
+            purged: found.purged.map(|(index, _)| index),
+            committed: committed.map(|id| id.index()),
+            vote: vote.map(|vote| VoteSeen {
+                term: vote.leader_id().term,
+                node: vote.leader_id().node_id,
+                committed: vote.is_committed(),
+            }),
+        }))
+    }
+
+    /// Passes the existing entries of `from..to` to `each`, in order, until it returns `false`.
+    ///
+    /// # Errors
+    /// [`InspectError::Log`] if they can't be read.
+    pub fn entries(
+        &self,
+        from: u64,
+        to: u64,
+        mut each: impl FnMut(EntrySeen) -> bool,
+    ) -> Result<(), InspectError> {
+        self.records(from, to, &mut |index, record| each(entry_seen(index, record)))
+    }
+
+    /// As [`Self::entries`], for each command of those entries that can be read.
+    ///
+    /// # Errors
+    /// [`InspectError::Log`] if the log can't be read.
+    pub fn commands(
+        &self,
+        from: u64,
+        to: u64,
+        mut each: impl FnMut(CommandSeen) -> bool,
+    ) -> Result<(), InspectError> {
+        let Some(stamp) = self.stamp else { return Ok(()) };
+        self.records(from, to, &mut |index, record| {
+            let Ok(entry) = decode_record(index, record) else { return true };
+            let Payload::Normal(proposal) = &entry.payload else { return true };
+            let Ok(core) = codec::decode_entry(&proposal.bytes) else { return true };
+            core.commands.iter().enumerate().all(|(place, command)| {
+                let id = CommandId::new(stamp.cluster, entry.log_id, place);
+                each(CommandSeen {
+                    summary: CommandSummary::of(id, command),
+                    is_skipped: self.skipped.contains(&id) || is_placeholder(command),
+                    revoked: command.operation.revoked_in_json(),
+                })
+            })
+        })
+    }
+
+    fn records(
+        &self,
+        mut from: u64,
+        to: u64,
+        each: &mut dyn FnMut(u64, Bytes) -> bool,
+    ) -> Result<(), InspectError> {
+        let Some(log) = &self.log else { return Ok(()) };
+        from = from.max(log.state().first.unwrap_or(0));
+        while from < to {
+            let page = log.read(from, to, READ_BYTES).map_err(InspectError::Log)?;
+            let Some((last, _)) = page.last() else { break };
+            from = last + 1;
+            for (index, record) in page {
+                if !each(index, record) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the entries after the checkpoint to the copy, as far as the log knows them to be
+    /// committed. Returns their number.
+    ///
+    /// # Errors
+    /// [`InspectError::Replay`] if one can't be read or applied.
+    pub fn replay(&mut self) -> Result<u64, InspectError> {
+        self.replay_upto(|log| log.committed)
+    }
+
+    /// As [`Self::replay`], with all entries of the log, committed or not.
+    ///
+    /// # Errors
+    /// [`InspectError::Replay`] if one can't be read or applied.
+    pub(crate) fn replay_all(&mut self) -> Result<u64, InspectError> {
+        self.replay_upto(|log| log.last)
+    }
+
+    /// Returns the copy of the state.
+    pub(crate) fn into_state(self) -> Option<State> {
+        self.state
+    }
+
+    fn replay_upto(&self, end: impl Fn(LogSeen) -> Option<u64>) -> Result<u64, InspectError> {
+        let Some(upto) = self.log()?.and_then(end) else { return Ok(0) };
+        let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(0) };
+        let applied = state.marker().map(|marker| marker.index);
+        let from = applied.map_or(0, |index| index + 1).max(log.state().first.unwrap_or(0));
+        if !self.is_whole() || from > upto {
+            return Ok(0);
+        }
+        // Checkpoints make room in the overlay for the applied entries.
+        let _checkpoints =
+            Checkpointer::start(state, Arc::new(|_| Ok(()))).map_err(InspectError::Replay)?;
+        let mut next = from;
+        while next <= upto {
+            let page = log.read(next, upto + 1, READ_BYTES).map_err(InspectError::Log)?;
+            let Some((last, _)) = page.last() else { break };
+            next = last + 1;
+            let entry = |(index, record)| {
+                let mut entry = decode_record(index, record).map_err(io::Error::other)?;
+                self.skipped.remove_from(&mut entry).map(|()| entry)
+            };
+            let entries = page.into_iter().map(entry);
+            applier::replay(state, entries).map_err(InspectError::Replay)?;
+        }
+        Ok(next - from)
+    }
+
+    /// Describes the state; `None` if it can't be opened.
+    ///
+    /// # Errors
+    /// [`InspectError::Form`].
+    pub fn state(&self) -> Result<Option<StateSeen>, InspectError> {
+        let Some(state) = &self.state else { return Ok(None) };
+        let form = MarkerForm::of(state.marker().as_ref())?;
+        let membership = form.membership()?;
+        let membership = membership.membership();
+        Ok(Some(StateSeen {
+            meta: form.meta().clone(),
+            applied: form.applied().map(|id| id.index()),
+            base: state.base().map(|base| base.marker.index),
+            members: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
+            voters: membership.voter_ids().collect(),
+        }))
+    }
+
+    /// Reads and counts all rows.
+    ///
+    /// # Errors
+    /// [`InspectError::Rows`] if the store below fails.
+    pub fn count(&self) -> Result<RowsSeen, InspectError> {
+        let mut seen = RowsSeen::default();
+        self.scan(&[], &BEHIND_ALL, |key, value| {
+            let kind = rows::kind_name(key);
+            seen.all.add(key, value);
+            seen.kinds.entry(kind).or_default().add(key, value);
+            seen.digest = seen.digest.wrapping_add(row_digest(key, value));
+            if kind == "tenant" {
+                seen.tenants.extend(rows::tenant_of(key));
+            }
+            if let Err(error) = rows::check(key, value) {
+                let first = || (0, format!("a row ({kind}) can't be read: {error}"));
+                seen.damaged.get_or_insert_with(first).0 += 1;
+            }
+            true
+        })?;
+        Ok(seen)
+    }
+
+    /// Passes the rows of a kind ([`rows::kinds`]) to `each`, in the order of their keys, until it
+    /// returns `false`.
+    ///
+    /// # Errors
+    /// [`InspectError::Rows`] if the store below fails.
+    pub fn rows(
+        &self,
+        kind: &str,
+        each: impl FnMut(&[u8], &Bytes) -> bool,
+    ) -> Result<(), InspectError> {
+        rows::range_of(kind).map_or(Ok(()), |(from, to)| self.scan(&from, &to, each))
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        mut each: impl FnMut(&[u8], &Bytes) -> bool,
+    ) -> Result<(), InspectError> {
+        let Some(state) = &self.state else { return Ok(()) };
+        let mut from = from.to_vec();
+        loop {
+            let page = state.view().scan(&from, to, PAGE_ROWS)?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            from = [last, &[0][..]].concat();
+            for (key, value) in &page {
+                if !each(key, value) {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+fn entry_seen(index: u64, record: Bytes) -> EntrySeen {
+    let bytes = record.len();
+    let entry = match decode_record(index, record) {
+        Ok(entry) => entry,
+        Err(error) => {
+            let content = EntryContent::Damaged(in_words(&error));
+            return EntrySeen { index, term: 0, leader: 0, bytes, content };
+        }
+    };
+    let content = match entry.payload {
+        Payload::Blank => EntryContent::Blank,
+        Payload::Membership(membership) => EntryContent::Membership {
+            voters: membership.voter_ids().collect(),
+            learners: membership.learner_ids().collect(),
+        },
+        Payload::Normal(proposal) => match codec::decode_entry(&proposal.bytes) {
+            Ok(entry) => {
+                let mut operations = BTreeMap::new();
+                for command in &entry.commands {
+                    *operations.entry(command.operation.name()).or_default() += 1;
+                }
+                EntryContent::Commands { stamp: entry.stamp, operations }
+            }
+            Err(error) => EntryContent::Damaged(in_words(&error)),
+        },
+    };
+    let leader = entry.log_id.committed_leader_id();
+    EntrySeen { index, term: leader.term, leader: leader.node_id, bytes, content }
+}
+
+/// Returns disk errors as errors, and all others as a problem in words.
+fn damage(error: StateError) -> Result<String, InspectError> {
+    match error {
+        StateError::Disk { .. } => Err(InspectError::State(error)),
+        found => Ok(in_words(&found)),
+    }
+}
+
+/// As [`damage`], for errors of ownership.
+fn ownership(error: OwnershipError) -> Result<String, InspectError> {
+    match error {
+        OwnershipError::Io { .. } => Err(InspectError::Ownership(error)),
+        found => Ok(in_words(&found)),
+    }
+}
+
+fn copy(from: &Path, to: &Path) -> Result<(), InspectError> {
+    let failed = |path: &Path| {
+        let path = path.to_owned();
+        move |source| InspectError::Copy { path, source }
+    };
+    std::fs::create_dir_all(to).map_err(failed(to))?;
+    if !from.exists() {
+        return Ok(());
+    }
+    for entry in std::fs::read_dir(from).map_err(failed(from))? {
+        let entry = entry.map_err(failed(from))?;
+        let (path, to) = (entry.path(), to.join(entry.file_name()));
+        if path.is_dir() {
+            copy(&path, &to)?;
+        } else {
+            std::fs::copy(&path, &to).map_err(failed(&path))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,235 @@
+//! The power fails at every call to the disk while a backup is restored, into a directory in clear
+//! and into an encrypted one.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use jeton_core::command::{
+    Command, CreateTenant, Entry, KeyMaterial, Operation, RequestName, SeenOnce, TenantSettings,
+};
+use jeton_core::digest::row_digest;
+use jeton_core::ids::{IssuerId, KeyDigest, RecordKind, RequestId, UnixMs};
+use jeton_core::level::Level;
+use jeton_core::machine::Machine;
+use jeton_core::reply::{Event, Replies, Reply};
+use jeton_core::tables::ReadTables as _;
+use jeton_storage::data_dir::Stamp;
+use jeton_storage::disk::{Loss, MemDisk};
+use jeton_storage::sealed::Cost;
+use jeton_storage::state::write_backup;
+
+use super::*;
+use crate::store::open::meet;
+
+const FILE: &str = "/operator/backup";
+const DIR: &str = "/data";
+const NOW: UnixMs = UnixMs(1_800_000_000_000);
+/// Proofs in the backup: enough rows for several writes.
+const PROOFS: u8 = 20;
+
+/// The restore's clock: a minute after the backup.
+struct Later;
+
+impl Clock for Later {
+    fn wall(&self) -> UnixMs {
+        NOW.plus(DurationMs::from_secs(60))
+    }
+}
+
+struct Nobody;
+
+impl Replies for Nobody {
+    fn wanted(&self) -> bool {
+        true
+    }
+    fn reply(&mut self, _: usize, reply: Reply) {
+        assert!(reply.outcome.is_ok(), "{:?}", reply.outcome);
+    }
+    fn event(&mut self, _: Event) {}
+}
+
+fn membership() -> Membership {
+    let members = BTreeMap::from([(7, Member::default())]);
+    Membership::new(vec![BTreeSet::from([7])], members).unwrap()
+}
+
+fn operations() -> Vec<Operation> {
+    let create = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let seen = |nth: u8| {
+        let (kind, issuer) = (RecordKind::new("dpop").unwrap(), IssuerId::new("web").unwrap());
+        let (key, expires_at) = (KeyDigest([nth; 16]), NOW.plus(DurationMs::from_secs(3_600)));
+        Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at })
+    };
+    [Operation::CreateTenant(create)].into_iter().chain((0..PROOFS).map(seen)).collect()
+}
+
+/// A backup on the operator's disk.
+fn backup() -> Source {
+    let disk = MemDisk::new();
+    for dir in ["/old", "/operator"] {
+        disk.create_dir_all(Path::new(dir)).unwrap();
+    }
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    let (state, _) = State::open(shared, Path::new("/old"), StateOptions::default()).unwrap();
+    let mut machine = Machine::new();
+    for (index, operation) in (1..).zip(operations()) {
+        let request = RequestName { id: RequestId([index as u8; 16]), age: DurationMs(0) };
+        let tenant = Some(TenantId::new("acme").unwrap());
+        let commands = vec![Arc::new(Command { tenant, request: Some(request), operation })];
+        let entry = Entry { stamp: NOW, lease_advance: DurationMs(1), commands };
+        let mut changes = state.begin().unwrap();
+        machine.apply(&mut changes, LogIndex(index), &entry, &mut Nobody).unwrap();
+        let meta = machine.meta().clone();
+        let (level, at) = (Level::FIRST, log_id(1, 7, index));
+        let (rows, form) = MarkerForm::restored(meta, level, at, &membership());
+        changes.commit(Marker { index, rows, opaque: form.encode() });
+    }
+    state.checkpoint(&|_| Ok(())).unwrap();
+    let base = state.build_base().unwrap().unwrap();
+    let header = |marker: &Marker, rows: u64| {
+        let meta = MarkerForm::decode(&marker.opaque).unwrap().meta().clone();
+        let cluster = ClusterId([1; 16]);
+        let release = "test".to_owned();
+        Ok(Header { cluster, node: 7, meta, made_at: NOW, rows, release }.encode())
+    };
+    let path = Path::new("/operator/made");
+    let (made, _) = write_backup(&disk, &base.path, path, &backup::strip, &header).unwrap();
+    let file = disk.create_new(Path::new(FILE)).unwrap();
+    file.write_at(&made.read_all().unwrap(), 0).unwrap();
+    Source::open(&disk, Path::new(FILE), None).unwrap()
+}
+
+/// The machine on which the backup is restored.
+#[derive(Default)]
+struct Attempt {
+    disk: MemDisk,
+    keys: OperatorKeys,
+}
+
+impl Attempt {
+    fn restore(&self, source: &Source) -> Result<Restored, OfflineError> {
+        let restore = Restore {
+            data_dir: DIR.into(),
+            peer_addr: "127.0.0.1:7402".to_owned(),
+            client_addr: "127.0.0.1:7401".to_owned(),
+            keep: BTreeSet::new(),
+            proofs_live: DurationMs::from_secs(60),
+            encryption_keys: self.keys.clone(),
+        };
+        let log = LogOptions { inline: true, segment_bytes: 4 << 10, ..LogOptions::default() };
+        let disk = Arc::new(self.disk.clone());
+        restore_on(&Target { disk, log }, source, &restore, &Later)
+    }
+
+    fn crash(&self, loss: Loss) {
+        self.disk.crash(loss);
+    }
+
+    /// The stamp of the directory, as a node's start would read it.
+    fn look(&self) -> Result<Option<Stamp>, DataDirError> {
+        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
+        DataDir::open(disk, Path::new(DIR), Expect::default()).map(|dir| dir.stamped())
+    }
+
+    fn empty(&self) {
+        self.disk.remove_dir_all(Path::new(DIR)).unwrap();
+    }
+
+    /// Checks that a node can start in the directory, with everything that the backup contains.
+    fn is_whole(&self) {
+        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
+        let dir = Arc::new(DataDir::open(disk, Path::new(DIR), Expect::default()).unwrap());
+        let disk = encryption::open(&dir, &self.keys, &start::random).unwrap();
+        let (log_dir, state_dir) = (Path::new(DIR).join("log"), Path::new(DIR).join("state"));
+        let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
+        parts.check_log_exists().unwrap();
+        let options = LogOptions { inline: true, segment_bytes: 4 << 10, ..LogOptions::default() };
+        let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, options).unwrap();
+        let (state, report) = State::open(disk, &state_dir, StateOptions::default()).unwrap();
+        assert_eq!(report.findings, [], "nothing is left to do");
+        parts.check(&log, true).unwrap();
+        let base = state.base().map(|base| base.marker.index);
+        meet(&log.state(), state.marker().map(|marker| marker.index), base).unwrap();
+        assert!(log.state().vote.is_some(), "it leads");
+        let form = MarkerForm::of(state.marker().as_ref()).unwrap();
+        assert_eq!(form.meta().base, Later.wall().0 * 1_000);
+        let rows = state.view().scan(&[], &[0xff], usize::MAX).unwrap();
+        let digests = rows.iter().map(|(key, value)| row_digest(key, value));
+        assert_eq!(digests.fold(0, u128::wrapping_add), form.meta().rows);
+        let proofs = rows.iter().filter(|(key, _)| rows::kind_name(key) == "seen");
+        assert_eq!(proofs.count(), usize::from(PROOFS));
+    }
+}
+
+/// What an interrupted restore has left.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum RestoreState {
+    Nothing,
+    Half,
+    Whole,
+}
+
+/// Checks what the power failure has left, and restores again.
+fn judge(target: Attempt, source: &Source) -> RestoreState {
+    let left = match target.look() {
+        Ok(None) => RestoreState::Nothing,
+        Err(DataDirError::HalfRestored { .. }) => {
+            let again = target.restore(source).unwrap_err();
+            let message = again.to_string();
+            assert!(message.contains("empty the directory and restore again"), "{message}");
+            target.empty();
+            RestoreState::Half
+        }
+        Ok(Some(stamp)) => {
+            assert!(stamp.incarnation.is_some(), "only a whole one is a node's");
+            target.is_whole();
+            return RestoreState::Whole;
+        }
+        Err(other) => panic!("unknown: {other}"),
+    };
+    target.restore(source).unwrap();
+    target.is_whole();
+    left
+}
+
+const LOSSES: [Loss; 4] =
+    [Loss::Unsynced, Loss::Nothing, Loss::Some(0x5a5a), Loss::Some(0xdead_beef)];
+
+#[test]
+fn power_cut_at_every_call_leaves_nothing_half_or_whole_and_it_is_known_which() {
+    let key = Passphrase::new(b"key".to_vec()).map(Arc::new);
+    let encrypted = OperatorKeys { current: key, cost: Cost(1), ..OperatorKeys::default() };
+    cut_at_every_call(&OperatorKeys::default(), &LOSSES);
+    cut_at_every_call(&encrypted, &LOSSES[2..3]);
+}
+
+fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
+    let source = backup();
+    let mut seen = BTreeSet::new();
+    for loss in losses.iter().copied() {
+        let mut last = RestoreState::Nothing;
+        for calls in 0.. {
+            let target = Attempt { keys: keys.clone(), ..Attempt::default() };
+            target.disk.stop_after(calls);
+            let restored = target.restore(&source);
+            if !target.disk.stopped() {
+                restored.unwrap();
+                target.crash(loss);
+                assert_eq!(
+                    judge(target, &source),
+                    RestoreState::Whole,
+                    "the second attempt restores all"
+                );
+                assert!(calls > 20, "only {calls} calls: what was cut?");
+                break;
+            }
+            restored.unwrap_err();
+            target.crash(loss);
+            let left = judge(target, &source);
+            assert!(left >= last, "{left:?} after {calls} calls, {last:?} before");
+            last = left;
+            seen.insert(format!("{last:?}"));
+        }
+    }
+    assert_eq!(seen.len(), 3, "{seen:?}");
+}

@@ -1,0 +1,124 @@
+//! Decides when followers learn that entries were committed.
+//!
+//! openraft sends an empty append to each follower for this, and waits for its answer. But the next
+//! append with entries contains the same information, and its answer serves for both. So an empty
+//! append is delayed for a moment, in which another append may come. It is sent at once while
+//! anything waits for a follower to apply: a linearizable read there, a caller that waits for all
+//! nodes, a client that waits for a lock, or receivers of revocations. A read there that waits for
+//! a position doesn't ask the leader, so it may wait for this moment, too.
+//!
+//! If a stream breaks, its delayed notice is lost. Heartbeats contain the same information.
+
+use std::pin::Pin;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::peer::pb;
+
+/// How long a notice may be delayed.
+const HOLD: Duration = Duration::from_millis(2);
+
+/// Whether anything waits for the followers of this node.
+#[derive(Default)]
+pub(crate) struct Waited(Mutex<WaitedNow>);
+
+#[derive(Default)]
+struct WaitedNow {
+    /// Until then no notice is delayed: the awaited entry may not be committed yet.
+    until: Option<Instant>,
+    /// Replication streams that delay a notice.
+    holding: Vec<Waker>,
+}
+
+impl Waited {
+    /// Notes that something waits from now on.
+    pub(crate) fn begin(&self) {
+        let mut now = self.0.lock();
+        now.until = Some(Instant::now() + HOLD);
+        let holding = std::mem::take(&mut now.holding);
+        drop(now);
+        holding.into_iter().for_each(Waker::wake);
+    }
+
+    /// Whether anything waits. If not, `stream` is woken when that changes.
+    fn now(&self, stream: &Waker) -> bool {
+        let mut now = self.0.lock();
+        let waited = now.until.is_some_and(|until| Instant::now() < until);
+        if !waited && !now.holding.iter().any(|held| held.will_wake(stream)) {
+            now.holding.push(stream.clone());
+        }
+        waited
+    }
+}
+
+/// The notice that one replication stream delays.
+#[derive(Default)]
+pub(crate) struct HeldNotice {
+    append: Option<pb::AppendRequest>,
+    /// When the notice is sent at the latest. The timer may outlast a notice that an append has
+    /// replaced.
+    leaves: Option<Pin<Box<Sleep>>>,
+}
+
+impl HeldNotice {
+    /// Delays a notice. It replaces an earlier one.
+    pub(crate) fn hold(&mut self, append: pb::AppendRequest) {
+        self.append = Some(append);
+        self.leaves.get_or_insert_with(|| Box::pin(sleep(HOLD)));
+    }
+
+    /// Takes the notice, whether it is due or not. An append with entries replaces it.
+    pub(crate) fn take(&mut self) -> Option<pb::AppendRequest> {
+        self.append.take()
+    }
+
+    /// Takes the notice if it is due.
+    pub(crate) fn due(
+        &mut self,
+        waited: &Waited,
+        cx: &mut Context<'_>,
+    ) -> Option<pb::AppendRequest> {
+        let late = self.leaves.as_mut().is_some_and(|at| at.as_mut().poll(cx).is_ready());
+        if late {
+            self.leaves = None;
+        }
+        self.append.as_ref()?;
+        if late || waited.now(cx.waker()) { self.append.take() } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::sync::Arc;
+    use std::task::Poll;
+
+    use super::*;
+
+    async fn sent(held: &mut HeldNotice, waited: &Waited) -> pb::AppendRequest {
+        poll_fn(|cx| held.due(waited, cx).map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_notice_leaves_after_a_moment_and_at_once_if_a_request_waits() {
+        let (mut held, waited, began) =
+            (HeldNotice::default(), Arc::new(Waited::default()), Instant::now());
+        held.hold(pb::AppendRequest::default());
+        sent(&mut held, &waited).await;
+        assert!(began.elapsed() >= HOLD);
+        // Something begins to wait while the notice is delayed.
+        held.hold(pb::AppendRequest::default());
+        let began = Instant::now();
+        let other = Arc::clone(&waited);
+        tokio::spawn(async move { other.begin() });
+        sent(&mut held, &waited).await;
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        // The awaited entry is committed a little later.
+        held.hold(pb::AppendRequest::default());
+        sent(&mut held, &waited).await;
+        assert_eq!(began.elapsed(), Duration::ZERO);
+    }
+}

@@ -1,0 +1,172 @@
+//! Connections to peers, by address, member and lane. They are made when first used, shared by all
+//! calls, and restored by the transport after a break.
+//!
+//! The path of the endpoint names the member that is called. Two members may have used the same
+//! address one after the other, so the TLS handshake must know which one should answer.
+
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_tls::Dial;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::peer::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::types::NodeId;
+
+/// Timeout for making a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval of pings, also on idle connections.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// A connection whose ping isn't answered for this long is broken.
+pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The kinds of traffic with separate connections, so that a large transfer never delays a
+/// heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lane {
+    /// Replication, forwarded commands, read index.
+    Log,
+    /// Heartbeats, votes, reports, probes.
+    Liveness,
+    /// Base files.
+    Bulk,
+}
+
+/// The seam to the network: makes connections. TLS and simulation replace it.
+pub trait Connector: Send + Sync + 'static {
+    /// Returns a channel to the endpoint, which connects when first used.
+    fn connect(&self, endpoint: Endpoint) -> Channel;
+}
+
+/// Plain TCP.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TcpConnector;
+
+impl Connector for TcpConnector {
+    fn connect(&self, endpoint: Endpoint) -> Channel {
+        endpoint.connect_with_connector_lazy(Dial::plain())
+    }
+}
+
+/// Why a call to a peer failed without an answer.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum PeerCallError {
+    /// The address is invalid.
+    #[error("{address:?} is not host:port")]
+    Address { address: String },
+    /// No node answered at the address in time.
+    #[error("{address} can't be reached: {why}")]
+    Unreachable { address: String, why: String },
+    /// The machine answered, but the port is closed.
+    #[error("{address} can't be reached: no process listens there")]
+    Closed { address: String },
+    /// The node that answered is not the intended one, or is not ready for the call.
+    #[error("{address} refused: {why}")]
+    Refused { address: String, why: String },
+    /// The peer's answer can't be decoded.
+    #[error("{address} sent a malformed answer: {why}")]
+    Broken { address: String, why: String },
+}
+
+impl PeerCallError {
+    /// Separates the peer's own refusals from failures of the transport.
+    pub(crate) fn from_status(address: &str, status: &tonic::Status) -> Self {
+        use tonic::Code;
+        let (address, why) = (address.to_owned(), status.message().to_owned());
+        match status.code() {
+            Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated => {
+                Self::Refused { address, why }
+            }
+            Code::InvalidArgument | Code::OutOfRange | Code::DataLoss | Code::Unimplemented => {
+                Self::Broken { address, why }
+            }
+            _ if was_refused(status) => Self::Closed { address },
+            code => Self::Unreachable { address, why: format!("{why} ({code:?})") },
+        }
+    }
+
+    pub(crate) fn timeout(address: &str, after: Duration) -> Self {
+        let why = format!("no answer within {} ms", after.as_millis());
+        Self::Unreachable { address: address.to_owned(), why }
+    }
+}
+
+/// Whether the connection failed because the other machine's port is closed.
+fn was_refused(status: &tonic::Status) -> bool {
+    let mut cause = status.source();
+    while let Some(error) = cause {
+        let io = error.downcast_ref::<std::io::Error>();
+        if io.is_some_and(|io| io.kind() == std::io::ErrorKind::ConnectionRefused) {
+            return true;
+        }
+        cause = error.source();
+    }
+    false
+}
+
+/// An address, the member called there, and the lane.
+type ChannelKey = (String, Option<NodeId>, Lane);
+
+/// All connections of a node to its peers, with the time when each was first used.
+pub(crate) struct Connections {
+    connector: Arc<dyn Connector>,
+    channels: Mutex<BTreeMap<ChannelKey, (Channel, Instant)>>,
+}
+
+impl Connections {
+    pub(crate) fn new(connector: Arc<dyn Connector>) -> Self {
+        Self { connector, channels: Mutex::new(BTreeMap::new()) }
+    }
+
+    /// The connection to a member at `address` for that lane. `None`: to any node there.
+    pub(crate) fn channel(
+        &self,
+        address: &str,
+        member: Option<NodeId>,
+        lane: Lane,
+    ) -> Result<Channel, PeerCallError> {
+        let mut channels = self.channels.lock();
+        let key = (address.to_owned(), member, lane);
+        if let Some((channel, _)) = channels.get(&key) {
+            return Ok(channel.clone());
+        }
+        let endpoint = endpoint(address, member)?;
+        let channel = self.connector.connect(endpoint);
+        channels.insert(key, (channel.clone(), Instant::now()));
+        Ok(channel)
+    }
+
+    /// Drops a connection that gave no answer, so that the next call makes a new one: it may have
+    /// been interrupted, and TCP then stays silent long after the network has recovered. A new
+    /// connection gets the time that it needs.
+    pub(crate) fn replace(&self, address: &str, member: NodeId, lane: Lane) {
+        let key = (address.to_owned(), Some(member), lane);
+        let mut channels = self.channels.lock();
+        if channels.get(&key).is_some_and(|(_, since)| since.elapsed() >= CONNECT_TIMEOUT) {
+            channels.remove(&key);
+        }
+    }
+
+    /// Drops the connections to a peer that was removed or moved.
+    pub(crate) fn forget(&self, address: &str) {
+        self.channels.lock().retain(|(known, ..), _| known != address);
+    }
+}
+
+fn endpoint(address: &str, member: Option<NodeId>) -> Result<Endpoint, PeerCallError> {
+    let member = member.map_or_else(String::new, |member| member.to_string());
+    let endpoint = Endpoint::from_shared(format!("http://{address}/{member}"))
+        .map_err(|_| PeerCallError::Address { address: address.to_owned() })?;
+    Ok(endpoint
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .keep_alive_while_idle(true)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
+}

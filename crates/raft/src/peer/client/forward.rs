@@ -1,0 +1,233 @@
+//! Sends commands to the leader: one ordered stream, opened for one leader.
+//!
+//! When the stream breaks, the outcome of a command is certain only if nothing was passed to the
+//! transport. A gate with one lock decides this. Once it is closed, it accepts nothing more from
+//! the node and passes nothing more to the transport. Only then is the node notified.
+//!
+//! ```text
+//!   node ── send ──► [gate] queue of 2 messages ── [gate] ──► transport ══► leader
+//!                      ▲ waits when the leader doesn't read
+//! ```
+//!
+//! Commands age while they wait here. Their waiting time is added to them when they are sent.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::Stream;
+use jeton_core::codec;
+use jeton_core::reply::Reply;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tonic::Streaming;
+
+use super::connect::{Lane, PeerCallError};
+use super::{Peers, within};
+use crate::config::millis;
+use crate::peer::handler::{ForwardAnswers, Forwarded};
+use crate::peer::{MESSAGE_BYTES_MAX, pb};
+use crate::types::NodeId;
+use crate::types::errors::ProposeError;
+
+/// How long the leader may take to accept the stream.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Messages that wait for the transport.
+const QUEUE_MESSAGES: usize = 2;
+
+/// The stream is broken, and nothing of the call was sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the stream to the leader broke before anything was sent")]
+pub struct LinkBroken;
+
+/// The sending end of a stream to the leader. Dropping it closes the stream, but commands already
+/// sent are still answered.
+pub struct ForwardLink {
+    requests: mpsc::Sender<Held>,
+    gate: Arc<Gate>,
+}
+
+/// Commands that wait for the transport, and since when.
+struct Held {
+    since: Instant,
+    commands: Vec<Forwarded>,
+}
+
+impl Held {
+    /// Makes the message, and adds the waiting time to its commands.
+    fn leave(mut self, now: Instant) -> pb::ForwardRequest {
+        let waited = millis(now.saturating_duration_since(self.since));
+        for command in &mut self.commands {
+            command.timeout_ms = command.timeout_ms.saturating_sub(waited);
+            command.held_ms = command.held_ms.saturating_add(waited);
+        }
+        pb::ForwardRequest { commands: self.commands }
+    }
+}
+
+impl ForwardLink {
+    /// Sends commands after those sent before. Waits while the leader doesn't keep up.
+    ///
+    /// # Errors
+    /// [`LinkBroken`]: nothing of this call was sent.
+    pub async fn send(&self, commands: Vec<Forwarded>) -> Result<(), LinkBroken> {
+        let since = Instant::now();
+        let mut closed = self.gate.closed.subscribe();
+        let permit = tokio::select! {
+            biased;
+            _ = closed.wait_for(|closed| *closed) => return Err(LinkBroken),
+            permit = self.requests.reserve() => permit.map_err(|_| LinkBroken)?,
+        };
+        let _passing = self.gate.pass.lock();
+        if *self.gate.closed.borrow() {
+            return Err(LinkBroken);
+        }
+        permit.send(Held { since, commands });
+        Ok(())
+    }
+}
+
+/// Decides whether a command may have been sent: see the module's documentation.
+struct Gate {
+    /// Locked while a message passes, and while the gate is closed. `true`: some message has
+    /// passed.
+    pass: Mutex<bool>,
+    closed: watch::Sender<bool>,
+}
+
+impl Gate {
+    /// Closes the gate permanently. Returns whether any message has passed.
+    fn close(&self) -> bool {
+        let passed = self.pass.lock();
+        self.closed.send_replace(true);
+        *passed
+    }
+}
+
+/// The messages on their way to the transport.
+struct Outgoing {
+    queue: mpsc::Receiver<Held>,
+    gate: Arc<Gate>,
+}
+
+impl Stream for Outgoing {
+    type Item = pb::ForwardRequest;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let message = ready!(self.queue.poll_recv(cx));
+        let mut passed = self.gate.pass.lock();
+        if *self.gate.closed.borrow() {
+            return Poll::Ready(None);
+        }
+        *passed |= message.is_some();
+        Poll::Ready(message.map(|held| held.leave(Instant::now())))
+    }
+}
+
+/// Opens a stream to the leader. Returns at once.
+pub(crate) fn open(
+    peers: Peers,
+    leader: NodeId,
+    address: String,
+    answers: Arc<dyn ForwardAnswers>,
+) -> ForwardLink {
+    let (requests, queue) = mpsc::channel(QUEUE_MESSAGES);
+    let gate = Arc::new(Gate { pass: Mutex::new(false), closed: watch::Sender::new(false) });
+    let outgoing = Outgoing { queue, gate: gate.clone() };
+    let task_gate = gate.clone();
+    tokio::spawn(async move {
+        if let Err(error) = converse(&peers, leader, &address, outgoing, answers.as_ref()).await {
+            tracing::debug!(leader, %error, "the stream of forwarded commands broke");
+        }
+        answers.broken(task_gate.close());
+    });
+    ForwardLink { requests, gate }
+}
+
+/// Runs the stream to its end, and passes each answer to the node.
+async fn converse(
+    peers: &Peers,
+    leader: NodeId,
+    address: &str,
+    outgoing: Outgoing,
+    answers: &dyn ForwardAnswers,
+) -> Result<(), PeerCallError> {
+    let mut client = peers.leader_client(leader, address, Lane::Log)?;
+    let call = client.forward(peers.addressed(outgoing, leader));
+    let mut incoming: Streaming<pb::ForwardResponse> = within(OPEN_TIMEOUT, address, call).await?;
+    loop {
+        let message = incoming.message().await;
+        let message = message.map_err(|status| PeerCallError::from_status(address, &status))?;
+        let Some(message) = message else { return Ok(()) };
+        for reply in message.replies {
+            let tag = reply.tag;
+            let result = result_from_pb(reply)
+                .map_err(|why| PeerCallError::Broken { address: address.to_owned(), why })?;
+            answers.reply(tag, result);
+        }
+    }
+}
+
+/// Decodes the leader's answer to a command, as written by [`crate::peer::server::forwarded`].
+fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeError>, String> {
+    use pb::forwarded_reply::Outcome as Case;
+    Ok(Err(match reply.outcome.ok_or("a forwarded reply without an outcome")? {
+        Case::Reply(bytes) => {
+            return codec::decode(&bytes, MESSAGE_BYTES_MAX).map(Ok).map_err(|e| e.to_string());
+        }
+        Case::NotProposed(_) => ProposeError::NotProposed { retry_after: Duration::ZERO },
+        Case::Unknown(_) => ProposeError::Unknown { why: "the leader changed" },
+        Case::OverloadedRetryAfterMs(_) if reply.disk_full_node != 0 => {
+            ProposeError::DiskFull { node: reply.disk_full_node }
+        }
+        Case::OverloadedRetryAfterMs(ms) => {
+            ProposeError::Overloaded { retry_after: Duration::from_millis(ms) }
+        }
+        Case::DeadlineExceededSent(sent) => ProposeError::DeadlineExceeded { sent },
+        Case::Rejected(_) if reply.command_bytes_max != 0 => {
+            let max = usize::try_from(reply.command_bytes_max).unwrap_or(usize::MAX);
+            // The sender knows the command's size.
+            ProposeError::TooLarge { bytes: 0, max }
+        }
+        Case::Rejected(why) => ProposeError::Rejected { why: why.into() },
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+
+    use super::*;
+
+    /// The leader doesn't read. Waiting commands must still age. Otherwise their tokens would be
+    /// judged as if they had been presented later.
+    #[tokio::test]
+    async fn what_waits_for_the_stream_grows_older() {
+        let (requests, queue) = mpsc::channel(1);
+        let gate = Arc::new(Gate { pass: Mutex::new(false), closed: watch::Sender::new(false) });
+        let link = ForwardLink { requests, gate: Arc::clone(&gate) };
+        let mut outgoing = Outgoing { queue, gate };
+        let command = |tag| Forwarded {
+            tag,
+            command: Default::default(),
+            timeout_ms: 10_000,
+            held_ms: 0,
+            caller: 0,
+        };
+        link.send(vec![command(1)]).await.unwrap();
+        let waits = tokio::spawn(async move { link.send(vec![command(2)]).await });
+        // The second command is on its way, and finds no room.
+        tokio::task::yield_now().await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        for tag in [1, 2] {
+            let message = outgoing.next().await.unwrap();
+            let command = &message.commands[0];
+            assert_eq!(command.tag, tag);
+            assert!(command.held_ms >= 50, "{tag}: {} ms", command.held_ms);
+            assert_eq!(command.timeout_ms + command.held_ms, 10_000);
+        }
+        waits.await.unwrap().unwrap();
+    }
+}

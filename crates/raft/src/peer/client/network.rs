@@ -1,0 +1,227 @@
+//! openraft's calls to one peer over one lane.
+//!
+//! Every failure of the transport is reported as `Unreachable`. openraft then waits before it tries
+//! again, whereas it retries `Network` at once in a tight loop.
+//!
+//! Heartbeats and votes may take all the time that openraft allows: answers from distant nodes that
+//! arrive in the last quarter of it are just as valid.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::mpsc;
+use futures::stream::{self, Stream, StreamExt};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, stream_append_sequential};
+use openraft::raft::{AppendEntriesResponse, SnapshotResponse, StreamAppendError};
+use openraft::{OptionalSend, RaftNetworkV2};
+
+use super::connect::{Lane, PeerCallError};
+use super::replicate::{PIPELINE_REQUESTS, Pipeline, check_size};
+use super::{Peers, send_snapshot, within};
+use crate::peer::convert::{
+    Broken, append_to_pb, transfer_result_from_pb, transfer_to_pb, vote_request_to_pb,
+    vote_response_from_pb,
+};
+use crate::peer::pb;
+use crate::store::snapshot::SnapshotFile;
+use crate::types::{
+    AppendRequest, AppendResult, NodeId, Snapshot, TransferRequest, TransferResponse, TypeConfig,
+    Vote, VoteRequest, VoteResponse,
+};
+
+/// Opening a pipeline may need a new connection. openraft's timeout is meant for one request, and
+/// is too short for that.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this many answer times, a connection that doesn't open the pipeline is replaced, once.
+const SILENT_ANSWERS: u32 = 3;
+
+type Answer<T> = Result<T, RPCError<TypeConfig>>;
+type Asked = Result<VoteResponse, PeerCallError>;
+type AppendAnswers<'s> = BoxStream<'s, Answer<AppendResult>>;
+
+/// The connection of openraft to one peer: see the module's documentation.
+pub struct PeerNetwork {
+    peers: Peers,
+    target: NodeId,
+    /// The peer's address in the log when this was made.
+    logged: String,
+    lane: Lane,
+    /// Whether a failed transfer of a base file was logged: openraft tries again twice a second.
+    complained: bool,
+    /// Whether the connection was replaced, and has opened no pipeline since.
+    replaced: bool,
+}
+
+impl PeerNetwork {
+    pub(crate) fn new(peers: Peers, target: NodeId, logged: String, lane: Lane) -> Self {
+        Self { peers, target, logged, lane, complained: false, replaced: false }
+    }
+
+    /// The peer's current address: it may have moved since.
+    fn address(&self) -> String {
+        self.peers.address(self.target, &self.logged)
+    }
+
+    fn broken(&self, broken: &Broken) -> PeerCallError {
+        PeerCallError::Broken { address: self.address(), why: broken.to_string() }
+    }
+
+    /// Waits for the answer to a heartbeat or a vote.
+    async fn answer<T>(
+        &self,
+        address: &str,
+        call: impl Future<Output = Result<T, PeerCallError>>,
+    ) -> Result<T, PeerCallError> {
+        let answer = call.await;
+        if matches!(answer, Err(PeerCallError::Unreachable { .. })) {
+            self.peers.reconnect(self.target, address, Lane::Liveness);
+        }
+        answer
+    }
+
+    async fn ask_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> Asked {
+        let address = &self.address();
+        let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
+        let message = vote_request_to_pb(rpc);
+        let call = client.vote(self.peers.addressed(message, self.target));
+        let response = self.answer(address, within(option.hard_ttl(), address, call)).await?;
+        vote_response_from_pb(response).map_err(|broken| self.broken(&broken))
+    }
+
+    async fn ask_pre_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> Asked {
+        let address = &self.address();
+        let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
+        let message = pb::PreVoteRequest { vote: Some(vote_request_to_pb(rpc)) };
+        let call = client.pre_vote(self.peers.addressed(message, self.target));
+        let vote = self.answer(address, within(option.hard_ttl(), address, call)).await?.vote;
+        let vote = vote.ok_or_else(|| Broken::new("a pre-vote answer without one"));
+        vote.and_then(vote_response_from_pb).map_err(|broken| self.broken(&broken))
+    }
+
+    async fn open_pipeline<S>(&mut self, input: S, answer: Duration) -> Answer<Pipeline<S>> {
+        let address = &self.address();
+        self.peers.admitted().wait(self.target, address, OPEN_TIMEOUT).await?;
+        let mut client = self.peers.raft_client(self.target, address, self.lane)?;
+        let (requests, body) = mpsc::channel(PIPELINE_REQUESTS);
+        let call = client.append(self.peers.addressed(body, self.target));
+        let wait = match self.replaced {
+            true => OPEN_TIMEOUT,
+            false => OPEN_TIMEOUT.min(answer * SILENT_ANSWERS),
+        };
+        let answers = within(wait, address, call).await;
+        self.replaced = matches!(answers, Err(PeerCallError::Unreachable { .. }));
+        if self.replaced {
+            self.peers.reconnect(self.target, address, self.lane);
+        }
+        let answers = answers?;
+        let waited = Arc::clone(self.peers.waited());
+        Ok(Pipeline::new(address.clone(), input, requests, answers, waited))
+    }
+}
+
+/// Converts every failure to openraft's `Unreachable`.
+pub(crate) fn unreachable(error: &PeerCallError) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(error))
+}
+
+impl From<PeerCallError> for RPCError<TypeConfig> {
+    fn from(error: PeerCallError) -> Self {
+        unreachable(&error)
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for PeerNetwork {
+    type SnapshotData = SnapshotFile;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendRequest,
+        option: RPCOption,
+    ) -> Answer<AppendEntriesResponse<TypeConfig>> {
+        let sent = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let (address, request) = (&self.address(), append_to_pb(&rpc));
+        check_size(address, &request)?;
+        let call = self.peers.heartbeat(self.target, address, request, option.hard_ttl());
+        match self.answer(address, call).await? {
+            Ok(matched) if matched == sent => Ok(AppendEntriesResponse::Success),
+            Ok(matched) => Ok(AppendEntriesResponse::PartialSuccess(matched)),
+            Err(StreamAppendError::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
+            Err(StreamAppendError::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
+        }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Answer<AppendAnswers<'s>>>
+    where
+        S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
+    {
+        // A heartbeat is a single request: a stream for each would cost more, without a benefit.
+        if self.lane == Lane::Liveness {
+            return stream_append_sequential(self, input, option);
+        }
+        let mut input = input;
+        Box::pin(async move {
+            // openraft delays the first request by its backoff. To connect before that request
+            // arrives would mean to retry an unreachable peer in a tight loop.
+            let Some(first) = input.next().await else {
+                return Ok(Box::pin(stream::empty()) as AppendAnswers<'s>);
+            };
+            let input = stream::iter([first]).chain(input);
+            let pipeline = self.open_pipeline(input, option.hard_ttl()).await?;
+            Ok(Box::pin(pipeline) as _)
+        })
+    }
+
+    async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Answer<VoteResponse> {
+        let vote = self.ask_vote(&rpc, &option).await;
+        self.peers.note_vote(self.target, &vote);
+        Ok(vote?)
+    }
+
+    async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Answer<VoteResponse> {
+        let vote = self.ask_pre_vote(&rpc, &option).await;
+        self.peers.note_vote(self.target, &vote);
+        Ok(vote?)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let address = &self.address();
+        let admitted = self.peers.admitted().wait(self.target, address, OPEN_TIMEOUT).await;
+        admitted.map_err(|early| StreamingError::Unreachable(Unreachable::new(&early)))?;
+        let send = send_snapshot::send(&self.peers, self.target, address, &vote, &snapshot);
+        let sent = tokio::select! {
+            biased;
+            closed = cancel => return Err(closed.into()),
+            sent = send => sent,
+        };
+        sent.map(SnapshotResponse::new).map_err(|error| {
+            if !std::mem::replace(&mut self.complained, true) {
+                tracing::warn!(peer = self.target, %error, "a base file was not installed");
+            }
+            StreamingError::Unreachable(Unreachable::new(&error))
+        })
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        req: TransferRequest,
+        option: RPCOption,
+    ) -> Answer<TransferResponse> {
+        let address = &self.address();
+        let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
+        let call = client.transfer_leader(self.peers.addressed(transfer_to_pb(&req), self.target));
+        let response = within(option.soft_ttl(), address, call).await?;
+        Ok(transfer_result_from_pb(response).map_err(|broken| self.broken(&broken))?)
+    }
+}

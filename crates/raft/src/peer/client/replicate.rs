@@ -1,0 +1,171 @@
+//! The append pipeline to one peer. Requests are sent as fast as the window allows, and answers
+//! arrive in order.
+//!
+//! Both directions belong to one stream that only the replication task polls. As soon as that
+//! stream is dropped, it takes no further request from openraft. (If the transport polled a request
+//! stream, it would continue until the connection noticed the end. It could then swallow entries
+//! that belong to the next session.)
+//!
+//! The stream ends after the first answer that is not a success, and at the first error. openraft
+//! then starts another session from the last acknowledged entry.
+//!
+//! Requests without entries may be delayed: see [`super::commit_notice`].
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures::Stream;
+use futures::channel::mpsc;
+use openraft::errors::RPCError;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use prost::Message;
+use tonic::Streaming;
+
+use super::commit_notice::{HeldNotice, Waited};
+use super::connect::PeerCallError;
+use super::network::unreachable;
+use crate::peer::convert::{append_result_from_pb, append_to_pb};
+use crate::peer::{MESSAGE_BYTES_MAX, pb};
+use crate::types::TypeConfig;
+
+type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+/// Requests that wait for the transport, in addition to those in its window.
+pub(crate) const PIPELINE_REQUESTS: usize = 2;
+
+/// The append pipeline to one peer: see the module's documentation.
+pub(crate) struct Pipeline<S> {
+    address: String,
+    /// `None` once openraft has no more requests.
+    input: Option<S>,
+    /// `None` once the last request was passed to the transport.
+    requests: Option<mpsc::Sender<pb::AppendRequest>>,
+    answers: Streaming<pb::AppendResponse>,
+    /// An error or a refusal was returned: nothing follows.
+    over: bool,
+    /// Whether a request was sent. The first one is never delayed, since openraft waits for its
+    /// answer.
+    begun: bool,
+    notice: HeldNotice,
+    waited: Arc<Waited>,
+}
+
+impl<S> Pipeline<S> {
+    pub(crate) fn new(
+        address: String,
+        input: S,
+        requests: mpsc::Sender<pb::AppendRequest>,
+        answers: Streaming<pb::AppendResponse>,
+        waited: Arc<Waited>,
+    ) -> Self {
+        let (input, requests) = (Some(input), Some(requests));
+        let (over, begun, notice) = (false, false, HeldNotice::default());
+        Self { address, input, requests, answers, over, begun, notice, waited }
+    }
+}
+
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
+    /// Passes requests to the transport until it or openraft is not ready.
+    fn feed(&mut self, cx: &mut Context<'_>) -> Result<(), PeerCallError> {
+        while let (Some(input), Some(requests)) = (&mut self.input, &mut self.requests) {
+            match requests.poll_ready(cx) {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(Ok(())) => {}
+                // The transport has given up. The answers contain the reason.
+                Poll::Ready(Err(_)) => {
+                    self.requests = None;
+                    return Ok(());
+                }
+            }
+            let request = match Pin::new(input).poll_next(cx) {
+                Poll::Ready(Some(request)) if self.begun && request.entries.is_empty() => {
+                    self.notice.hold(append_to_pb(&request));
+                    continue;
+                }
+                Poll::Ready(Some(request)) => {
+                    self.notice.take();
+                    self.begun = true;
+                    append_to_pb(&request)
+                }
+                Poll::Ready(None) => {
+                    self.input = None;
+                    let Some(notice) = self.notice.take() else { break };
+                    notice
+                }
+                Poll::Pending => {
+                    let Some(notice) = self.notice.due(&self.waited, cx) else { return Ok(()) };
+                    notice
+                }
+            };
+            check_size(&self.address, &request)?;
+            if requests.start_send(request).is_err() {
+                self.requests = None;
+            }
+        }
+        if self.input.is_none() {
+            self.requests = None;
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, error: &PeerCallError) -> Poll<Option<Answer>> {
+        self.over = true;
+        self.input = None;
+        self.requests = None;
+        Poll::Ready(Some(Err(unreachable(error))))
+    }
+}
+
+/// Refuses a request that the peer would refuse, with an error instead of a broken connection.
+pub(crate) fn check_size(address: &str, request: &pb::AppendRequest) -> Result<(), PeerCallError> {
+    let bytes = request.encoded_len();
+    if bytes <= MESSAGE_BYTES_MAX {
+        return Ok(());
+    }
+    Err(PeerCallError::Broken {
+        address: address.to_owned(),
+        why: format!("an append request of {bytes} bytes: the limit is {MESSAGE_BYTES_MAX}"),
+    })
+}
+
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipeline<S> {
+    type Item = Answer;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Answer>> {
+        let this = &mut *self;
+        if this.over {
+            return Poll::Ready(None);
+        }
+        if let Err(error) = this.feed(cx) {
+            return this.end(&error);
+        }
+        let answer = match ready!(Pin::new(&mut this.answers).poll_next(cx)) {
+            // The peer ends its answers after the last request, or when it goes down.
+            None if this.input.is_none() => return Poll::Ready(None),
+            None => {
+                let (address, why) = (this.address.clone(), "it ended the stream".to_owned());
+                return this.end(&PeerCallError::Unreachable { address, why });
+            }
+            Some(Err(status)) => {
+                let error = PeerCallError::from_status(&this.address, &status);
+                return this.end(&error);
+            }
+            Some(Ok(response)) => append_result_from_pb(response),
+        };
+        match answer {
+            Ok(result) => {
+                if result.is_err() {
+                    this.over = true;
+                    this.input = None;
+                    this.requests = None;
+                }
+                Poll::Ready(Some(Ok(result)))
+            }
+            Err(broken) => {
+                let (address, why) = (this.address.clone(), broken.to_string());
+                this.end(&PeerCallError::Broken { address, why })
+            }
+        }
+    }
+}

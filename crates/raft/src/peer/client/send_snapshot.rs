@@ -1,0 +1,188 @@
+//! Sends a base file to a peer: begin, chunks from the peer's current offset, end.
+//!
+//! A transfer has no time limit in total, only one without progress. Installing ten million rows
+//! takes minutes, during which the peer reports once a second that it is still working. After a
+//! break, openraft calls again, and the peer names the offset at which to continue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jeton_storage::disk::DiskFile;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+
+use super::connect::{Lane, PeerCallError};
+use super::{Peers, within};
+use crate::host::worker;
+use crate::peer::convert::{snapshot_begin_to_pb, vote_from_pb};
+use crate::peer::pb;
+use crate::peer::pb::snapshot_request::Step;
+use crate::peer::pb::snapshot_response::Progress;
+use crate::types::{NodeId, Snapshot, Vote};
+
+/// A transfer without progress for this long is abandoned.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bytes in one message.
+const CHUNK_BYTES: usize = 256 * 1024;
+/// Bytes read from the disk at once.
+const READ_BYTES: usize = 16 * CHUNK_BYTES;
+/// Messages that wait for the transport.
+const QUEUE_MESSAGES: usize = 2;
+
+/// Why a base file was not installed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TransferError {
+    /// The peer could not be reached, or broke off.
+    #[error(transparent)]
+    Call(#[from] PeerCallError),
+    /// The peer made no progress.
+    #[error("{address} made no progress for {} s", STALL_TIMEOUT.as_secs())]
+    Stalled { address: String },
+    /// The peer refused the file.
+    #[error("{address} refused the base file: {why}")]
+    Refused { address: String, why: String },
+    /// The file here can't be read.
+    #[error("the base file can't be read")]
+    Read(#[source] std::io::Error),
+}
+
+/// A name for exactly these bytes: their log position, their length, and the node that wrote them.
+pub(crate) fn name(snapshot: &Snapshot, node: NodeId) -> String {
+    let bytes = snapshot.snapshot.bytes;
+    match &snapshot.meta.last_log_id {
+        Some(id) => {
+            let leader = id.committed_leader_id();
+            format!("base-{}-{}-{}-{bytes}-from-{node}", leader.term, leader.node_id, id.index)
+        }
+        None => format!("base-empty-{bytes}-from-{node}"),
+    }
+}
+
+/// Sends a base file until the peer has installed it. Returns the peer's vote.
+pub(crate) async fn send(
+    peers: &Peers,
+    target: NodeId,
+    address: &str,
+    vote: &Vote,
+    snapshot: &Snapshot,
+) -> Result<Vote, TransferError> {
+    let bytes_total = snapshot.snapshot.bytes;
+    let (disk, path) = (peers.disk().clone(), snapshot.snapshot.path.clone());
+    let opened = worker::run("base-open", move || disk.open(&path)).await;
+    let file = opened.and_then(|file| file).map_err(TransferError::Read)?;
+
+    let (requests, body) = mpsc::channel(QUEUE_MESSAGES);
+    let file_id = name(snapshot, peers.node());
+    let begin = snapshot_begin_to_pb(vote, &snapshot.meta, file_id, bytes_total);
+    // The queue is empty and open, so there is room.
+    let _ = requests.try_send(step(Step::Begin(begin)));
+    let mut client = peers.raft_client(target, address, Lane::Bulk)?;
+    let call = client.snapshot(peers.addressed(ReceiverStream::new(body), target));
+    let answers = within(STALL_TIMEOUT, address, call).await?;
+    let address = address.to_owned();
+    Sending { address, file, bytes_total, requests: Some(requests), answers }.run().await
+}
+
+fn step(step: Step) -> pb::SnapshotRequest {
+    pb::SnapshotRequest { step: Some(step) }
+}
+
+struct Sending {
+    address: String,
+    file: Arc<dyn DiskFile>,
+    bytes_total: u64,
+    /// `None` once the end was sent.
+    requests: Option<mpsc::Sender<pb::SnapshotRequest>>,
+    answers: Streaming<pb::SnapshotResponse>,
+}
+
+/// Waits for room to send, or for ever once the end was sent. If the queue is closed, the answers
+/// contain the reason.
+async fn wait_for_room(requests: Option<&mpsc::Sender<pb::SnapshotRequest>>) {
+    let Some(requests) = requests else { return std::future::pending().await };
+    if requests.reserve().await.is_err() {
+        std::future::pending().await
+    }
+}
+
+impl Sending {
+    async fn run(mut self) -> Result<Vote, TransferError> {
+        // `None` until the peer has named its offset.
+        let mut offset = None;
+        let mut received = 0;
+        let mut buffer = Bytes::new();
+        let mut stalled_at = Instant::now() + STALL_TIMEOUT;
+        loop {
+            let answer = tokio::select! {
+                biased;
+                answer = self.answers.message() => answer,
+                () = wait_for_room(self.requests.as_ref()), if offset.is_some() => {
+                    let at = offset.unwrap_or_default();
+                    if buffer.is_empty() && at < self.bytes_total {
+                        buffer = self.read(at).await?;
+                    }
+                    offset = Some(at + self.send_chunk(at, &mut buffer));
+                    continue;
+                }
+                () = sleep_until(stalled_at) => {
+                    return Err(TransferError::Stalled { address: self.address });
+                }
+            };
+            let answer = answer.map_err(|it| PeerCallError::from_status(&self.address, &it))?;
+            let Some(answer) = answer else {
+                let (address, why) = (self.address, "it ended the transfer".to_owned());
+                return Err(PeerCallError::Unreachable { address, why }.into());
+            };
+            match answer.progress {
+                Some(Progress::Done(vote)) => {
+                    return vote_from_pb(Some(vote)).map_err(|b| self.broken(&b.to_string()));
+                }
+                Some(Progress::Refused(why)) => {
+                    return Err(TransferError::Refused { address: self.address, why });
+                }
+                Some(Progress::Installing(_)) => stalled_at = Instant::now() + STALL_TIMEOUT,
+                Some(Progress::ReceivedBytes(now)) => {
+                    if now > received || offset.is_none() {
+                        stalled_at = Instant::now() + STALL_TIMEOUT;
+                    }
+                    received = now;
+                    offset.get_or_insert(now.min(self.bytes_total));
+                }
+                None => return Err(self.broken("it does not report its progress")),
+            }
+        }
+    }
+
+    /// Sends the next chunk from the buffer, or the end. Returns the number of bytes sent.
+    fn send_chunk(&mut self, offset: u64, buffer: &mut Bytes) -> u64 {
+        let Some(requests) = &self.requests else { return 0 };
+        if offset >= self.bytes_total {
+            // Only this stream sends, and there was room.
+            let _ = requests.try_send(step(Step::End(pb::SnapshotEnd {})));
+            self.requests = None;
+            return 0;
+        }
+        let data = buffer.split_to(buffer.len().min(CHUNK_BYTES));
+        let bytes = data.len() as u64;
+        let _ = requests.try_send(step(Step::Chunk(pb::SnapshotChunk { offset, data })));
+        bytes
+    }
+
+    async fn read(&self, offset: u64) -> Result<Bytes, TransferError> {
+        let file = self.file.clone();
+        let left = usize::try_from(self.bytes_total - offset).unwrap_or(usize::MAX);
+        let mut bytes = vec![0; left.min(READ_BYTES)];
+        let read = worker::run("base-read", move || {
+            file.read_exact_at(&mut bytes, offset).map(|()| Bytes::from(bytes))
+        });
+        read.await.and_then(|bytes| bytes).map_err(TransferError::Read)
+    }
+
+    fn broken(&self, why: &str) -> TransferError {
+        let (address, why) = (self.address.clone(), why.to_owned());
+        PeerCallError::Broken { address, why }.into()
+    }
+}

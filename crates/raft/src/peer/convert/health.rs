@@ -1,0 +1,36 @@
+//! The leader's information about its members: plain types ↔ protobuf.
+
+use crate::peer::handler::ClusterHealth;
+use crate::peer::pb;
+use crate::types::NodeId;
+use crate::types::trouble::Trouble;
+
+pub(crate) fn health_to_pb(cluster: &ClusterHealth) -> pb::ClusterHealth {
+    let troubles = cluster.troubles.iter().map(|(node, it)| trouble_to_pb(*node, it.clone()));
+    pb::ClusterHealth {
+        writes_refused_node: cluster.writes_refused.unwrap_or(0),
+        members: cluster.members.clone(),
+        troubles: troubles.collect(),
+        ..pb::ClusterHealth::default()
+    }
+}
+
+pub(crate) fn trouble_to_pb(node_id: NodeId, trouble: Trouble) -> pb::Trouble {
+    let Trouble { kind, what, advice } = trouble;
+    pb::Trouble { node_id, kind: kind.name().to_owned(), what, advice }
+}
+
+pub(crate) fn trouble_from_pb(trouble: pb::Trouble) -> Option<Trouble> {
+    Trouble::received(&trouble.kind, trouble.what, trouble.advice)
+}
+
+pub(crate) fn health_from_pb(cluster: pb::ClusterHealth) -> ClusterHealth {
+    let troubles = cluster.troubles.into_iter();
+    let troubles = troubles.filter_map(|it| Some((it.node_id, trouble_from_pb(it)?)));
+    let refused = cluster.writes_refused_node;
+    ClusterHealth {
+        writes_refused: (refused != 0).then_some(refused),
+        members: cluster.members,
+        troubles: troubles.collect(),
+    }
+}

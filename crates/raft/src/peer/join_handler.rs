@@ -1,0 +1,353 @@
+//! Answers probes and offers at the peer port, before the node runs and beside it.
+//!
+//! Offers are decided one after the other. An accepted offer is durable before it is answered.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use jeton_core::ids::ClusterId;
+use jeton_core::level::Level;
+use jeton_storage::data_dir::{DataDir, DataDirError};
+use jeton_storage::init_plan::InitPlan;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::bootstrap::BootstrapError;
+use crate::host::worker;
+use crate::peer::handler::{Identity, Known};
+use crate::types::{Member, NodeId};
+
+/// A node's answer to a probe.
+#[derive(Debug, Clone)]
+pub struct Visit {
+    /// `None`: the directory belongs to no cluster yet.
+    pub identity: Option<Identity>,
+    /// Whether the node has a log or a vote: then its cluster was formed.
+    pub formed: bool,
+    /// The addresses that the node advertises.
+    pub own: Member,
+    /// What the node knows of its cluster.
+    pub known: Known,
+    /// Random, new at each start of the process.
+    pub boot_id: u64,
+    /// The highest level that the node's release knows.
+    pub level: Level,
+}
+
+/// A place in a cluster.
+#[derive(Debug, Clone)]
+pub struct Offer {
+    /// Why the place is offered.
+    pub purpose: Purpose,
+    /// The node's number and its cluster.
+    pub identity: Identity,
+    /// Peer address of the node that makes the offer.
+    pub caller: String,
+    /// Peer address of the node that receives it.
+    pub address: String,
+    /// Boot id of the node that receives it.
+    pub boot_id: u64,
+}
+
+/// Why a place is offered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Purpose {
+    /// A new cluster of exactly these first members: their peer addresses, sorted.
+    Bootstrap { expected: Vec<String> },
+    /// One more node for an existing cluster. `voter`: it is to vote once it has caught up.
+    Join { voter: bool },
+}
+
+/// The answer to an offer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OfferAnswer {
+    /// The directory is stamped, durably.
+    Accepted,
+    /// Not decided yet. Contains the reason. Repeat the offer after a new probe.
+    Later(String),
+    /// Refused for good. Contains the reason.
+    Refused(String),
+}
+
+/// Why an offer was refused. The operator of the other node reads this.
+#[derive(Debug, thiserror::Error)]
+pub enum OfferRefused {
+    /// The offer was meant for another address than this node's own.
+    #[error("the offer was meant for {meant}, this node is {own}: check the advertised addresses")]
+    OtherAddress { meant: String, own: String },
+    /// The node was restarted since the probe.
+    #[error("this node was restarted meanwhile: repeat the offer")]
+    Restarted,
+    /// The node has only just started.
+    #[error("this node is still starting: repeat the offer")]
+    Starting,
+    /// The node is a member of that cluster.
+    #[error("this node is node {} of that cluster already", .0.node)]
+    Member(Identity),
+    /// The node has another place.
+    #[error(
+        "its data directory belongs to node {} of cluster {}: if that cluster was never formed, \
+         empty the directory; nothing was stored in it yet", .0.node, .0.cluster
+    )]
+    Taken(Identity),
+    /// The node was started with other flags.
+    #[error("it was started to form a cluster of {own:?}, not of {offered:?}: use the same flags")]
+    OtherFlags { own: Vec<String>, offered: Vec<String> },
+    /// Another node has to form the cluster.
+    #[error("{0} can't form this cluster: only the first address of the list may")]
+    NotInitiator(String),
+    /// The list is unsorted, or does not contain the initiator.
+    #[error("{0} is missing from its own list of first members, or the list is not sorted")]
+    NotListed(String),
+    /// The node id isn't this node's place in the list.
+    #[error("node id {0} is not this node's place in the list of addresses")]
+    WrongPlace(NodeId),
+    /// The node has found an existing cluster, at this peer address.
+    #[error("it has found cluster {cluster} at {address}: forming a second one is not allowed")]
+    ClusterExists { cluster: ClusterId, address: String },
+    /// The directory can't be stamped.
+    #[error("the STAMP of its data directory can't be written: {0}")]
+    Stamp(DataDirError),
+    /// No thread could be started.
+    #[error("the STAMP of its data directory can't be written: {0}")]
+    Worker(io::Error),
+}
+
+impl OfferRefused {
+    /// Whether the same offer may be accepted a moment later.
+    pub(crate) fn passes(&self) -> bool {
+        matches!(self, Self::Restarted | Self::Starting)
+    }
+}
+
+type KnownNow = Arc<dyn Fn() -> Known + Send + Sync>;
+
+/// Decides offers for one node, and answers probes: see the module's documentation.
+pub struct Doorkeeper {
+    own: Member,
+    boot_id: u64,
+    level: Level,
+    dir: Arc<DataDir>,
+    formed: AtomicBool,
+    wants_vote: Arc<AtomicBool>,
+    /// Locked while an offer is decided.
+    deciding: Mutex<()>,
+    /// The number and addresses of the first members, from the flags. 0: the node waits to be added
+    /// or to be ordered to form a cluster, and accepts the offer of a node with such an order.
+    /// `None` until the flags are known.
+    expected: Mutex<Option<(usize, Vec<String>)>>,
+    foreign: Mutex<Option<(ClusterId, String)>>,
+    known: Mutex<Option<KnownNow>>,
+    stamped: watch::Sender<Option<Identity>>,
+}
+
+impl Doorkeeper {
+    /// `formed`: the node has a log or a vote. `boot_id`: random.
+    pub fn new(dir: Arc<DataDir>, own: Member, formed: bool, boot_id: u64) -> Self {
+        // Opening the directory reports if it can't be read.
+        let wants_vote = dir.wants_vote().unwrap_or(false);
+        let stamp = dir.stamped().map(|s| Identity { cluster: s.cluster, node: s.node });
+        Self {
+            own,
+            boot_id,
+            level: Level::KNOWN,
+            dir,
+            formed: AtomicBool::new(formed),
+            wants_vote: Arc::new(AtomicBool::new(wants_vote)),
+            deciding: Mutex::new(()),
+            expected: Mutex::default(),
+            foreign: Mutex::default(),
+            known: Mutex::default(),
+            stamped: watch::Sender::new(stamp),
+        }
+    }
+
+    /// Sets the highest level that this release knows.
+    pub fn knowing(self, level: Level) -> Self {
+        Self { level, ..self }
+    }
+
+    /// The addresses that this node advertises.
+    pub fn own(&self) -> &Member {
+        &self.own
+    }
+
+    /// This node's id and cluster, once its directory is stamped.
+    pub fn identity(&self) -> Option<Identity> {
+        *self.stamped.borrow()
+    }
+
+    /// Waits until the directory is stamped.
+    pub async fn stamped(&self) -> Identity {
+        let mut stamped = self.stamped.subscribe();
+        let found = stamped.wait_for(Option::is_some).await.ok().and_then(|found| *found);
+        // The sender exists as long as `self`.
+        found.unwrap_or_else(|| unreachable!("only a stamp ends the wait"))
+    }
+
+    /// Whether the node has a log: then its cluster was formed.
+    pub fn formed(&self) -> bool {
+        self.formed.load(Ordering::Acquire)
+    }
+
+    /// Notes that the cluster was formed. Called as soon as consensus is initialised or the first
+    /// leader is known.
+    pub fn set_formed(&self) {
+        self.formed.store(true, Ordering::Release);
+    }
+
+    /// The node runs: from now on probes are answered with what it knows of its cluster.
+    pub(crate) fn opened(&self, known: KnownNow) {
+        *self.known.lock() = Some(known);
+    }
+
+    /// Sets the number and addresses of the first members, from the flags.
+    pub(crate) fn expect(&self, count: usize, first_members: Vec<String>) {
+        *self.expected.lock() = Some((count, first_members));
+    }
+
+    /// Reads the plan of the cluster that this node was ordered to form, if it was stamped for it.
+    pub(crate) async fn plan(self: Arc<Self>) -> Result<Option<InitPlan>, BootstrapError> {
+        let read = worker::run("plan", move || InitPlan::read(&self.dir)).await;
+        read.and_then(|read| read).map_err(BootstrapError::Plan)
+    }
+
+    /// Durably stores the plan of the cluster that this node is about to form.
+    pub(crate) async fn save_plan(self: Arc<Self>, plan: InitPlan) -> Result<(), BootstrapError> {
+        let written = worker::run("plan", move || plan.write(&self.dir)).await;
+        written.and_then(|written| written).map_err(BootstrapError::Plan)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn expects(&self) -> Option<Vec<String>> {
+        self.expected.lock().as_ref().map(|(_, first_members)| first_members.clone())
+    }
+
+    /// Remembers a cluster found at another node. Returns whether it is new.
+    pub(crate) fn see(&self, cluster: ClusterId, address: &str) -> bool {
+        let mut foreign = self.foreign.lock();
+        let news = foreign.as_ref().is_none_or(|(seen, _)| *seen != cluster);
+        *foreign = Some((cluster, address.to_owned()));
+        news
+    }
+
+    /// The cluster found at another node.
+    pub(crate) fn foreign(&self) -> Option<ClusterId> {
+        self.foreign.lock().as_ref().map(|(cluster, _)| *cluster)
+    }
+
+    /// Answers a probe. A node that has received a list of members from a leader counts as formed,
+    /// even if it has just been stamped.
+    pub(crate) fn visit(&self) -> Visit {
+        let known = self.known.lock().clone();
+        let known = known.map(|known| known()).unwrap_or_default();
+        Visit {
+            identity: self.identity(),
+            formed: self.formed() || !known.members.is_empty(),
+            own: self.own.clone(),
+            boot_id: self.boot_id,
+            level: self.level,
+            known,
+        }
+    }
+
+    /// Decides an offer. An accepted offer is durable.
+    pub(crate) async fn offer(self: Arc<Self>, offer: Offer) -> Result<(), OfferRefused> {
+        let decided = worker::run("offer", move || self.decide(&offer)).await;
+        decided.map_err(OfferRefused::Worker)?
+    }
+
+    fn decide(&self, offer: &Offer) -> Result<(), OfferRefused> {
+        let _deciding = self.deciding.lock();
+        self.check_receiver(offer)?;
+        match self.identity() {
+            Some(found) if found == offer.identity && !self.visit().formed => {
+                return self.note_wish(offer).map_err(OfferRefused::Stamp);
+            }
+            Some(found) if found == offer.identity => return Err(OfferRefused::Member(found)),
+            Some(found) => return Err(OfferRefused::Taken(found)),
+            None => {}
+        }
+        if let Purpose::Bootstrap { expected } = &offer.purpose {
+            self.check_bootstrap(offer, expected)?;
+        }
+        // Before the stamp: once stamped, the node starts.
+        self.note_wish(offer).and_then(|()| self.stamp(offer.identity)).map_err(OfferRefused::Stamp)
+    }
+
+    fn note_wish(&self, offer: &Offer) -> Result<(), DataDirError> {
+        let wanted = offer.purpose == Purpose::Join { voter: true };
+        self.dir.want_vote(wanted)?;
+        self.wants_vote.store(wanted, Ordering::Release);
+        Ok(())
+    }
+
+    /// Whether this node is a learner that is to vote.
+    pub(crate) fn wants_vote(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.wants_vote)
+    }
+
+    /// Random, new at each start of the process.
+    pub(crate) fn boot_id(&self) -> u64 {
+        self.boot_id
+    }
+
+    fn check_receiver(&self, offer: &Offer) -> Result<(), OfferRefused> {
+        let own = &self.own.peer_addr;
+        if offer.address != *own {
+            let (meant, own) = (offer.address.clone(), own.clone());
+            return Err(OfferRefused::OtherAddress { meant, own });
+        }
+        if offer.boot_id != self.boot_id {
+            return Err(OfferRefused::Restarted);
+        }
+        Ok(())
+    }
+
+    fn check_bootstrap(&self, offer: &Offer, expected: &[String]) -> Result<(), OfferRefused> {
+        let (count, own) = self.expected.lock().clone().ok_or(OfferRefused::Starting)?;
+        if count > 0 {
+            if own != expected {
+                return Err(OfferRefused::OtherFlags { own, offered: expected.to_vec() });
+            }
+            if expected.first() != Some(&offer.caller) {
+                return Err(OfferRefused::NotInitiator(offer.caller.clone()));
+            }
+        }
+        // Without flags, an operator has chosen the node that forms the cluster.
+        if !expected.is_sorted_by(|a, b| a < b) || !expected.contains(&offer.caller) {
+            return Err(OfferRefused::NotListed(offer.caller.clone()));
+        }
+        let place = expected.iter().position(|address| *address == self.own.peer_addr);
+        if place.map(|place| place as NodeId + 1) != Some(offer.identity.node) {
+            return Err(OfferRefused::WrongPlace(offer.identity.node));
+        }
+        if let Some((cluster, address)) = self.foreign.lock().clone() {
+            return Err(OfferRefused::ClusterExists { cluster, address });
+        }
+        Ok(())
+    }
+
+    /// Stamps the initiator's own directory, unless it has accepted an offer meanwhile. Returns the
+    /// place that the node has.
+    pub(crate) async fn stamp_own(
+        self: Arc<Self>,
+        identity: Identity,
+    ) -> Result<Identity, BootstrapError> {
+        let stamped = worker::run("stamp", move || {
+            let _deciding = self.deciding.lock();
+            match self.identity() {
+                Some(found) => Ok(found),
+                None => self.stamp(identity).map(|()| identity),
+            }
+        });
+        stamped.await.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
+    }
+
+    fn stamp(&self, identity: Identity) -> Result<(), DataDirError> {
+        self.dir.stamp(identity.cluster, identity.node)?;
+        self.stamped.send_replace(Some(identity));
+        Ok(())
+    }
+}

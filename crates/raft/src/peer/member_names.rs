@@ -1,0 +1,357 @@
+//! Identifies members by their certificates, if peers speak TLS.
+//!
+//! A certificate from the right authority is not enough: the owner of one member's certificate must
+//! not act as another member. So the cluster stores a name for each member, taken from its
+//! certificate. This is the host of its address, if the certificate contains it. Else it is the
+//! first URI or DNS name that belongs to no other member.
+//!
+//! The leader stores the name when the member first reports over TLS and proves the incarnation of
+//! its directory. From then on, nodes accept calls under that member's number only with this name,
+//! and call the member only under it. A removed member keeps its name until another member presents
+//! the same certificate, so it can't act as a new member.
+//!
+//! While TLS is only preferred, nodes accept every caller: a caller that may omit its certificate
+//! may as well present another one. Members then have not been restarted yet, or are getting new
+//! names, which the leader stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use jeton_core::command::{NameMember, Operation};
+use jeton_core::level::Level;
+use jeton_core::member_name::member_names;
+use jeton_storage::data_dir::DataDir;
+use jeton_tls::{Accepted, Answerer, Dial, Mode, Names, Port, Shown};
+use parking_lot::{Mutex, RwLock};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+use tonic::transport::{Channel, Endpoint};
+use tracing::warn;
+
+use crate::host::worker;
+use crate::node::start::boxed;
+use crate::peer::{Addresses, Connector};
+use crate::types::errors::StartError;
+use crate::types::{Member, NodeId};
+use crate::write::Engine;
+
+/// How often the leader looks up the names and stores missing ones.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+type Known = BTreeMap<NodeId, Arc<str>>;
+
+/// The names of all members: see the module's documentation.
+#[derive(Default)]
+pub(crate) struct MemberNames {
+    port: Option<Arc<Port>>,
+    /// The names that the cluster has stored.
+    known: RwLock<Known>,
+    /// Names in the certificates of members that have reported to this node as leader.
+    shown: Mutex<BTreeMap<NodeId, Names>>,
+    /// Members without a free name that were already logged.
+    nameless: Mutex<BTreeSet<NodeId>>,
+    addresses: OnceLock<Arc<Addresses>>,
+}
+
+impl MemberNames {
+    /// `None`: peers don't speak TLS, and the node accepts every caller.
+    pub(crate) fn new(port: Option<Arc<Port>>) -> Arc<Self> {
+        Arc::new(Self { port, ..Self::default() })
+    }
+
+    /// Connects to members over TLS, if they speak it.
+    pub(crate) fn connector(self: &Arc<Self>) -> Option<Arc<dyn Connector>> {
+        let port = Arc::clone(self.port.as_ref()?);
+        Some(Arc::new(TlsConnector(Dial::members(port, Arc::clone(self) as Arc<dyn Answerer>))))
+    }
+
+    /// Accepts an incoming connection from a member.
+    pub(crate) fn accept(&self, stream: TcpStream) -> Accepted {
+        match &self.port {
+            Some(port) => port.accept(stream),
+            None => Accepted::plain(stream),
+        }
+    }
+
+    /// Sets the members' addresses.
+    pub(crate) fn locate(&self, addresses: Arc<Addresses>) {
+        // Called only once, at the start.
+        let _ = self.addresses.set(addresses);
+    }
+
+    /// The stored name of a member.
+    pub(crate) fn of(&self, node: NodeId) -> Option<Arc<str>> {
+        self.known.read().get(&node).cloned()
+    }
+
+    /// Checks whether a caller with this certificate may act as a member.
+    pub(crate) fn check(&self, node: NodeId, shown: Option<&Shown>) -> Result<(), String> {
+        // A caller that needs a certificate but has none was refused before.
+        let certificate = shown.and_then(Shown::certificate);
+        certificate.map_or(Ok(()), |certificate| self.judge(node, &certificate.names))
+    }
+
+    fn judge(&self, node: NodeId, names: &Names) -> Result<(), String> {
+        if !self.is_required() {
+            return Ok(());
+        }
+        let place = |node| self.addresses.get().and_then(|all| all.logged(node));
+        judge(&self.known.read(), place, node, names)
+    }
+
+    fn is_required(&self) -> bool {
+        self.port.as_ref().is_some_and(|port| port.mode() == Mode::Require)
+    }
+
+    /// Notes the names in the certificate of a member that has proved its incarnation.
+    pub(crate) fn note(&self, node: NodeId, names: Names) {
+        self.shown.lock().insert(node, names);
+    }
+
+    /// The names in this node's own certificate.
+    fn own(&self) -> Option<Names> {
+        self.port.as_ref().map(|port| port.certificate().names)
+    }
+
+    /// Takes over the names that the cluster has stored.
+    fn learn(&self, known: Known, own: NodeId) {
+        if let Some(port) = &self.port {
+            let own = known.get(&own).filter(|_| self.is_required());
+            port.keep_name(own.map(|name| &**name));
+        }
+        *self.known.write() = known;
+    }
+
+    /// The names to store: for members that have presented a certificate without their stored name.
+    /// They may get the name of a removed member, which then loses it.
+    fn missing(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
+        let (all, shown) = (self.known.read().clone(), self.shown.lock());
+        let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
+        let (mut known, gone): (Known, Known) =
+            all.into_iter().partition(|(node, _)| is_member(node));
+        let mut notes = Vec::new();
+        for (node, member) in members {
+            let Some(names) = shown.get(node) else { continue };
+            let fits = known.get(node).map(|name| names.covers(name));
+            if fits == Some(true) || (fits == Some(false) && self.is_required()) {
+                continue;
+            }
+            let Some(name) = choose(&known, names, member) else {
+                if self.nameless.lock().insert(*node) {
+                    let names = names.listed();
+                    warn!(node, names, "a member's certificate has no name of its own");
+                }
+                continue;
+            };
+            let former = gone.iter().filter(|(_, taken)| **taken == name);
+            notes.extend(former.map(|(member, _)| NameMember { member: *member, name: None }));
+            notes.push(NameMember { member: *node, name: Some(Arc::clone(&name)) });
+            known.insert(*node, name);
+        }
+        notes
+    }
+}
+
+struct TlsConnector(Dial);
+
+impl Connector for TlsConnector {
+    fn connect(&self, endpoint: Endpoint) -> Channel {
+        endpoint.connect_with_connector_lazy(self.0.clone())
+    }
+}
+
+/// The host in a member's peer address.
+fn host(member: &Member) -> &str {
+    member.peer_addr.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// The name for a member with this certificate, if a free one is left.
+fn choose(known: &Known, names: &Names, member: &Member) -> Option<Arc<str>> {
+    let host = host(member);
+    let is_free = |name: &str| known.values().all(|taken| &**taken != name);
+    let is_name = host.parse::<std::net::IpAddr>().is_err();
+    let reached_at = Some(host).filter(|host| is_name && names.covers(host));
+    reached_at.into_iter().chain(names.all()).find(|name| is_free(name)).map(Arc::from)
+}
+
+/// Checks whether a certificate with these names identifies a member.
+fn judge(
+    known: &Known,
+    place: impl Fn(NodeId) -> Option<Member>,
+    node: NodeId,
+    names: &Names,
+) -> Result<(), String> {
+    if let Some(name) = known.get(&node) {
+        return match names.covers(name) {
+            true => Ok(()),
+            false => Err(format!(
+                "this certificate is for {}, but node {node} is registered as {name}",
+                names.listed()
+            )),
+        };
+    }
+    // A node that is not yet a member must not have a member's certificate: a new member has a name
+    // of its own. Neither may have the certificate of a removed member, unless the certificate also
+    // names the host of its address: then it has taken that member's place.
+    let (members, removed): (Vec<_>, Vec<_>) =
+        known.iter().partition(|(it, _)| place(**it).is_some());
+    let covers = |taken: &[(&NodeId, &Arc<str>)]| taken.iter().any(|(_, name)| names.covers(name));
+    let is_free = match place(node) {
+        Some(member) => {
+            let taken = |name: &str| members.iter().any(|(_, taken)| &***taken == name);
+            names.all().any(|name| !taken(name))
+                && (!covers(&removed) || names.covers(host(&member)))
+        }
+        None => !covers(&members) && !covers(&removed),
+    };
+    match is_free {
+        true => Ok(()),
+        false => Err(format!(
+            "this certificate is for {}, which belongs to another member: node {node} needs a \
+             certificate with a DNS name or URI of its own",
+            names.listed()
+        )),
+    }
+}
+
+impl Answerer for MemberNames {
+    fn admit(&self, member: Option<NodeId>, names: &Names) -> Result<(), String> {
+        // Any other node has yet to identify itself.
+        member.map_or(Ok(()), |member| self.judge(member, names))
+    }
+}
+
+impl Engine {
+    /// Looks up the names, and as leader stores missing ones.
+    pub(crate) async fn run_names(self: Arc<Self>) {
+        loop {
+            if let Ok(Ok(known)) = self.with_view(|rows, _| member_names(rows)) {
+                self.names.learn(known, self.id);
+            }
+            if let Some(own) = self.names.own() {
+                self.names.note(self.id, own);
+                self.note_names().await;
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    async fn note_names(&self) {
+        let leadership = self.leadership();
+        let knows = self.progress.levels.in_force() >= Level::OF_IDENTITIES;
+        if !leadership.leads() {
+            // The next leader collects the members' certificates anew.
+            self.names.shown.lock().clear();
+            return;
+        }
+        if !knows || self.not_serving().is_some() {
+            return;
+        }
+        for note in self.names.missing(&leadership.members) {
+            let (node, name) = (note.member, note.name.clone());
+            match self.propose_own(Operation::NameMember(note)).await {
+                Ok(_) => match name {
+                    Some(name) => {
+                        tracing::info!(node, %name, "the name of a member was registered")
+                    }
+                    None => tracing::info!(node, "the name of a former member is free"),
+                },
+                Err(error) => tracing::debug!(%error, node, "a member's name could not be \
+                                                             registered"),
+            }
+        }
+    }
+
+    /// Checks whether this node may refuse callers without TLS: only after all members have shown
+    /// that they speak it. A node that required TLS before, or is new, may go on.
+    pub(crate) async fn check_required_tls(&self, dir: &Arc<DataDir>) -> Result<(), StartError> {
+        let required = self.names.is_required();
+        if let Ok(Ok(known)) = self.with_view(|rows, _| member_names(rows)) {
+            self.names.learn(known, self.id);
+        }
+        if let Some(Err(misnamed)) = self.names.port.as_ref().map(|port| port.check_name()) {
+            return Err(StartError::Config(misnamed.to_string()));
+        }
+        let seen = self.raft.with_raft_state(|state| state.membership_state.effective().clone());
+        let seen = seen.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
+        let others = seen.membership().nodes().filter(|(node, _)| **node != self.id);
+        let unnamed = others.into_iter().find(|(node, _)| self.names.of(**node).is_none());
+        let dir = Arc::clone(dir);
+        let refusal = unnamed.map(|(node, member)| {
+            format!(
+                "peer_tls = \"require\" would cut off node {node} at {}, which has not presented a \
+                 certificate of its own yet: start all nodes with \"prefer\", wait until \
+                 `jeton cluster status` names all members, and then change to \"require\"",
+                member.peer_addr
+            )
+        });
+        let note = move || {
+            if let Some(refusal) = refusal.filter(|_| required)
+                && !dir.requires_tls().map_err(boxed(StartError::DataDir))?
+            {
+                return Err(StartError::Config(refusal));
+            }
+            dir.require_tls(required).map_err(boxed(StartError::DataDir))
+        };
+        worker::run("jeton-tls", note).await.map_err(boxed(StartError::DataDir))?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(dns: &[&str]) -> Names {
+        Names { dns: dns.iter().map(|name| (*name).to_owned()).collect(), ..Names::default() }
+    }
+
+    fn at(address: &str) -> Member {
+        Member { peer_addr: address.to_owned(), client_addr: String::new() }
+    }
+
+    fn noted(names: &MemberNames, members: &[(NodeId, Member)]) -> Vec<(NodeId, Option<String>)> {
+        let notes = names.missing(members).into_iter();
+        notes.map(|note| (note.member, note.name.map(|name| name.to_string()))).collect()
+    }
+
+    #[test]
+    fn members_get_names_of_their_own_also_out_of_one_certificate() {
+        let all = MemberNames::default();
+        let members = [(1, at("127.0.0.1:1")), (2, at("b.example:2")), (3, at("127.0.0.1:3"))];
+        for node in [1, 2, 3] {
+            all.note(node, names(&["a.example", "b.example", "c.example"]));
+        }
+        let name = |name: &str| Some(name.to_owned());
+        let first = noted(&all, &members);
+        assert_eq!(first, [(1, name("a.example")), (2, name("b.example")), (3, name("c.example"))]);
+        *all.known.write() = Known::from([(1, "a.example".into()), (9, "b.example".into())]);
+        let then = noted(&all, &members);
+        assert_eq!(then[0], (9, None), "a former member loses its name to who has its certificate");
+        assert_eq!(then[1..], [(2, name("b.example")), (3, name("c.example"))]);
+        all.note(1, names(&["d.example"]));
+        *all.known.write() = Known::from([(1, "a.example".into()), (9, "x.example".into())]);
+        assert_eq!(noted(&all, &members[..1]), [(1, name("d.example"))], "it has another name now");
+    }
+
+    #[test]
+    fn nobody_passes_for_another() {
+        let names_of = [(1, "a.example"), (2, "b.example"), (4, "gone.example")];
+        let known = Known::from(names_of.map(|(node, name)| (node, name.into())));
+        let place = |host| move |node| (node <= 3).then(|| at(host));
+        let judge_at = |host, node, names: &Names| judge(&known, place(host), node, names);
+        let judge = |_: &Known, node, names: &Names| judge_at("10.0.0.3:7402", node, names);
+        assert!(judge(&known, 1, &names(&["a.example"])).is_ok());
+        assert!(judge(&known, 1, &names(&["*.example"])).is_ok());
+        assert!(judge(&known, 1, &names(&["b.example"])).is_err());
+        assert!(judge(&known, 1, &names(&[])).is_err());
+        assert!(judge(&known, 3, &names(&["c.example"])).is_ok(), "it is new");
+        assert!(judge(&known, 3, &names(&["b.example"])).is_err());
+        let gone = names(&["gone.example", "all.example"]);
+        assert!(judge_at("gone.example:7402", 3, &gone).is_ok(), "it replaces node 4");
+        assert!(judge_at("c.example:7402", 3, &gone).is_err(), "node 4 is elsewhere");
+        for removed in [&["gone.example"][..], &["gone.example", "all.example"], &["*.example"]] {
+            assert!(judge(&known, 5, &names(removed)).is_err(), "node 4 is no new one");
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! The leader's end of a stream of forwarded commands.
+//!
+//! The stream that the transport polls both reads requests and writes answers. So the leader reads
+//! nothing from a follower that doesn't read its answers. Otherwise it reads on, however many
+//! commands wait: those of one tenant must not block the stream for all. The node's queue refuses
+//! what it has no room for.
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use futures::Stream;
+use jeton_core::codec;
+use jeton_core::reply::Reply;
+use parking_lot::Mutex;
+use prost::Message as _;
+use tonic::{Status, Streaming};
+
+use crate::config::millis;
+use crate::peer::handler::Forwarded;
+use crate::peer::pb;
+use crate::types::errors::{DISK_FULL_PAUSE, ProposeError};
+use crate::write::command_queue::ReplySink;
+
+/// Largest number of answers in one message.
+const REPLIES_PER_MESSAGE_MAX: usize = 4096;
+/// Approximate bytes of answers in one message. A larger answer is sent alone.
+const REPLY_BYTES_MAX: usize = 1024 * 1024;
+
+/// Collects the answers of one stream. Passed to the node with each batch.
+#[derive(Default)]
+pub(crate) struct Replies {
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The tags of the commands without an answer.
+    waiting: BTreeSet<u64>,
+    ready: Vec<pb::ForwardedReply>,
+    /// Wakes the transport's task when an answer is ready.
+    waker: Option<Waker>,
+}
+
+impl State {
+    /// Takes as many answers as fit into one message, at least one.
+    fn ready_for_one_message(&mut self) -> Vec<pb::ForwardedReply> {
+        let mut bytes = 0;
+        let fit = self.ready.iter().take(REPLIES_PER_MESSAGE_MAX).take_while(|reply| {
+            bytes += reply.encoded_len();
+            bytes <= REPLY_BYTES_MAX
+        });
+        let count = fit.count().max(1).min(self.ready.len());
+        self.ready.drain(..count).collect()
+    }
+}
+
+impl ReplySink for Replies {
+    fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
+        let reply = result_to_pb(tag, result);
+        let mut state = self.state.lock();
+        if !state.waiting.remove(&tag) {
+            debug_assert!(false, "command {tag} was answered twice");
+            return;
+        }
+        state.ready.push(reply);
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedReply {
+    use pb::forwarded_reply::Outcome as Case;
+    let (mut disk_full_node, mut command_bytes_max) = (0, 0);
+    let outcome = match result {
+        Ok(reply) => Case::Reply(codec::encode(&reply).into()),
+        Err(
+            ProposeError::NotProposed { .. }
+            | ProposeError::Shutdown
+            | ProposeError::NotServing { .. },
+        ) => Case::NotProposed(true),
+        Err(ProposeError::Unknown { .. }) => Case::Unknown(true),
+        Err(ProposeError::Overloaded { retry_after }) => {
+            Case::OverloadedRetryAfterMs(millis(retry_after))
+        }
+        Err(ProposeError::DiskFull { node }) => {
+            disk_full_node = node;
+            Case::OverloadedRetryAfterMs(millis(DISK_FULL_PAUSE))
+        }
+        Err(ProposeError::DeadlineExceeded { sent }) => Case::DeadlineExceededSent(sent),
+        Err(ProposeError::TooLarge { max, .. }) => {
+            command_bytes_max = max as u64;
+            Case::Rejected(format!("it has more than {max} bytes"))
+        }
+        Err(ProposeError::Rejected { why } | ProposeError::OlderCluster { why }) => {
+            Case::Rejected(why.to_string())
+        }
+        Err(error @ ProposeError::BeyondLevel { .. }) => Case::Rejected(error.to_string()),
+    };
+    pb::ForwardedReply { tag, outcome: Some(outcome), disk_full_node, command_bytes_max }
+}
+
+type Take = Box<dyn FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send>;
+
+/// Reads requests and writes answers: the body of the leader's response.
+pub(crate) struct ForwardedStream {
+    /// `None` after the end of the requests, or the first broken message.
+    requests: Option<Streaming<pb::ForwardRequest>>,
+    /// The status with which the stream ends, once all commands are answered.
+    fault: Option<Status>,
+    take: Take,
+    replies: Arc<Replies>,
+    over: bool,
+}
+
+impl ForwardedStream {
+    /// Passes each batch of commands to `take`, in order.
+    pub(crate) fn new(
+        requests: Streaming<pb::ForwardRequest>,
+        take: impl FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send + 'static,
+    ) -> Self {
+        let (take, replies) = (Box::new(take), Arc::default());
+        Self { requests: Some(requests), fault: None, take, replies, over: false }
+    }
+
+    /// Reads until there are no more requests.
+    fn read(&mut self, cx: &mut Context<'_>) {
+        while let Some(requests) = &mut self.requests {
+            match Pin::new(requests).poll_next(cx) {
+                Poll::Pending => return,
+                Poll::Ready(None) => self.requests = None,
+                Poll::Ready(Some(Err(status))) => self.stop(status),
+                Poll::Ready(Some(Ok(request))) => match self.admit(&request) {
+                    Ok(()) => (self.take)(request.commands, self.replies.clone()),
+                    Err(status) => self.stop(status),
+                },
+            }
+        }
+    }
+
+    /// Registers the commands that must be answered.
+    fn admit(&self, request: &pb::ForwardRequest) -> Result<(), Status> {
+        let mut state = self.replies.state.lock();
+        for command in &request.commands {
+            if !state.waiting.insert(command.tag) {
+                let words = format!("tag {} is already in use on this stream", command.tag);
+                return Err(Status::invalid_argument(words));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops reading after a broken message.
+    fn stop(&mut self, status: Status) {
+        self.requests = None;
+        // The other commands of the broken message have not reached the node, and never will.
+        self.fault = Some(status);
+    }
+}
+
+impl Stream for ForwardedStream {
+    type Item = Result<pb::ForwardResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = &mut *self;
+        if this.over {
+            return Poll::Ready(None);
+        }
+        // Set before reading, so that no answer is missed that arrives meanwhile.
+        this.replies.state.lock().waker = Some(cx.waker().clone());
+        this.read(cx);
+        let mut state = this.replies.state.lock();
+        if !state.ready.is_empty() {
+            let replies = state.ready_for_one_message();
+            return Poll::Ready(Some(Ok(pb::ForwardResponse { replies })));
+        }
+        if this.fault.is_some() || (this.requests.is_none() && state.waiting.is_empty()) {
+            this.over = true;
+            return Poll::Ready(this.fault.take().map(Err));
+        }
+        Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn messages(sizes: &[usize]) -> Vec<usize> {
+        let replies = Replies::default();
+        let mut state = replies.state.lock();
+        state.ready = sizes
+            .iter()
+            .map(|bytes| ProposeError::Rejected { why: "x".repeat(*bytes).into() })
+            .map(|rejected| result_to_pb(1, Err(rejected)))
+            .collect();
+        let mut counts = Vec::new();
+        while !state.ready.is_empty() {
+            counts.push(state.ready_for_one_message().len());
+        }
+        counts
+    }
+
+    #[test]
+    fn answers_share_messages_up_to_both_limits() {
+        assert_eq!(messages(&[10; 3]), [3]);
+        assert_eq!(messages(&[1; REPLIES_PER_MESSAGE_MAX + 5]), [REPLIES_PER_MESSAGE_MAX, 5]);
+        assert_eq!(messages(&[400 * 1024; 3]), [2, 1]);
+        assert_eq!(messages(&[3 * REPLY_BYTES_MAX, 1, 3 * REPLY_BYTES_MAX]), [1, 1, 1]);
+    }
+}

@@ -1,0 +1,282 @@
+//! Receives a base file from a peer.
+//!
+//! ```text
+//!  begin ──► <incoming>/<file id>.part, its length is where to go on
+//!  chunk ──► appended                          crash: the part file stays, the transfer resumes
+//!  end   ──► synced, verified by the state     crash: the same; verified again
+//!        ──► handed to openraft, installed     crash: storage finishes or undoes it at open
+//! ```
+//!
+//! If a part file fails its verification, it is removed and the next transfer starts over. So bytes
+//! lost in the middle by a power failure cost time, not correctness. A part file is also removed if
+//! its sync fails, since a second sync would prove nothing, and if the disk has no room for the
+//! rest. Part files of other transfers are removed at begin.
+//!
+//! Only one transfer runs at a time. Another one is refused meanwhile.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use jeton_storage::disk::{Disk, DiskFile, check_room};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, interval, timeout};
+use tonic::{Status, Streaming};
+
+use super::raft_rpc::RaftDoor;
+use crate::host::worker;
+use crate::peer::client::send_snapshot::STALL_TIMEOUT;
+use crate::peer::convert::{snapshot_begin_from_pb, vote_to_pb};
+use crate::peer::handler::PeerHandler;
+use crate::peer::pb;
+use crate::peer::pb::snapshot_request::Step;
+use crate::peer::pb::snapshot_response::Progress;
+use crate::store::snapshot::SnapshotFile;
+use crate::types::{Snapshot, Vote};
+
+/// The suffix of incomplete files.
+const PART: &str = ".part";
+/// Bytes collected for one write to the disk.
+const WRITE_BYTES: usize = 4 * 1024 * 1024;
+/// While data arrives, the sender receives the progress at least this often.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the sender is notified that the install is still running.
+const INSTALLING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The other end of a transfer: its requests, and the answers to it.
+struct Sender {
+    requests: Streaming<pb::SnapshotRequest>,
+    answers: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
+}
+
+impl Sender {
+    /// Waits for the sender's next message.
+    async fn next(&mut self) -> Result<Step, Fault> {
+        let request = timeout(STALL_TIMEOUT, self.requests.next()).await;
+        let request = request.map_err(|_| broken("the sender sent nothing for too long"))?;
+        let request = request.ok_or_else(|| broken("the transfer was interrupted"))?;
+        let request = request.map_err(Fault::Broken)?;
+        request.step.ok_or_else(|| broken("a transfer message without a step"))
+    }
+
+    /// Reports this node's progress to the sender.
+    async fn report(&self, progress: Progress) -> Result<(), Fault> {
+        let sent = self.answers.send(Ok(say(progress))).await;
+        sent.map_err(|_| Fault::Broken(Status::cancelled("the sender has disconnected")))
+    }
+
+    /// Runs `work`, and reports once a second to the sender that it is still running.
+    async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        let mut tick = interval(INSTALLING_INTERVAL);
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut work => return result,
+                // An install that has begun is completed, even if the sender is gone.
+                _ = tick.tick() => drop(self.answers.try_send(Ok(say(Progress::Installing(true))))),
+            }
+        }
+    }
+}
+
+/// Receives one base file and installs it. Sends progress and result to `answers`. `refused`
+/// contains whether the last file was refused, and is set for this one.
+pub(crate) async fn receive<H: PeerHandler>(
+    handler: Arc<H>,
+    raft: Arc<dyn RaftDoor>,
+    requests: Streaming<pb::SnapshotRequest>,
+    answers: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
+    refused: &mut bool,
+) {
+    let mut sender = Sender { requests, answers };
+    let last = match transfer(handler.as_ref(), raft.as_ref(), &mut sender).await {
+        Ok(vote) => {
+            tracing::info!("a base file was received");
+            *refused = false;
+            Ok(say(Progress::Done(vote_to_pb(&vote))))
+        }
+        Err(Fault::Refused(why)) => {
+            // The sender tries again twice a second: log only the first refusal.
+            if !std::mem::replace(refused, true) {
+                tracing::warn!(why, "a base file was refused");
+            }
+            Ok(say(Progress::Refused(why)))
+        }
+        Err(Fault::Broken(status)) => Err(status),
+    };
+    // Fails only if the sender is gone.
+    let _ = sender.answers.send(last).await;
+}
+
+enum Fault {
+    /// The peer's message or connection was broken.
+    Broken(Status),
+    /// This node does not want the file, or can't keep it.
+    Refused(String),
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        Self::Refused(format!("the received file can't be written: {error}"))
+    }
+}
+
+fn say(progress: Progress) -> pb::SnapshotResponse {
+    pb::SnapshotResponse { progress: Some(progress) }
+}
+
+async fn transfer<H: PeerHandler>(
+    handler: &H,
+    raft: &dyn RaftDoor,
+    sender: &mut Sender,
+) -> Result<Vote, Fault> {
+    let Step::Begin(begin) = sender.next().await? else {
+        return Err(broken("a transfer without a beginning"));
+    };
+    let (vote, meta, file_id, bytes_total) =
+        snapshot_begin_from_pb(begin).map_err(|b| Fault::Broken(b.into()))?;
+    let mut part = Part::open(handler, &file_id, bytes_total).await?;
+    let (disk, path) = (handler.disk(), part.path.clone());
+    let received = async {
+        let collected = part.collect(sender).await;
+        // Also write the data that arrived before a break: a slow transfer must advance from one
+        // attempt to the next.
+        part.write().await?;
+        collected?;
+        // The sync of a large file takes a while, too.
+        let install = async {
+            let received = Snapshot { meta, snapshot: part.complete().await? };
+            handler.verify_snapshot(&received).await.map_err(Fault::Refused)?;
+            let index = received.meta.last_log_id.map_or(0, |last| last.index());
+            let installed = raft.install(vote, received).await;
+            let vote = installed.map_err(|stopped| Fault::Refused(stopped.to_string()))?;
+            handler.synced(index).await.map_err(Fault::Refused)?;
+            Ok(vote)
+        };
+        sender.wait_for(install).await
+    };
+    let result = received.await;
+    // An installed file was renamed, and a refused or outdated one is useless. An interrupted
+    // transfer may resume.
+    if !matches!(result, Err(Fault::Broken(_))) {
+        let removed = worker::run("base-remove", move || remove(disk.as_ref(), &path)).await;
+        if let Err(error) = removed.and_then(|result| result) {
+            tracing::warn!(%error, "a received base file can't be removed");
+        }
+    }
+    result
+}
+
+fn broken(why: &str) -> Fault {
+    Fault::Broken(Status::invalid_argument(why.to_owned()))
+}
+
+/// An incomplete base file.
+struct Part {
+    file: Arc<dyn DiskFile>,
+    path: PathBuf,
+    written: u64,
+    buffer: BytesMut,
+    bytes_total: u64,
+}
+
+impl Part {
+    async fn open<H: PeerHandler>(
+        handler: &H,
+        file_id: &str,
+        bytes_total: u64,
+    ) -> Result<Self, Fault> {
+        let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
+        if file_id.is_empty() || file_id.len() > 200 || !file_id.chars().all(plain) {
+            return Err(broken("a base file of no valid name"));
+        }
+        let (disk, dir, name) =
+            (handler.disk(), handler.incoming_dir(), format!("{file_id}{PART}"));
+        let path = dir.join(&name);
+        let opened_path = path.clone();
+        let opened = worker::run("base-open", move || -> io::Result<_> {
+            let parts = disk.list(&dir)?.into_iter().filter(|other| other.ends_with(PART));
+            for other in parts.filter(|other| *other != name) {
+                remove(disk.as_ref(), &dir.join(other))?;
+            }
+            let file = disk.open_or_create(&opened_path)?;
+            // Longer than the offered file, so it is no part of that file.
+            if file.len()? > bytes_total {
+                file.set_len(0)?;
+            }
+            let written = file.len()?;
+            if let Err(full) = check_room(disk.as_ref(), &dir, bytes_total - written) {
+                remove(disk.as_ref(), &opened_path)?;
+                return Err(full);
+            }
+            Ok((file, written))
+        });
+        let (file, written) = opened.await??;
+        Ok(Self { file, path, written, buffer: BytesMut::new(), bytes_total })
+    }
+
+    fn received(&self) -> u64 {
+        self.written + self.buffer.len() as u64
+    }
+
+    /// Receives chunks up to the end. Reports progress, however slowly they arrive.
+    async fn collect(&mut self, sender: &mut Sender) -> Result<(), Fault> {
+        sender.report(Progress::ReceivedBytes(self.written)).await?;
+        let mut reported = Instant::now();
+        loop {
+            match sender.next().await? {
+                Step::Begin(_) => return Err(broken("a second beginning")),
+                Step::Chunk(chunk) => self.take(chunk)?,
+                Step::End(_) => return Ok(()),
+            }
+            let full = self.buffer.len() >= WRITE_BYTES;
+            if full {
+                self.write().await?;
+            }
+            if full || reported.elapsed() >= REPORT_INTERVAL {
+                sender.report(Progress::ReceivedBytes(self.received())).await?;
+                reported = Instant::now();
+            }
+        }
+    }
+
+    fn take(&mut self, chunk: pb::SnapshotChunk) -> Result<(), Fault> {
+        let here = self.received();
+        if chunk.offset != here {
+            return Err(broken("a chunk that does not follow the one before"));
+        }
+        if here + chunk.data.len() as u64 > self.bytes_total {
+            return Err(broken("more bytes than were announced"));
+        }
+        self.buffer.extend_from_slice(&chunk.data);
+        Ok(())
+    }
+
+    async fn write(&mut self) -> Result<(), Fault> {
+        let bytes: Bytes = self.buffer.split().freeze();
+        let (file, at, len) = (self.file.clone(), self.written, bytes.len() as u64);
+        worker::run("base-write", move || file.write_at(&bytes, at)).await??;
+        self.written += len;
+        Ok(())
+    }
+
+    async fn complete(self) -> Result<SnapshotFile, Fault> {
+        if self.written != self.bytes_total {
+            return Err(broken("the transfer ended before all bytes had arrived"));
+        }
+        let file = self.file.clone();
+        worker::run("base-sync", move || file.sync()).await??;
+        Ok(SnapshotFile::new(self.path, self.bytes_total))
+    }
+}
+
+fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    match disk.remove(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}

@@ -1,0 +1,14 @@
+//! The log and the state machine as openraft uses them, on top of `jeton_storage`.
+
+pub(crate) mod applier;
+pub(crate) mod apply_watch;
+pub(crate) mod levels;
+pub(crate) mod log_store;
+pub(crate) mod open;
+pub(crate) mod progress;
+pub(crate) mod skipped_commands;
+pub(crate) mod snapshot;
+pub(crate) mod state_machine;
+#[cfg(test)]
+mod tests;
+pub(crate) mod timeline;

@@ -1,0 +1,461 @@
+//! Applies entries, one after the other, and publishes what came of them: rows first, then replies.
+
+use std::collections::VecDeque;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use jeton_core::budget::Work;
+use jeton_core::causes::in_words;
+use jeton_core::codec;
+use jeton_core::command::{Command, Entry as CoreEntry};
+use jeton_core::ids::{DurationMs, LeaseMs, LogIndex, Position, SubjectId, TenantId};
+use jeton_core::machine::{ApplyError, Machine};
+use jeton_core::planted::Fault;
+use jeton_core::reply::{Event, LeaseNotice, LoginEvent, Replies, Reply, StateDigest};
+use jeton_storage::state::{Changes, Marker, State, StateError};
+use openraft::storage::EntryResponder;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::store::apply_watch::ApplyWatch;
+use crate::store::progress::Progress;
+use crate::store::snapshot::SnapshotFile;
+use crate::store::state_machine::{EventSink, MarkerForm, parts};
+use crate::types::{
+    Applied, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig, encode_membership,
+};
+use crate::write::pacing::timed_work;
+
+/// Commands of an entry that counts as short, and its bytes.
+const SHORT_COMMANDS: usize = 4;
+const SHORT_BYTES: usize = 4 * 1024;
+/// Entries that the applying thread gets after one that had to wait: others will, too.
+const LONG_ENTRIES: u32 = 64;
+/// Digests remembered, by position.
+const DIGESTS_MAX: usize = 64;
+
+/// Entries to apply, with the callers that wait for their replies.
+pub(crate) type Chunk = VecDeque<EntryResponder<TypeConfig>>;
+
+/// Work for the applying thread.
+pub(crate) enum Job {
+    Apply(Chunk, oneshot::Sender<io::Result<()>>),
+    Install(SnapshotFile, oneshot::Sender<io::Result<()>>),
+    Applied(oneshot::Sender<io::Result<(Option<LogId>, StoredMembership)>>),
+}
+
+/// See the module. `reported` is the last entry in the log before this start.
+pub(crate) struct Applier {
+    machine: Machine,
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    membership_bytes: Bytes,
+    leased_in: Option<u64>,
+    state: State,
+    progress: Arc<Progress>,
+    events: Option<Arc<dyn EventSink>>,
+    /// The last entry in the log before this start. An entry that replaced it is newer.
+    reported: Option<LogId>,
+    /// A short entry was given up: the fields above are ahead of the state.
+    is_ahead: bool,
+    /// Entries that are not tried as short ones.
+    long: u32,
+    /// `None` in offline tools and simulations.
+    watch: Option<Arc<ApplyWatch>>,
+}
+
+/// Applies entries outside of consensus, as a node would, but reports no events.
+pub(crate) fn replay(
+    state: &State,
+    entries: impl IntoIterator<Item = io::Result<Entry>>,
+) -> io::Result<()> {
+    let mut applier = Applier::over(state.clone(), Arc::default(), None, None)?;
+    entries.into_iter().try_for_each(|entry| applier.apply(entry?, false).map(drop))
+}
+
+impl Applier {
+    /// Continues from the state's marker.
+    pub(crate) fn over(
+        state: State,
+        progress: Arc<Progress>,
+        events: Option<Arc<dyn EventSink>>,
+        reported: Option<LogId>,
+    ) -> io::Result<Self> {
+        let mut applier = Self {
+            machine: Machine::new(),
+            applied: None,
+            membership: StoredMembership::default(),
+            membership_bytes: Bytes::new(),
+            leased_in: None,
+            state,
+            progress,
+            events,
+            reported,
+            is_ahead: false,
+            long: 0,
+            watch: None,
+        };
+        applier.restore()?;
+        Ok(applier)
+    }
+
+    /// The same, with a watch over its commands. No entry of the replay counts as short, since only
+    /// the applying thread is watched.
+    pub(crate) fn watched_by(self, watch: Option<Arc<ApplyWatch>>) -> Self {
+        let index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
+        let replayed = index(self.reported).saturating_sub(index(self.applied));
+        let long = watch.as_ref().map_or(0, |_| u32::try_from(replayed).unwrap_or(u32::MAX));
+        Self { long, watch, ..self }
+    }
+
+    pub(crate) fn work(&mut self, job: Job) {
+        let ready = if std::mem::take(&mut self.is_ahead) { self.restore() } else { Ok(()) };
+        // A caller that no longer waits is shutting down, so its answer can be dropped.
+        match job {
+            Job::Apply(chunk, done) => {
+                let _ = done.send(ready.and_then(|()| self.apply_chunk(chunk)));
+            }
+            Job::Install(file, done) => {
+                let _ = done.send(ready.and_then(|()| self.install(&file)));
+            }
+            Job::Applied(done) => {
+                let _ = done.send(ready.map(|()| (self.applied, self.membership.clone())));
+            }
+        }
+    }
+
+    /// Loads the machine and the membership from the state's marker.
+    fn restore(&mut self) -> io::Result<()> {
+        let form = {
+            let view = self.state.view();
+            MarkerForm::of(view.marker()).map_err(io::Error::other)?
+        };
+        let known = self.progress.levels.known;
+        form.level.admit(known).map_err(io::Error::other)?;
+        self.machine = Machine::restore(form.meta()).knowing(known);
+        self.progress.levels.applied(form.level);
+        self.applied = form.applied();
+        self.membership = form.membership().map_err(io::Error::other)?;
+        self.membership_bytes = form.membership;
+        self.leased_in = form.leased_in;
+        *self.progress.membership.lock() = Arc::new(self.membership.clone());
+        self.publish(self.applied.map_or(0, |id| id.index()));
+        Ok(())
+    }
+
+    /// Publishes this node's progress to waiting readers: after the rows are visible, never before.
+    fn publish(&self, index: u64) {
+        let meta = self.machine.meta();
+        self.progress.base.store(meta.base, Ordering::Release);
+        self.progress.clock.store(meta.clock.0, Ordering::Release);
+        self.progress.lease_clock.store(meta.lease_clock.0, Ordering::Release);
+        self.progress.position.store(meta.position.0, Ordering::Release);
+        if let Some(level) = self.machine.level() {
+            self.progress.levels.applied(level);
+        }
+        let term = self.applied.map_or(0, |id| id.committed_leader_id().term);
+        self.progress.term.store(term, Ordering::Release);
+        self.progress.applied.send_replace(index);
+    }
+
+    fn apply_chunk(&mut self, chunk: Chunk) -> io::Result<()> {
+        self.long = self.long.saturating_sub(chunk.len() as u32);
+        for (entry, responder) in chunk {
+            let applied = self.apply(entry, responder.is_some())?;
+            if let Some(responder) = responder {
+                responder.send(applied);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, mut entry: Entry, wanted: bool) -> io::Result<Applied> {
+        let mut changes = self.state.begin().map_err(io::Error::other)?;
+        let mut out = EntryOutput::new(self.events.clone(), wanted, false);
+        if let (Some(watch), Payload::Normal(proposal)) = (&self.watch, &mut entry.payload) {
+            watch.begin_entry(entry.log_id, decoded(proposal)?);
+            out.watch = Some(Arc::clone(watch));
+        }
+        let marker = self.evaluate(&mut changes, &mut entry, &mut out)?;
+        if let Some(watch) = &self.watch {
+            watch.end_entry(entry.log_id.index());
+        }
+        changes.commit(marker);
+        Ok(self.publish_entry(entry.log_id, out))
+    }
+
+    /// Applies the first entries of a chunk, as long as they take microseconds and wait neither for
+    /// the disk nor for a lock that a reader of the disk holds. Consensus does this itself, since
+    /// waking the applying thread takes longer. What has begun and turns out to be long is given
+    /// up, and the thread applies it from the start.
+    pub(crate) fn apply_short(&mut self, chunk: &mut Chunk) -> io::Result<()> {
+        while let Some((entry, responder)) = chunk.front_mut() {
+            let Some(applied) = self.try_apply(entry, responder.is_some())? else { break };
+            if let Some((_, Some(responder))) = chunk.pop_front() {
+                responder.send(applied);
+            }
+        }
+        Ok(())
+    }
+
+    fn try_apply(&mut self, entry: &mut Entry, wanted: bool) -> io::Result<Option<Applied>> {
+        if self.is_ahead || self.long > 0 || !is_short(entry)? {
+            return Ok(None);
+        }
+        let Some(mut changes) = self.state.try_begin() else { return Ok(None) };
+        let mut out = EntryOutput::new(self.events.clone(), wanted, true);
+        let marker = self.evaluate(&mut changes, entry, &mut out);
+        if !changes.takes_long() && !out.raised && changes.try_commit(marker?) {
+            return Ok(Some(self.publish_entry(entry.log_id, out)));
+        }
+        (self.is_ahead, self.long) = (true, LONG_ENTRIES);
+        Ok(None)
+    }
+
+    /// Calls the rules of an entry. Returns the marker to commit its changes with.
+    fn evaluate(
+        &mut self,
+        changes: &mut Changes,
+        entry: &mut Entry,
+        out: &mut EntryOutput,
+    ) -> io::Result<Marker> {
+        let id = entry.log_id;
+        out.reported = Some(id) <= self.reported;
+        out.began = self.progress.timeline.is_some().then(Instant::now);
+        match &mut entry.payload {
+            Payload::Blank => {}
+            Payload::Membership(membership) => {
+                self.membership_bytes = encode_membership(membership);
+                self.membership = StoredMembership::new(Some(id), membership.clone());
+                *self.progress.membership.lock() = Arc::new(self.membership.clone());
+            }
+            Payload::Normal(proposal) => {
+                let mut core = decoded(proposal)?;
+                // The lease time since an entry of an earlier term belongs partly to another
+                // leader. It does not count, however this leader came to propose it.
+                let term = id.committed_leader_id().term;
+                if self.leased_in.replace(term) != Some(term) && core.lease_advance.0 > 0 {
+                    Arc::make_mut(&mut core).lease_advance = DurationMs(0);
+                }
+                if Fault::DivergentReplica.is_planted() && out.wanted {
+                    Arc::make_mut(&mut core).stamp.0 += 1;
+                }
+                let apply = || self.machine.apply(changes, LogIndex(id.index()), &core, out);
+                match catch_unwind(AssertUnwindSafe(apply)) {
+                    Ok(Ok(())) => {}
+                    // The entry is given up as a short one, which is no failure.
+                    Ok(Err(error)) if changes.takes_long() => return Err(io::Error::other(error)),
+                    Ok(Err(ApplyError::Beyond(beyond))) => {
+                        self.progress.levels.stop(beyond);
+                        return Err(io::Error::other(beyond));
+                    }
+                    Ok(Err(error)) => return Err(self.failure(id, &core, &in_words(&error))),
+                    Err(_) => return Err(self.failure(id, &core, "a rule panicked")),
+                }
+                out.commands = core.commands.len();
+            }
+        }
+        self.applied = Some(id);
+        Ok(self.marker(&id))
+    }
+
+    /// Names the command at which the machine has failed.
+    #[cold]
+    fn failure(&self, id: LogId, core: &CoreEntry, why: &str) -> io::Error {
+        let meta = self.machine.meta();
+        let first = Position::new(meta.base, LogIndex(id.index()), 0);
+        let place = meta.position.0.checked_sub(first.0).map(|place| place as usize);
+        let named = self.watch.as_ref().zip(place);
+        let named = named.and_then(|(watch, at)| watch.name(id, core, at, format_args!("{why}")));
+        io::Error::other(match named {
+            Some(command) => format!("command {command} can't be applied: {why}"),
+            None => format!("entry {} can't be applied: {why}", id.index()),
+        })
+    }
+
+    /// Publishes what came of an entry whose rows are visible now. Returns the replies.
+    fn publish_entry(&self, id: LogId, out: EntryOutput) -> Applied {
+        let EntryOutput { replies, costly, digest, notices, lease_due, raised, .. } = out;
+        self.progress.commands.fetch_add(out.commands as u64, Ordering::Relaxed);
+        if let (true, Some(events)) = (raised, &self.events) {
+            events.visible();
+        }
+        if let Some(digest) = digest {
+            self.remember_digest(digest);
+        }
+        if let (Some(timeline), Some(began)) = (&self.progress.timeline, out.began) {
+            let applied = Some((began, Instant::now()));
+            timeline.note(id.index()..id.index() + 1, |times| times.applied = applied);
+        }
+        self.publish(id.index());
+        if let Some(due) = lease_due {
+            self.progress.note_lease_due(due);
+        }
+        if raised || !notices.is_empty() {
+            self.progress.waited.begin();
+        }
+        if let Some(sink) = &self.events {
+            notices.into_iter().for_each(|notice| sink.lease(notice));
+            for (tenant, subject, event) in out.logins {
+                sink.login(&tenant, &subject, event);
+            }
+        }
+        let took = out.first_began.map(|began| began.elapsed()).unwrap_or_default();
+        Applied { replies, costly, took }
+    }
+
+    fn marker(&self, id: &LogId) -> Marker {
+        let form = MarkerForm {
+            meta: self.machine.meta().clone(),
+            applied: Some(parts(id)),
+            membership_at: self.membership.log_id().as_ref().map(parts),
+            membership: self.membership_bytes.clone(),
+            leased_in: self.leased_in,
+            level: self.machine.level().unwrap_or(self.progress.levels.in_force()),
+        };
+        Marker { index: id.index(), rows: self.machine.meta().rows, opaque: form.encode() }
+    }
+
+    fn remember_digest(&self, digest: (Position, StateDigest)) {
+        let mut digests = self.progress.digests.lock();
+        if digests.len() >= DIGESTS_MAX {
+            digests.pop_front();
+        }
+        digests.push_back(digest);
+    }
+
+    fn install(&mut self, file: &SnapshotFile) -> io::Result<()> {
+        let received = file.received.lock().take();
+        let installed = match received {
+            Some(received) => self.state.install_received(*received),
+            None => self.state.install(&file.path),
+        };
+        let jumped = match installed {
+            Ok(_) => true,
+            // Entries applied meanwhile have overtaken the snapshot: nothing is missing.
+            Err(StateError::NotNewer { .. }) => false,
+            Err(error) => return Err(io::Error::other(error)),
+        };
+        self.progress.digests.lock().clear();
+        self.restore()?;
+        if jumped && let Some(sink) = &self.events {
+            sink.jumped();
+        }
+        Ok(())
+    }
+}
+
+/// The entry of a proposal. Decodes it only once.
+fn decoded(proposal: &mut Proposal) -> io::Result<Arc<CoreEntry>> {
+    if let Some(entry) = &proposal.entry {
+        return Ok(Arc::clone(entry));
+    }
+    let entry = Arc::new(codec::decode_entry(&proposal.bytes).map_err(io::Error::other)?);
+    proposal.entry = Some(Arc::clone(&entry));
+    Ok(entry)
+}
+
+/// Whether an entry reads and writes only a few rows.
+fn is_short(entry: &mut Entry) -> io::Result<bool> {
+    match &mut entry.payload {
+        Payload::Blank => Ok(true),
+        Payload::Normal(proposal) if proposal.bytes.len() <= SHORT_BYTES => {
+            let entry = decoded(proposal)?;
+            let is_short = |command: &Arc<Command>| command.operation.is_short();
+            Ok(entry.commands.len() <= SHORT_COMMANDS && entry.commands.iter().all(is_short))
+        }
+        Payload::Normal(_) | Payload::Membership(_) => Ok(false),
+    }
+}
+
+/// Collects an entry's replies for its proposer, and forwards events.
+#[derive(Default)]
+struct EntryOutput {
+    wanted: bool,
+    replies: Vec<Reply>,
+    costly: Vec<(usize, Work)>,
+    /// When the first and the latest command began, if replies are wanted.
+    first_began: Option<Instant>,
+    command_began: Option<Instant>,
+    commands: usize,
+    digest: Option<(Position, StateDigest)>,
+    notices: Vec<LeaseNotice>,
+    logins: Vec<(TenantId, SubjectId, LoginEvent)>,
+    lease_due: Option<LeaseMs>,
+    began: Option<Instant>,
+    /// Whether there were events.
+    raised: bool,
+    /// Whether the events were reported before.
+    reported: bool,
+    /// The entry may be given up, so events are not forwarded.
+    short: bool,
+    events: Option<Arc<dyn EventSink>>,
+    watch: Option<Arc<ApplyWatch>>,
+}
+
+impl EntryOutput {
+    fn new(events: Option<Arc<dyn EventSink>>, wanted: bool, short: bool) -> Self {
+        Self { events, wanted, short, ..Self::default() }
+    }
+}
+
+impl Replies for EntryOutput {
+    fn wanted(&self) -> bool {
+        self.wanted
+    }
+
+    fn begin_command(&mut self, place: usize) {
+        if let Some(watch) = &self.watch {
+            watch.begin_command(place);
+        }
+        self.command_began = self.wanted.then(Instant::now);
+        self.first_began = self.first_began.or(self.command_began);
+    }
+
+    fn reply(&mut self, place: usize, reply: Reply) {
+        debug_assert_eq!(place, self.replies.len(), "replies come in the order of the commands");
+        self.replies.push(reply);
+    }
+
+    fn costly(&mut self, place: usize, work: Work) {
+        let took = self.command_began.map(|began| began.elapsed()).unwrap_or_default();
+        self.costly.push((place, timed_work(work, took)));
+    }
+
+    fn digest(&mut self, position: Position, digest: StateDigest) {
+        self.digest = Some((position, digest));
+    }
+
+    fn event(&mut self, event: Event) {
+        self.raised = true;
+        // An erasure must not be missed, and may be repeated.
+        let sink = self.events.as_ref().filter(|_| !self.short);
+        if let Some(sink) = sink.filter(|_| !self.reported || event.erases) {
+            sink.event(event);
+        }
+    }
+
+    fn login(&mut self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
+        let sink = self.events.as_ref().filter(|_| !self.reported);
+        match sink {
+            Some(_) if self.short => {
+                self.logins.push((tenant.clone(), subject.clone(), event));
+            }
+            Some(sink) => sink.login(tenant, subject, event),
+            None => {}
+        }
+    }
+
+    fn lease(&mut self, notice: LeaseNotice) {
+        if self.events.is_some() {
+            self.notices.push(notice);
+        }
+    }
+
+    fn lease_due(&mut self, due: LeaseMs) {
+        self.lease_due = Some(self.lease_due.map_or(due, |earlier| earlier.min(due)));
+    }
+}

@@ -1,0 +1,359 @@
+//! Names the command that stops a node, so that an operator can [skip](crate::store::skipped_commands) it.
+//!
+//! | the command | the log names it |
+//! |---|---|
+//! | fails or panics | at once |
+//! | takes much memory or time | while it runs, from a thread that watches |
+//! | ends the process before that thread notices | in a later start, before it is applied again |
+//!
+//! For the last case a start notes in `<data>/APPLYING` which command it applies, as long as it
+//! *replays* entries that were in the log before. A command that has stopped a node is among
+//! those. After the replay the file is removed, and nothing is written for any command. Short
+//! commands are many, so they are noted only if the previous start did not finish its replay.
+//!
+//! The note is not synced, since it only has to outlive the process. A note that is lost or can't
+//! be written costs one more start. A kill during a replay leaves the note of an innocent command,
+//! so the log also reports when a named command has been applied.
+//!
+//! Short entries that consensus applies itself are not watched, except in a replay.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use std::{fmt, io};
+
+use jeton_core::command::Entry as CoreEntry;
+use jeton_core::ids::ClusterId;
+use jeton_storage::data_dir::DataDir;
+use jeton_storage::disk::{Disk, DiskFile};
+use parking_lot::Mutex;
+
+use crate::host::worker;
+use crate::store::skipped_commands::is_placeholder;
+use crate::types::LogId;
+use crate::types::command_id::{CommandId, CommandSummary};
+
+const APPLYING: &str = "APPLYING";
+
+/// How often the thread looks at the current command.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The same in a replay: a command can fill the memory within a tenth of a second.
+const REPLAY_LOOK_EVERY: Duration = Duration::from_millis(5);
+/// A command is named if the process grows by this much while it runs.
+const GROWTH_MIB: u64 = 64;
+/// A command is named if it runs for this long.
+const LONG: Duration = Duration::from_secs(5);
+/// A command that still runs is named again after this time.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+
+/// Knows which command the applying thread is at.
+pub(crate) struct ApplyWatch {
+    cluster: ClusterId,
+    entry: Mutex<Option<WatchedEntry>>,
+    place: AtomicUsize,
+    /// Whether `replay` is set. Reading this takes no lock.
+    is_replaying: AtomicBool,
+    replay: Mutex<Option<ReplayNote>>,
+}
+
+struct WatchedEntry {
+    id: LogId,
+    core: Arc<CoreEntry>,
+    /// Whether the log has named one of its commands.
+    is_named: bool,
+}
+
+impl ApplyWatch {
+    /// Starts the thread, which ends with the watch. `replay_upto` is the last entry of the log, if
+    /// the state doesn't contain it.
+    pub(crate) fn start(
+        dir: &DataDir,
+        cluster: ClusterId,
+        replay_upto: Option<u64>,
+    ) -> io::Result<Arc<Self>> {
+        let watch = Arc::new(Self::new(dir, cluster, replay_upto));
+        let watched = Arc::downgrade(&watch);
+        worker::start("jeton-watch", move || look_until_dropped(&watched))?;
+        Ok(watch)
+    }
+
+    fn new(dir: &DataDir, cluster: ClusterId, replay_upto: Option<u64>) -> Self {
+        let replay = ReplayNote::open(dir, replay_upto);
+        Self {
+            cluster,
+            entry: Mutex::default(),
+            place: AtomicUsize::new(0),
+            is_replaying: AtomicBool::new(replay.is_some()),
+            replay: Mutex::new(replay),
+        }
+    }
+
+    pub(crate) fn begin_entry(&self, id: LogId, core: Arc<CoreEntry>) {
+        let mut entry = self.entry.lock();
+        self.place.store(0, Ordering::Relaxed);
+        *entry = Some(WatchedEntry { id, core, is_named: false });
+    }
+
+    #[inline]
+    pub(crate) fn begin_command(&self, place: usize) {
+        self.place.store(place, Ordering::Relaxed);
+        if self.is_replaying.load(Ordering::Relaxed) {
+            self.note_command(place);
+        }
+    }
+
+    /// The rules of the entry at `index` have returned.
+    pub(crate) fn end_entry(&self, index: u64) {
+        let ended = self.entry.lock().take();
+        if ended.is_some_and(|entry| entry.is_named) {
+            tracing::warn!(
+                index,
+                "this node has applied the entry of that command: if the node keeps running, \
+                 there is nothing to skip"
+            );
+        }
+        if self.is_replaying.load(Ordering::Relaxed) {
+            let mut replay = self.replay.lock();
+            replay.iter_mut().for_each(|note| note.write(None));
+            if let Some(note) = replay.take_if(|note| index >= note.upto) {
+                self.is_replaying.store(false, Ordering::Relaxed);
+                // A file that stays costs the next start a few writes.
+                let _ = note.disk.remove(&note.path);
+            }
+        }
+    }
+
+    #[cold]
+    fn note_command(&self, place: usize) {
+        let (mut replay, entry) = (self.replay.lock(), self.entry.lock());
+        let (Some(note), Some(watched)) = (&mut *replay, &*entry) else { return };
+        let Some(command) = watched.core.commands.get(place) else { return };
+        let (id, at) = (watched.id, (watched.id.index(), place as u64));
+        note.write((note.is_of_all || !command.operation.is_short()).then_some(at));
+        if note.earlier == Some(at) && !is_placeholder(command) {
+            drop(entry);
+            self.name_running((id, place), format_args!("the previous start ended while it ran"));
+        }
+    }
+
+    fn running(&self) -> Option<(LogId, usize)> {
+        let entry = self.entry.lock();
+        entry.as_ref().map(|entry| (entry.id, self.place.load(Ordering::Relaxed)))
+    }
+
+    /// Logs a command, unless its entry has been applied meanwhile.
+    fn name_running(&self, (id, place): (LogId, usize), why: fmt::Arguments<'_>) {
+        if let Some(entry) = self.entry.lock().as_mut().filter(|entry| entry.id == id) {
+            entry.is_named = true;
+            self.name(id, &entry.core, place, why);
+        }
+    }
+
+    /// Logs a command as one that may stop this node. Returns its id.
+    pub(crate) fn name(
+        &self,
+        entry: LogId,
+        core: &CoreEntry,
+        place: usize,
+        why: fmt::Arguments<'_>,
+    ) -> Option<CommandId> {
+        let id = CommandId::new(self.cluster, entry, place);
+        CommandSummary::of(id, core.commands.get(place)?).log(format_args!(
+            "a command may stop this node: {why}. If the other nodes stop at it too, see \"A \
+             command stops every node\" in docs/operations.md"
+        ));
+        Some(id)
+    }
+}
+
+/// The file `APPLYING`: index and place of a command, or zeros.
+struct ReplayNote {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    file: Option<Arc<dyn DiskFile>>,
+    /// The last entry of the replay.
+    upto: u64,
+    /// The command at which the previous start ended.
+    earlier: Option<(u64, u64)>,
+    /// The command in the file.
+    noted: Option<(u64, u64)>,
+    /// Whether short commands are noted, too.
+    is_of_all: bool,
+}
+
+impl ReplayNote {
+    fn open(dir: &DataDir, upto: Option<u64>) -> Option<Self> {
+        let (disk, path) = (Arc::clone(dir.disk()), dir.path().join(APPLYING));
+        let Some(upto) = upto else {
+            // Mostly there is no such file.
+            let _ = disk.remove(&path);
+            return None;
+        };
+        let is_of_all = disk.exists(&path).unwrap_or(false);
+        let file = disk.open_or_create(&path).ok();
+        let bytes = file.as_ref().and_then(|file| file.read_all().ok()).unwrap_or_default();
+        let earlier = match bytes.as_chunks::<8>() {
+            ([index, place], []) => Some((u64::from_be_bytes(*index), u64::from_be_bytes(*place))),
+            _ => None,
+        };
+        Some(Self { disk, path, file, upto, earlier, noted: earlier, is_of_all })
+    }
+
+    fn write(&mut self, at: Option<(u64, u64)>) {
+        if let (true, Some(file)) = (std::mem::replace(&mut self.noted, at) != at, &self.file) {
+            // The entry at index 0 has no commands.
+            let (index, place) = at.unwrap_or_default();
+            // A full disk must not stop the replay.
+            let _ = file.write_at([index, place].map(u64::to_be_bytes).as_flattened(), 0);
+        }
+    }
+}
+
+/// What one command has taken since the thread first saw it.
+struct CommandCost {
+    command: (LogId, usize),
+    first_mib: u64,
+    /// The sum of the thread's pauses, which omits the time in which the process was suspended.
+    time: Duration,
+    named_at: Option<Duration>,
+}
+
+impl CommandCost {
+    /// Counts one more pause. Returns the growth in MiB if the command must be named now.
+    fn add(&mut self, pause: Duration, resident_mib: u64) -> Option<u64> {
+        self.time += pause;
+        let grown = resident_mib.saturating_sub(self.first_mib);
+        let is_due = match self.named_at {
+            Some(named_at) => self.time >= named_at + REPEAT_AFTER,
+            None => self.time >= LONG || grown >= GROWTH_MIB,
+        };
+        is_due.then(|| {
+            self.named_at = Some(self.time);
+            grown
+        })
+    }
+}
+
+fn look_until_dropped(watch: &Weak<ApplyWatch>) {
+    let (mut cost, mut pause) = (None::<CommandCost>, Duration::ZERO);
+    while let Some(watch) = watch.upgrade() {
+        match (watch.running(), &mut cost) {
+            (Some(command), Some(cost)) if cost.command == command => {
+                if let Some(mib) = cost.add(pause, resident_mib()) {
+                    let ms = cost.time.as_millis();
+                    let why = format_args!("it has taken {ms} ms and {mib} MiB of memory so far");
+                    watch.name_running(command, why);
+                }
+            }
+            (running, _) => {
+                cost = running.map(|command| {
+                    let (first_mib, time) = (resident_mib(), Duration::ZERO);
+                    CommandCost { command, first_mib, time, named_at: None }
+                });
+            }
+        }
+        let is_replaying = watch.is_replaying.load(Ordering::Relaxed);
+        pause = if is_replaying { REPLAY_LOOK_EVERY } else { LOOK_EVERY };
+        drop(watch);
+        std::thread::sleep(pause);
+    }
+}
+
+/// The memory of this process; 0 where the system doesn't report it.
+fn resident_mib() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+    kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap_or(0) >> 10
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use jeton_core::command::{Command, Operation, Presented, Touch};
+    use jeton_core::ids::{DurationMs, SecretDigest, UnixMs};
+    use jeton_storage::data_dir::Expect;
+    use jeton_storage::disk::MemDisk;
+
+    use super::*;
+    use crate::types::log_id;
+
+    const LAST: u64 = 9;
+
+    /// Replays entries of a short and a long command, until the process ends at `end`. Returns the
+    /// commands from which on an entry was named.
+    fn replay(dir: &DataDir, end: Option<(u64, usize)>) -> Vec<(u64, usize)> {
+        let short = Operation::Touch(Touch { token: Presented::Opaque(SecretDigest([0; 16])) });
+        let command = |operation| Arc::new(Command { tenant: None, request: None, operation });
+        let commands = vec![command(short), command(Operation::DigestAt)];
+        let core = Arc::new(CoreEntry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands });
+        let watch = ApplyWatch::new(dir, ClusterId([1; 16]), Some(LAST));
+        let mut named = Vec::new();
+        for index in 1..=LAST + 1 {
+            watch.begin_entry(log_id(1, 1, index), Arc::clone(&core));
+            let is_named = || watch.entry.lock().as_ref().unwrap().is_named;
+            for place in 0..2 {
+                let before = is_named();
+                watch.begin_command(place);
+                named.extend((is_named() && !before).then_some((index, place)));
+                if end == Some((index, place)) {
+                    return named;
+                }
+            }
+            watch.end_entry(index);
+        }
+        named
+    }
+
+    fn dir(disk: &MemDisk) -> DataDir {
+        DataDir::open(Arc::new(disk.clone()), Path::new("/data"), Expect::default()).unwrap()
+    }
+
+    #[test]
+    fn a_command_that_ends_the_process_is_named_by_the_next_start_and_no_other() {
+        let dir = dir(&MemDisk::new());
+        assert_eq!(replay(&dir, Some((7, 1))), []);
+        assert_eq!(replay(&dir, Some((7, 1))), [(7, 1)]);
+        assert_eq!(replay(&dir, None), [(7, 1)]);
+        assert!(!dir.disk().exists(&dir.path().join(APPLYING)).unwrap());
+        assert_eq!(replay(&dir, None), []);
+    }
+
+    #[test]
+    fn a_short_command_is_named_one_start_later_and_not_the_command_before_it() {
+        let dir = dir(&MemDisk::new());
+        assert_eq!(replay(&dir, Some((7, 0))), []);
+        assert_eq!(replay(&dir, Some((7, 0))), []);
+        assert_eq!(replay(&dir, Some((7, 0))), [(7, 0)]);
+    }
+
+    #[test]
+    fn a_kill_after_the_replay_accuses_no_command() {
+        let dir = dir(&MemDisk::new());
+        assert_eq!(replay(&dir, Some((LAST + 1, 1))), []);
+        assert_eq!(replay(&dir, None), []);
+    }
+
+    #[test]
+    fn a_replay_needs_no_room_on_the_disk() {
+        let disk = MemDisk::new();
+        let dir = dir(&disk);
+        disk.limit(Some(0));
+        assert_eq!(replay(&dir, None), []);
+    }
+
+    #[test]
+    fn a_command_is_named_for_its_time_or_its_memory_and_then_once_a_minute() {
+        let named_after = |mib_a_second: u64| {
+            let command = (log_id(1, 1, 1), 0);
+            let mut cost =
+                CommandCost { command, first_mib: 500, time: Duration::ZERO, named_at: None };
+            let second = Duration::from_secs(1);
+            let named = (1..130).filter(|s| cost.add(second, 500 + s * mib_a_second).is_some());
+            named.collect::<Vec<u64>>()
+        };
+        assert_eq!(named_after(0), [5, 65, 125]);
+        assert_eq!(named_after(32), [2, 62, 122]);
+    }
+}

@@ -1,0 +1,182 @@
+//! Opens a node's log and state, compares them with each other and with the directory's stamp, and
+//! marks them as this node's before consensus uses them.
+//!
+//! [`jeton_storage::ownership`] describes what a crash leaves at each step.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use jeton_core::ids::ClusterId;
+use jeton_storage::background;
+use jeton_storage::data_dir::{DataDir, Incarnation};
+use jeton_storage::log::{LogOptions, LogState, RaftLog};
+use jeton_storage::ownership::Parts;
+use jeton_storage::state::{State, StateOptions};
+
+use crate::config::{NodeConfig, Seams};
+use crate::host::worker;
+use crate::node::start::boxed;
+use crate::store::apply_watch::ApplyWatch;
+use crate::store::skipped_commands::SkippedCommands;
+use crate::types::errors::StartError;
+
+/// An open log and an open state.
+pub(crate) struct Stores {
+    pub(crate) log: RaftLog,
+    pub(crate) state: State,
+}
+
+/// Stores that belong to this node, with the commands that it skips and the watch over the others.
+pub(crate) struct ClaimedStores {
+    pub(crate) stores: Stores,
+    pub(crate) skipped: SkippedCommands,
+    /// `None` in a simulation, which has no threads.
+    pub(crate) watch: Option<Arc<ApplyWatch>>,
+}
+
+/// Opens both, and refuses them if they don't belong to this node.
+pub(crate) async fn open(
+    config: &NodeConfig,
+    seams: &Seams,
+    dir: &Arc<DataDir>,
+) -> Result<Stores, StartError> {
+    let (disk, config) = (Arc::clone(&seams.disk), config.clone());
+    let dir = Arc::clone(dir);
+    let open = move || {
+        let (log_dir, state_dir) = (log_dir(&config), state_dir(&config));
+        let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
+        parts.check_log_exists().map_err(boxed(StartError::Ownership))?;
+        for dir in [&log_dir, &state_dir] {
+            disk.create_dir_all(dir).map_err(boxed(StartError::State))?;
+        }
+        // Releases of level 0 stored received base files here.
+        let incoming = config.data_dir.join("incoming");
+        if disk.exists(&incoming).is_ok_and(|exists| exists) {
+            disk.remove_dir_all(&incoming).map_err(boxed(StartError::State))?;
+        }
+        let usual = LogOptions::default();
+        let cache_bytes = usual.cache_bytes.min(config.state_memory_bytes / 8);
+        let log_options = LogOptions { segment_bytes: config.segment_bytes, cache_bytes, ..usual };
+        let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, log_options)
+            .map_err(boxed(StartError::Log))?;
+        let options = StateOptions {
+            memory_bytes: config.state_memory_bytes,
+            overlay_bytes_max: config.overlay_bytes_max,
+            checkpoint_bytes: config.checkpoint_bytes,
+        };
+        let (state, report) =
+            State::open(disk, &state_dir, options).map_err(boxed(StartError::State))?;
+        if report.rebuilt || !report.findings.is_empty() {
+            tracing::warn!(rebuilt = report.rebuilt, findings = ?report.findings, "state repaired");
+        }
+        log.leave_free(state.left_free());
+        let base = state.base().map(|base| base.marker.index);
+        let applied = report.applied.as_ref().map(|marker| marker.index);
+        let holds = applied.is_some() || base.is_some();
+        parts.check(&log, holds).map_err(boxed(StartError::Ownership))?;
+        meet(&log.state(), applied, base)?;
+        Ok(Stores { log, state })
+    };
+    worker::run("jeton-open", open).await.map_err(StartError::Thread)?
+}
+
+impl Stores {
+    /// Durably marks log and state as this node's. Only from then on may the node vote.
+    pub(crate) async fn claim(
+        self,
+        config: &NodeConfig,
+        dir: &Arc<DataDir>,
+        cluster: ClusterId,
+    ) -> Result<ClaimedStores, StartError> {
+        let mut fresh = [0; 16];
+        getrandom::fill(&mut fresh)
+            .map_err(|error| StartError::Thread(std::io::Error::other(error)))?;
+        let (dir, wanted) = (Arc::clone(dir), config.skip_commands.clone());
+        let is_watched = !background::is_simulated();
+        let (log_dir, state_dir) = (log_dir(config), state_dir(config));
+        let claim = move || {
+            let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
+            parts.claim(&self.log, Incarnation(fresh)).map_err(boxed(StartError::Ownership))?;
+            let applied = self.state.marker().map(|marker| marker.index);
+            let skipped = SkippedCommands::open(&dir, cluster, &wanted, &self.log, applied)?;
+            let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied);
+            let watch = is_watched.then(|| ApplyWatch::start(&dir, cluster, replay_upto));
+            let watch = watch.transpose().map_err(StartError::Thread)?;
+            Ok(ClaimedStores { stores: self, skipped, watch })
+        };
+        worker::run("jeton-claim", claim).await.map_err(StartError::Thread)?
+    }
+}
+
+fn log_dir(config: &NodeConfig) -> PathBuf {
+    config.data_dir.join("log")
+}
+
+/// The directory of the state, and of base files that are being received.
+pub(crate) fn state_dir(config: &NodeConfig) -> PathBuf {
+    config.data_dir.join("state")
+}
+
+/// Checks that log and state fit together. Raft never repairs a state, so the log must contain
+/// everything that the state lacks. Nor can a state restore a log, which was ahead of it and held
+/// votes.
+pub(crate) fn meet(
+    log: &LogState,
+    applied: Option<u64>,
+    base: Option<u64>,
+) -> Result<(), StartError> {
+    let purged = log.purged.as_ref().map(|(index, _)| *index);
+    if purged > applied {
+        return Err(StartError::StateLost { applied, purged: purged.unwrap_or(0) });
+    }
+    // A received base is durable before the log is set to begin behind it. After a crash in
+    // between, the state is ahead at that base, and the log contains the vote for the base's
+    // sender.
+    let installed = log.vote.is_some() && applied == base;
+    match applied {
+        Some(applied) if Some(applied) > log.last.max(purged) && !installed => {
+            Err(StartError::LogLost { applied, last: log.last })
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn log(last: Option<u64>, purged: Option<u64>, vote: bool) -> LogState {
+        LogState {
+            first: None,
+            last,
+            purged: purged.map(|index| (index, Bytes::new())),
+            vote: vote.then(Bytes::new),
+            committed: None,
+            owner: None,
+        }
+    }
+
+    #[test]
+    fn a_log_that_the_state_is_ahead_of_was_lost() {
+        let gone = log(None, None, false);
+        assert!(matches!(meet(&gone, Some(7), None), Err(StartError::LogLost { .. })));
+        assert!(matches!(meet(&gone, Some(7), Some(7)), Err(StartError::LogLost { .. })));
+        assert!(matches!(meet(&gone, Some(0), None), Err(StartError::LogLost { .. })));
+        let cut = log(Some(6), Some(2), true);
+        assert!(matches!(meet(&cut, Some(7), Some(2)), Err(StartError::LogLost { .. })));
+        assert!(meet(&gone, None, None).is_ok(), "nothing was there");
+        assert!(meet(&log(Some(7), Some(2), true), Some(7), Some(2)).is_ok());
+        assert!(meet(&log(None, Some(7), true), Some(7), Some(7)).is_ok(), "purged to its end");
+        assert!(meet(&log(Some(3), None, true), Some(7), Some(7)).is_ok(), "installed, not purged");
+    }
+
+    #[test]
+    fn a_state_that_the_log_does_not_reach_was_lost() {
+        let purged = log(Some(9), Some(4), true);
+        assert!(matches!(meet(&purged, None, None), Err(StartError::StateLost { .. })));
+        assert!(matches!(meet(&purged, Some(3), None), Err(StartError::StateLost { .. })));
+        assert!(meet(&purged, Some(4), None).is_ok());
+    }
+}

@@ -1,0 +1,168 @@
+//! Commands that an operator has given up, because applying them stops every node.
+//!
+//! The log on disk is never changed. Whenever a node reads the entry of a skipped command, it puts
+//! a command that does nothing in its place. So the other commands keep their positions, and a
+//! leader sends the harmless entry to members that lack it. Release 0.2.0 can apply it, too.
+//!
+//! A start adds the ids in `skip_commands` to `<data>/SKIPPED`, one a line, before it applies
+//! anything. Later starts and offline tools read that file, so they need no setting. It contains
+//! only numbers, and is never encrypted.
+//!
+//! | a crash | leaves |
+//! |---|---|
+//! | before the file is replaced | the earlier file, and a state without the entry |
+//! | after that | the new file: the command is skipped, with or without the setting |
+//!
+//! A node whose state may contain the command refuses the setting. If such a node runs without the
+//! setting, its digest differs from that of the others ([`crate::replica::digests`]).
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use jeton_core::codec;
+use jeton_core::command::{Command, Operation};
+use jeton_core::ids::ClusterId;
+use jeton_core::level::Level;
+use jeton_storage::data_dir::DataDir;
+use jeton_storage::disk;
+use jeton_storage::log::RaftLog;
+
+use crate::node::start::boxed;
+use crate::types::command_id::{CommandId, CommandSummary};
+use crate::types::errors::StartError;
+use crate::types::{Entry, Payload, Proposal, decode_record};
+
+const SKIPPED: &str = "SKIPPED";
+
+/// Stands in the place of a skipped command. Levels only rise, so it changes nothing, and no leader
+/// proposes it.
+const PLACEHOLDER: Command =
+    Command { tenant: None, request: None, operation: Operation::RaiseLevel(Level::FIRST) };
+
+/// Whether a command stands in the place of a skipped one.
+pub(crate) fn is_placeholder(command: &Command) -> bool {
+    matches!(command.operation, Operation::RaiseLevel(Level::FIRST))
+}
+
+/// The commands that a data directory skips.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SkippedCommands(BTreeSet<CommandId>);
+
+impl SkippedCommands {
+    /// Reads those of a directory.
+    pub(crate) fn read(dir: &DataDir) -> io::Result<Self> {
+        let file = dir.path().join(SKIPPED);
+        let Some(stamp) = dir.stamped() else { return Ok(Self::default()) };
+        if !dir.disk().exists(&file)? {
+            return Ok(Self::default());
+        }
+        let bytes = dir.disk().open_to_read(&file)?.read_all()?;
+        let id =
+            |line: &str| line.parse().ok().filter(|id: &CommandId| id.belongs_to(stamp.cluster));
+        let ids: Option<_> = String::from_utf8_lossy(&bytes).lines().map(id).collect();
+        ids.map(Self).ok_or_else(|| {
+            let words = format!(
+                "{} is damaged: copy it from another node of this cluster, or replace this node",
+                file.display()
+            );
+            io::Error::new(io::ErrorKind::InvalidData, words)
+        })
+    }
+
+    /// Reads those of a directory, and durably adds the `wanted` ones: all of them or none. The
+    /// state contains the entries up to `applied`.
+    pub(crate) fn open(
+        dir: &DataDir,
+        cluster: ClusterId,
+        wanted: &[CommandId],
+        log: &RaftLog,
+        applied: Option<u64>,
+    ) -> Result<Self, StartError> {
+        let mut skipped = Self::read(dir).map_err(boxed(StartError::DataDir))?;
+        let mut added = Vec::new();
+        for id in wanted.iter().filter(|id| skipped.0.insert(**id)) {
+            if !id.belongs_to(cluster) {
+                return Err(StartError::Config(format!(
+                    "skip_commands names {id}, which is mistyped or belongs to another cluster. \
+                     Nothing was skipped. Copy the id from a node's log, or remove it"
+                )));
+            }
+            let command = logged_command(log, id).map_err(boxed(StartError::Log))?;
+            if applied >= Some(id.index) && !command.as_deref().is_some_and(is_placeholder) {
+                return Err(StartError::Config(format!(
+                    "skip_commands names {id}, but this node has already applied entry {}, and \
+                     can't undo that. If other nodes skip the command, replace this node. If none \
+                     does, or if this node received the entry after they had skipped the command, \
+                     remove the id. See \"A command stops every node\" in docs/operations.md",
+                    id.index
+                )));
+            }
+            added.push((*id, command));
+        }
+        if !added.is_empty() {
+            let lines: String = skipped.0.iter().map(|id| format!("{id}\n")).collect();
+            disk::replace(dir.disk().as_ref(), &dir.path().join(SKIPPED), lines.as_bytes())
+                .map_err(boxed(StartError::DataDir))?;
+        }
+        for (id, command) in added {
+            log_skipping(id, command.as_deref());
+        }
+        Ok(skipped)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn contains(&self, id: &CommandId) -> bool {
+        self.0.contains(id)
+    }
+
+    /// Replaces the skipped commands of an entry, if it has any.
+    pub(crate) fn remove_from(&self, entry: &mut Entry) -> io::Result<()> {
+        let mut ids = self.0.iter().filter(|id| id.entry() == entry.log_id).peekable();
+        let (Some(_), Payload::Normal(proposal)) = (ids.peek(), &mut entry.payload) else {
+            return Ok(());
+        };
+        let mut core = codec::decode_entry(&proposal.bytes).map_err(io::Error::other)?;
+        for id in ids {
+            if let Some(command) = core.commands.get_mut(id.place) {
+                *command = Arc::new(PLACEHOLDER);
+            }
+        }
+        *proposal = Proposal { bytes: codec::encode_entry(&core), entry: Some(Arc::new(core)) };
+        Ok(())
+    }
+}
+
+/// The command with this id, if its entry is in the log.
+fn logged_command(log: &RaftLog, id: &CommandId) -> io::Result<Option<Arc<Command>>> {
+    let held = log.state();
+    if held.first.is_none_or(|first| id.index < first) || Some(id.index) > held.last {
+        return Ok(None);
+    }
+    let mut records = log.read(id.index, id.index + 1, usize::MAX).map_err(io::Error::other)?;
+    let Some((index, record)) = records.pop() else { return Ok(None) };
+    let entry = decode_record(index, record).map_err(io::Error::other)?;
+    match entry.payload {
+        Payload::Normal(proposal) if entry.log_id == id.entry() => {
+            let core = codec::decode_entry(&proposal.bytes).map_err(io::Error::other)?;
+            Ok(core.commands.get(id.place).cloned())
+        }
+        _ => Ok(None),
+    }
+}
+
+fn log_skipping(id: CommandId, command: Option<&Command>) {
+    const SKIPS: &str = "this node skips a command for good";
+    let Some(command) = command.filter(|command| !is_placeholder(command)) else {
+        return tracing::info!(command = %id, "{SKIPS}, which is not in its log");
+    };
+    let summary = CommandSummary::of(id, command);
+    let repeat = match summary.may_revoke {
+        true => ". What it would have revoked, deleted or used up is still valid: repeat that",
+        false => "",
+    };
+    summary.log(format_args!("{SKIPS}: none of its changes are made{repeat}"));
+}

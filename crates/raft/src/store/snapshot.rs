@@ -1,0 +1,81 @@
+//! Snapshots for openraft. A snapshot is a base file of the storage, which builds, verifies and
+//! installs it. Peers send it as a file. openraft only learns its position.
+//!
+//! openraft never starts a build (policy `Never`). The node builds a base first, and then lets
+//! openraft see it. So a build that gives up (too much changed meanwhile) is no error, and openraft
+//! never receives the `Err` that it would treat as fatal.
+//!
+//! ```text
+//!  build:   state.build_base() durable ──► trigger().snapshot() ──► purge_log(upto)
+//!  crash:   before: nothing            between: base newer than the log's start, harmless
+//!  install: received file verified, read by the state ──► install_full_snapshot ──► log purged
+//!  crash:   before install: file is rubbish, removed at start; during: storage finishes or undoes
+//!           it at open; before the purge: openraft cleans the hole at start
+//! ```
+//!
+//! openraft does nothing else while it installs a snapshot. If that took minutes, the node could
+//! not vote meanwhile. So the state reads the whole file before openraft learns of it.
+
+use std::io;
+use std::path::PathBuf;
+
+use jeton_storage::state::Received;
+use openraft::storage::RaftSnapshotBuilder;
+use parking_lot::Mutex;
+
+use crate::store::state_machine::{MarkerForm, StateMachine};
+use crate::types::{Snapshot, SnapshotMeta, TypeConfig};
+
+/// A base file: one of this node's to send, or a received and verified one to install.
+pub struct SnapshotFile {
+    /// The file's path.
+    pub path: PathBuf,
+    /// The file's length in bytes.
+    pub bytes: u64,
+    /// A received file that the state has already read: installing it takes only a moment.
+    pub(crate) received: Mutex<Option<Box<Received>>>,
+}
+
+impl SnapshotFile {
+    /// A file that was not read yet.
+    pub fn new(path: PathBuf, bytes: u64) -> Self {
+        Self { path, bytes, received: Mutex::new(None) }
+    }
+}
+
+/// The current base as a snapshot, if there is one.
+pub(crate) fn current(state: &jeton_storage::state::State) -> io::Result<Option<Snapshot>> {
+    let Some(base) = state.base() else { return Ok(None) };
+    let form = MarkerForm::decode(&base.marker.opaque).map_err(io::Error::other)?;
+    let meta = SnapshotMeta {
+        last_log_id: form.applied(),
+        last_membership: form.membership().map_err(io::Error::other)?,
+    };
+    Ok(Some(Snapshot { meta, snapshot: SnapshotFile::new(base.path, base.bytes) }))
+}
+
+/// Gives openraft the base that was built before. Builds one only if openraft requires it.
+pub struct SnapshotBuilder {
+    pub(crate) machine: StateMachine,
+    /// openraft requires a snapshot: logs are purged and it found none.
+    pub(crate) force: bool,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotFile;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        if self.machine.state().marker().is_none() {
+            // Nothing was ever applied, so there is nothing to send. A node with a purged log and
+            // an empty state is refused before it gets here.
+            let nothing = SnapshotFile::new(PathBuf::new(), 0);
+            return Ok(Snapshot { meta: SnapshotMeta::default(), snapshot: nothing });
+        }
+        if self.force {
+            self.machine.build_base().await?;
+        }
+        current(self.machine.state())?.ok_or_else(|| {
+            io::Error::other("no base file could be made: too much changed meanwhile")
+        })
+    }
+}

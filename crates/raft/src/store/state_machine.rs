@@ -1,0 +1,338 @@
+//! Implements openraft's state machine with [`jeton_core::machine::Machine`] and the state of
+//! [`jeton_storage`]. Entries are applied on a separate thread, except short ones.
+//!
+//! Each log entry is one commit of the state. Its rows and a marker (log id, membership, the
+//! machine's counters) become visible together, then its replies leave. After a crash the state is
+//! that of the last checkpoint's marker, and the node applies the log from there again. The machine
+//! is deterministic, so the rows are the same. Clients that retry get the lost replies from the
+//! remembered ones.
+//!
+//! An error here stops the node: a replica that skipped an entry would differ from the others.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, mpsc};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use jeton_core::codec;
+use jeton_core::ids::{SubjectId, TenantId};
+use jeton_core::level::Level;
+use jeton_core::machine::Meta;
+use jeton_core::reply::{Event, LeaseNotice, LoginEvent};
+use jeton_storage::background::{self, let_others_first};
+use jeton_storage::state::{Marker, State, StateError};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use crate::host::worker;
+use crate::store::applier::{Applier, Chunk, Job};
+use crate::store::snapshot::{self, SnapshotBuilder, SnapshotFile};
+use crate::types::{
+    FormError, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
+    decode_membership, encode_membership, log_id,
+};
+
+/// Entries handed to the applying thread at once.
+const CHUNK_ENTRIES: usize = 64;
+/// Chunks up to this size may be applied by consensus itself: see [`Applier::apply_short`].
+const SHORT_ENTRIES: usize = 2;
+/// A marker is small: counters, and a membership of at most a few dozen nodes.
+const MARKER_BYTES_MAX: usize = 1024 * 1024;
+
+/// Receives security events, on every node, in order, from the thread that applies. Must not block.
+///
+/// After a restart, a node applies again what it had not yet made durable in the state. It does not
+/// report events of entries again that were already in its log, except erasures. If it crashed
+/// between writing such an entry to the log and applying it, only the other nodes report the event.
+pub trait EventSink: Send + Sync {
+    /// Receives one event. Readers can't see its change yet.
+    fn event(&self, event: Event);
+
+    /// Receives an event in the life of a login of this subject.
+    fn login(&self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
+        let _ = (tenant, subject, event);
+    }
+
+    /// All reported events are now visible to readers of this node.
+    fn visible(&self) {}
+
+    /// Reports the outcome for callers that wait for locks. Called when the rows are visible: a
+    /// reader then finds them in the reported state, or a newer one.
+    fn lease(&self, notice: LeaseNotice) {
+        let _ = notice;
+    }
+
+    /// A newer state has replaced the whole state: the events in between were not reported.
+    fn jumped(&self) {}
+}
+
+/// First byte of a marker while a level is in force, followed by that level. Releases without
+/// levels refuse such a marker, and with it a state that they could misread.
+const MARKER_OF_LEVEL: u8 = 2;
+
+/// The content of a state's marker beside its index. Stored with every checkpoint and base.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct MarkerForm {
+    pub(crate) meta: Meta,
+    pub(crate) applied: Option<(u64, u64, u64)>,
+    pub(crate) membership_at: Option<(u64, u64, u64)>,
+    pub(crate) membership: Bytes,
+    /// The term of the last entry that held commands: lease time is counted only within a term.
+    pub(crate) leased_in: Option<u64>,
+    /// The level in force. Encoded in front of the other fields, since it decides which releases
+    /// can read them.
+    #[serde(skip)]
+    pub(crate) level: Level,
+}
+
+impl MarkerForm {
+    /// Reads a marker.
+    ///
+    /// # Errors
+    /// [`FormError`] if another program version wrote it.
+    pub fn decode(opaque: &[u8]) -> Result<Self, FormError> {
+        let (level, rest) = match opaque {
+            [MARKER_OF_LEVEL, a, b, c, d, rest @ ..] => {
+                (Level(u32::from_be_bytes([*a, *b, *c, *d])), rest)
+            }
+            _ => (Level::FIRST, opaque),
+        };
+        match codec::decode::<Self>(rest, MARKER_BYTES_MAX) {
+            Ok(form) => Ok(Self { level, ..form }),
+            Err(source) => {
+                level.admit(Level::KNOWN)?;
+                Err(FormError::Decode { what: "a marker of the state", source })
+            }
+        }
+    }
+
+    /// The level that was in force.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.level
+    }
+
+    /// Decodes the marker of a view. An empty state has none.
+    pub fn of(marker: Option<&Marker>) -> Result<Self, FormError> {
+        marker.map_or_else(|| Ok(Self::default()), |marker| Self::decode(&marker.opaque))
+    }
+
+    /// The marker of a state restored from a backup, and the digest of its rows.
+    pub(crate) fn restored(
+        meta: Meta,
+        level: Level,
+        at: LogId,
+        membership: &Membership,
+    ) -> (u128, Self) {
+        let (rows, at) = (meta.rows, Some(parts(&at)));
+        let membership = encode_membership(membership);
+        (rows, Self { meta, applied: at, membership_at: at, membership, leased_in: None, level })
+    }
+
+    /// Encodes the marker's bytes.
+    pub(crate) fn encode(&self) -> Bytes {
+        let form = codec::encode(self);
+        if self.level == Level::FIRST {
+            return form.into();
+        }
+        let head = [&[MARKER_OF_LEVEL][..], &self.level.0.to_be_bytes()];
+        [head[0], head[1], &form].concat().into()
+    }
+
+    /// The machine's counters.
+    #[must_use]
+    pub fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    /// The last entry applied.
+    #[must_use]
+    pub fn applied(&self) -> Option<LogId> {
+        self.applied.map(from_parts)
+    }
+
+    /// The last membership applied.
+    ///
+    /// # Errors
+    /// [`FormError`] if another program version wrote it.
+    pub fn membership(&self) -> Result<StoredMembership, FormError> {
+        let membership = if self.membership.is_empty() {
+            Membership::default()
+        } else {
+            decode_membership(&self.membership)?
+        };
+        Ok(StoredMembership::new(self.membership_at.map(from_parts), membership))
+    }
+}
+
+pub(crate) fn parts(id: &LogId) -> (u64, u64, u64) {
+    (id.committed_leader_id().term, id.committed_leader_id().node_id, id.index())
+}
+
+fn from_parts((term, node, index): (u64, u64, u64)) -> LogId {
+    log_id(term, node, index)
+}
+
+/// Returns once the log is durable up to an index.
+type SyncLog =
+    Arc<dyn Fn(u64) -> Result<(), Box<dyn std::error::Error + Send + Sync>> + Send + Sync>;
+
+/// What applies entries, and the way to its thread.
+#[derive(Clone)]
+struct Jobs {
+    applier: Arc<Mutex<Applier>>,
+    /// `None` in a simulation, which does each job as a piece of work.
+    thread: Option<mpsc::Sender<Job>>,
+}
+
+impl Jobs {
+    fn start(applier: Applier) -> io::Result<Self> {
+        let applier = Arc::new(Mutex::new(applier));
+        if background::is_simulated() {
+            return Ok(Self { applier, thread: None });
+        }
+        let (jobs, inbox) = mpsc::channel();
+        let of_thread = Arc::clone(&applier);
+        worker::start("jeton-apply", move || {
+            while let Ok(job) = inbox.recv() {
+                of_thread.lock().work(job);
+            }
+        })?;
+        Ok(Self { applier, thread: Some(jobs) })
+    }
+
+    fn send(&self, job: Job) -> io::Result<()> {
+        if let Some(thread) = &self.thread {
+            return thread.send(job).map_err(|_| gone());
+        }
+        let applier = Arc::clone(&self.applier);
+        background::start("jeton-apply", move || applier.lock().work(job))
+    }
+
+    /// Applies the first entries of `chunk` at once, as long as they are short. Never waits.
+    fn apply_short(&self, chunk: &mut Chunk) -> io::Result<()> {
+        match self.applier.try_lock() {
+            Some(mut applier) if chunk.len() <= SHORT_ENTRIES => {
+                // openraft would notice a panic only at the next entry.
+                let applied = AssertUnwindSafe(|| applier.apply_short(chunk));
+                catch_unwind(applied).unwrap_or_else(|_| Err(io::Error::other("a rule panicked")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn gone() -> io::Error {
+    io::Error::other("the applying thread has ended")
+}
+
+/// Converts an error so that callers without access to the storage can recognise a full disk.
+fn failed(error: StateError) -> io::Error {
+    let kind = if error.is_disk_full() { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
+    io::Error::new(kind, error)
+}
+
+/// Handle on the applying thread. The thread ends when the last handle is dropped.
+#[derive(Clone)]
+pub struct StateMachine {
+    jobs: Jobs,
+    state: State,
+    synced: SyncLog,
+}
+
+impl StateMachine {
+    /// Starts the applying thread over an open state. `synced` waits for the log: rows must never
+    /// be ahead of it.
+    ///
+    /// # Errors
+    /// If no thread can be started.
+    pub(crate) fn start(state: State, synced: SyncLog, applier: Applier) -> io::Result<Self> {
+        Ok(Self { jobs: Jobs::start(applier)?, state, synced })
+    }
+
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    async fn ask<T>(
+        &self,
+        job: impl FnOnce(oneshot::Sender<io::Result<T>>) -> Job,
+    ) -> io::Result<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.jobs.send(job(sender))?;
+        receiver.await.map_err(|_| gone())?
+    }
+
+    /// Makes everything applied so far durable in the state, without a new base.
+    pub(crate) async fn checkpoint(&self) -> io::Result<Option<Marker>> {
+        let (state, synced) = (self.state.clone(), Arc::clone(&self.synced));
+        worker::run("jeton-checkpoint", move || state.checkpoint(synced.as_ref()).map_err(failed))
+            .await?
+    }
+
+    /// Builds a base file of everything applied so far. `false`: it gave up, try later.
+    pub(crate) async fn build_base(&self) -> io::Result<bool> {
+        self.checkpoint().await?;
+        self.build_base_of_checkpoint().await
+    }
+
+    /// Builds a base file of the last checkpoint.
+    pub(crate) async fn build_base_of_checkpoint(&self) -> io::Result<bool> {
+        let state = self.state.clone();
+        let build = move || {
+            let_others_first();
+            state.build_base()
+        };
+        let base = worker::run("jeton-base", build).await?;
+        Ok(base.map_err(failed)?.is_some())
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotFile;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        self.ask(Job::Applied).await
+    }
+
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
+    {
+        // All but the oldest entries are in memory, so a chunk fills at once.
+        let mut chunks = entries.ready_chunks(CHUNK_ENTRIES);
+        while let Some(chunk) = chunks.next().await {
+            let mut chunk = chunk.into_iter().collect::<io::Result<Chunk>>()?;
+            self.jobs.apply_short(&mut chunk)?;
+            if !chunk.is_empty() {
+                self.ask(|done| Job::Apply(chunk, done)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        (force || self.state.base().is_some())
+            .then(|| SnapshotBuilder { machine: self.clone(), force })
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder { machine: self.clone(), force: true }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _meta: &SnapshotMeta,
+        snapshot: SnapshotFile,
+    ) -> Result<(), io::Error> {
+        self.ask(|done| Job::Install(snapshot, done)).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        snapshot::current(&self.state)
+    }
+}

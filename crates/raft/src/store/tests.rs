@@ -1,0 +1,147 @@
+//! openraft's own tests of a log and a state machine, run on this crate's implementations. Also
+//! tests what the state machine derives from an entry's place in the log.
+
+use std::sync::Arc;
+
+use jeton_core::codec;
+use jeton_core::command::{
+    Command, CreateTenant, Entry as CoreEntry, KeyMaterial, Operation, RequestName, SeenOnce,
+    TenantSettings,
+};
+use jeton_core::ids::{DurationMs, IssuerId, KeyDigest, RecordKind, RequestId, TenantId, UnixMs};
+use jeton_storage::disk::RealDisk;
+use jeton_storage::log::{LogOptions, RaftLog};
+use jeton_storage::state::{Checkpointer, State, StateOptions};
+use openraft::StorageError;
+use openraft::storage::{EntryResponder, RaftStateMachine as _};
+use openraft::testing::log::{StoreBuilder, Suite};
+use tempfile::TempDir;
+
+use crate::store::applier::Applier;
+use crate::store::log_store::LogStore;
+use crate::store::state_machine::{MarkerForm, StateMachine};
+use crate::types::{Entry, Payload, Proposal, TypeConfig, log_id};
+
+/// Memory of the state.
+struct Builder(usize);
+
+/// So much that all rows fit.
+const LARGE: usize = 1 << 30;
+
+/// Objects that must outlive a store.
+type Guard = (Checkpointer, TempDir);
+
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder {
+    async fn build(&self) -> Result<(Guard, LogStore, StateMachine), StorageError<TypeConfig>> {
+        let dir = TempDir::new().unwrap();
+        let disk = Arc::new(RealDisk);
+        let (log_dir, state_dir) = (dir.path().join("log"), dir.path().join("state"));
+        for dir in [&log_dir, &state_dir] {
+            jeton_storage::disk::Disk::create_dir_all(disk.as_ref(), dir).unwrap();
+        }
+        let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
+        let (log, _) = RaftLog::open(disk.clone(), &log_dir, options).unwrap();
+        let options = StateOptions { memory_bytes: self.0, ..StateOptions::default() };
+        let (state, _) = State::open(disk, &state_dir, options).unwrap();
+        // The suite applies entries that it never appends, so the state machine can't wait for the
+        // log.
+        let applier = Applier::over(state.clone(), Arc::default(), None, None).unwrap();
+        let machine = StateMachine::start(state.clone(), Arc::new(|_| Ok(())), applier).unwrap();
+        let checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
+        Ok(((checkpointer, dir), LogStore::new(log).unwrap(), machine))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_and_state_machine_keep_openrafts_contract() {
+    Suite::test_all(Builder(LARGE)).await.unwrap();
+}
+
+/// An entry of this term with this much lease time.
+fn counted(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
+    let entry = CoreEntry {
+        stamp: UnixMs(1),
+        lease_advance: DurationMs(ms),
+        commands: vec![Arc::new(Command {
+            tenant: None,
+            request: None,
+            operation: Operation::DigestAt,
+        })],
+    };
+    let proposal = Proposal { bytes: codec::encode_entry(&entry), entry: None };
+    (Entry { log_id: log_id(term, term, index), payload: Payload::Normal(proposal) }, None)
+}
+
+/// A node that led, was deposed and leads again may propose the time that it had counted before.
+/// Part of that time belongs to another leader. So lease time counts only within a term.
+#[tokio::test(flavor = "multi_thread")]
+async fn lease_time_is_counted_within_a_term() {
+    let (_guard, _log, mut machine) = Builder(LARGE).build().await.unwrap();
+    let clock = |machine: &StateMachine| {
+        let view = machine.state().view();
+        MarkerForm::of(view.marker()).unwrap().meta().lease_clock.0
+    };
+    // (term, counted, lease time after it)
+    let history = [
+        (1, 500, 0),
+        (1, 20, 20),
+        (1, 30, 50),
+        (2, 0, 50),
+        (2, 10, 60),
+        (3, 9_000, 60),
+        (3, 5, 65),
+        (5, 7_000, 65),
+    ];
+    for (index, (term, ms, want)) in (1..).zip(history) {
+        let entry = futures::stream::iter([Ok(counted(term, index, ms))]);
+        machine.apply(entry).await.unwrap();
+        assert_eq!(clock(&machine), want, "term {term}, {ms} ms");
+    }
+}
+
+/// An entry of term 1 with these operations.
+fn entry(index: u64, operations: Vec<Operation>) -> EntryResponder<TypeConfig> {
+    let command = |(place, operation): (u128, Operation)| {
+        let id = RequestId(((u128::from(index) << 64) + place).to_be_bytes());
+        let request = Some(RequestName { id, age: DurationMs(0) });
+        Arc::new(Command { tenant: TenantId::new("t").ok(), request, operation })
+    };
+    let commands = (0..).zip(operations).map(command).collect();
+    let core = CoreEntry { stamp: UnixMs(index), lease_advance: DurationMs(0), commands };
+    let proposal = Proposal { bytes: codec::encode_entry(&core), entry: None };
+    (Entry { log_id: log_id(1, 1, index), payload: Payload::Normal(proposal) }, None)
+}
+
+fn proof(number: u64) -> Operation {
+    Operation::SeenOnce(SeenOnce {
+        kind: RecordKind::new("proof").unwrap(),
+        issuer: IssuerId::new("app").unwrap(),
+        key: KeyDigest(u128::from(number).to_be_bytes()),
+        expires_at: UnixMs(100_000),
+    })
+}
+
+/// Consensus begins with a lone proof, and gives it up if an earlier one is only on disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn lone_entries_do_the_same_wherever_their_rows_are() {
+    let mut digests = Vec::new();
+    for memory in [64 << 10, LARGE] {
+        let (_guard, _log, mut machine) = Builder(memory).build().await.unwrap();
+        let settings = TenantSettings::default();
+        let create = CreateTenant { settings, key: KeyMaterial([7; 32]) };
+        let mut entries = vec![entry(1, vec![Operation::CreateTenant(create)])];
+        entries.extend(
+            (2..12).map(|at| entry(at, (0..1_000).map(|n| proof(at * 1_000 + n)).collect())),
+        );
+        machine.apply(futures::stream::iter(entries.into_iter().map(Ok))).await.unwrap();
+        assert!(machine.build_base().await.unwrap());
+        // Neighbours are far apart, and every other one is new.
+        for at in 12..412 {
+            let lone = entry(at, vec![proof(2_000 + at * 4_999 % 20_000)]);
+            machine.apply(futures::stream::iter([Ok(lone)])).await.unwrap();
+        }
+        let view = machine.state().view();
+        digests.push(MarkerForm::of(view.marker()).unwrap().meta().digest());
+    }
+    assert_eq!(digests[0], digests[1]);
+}

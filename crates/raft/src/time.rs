@@ -1,0 +1,4 @@
+//! The clocks that a node reads, and the cluster's clock that the leader makes from them.
+
+pub(crate) mod clock;
+pub(crate) mod cluster_clock;

@@ -1,0 +1,138 @@
+//! Troubles that only the node itself can see: of its host, its disk and its certificates. The node
+//! sends them to its leader with each report, and the leader sends them to all members. So any node
+//! can report them.
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+
+use crate::health::problem::Severity;
+use crate::write::Engine;
+
+/// Free space is low if it is less than twice the next base file plus this many segments of the
+/// log.
+const SEGMENTS_LEFT: u64 = 4;
+
+/// The kind of a trouble.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TroubleKind {
+    /// A certificate has expired: no client or peer can connect any more.
+    CertificateEnded,
+    /// A certificate expires soon.
+    CertificateEnds,
+    /// A certificate does not contain the node's advertised address.
+    CertificateAddress,
+    /// An older cluster exists at the addresses of this one, which therefore accepts no logins.
+    OlderCluster,
+    /// Another cluster exists at the addresses of this one.
+    OtherCluster,
+    /// The node's disk has little free space.
+    DiskLow,
+    /// The node can't make the backups that its settings ask for.
+    BackupFailed,
+    /// The host keeps the node from running for much of the time.
+    HostStalls,
+    /// A receiver of revocation events does not accept them.
+    ReceiverFails,
+}
+
+impl TroubleKind {
+    /// All kinds that this release knows.
+    pub const ALL: [Self; 9] = [
+        Self::CertificateEnded,
+        Self::CertificateEnds,
+        Self::CertificateAddress,
+        Self::OlderCluster,
+        Self::OtherCluster,
+        Self::DiskLow,
+        Self::BackupFailed,
+        Self::HostStalls,
+        Self::ReceiverFails,
+    ];
+
+    /// The name for programs; it never changes.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::CertificateEnded => "certificate_ended",
+            Self::CertificateEnds => "certificate_ends",
+            Self::CertificateAddress => "certificate_address",
+            Self::OlderCluster => "older_cluster",
+            Self::OtherCluster => "other_cluster",
+            Self::DiskLow => "disk_low",
+            Self::BackupFailed => "backup_failed",
+            Self::HostStalls => "host_stalls",
+            Self::ReceiverFails => "receiver_fails",
+        }
+    }
+
+    pub(crate) fn severity(self) -> Severity {
+        match self {
+            Self::CertificateEnded | Self::OlderCluster => Severity::Critical,
+            _ => Severity::Warning,
+        }
+    }
+}
+
+/// A trouble, as described by the node that has it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Trouble {
+    /// The kind.
+    pub kind: TroubleKind,
+    /// What is wrong.
+    pub what: String,
+    /// What an operator can do.
+    pub advice: String,
+}
+
+impl Trouble {
+    /// A trouble of this node.
+    #[must_use]
+    pub fn new(kind: TroubleKind, what: String, advice: &str) -> Self {
+        Self { kind, what, advice: advice.to_owned() }
+    }
+
+    /// A trouble received from another node; `None` if this release doesn't know the kind.
+    pub(crate) fn received(kind: &str, what: String, advice: String) -> Option<Self> {
+        let kind = TroubleKind::ALL.into_iter().find(|known| known.name() == kind)?;
+        Some(Self { kind, what, advice })
+    }
+}
+
+impl fmt::Display for Trouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.what)
+    }
+}
+
+impl Engine {
+    /// This node's troubles, including those that only its server sees.
+    pub(crate) fn own_troubles(&self) -> Vec<Trouble> {
+        let mut troubles = self.server_troubles.lock().clone();
+        troubles.extend(self.strangers.met.lock().clone());
+        troubles.extend(self.disk_low());
+        troubles.extend(self.stalls.trouble());
+        troubles
+    }
+
+    /// The free space below which this node reports [`TroubleKind::DiskLow`].
+    fn needed_space(&self) -> u64 {
+        2 * self.state.left_free().load(Ordering::Relaxed)
+            + SEGMENTS_LEFT * self.config.segment_bytes
+    }
+
+    /// See [`crate::Node::lacking_space`].
+    pub(crate) fn lacking_space(&self) -> u64 {
+        let needed = self.needed_space();
+        (needed + needed / 4).saturating_sub(self.space.free.load(Ordering::Relaxed))
+    }
+
+    fn disk_low(&self) -> Option<Trouble> {
+        let free = self.space.free.load(Ordering::Relaxed);
+        let needed = self.needed_space();
+        (free < needed).then(|| {
+            let what = format!("its disk has {} MiB left", free >> 20);
+            let advice = format!("make sure that {} MiB are free", needed >> 20);
+            Trouble::new(TroubleKind::DiskLow, what, &advice)
+        })
+    }
+}

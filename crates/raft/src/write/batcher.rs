@@ -1,0 +1,368 @@
+//! The pump: takes waiting commands from the queue. As leader it proposes them in batches, as
+//! follower it forwards them.
+//!
+//! Only the leader forms batches. A batch starts when fewer than two are in flight, or when a full
+//! one waits and applying keeps up (up to 32, for distant quorums). Commands that arrive meanwhile
+//! fill the next one. So the sync and the round trip in progress set the pace, and a revocation
+//! finds little work ahead of it. Replies go from the applying thread directly into the callers'
+//! sinks.
+//!
+//! What can go wrong with a batch, and the result for its callers:
+//!
+//! | openraft's answer | the batch was | its commands |
+//! |---|---|---|
+//! | fewer replies than commands | applied until its budget was spent | that remain wait again |
+//! | `ForwardToLeader` (also a fresh leader before its first quorum) | not proposed | wait again |
+//! | `LogEntryDiscarded` | perhaps proposed | are proposed again under their request ids |
+//! | none, the callback is dropped | perhaps proposed | are answered: outcome unknown |
+//! | none until a caller's deadline | proposed | are answered: deadline exceeded, sent |
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use jeton_core::budget::Work;
+use jeton_core::codec;
+use jeton_core::command::Entry as CoreEntry;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::ClientWriteError;
+use openraft::raft::ClientWriteResult;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::types::errors::ProposeError;
+use crate::types::leadership::{Health, Leadership, Role};
+use crate::types::{Applied, Callback, Proposal, TypeConfig};
+use crate::write::Engine;
+use crate::write::command_queue::{BATCHES_MIN, Waiting};
+use crate::write::forwarding::Link;
+use crate::write::pacing::WorkTicket;
+
+/// Largest number of full batches in flight.
+const BATCHES_MAX: usize = 32;
+/// Shortest time between two further batches: enough to notice that applying falls behind. They are
+/// also as far apart as applying one takes.
+const BATCHES_APART: Duration = Duration::from_millis(2);
+/// How often deadlines and debts are checked while commands wait.
+const TICK: Duration = Duration::from_millis(20);
+/// How long a caller waits before it repeats a costly command that has waited too long.
+const SHED_PAUSE: Duration = Duration::from_secs(1);
+/// Pause after the leader, or openraft, turned commands away.
+const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(5);
+/// Batches that were proposed and are not answered yet.
+#[derive(Default)]
+pub(crate) struct OpenBatches {
+    open: Mutex<HashMap<u64, Arc<Batch>>>,
+    next: AtomicU64,
+}
+
+struct Batch {
+    waiting: Mutex<Vec<Option<Waiting>>>,
+    tickets: Vec<WorkTicket>,
+    earliest: Instant,
+}
+
+impl OpenBatches {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.lock().is_empty()
+    }
+
+    /// Starts a batch that never ends, as if clients were always writing.
+    #[cfg(test)]
+    pub(crate) fn start_endless(&self) {
+        self.start(Vec::new());
+    }
+
+    fn start(&self, waiting: Vec<Waiting>) -> (u64, Arc<Batch>) {
+        let earliest = waiting.iter().map(|it| it.deadline).min();
+        let batch = Arc::new(Batch {
+            earliest: earliest.unwrap_or_else(Instant::now),
+            tickets: waiting.iter().map(WorkTicket::of).collect(),
+            waiting: Mutex::new(waiting.into_iter().map(Some).collect()),
+        });
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        self.open.lock().insert(number, Arc::clone(&batch));
+        (number, batch)
+    }
+
+    fn expired(&self, now: Instant) -> Vec<Waiting> {
+        let is_late = |batch: &&Arc<Batch>| batch.earliest <= now;
+        let late: Vec<_> = self.open.lock().values().filter(is_late).cloned().collect();
+        let mut out = Vec::new();
+        for batch in late {
+            for slot in batch.waiting.lock().iter_mut() {
+                if slot.as_ref().is_some_and(|waiting| waiting.deadline <= now) {
+                    out.extend(slot.take());
+                }
+            }
+        }
+        out
+    }
+}
+
+/// Delivers a batch's outcome to its callers exactly once, even if openraft drops the callback.
+struct Completion {
+    engine: Arc<Engine>,
+    proposed: Instant,
+    number: u64,
+    batch: Arc<Batch>,
+    answered: bool,
+}
+
+impl Completion {
+    fn complete(mut self, result: ClientWriteResult<TypeConfig>) {
+        self.answered = true;
+        match result {
+            Ok(written) => {
+                self.engine.counters.stages.commit.add(self.proposed.elapsed());
+                self.reply(written.data);
+            }
+            Err(ClientWriteError::ForwardToLeader(_)) => {
+                self.engine.turned_away.store(true, Ordering::Release);
+                self.engine.queue.give_back(self.rest());
+            }
+            Err(_) => self.engine.repeat(self.rest(), "the leader changed"),
+        }
+        self.close();
+    }
+
+    fn reply(&self, Applied { replies, costly, took }: Applied) {
+        if costly.is_empty() {
+            self.engine.queue.speed.note(replies.len(), took);
+        }
+        self.settle_work(replies.len(), &costly);
+        let mut slots = std::mem::take(&mut *self.batch.waiting.lock()).into_iter();
+        for (reply, slot) in replies.into_iter().zip(slots.by_ref()) {
+            if let Some(waiting) = slot {
+                self.engine.answer(waiting, Ok(reply));
+            }
+        }
+        if slots.len() > 0 {
+            self.engine.queue.give_back(slots.flatten().collect());
+        }
+    }
+
+    /// Accounts for the work of the commands that were costly, or were expected to be.
+    fn settle_work(&self, applied: usize, costly: &[(usize, Work)]) {
+        let mut costly = costly.iter().peekable();
+        for (place, ticket) in self.batch.tickets.iter().enumerate() {
+            let work = costly.next_if(|(at, _)| *at == place).map(|(_, work)| *work);
+            if work.is_some() || ticket.is_prepaid() {
+                self.engine
+                    .queue
+                    .settle(ticket, (place < applied).then(|| work.unwrap_or_default()));
+            }
+        }
+    }
+
+    fn rest(&self) -> Vec<Waiting> {
+        std::mem::take(&mut *self.batch.waiting.lock()).into_iter().flatten().collect()
+    }
+
+    fn close(&self) {
+        self.engine.open_batches.open.lock().remove(&self.number);
+        self.engine.queue.in_flight.fetch_sub(1, Ordering::AcqRel);
+        self.engine.queue.more.notify_one();
+    }
+}
+
+impl Drop for Completion {
+    fn drop(&mut self) {
+        if !self.answered {
+            for waiting in self.rest() {
+                let why = "consensus stopped";
+                self.engine.answer(waiting, Err(ProposeError::Unknown { why }));
+            }
+            self.close();
+        }
+    }
+}
+
+/// The pump's own state.
+#[derive(Default)]
+struct Pump {
+    /// The term that this node leads in.
+    leading: Option<u64>,
+    /// No further batch starts earlier.
+    further_at: Option<Instant>,
+    link: Option<Link>,
+    /// Streams to former leaders that still owe answers, and when those leaders were replaced.
+    draining: Vec<(Instant, Link)>,
+}
+
+impl Pump {
+    fn links(&self) -> impl Iterator<Item = &Link> {
+        self.link.iter().chain(self.draining.iter().map(|(_, link)| link))
+    }
+
+    /// Keeps the stream to the old leader for a moment, so that it can still answer. Commands
+    /// without an answer are then sent to the new leader.
+    fn retire_link(&mut self) {
+        self.draining.extend(self.link.take().map(|link| (Instant::now(), link)));
+    }
+
+    fn give_up_former_leaders(&mut self, patience: Duration) {
+        self.draining.retain(|(since, link)| !link.is_idle() && since.elapsed() < patience);
+    }
+}
+
+impl Engine {
+    /// Runs the pump until the node stops.
+    pub(crate) async fn run_pump(self: Arc<Self>) {
+        let mut leadership = self.leadership.subscribe();
+        let mut health = self.health.subscribe();
+        let mut pump = Pump::default();
+        loop {
+            self.answer_expired(&pump);
+            let now = leadership.borrow_and_update().clone();
+            self.step(&mut pump, &now).await;
+            if matches!(*health.borrow_and_update(), Health::Failed(_) | Health::Removed(_)) {
+                self.refuse_waiting();
+            }
+            if self.turned_away.swap(false, Ordering::AcqRel) {
+                tokio::time::sleep(TURNED_AWAY_PAUSE).await;
+                continue;
+            }
+            let (idle, next_look) = (self.is_idle(&pump), self.next_look(&pump));
+            tokio::select! {
+                biased;
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = self.queue.more.notified() => {}
+                () = tokio::time::sleep_until(next_look), if !idle => {}
+                changed = health.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    async fn step(self: &Arc<Self>, pump: &mut Pump, leadership: &Leadership) {
+        pump.give_up_former_leaders(self.config.timers.heartbeat);
+        if !leadership.leads() && pump.leading.take().is_some() {
+            self.stamps.change_of_leader(None);
+        }
+        match &leadership.role {
+            Role::Leader => {
+                pump.retire_link();
+                if pump.leading != Some(leadership.term) {
+                    self.stamps.change_of_leader(Some(Instant::now()));
+                    self.digests.lock().clear();
+                    pump.leading = Some(leadership.term);
+                }
+                self.propose_waiting(pump).await;
+            }
+            Role::Follower { leader, member } => {
+                self.turn_away_foreign();
+                if pump.link.as_ref().is_some_and(|link| !link.serves(*leader)) {
+                    pump.retire_link();
+                }
+                self.forward_waiting(&mut pump.link, *leader, member).await;
+            }
+            Role::Nobody => {
+                pump.retire_link();
+                self.turn_away_foreign();
+            }
+        }
+    }
+
+    fn turn_away_foreign(&self) {
+        let retry_after = TURNED_AWAY_PAUSE;
+        for waiting in self.queue.foreign() {
+            self.answer(waiting, Err(ProposeError::NotProposed { retry_after }));
+        }
+    }
+
+    fn refuse_waiting(&self) {
+        let why = self.not_serving().unwrap_or_else(|| "it failed".into());
+        for waiting in self.queue.close() {
+            self.answer(waiting, Err(ProposeError::NotServing { why: Arc::clone(&why) }));
+        }
+    }
+
+    fn is_idle(&self, pump: &Pump) -> bool {
+        self.queue.waiting().0 == 0
+            && self.open_batches.is_empty()
+            && pump.links().all(Link::is_idle)
+    }
+
+    /// When to look again if nothing happens: as soon as a full batch may start, or after a tick.
+    fn next_look(&self, pump: &Pump) -> Instant {
+        let now = Instant::now();
+        let further = pump.further_at.filter(|at| *at > now && self.queue.waiting().1);
+        further.map_or(now + TICK, |at| at.min(now + TICK))
+    }
+
+    fn answer_expired(&self, pump: &Pump) {
+        let now = Instant::now();
+        for waiting in self.queue.expired(now) {
+            self.answer(waiting, Err(ProposeError::DeadlineExceeded { sent: false }));
+        }
+        let sent = self.open_batches.expired(now).into_iter();
+        for waiting in sent.chain(pump.links().flat_map(|link| link.expired(now))) {
+            self.answer(waiting, Err(ProposeError::DeadlineExceeded { sent: true }));
+        }
+    }
+
+    /// Whether one more full batch may start. It only helps while entries wait for the network. If
+    /// they wait to be applied, it would just be in the way of later revocations.
+    fn has_room_for_further_batch(&self, pump: &Pump) -> bool {
+        let committed = self.raft.metrics().borrow_watched().local_committed.map(|id| id.index());
+        pump.further_at.is_none_or(|at| at <= Instant::now())
+            && committed.unwrap_or_default() <= *self.progress.applied.borrow() + 1
+    }
+
+    async fn propose_waiting(self: &Arc<Self>, pump: &mut Pump) {
+        loop {
+            let (waiting, full) = self.queue.waiting();
+            let in_flight = self.queue.in_flight.load(Ordering::Acquire);
+            let starts = in_flight < BATCHES_MIN
+                || (full && in_flight < BATCHES_MAX && self.has_room_for_further_batch(pump));
+            if waiting == 0 || !starts || self.turned_away.load(Ordering::Acquire) {
+                return;
+            }
+            let now = Instant::now();
+            // The voters report as soon as they know this leader, and that wakes the pump.
+            let Some(stamp) = self.stamp(now) else { return };
+            let (batch, shed) = self.queue.take_paced(now, || self.state.is_crowded());
+            for waiting in shed {
+                self.answer(waiting, Err(ProposeError::Overloaded { retry_after: SHED_PAUSE }));
+            }
+            if batch.is_empty() {
+                return;
+            }
+            let batch = self.with_room(batch);
+            if !batch.is_empty() {
+                let applying = self.queue.speed.time_for(batch.len());
+                pump.further_at = Some(now + applying.max(BATCHES_APART));
+                self.launch(batch, stamp).await;
+            }
+        }
+    }
+
+    async fn launch(self: &Arc<Self>, mut batch: Vec<Waiting>, stamp: jeton_core::ids::UnixMs) {
+        // Read after the last command has arrived, however long this thread was paused before.
+        // Otherwise a lease could begin before it was requested, and end before its holder's
+        // deadline.
+        let now = Instant::now();
+        for waiting in &mut batch {
+            waiting.age(now);
+        }
+        let entry = Arc::new(CoreEntry {
+            stamp,
+            lease_advance: self.stamps.lease_advance(now),
+            commands: batch.iter().map(|waiting| Arc::clone(&waiting.command)).collect(),
+        });
+        self.counters.batches.fetch_add(1, Ordering::Relaxed);
+        self.counters.commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        self.queue.in_flight.fetch_add(1, Ordering::AcqRel);
+        let (number, batch) = self.open_batches.start(batch);
+        let completion =
+            Completion { engine: Arc::clone(self), proposed: now, number, batch, answered: false };
+        let proposal = Proposal { bytes: codec::encode_entry(&entry), entry: Some(entry) };
+        let callback = Callback(Box::new(move |result| completion.complete(result)));
+        // An error means that openraft has stopped. It has dropped the callback, which has
+        // answered.
+        if let Err(error) = self.raft.client_write_ff(proposal, Some(callback)).await {
+            tracing::debug!(%error, "nothing can be proposed any more");
+        }
+    }
+}

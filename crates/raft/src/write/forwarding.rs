@@ -1,0 +1,249 @@
+//! Forwards commands from a follower to the leader: both ends.
+//!
+//! A follower sends waiting commands at once, in order, on one stream, and remembers them until
+//! they are answered. When the stream breaks or another node leads, it sends the unanswered ones
+//! again under their request ids, from which the new leader knows whether they took effect. The
+//! leader queues forwarded commands like those of its own clients, and answers on the same stream.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use jeton_core::command::{Command, Operation};
+use jeton_core::ids::DurationMs;
+use jeton_core::reply::Reply;
+use jeton_core::{codec, limits};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::config::millis;
+use crate::peer::ForwardLink;
+use crate::peer::handler::{ForwardAnswers, Forwarded, PeerLinks};
+use crate::types::errors::ProposeError;
+use crate::types::{Member, NodeId};
+use crate::write::Engine;
+use crate::write::command_queue::{ReplySink, Waiting};
+
+/// A stream that accepts no data for this long is abandoned.
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Largest encoded command that is accepted from a peer.
+const COMMAND_BYTES_MAX: usize = 1024 * 1024;
+
+/// The follower's end of the stream to one leader.
+pub(crate) struct Link {
+    leader: NodeId,
+    stream: ForwardLink,
+    sent: Arc<PendingForwards>,
+}
+
+/// Commands that were sent and have no answer yet.
+struct PendingForwards {
+    engine: Weak<Engine>,
+    waiting: Mutex<HashMap<u64, Waiting>>,
+    next: AtomicU64,
+    broken: AtomicBool,
+}
+
+impl Link {
+    /// Whether the stream goes to `leader` and is not broken.
+    pub(crate) fn serves(&self, leader: NodeId) -> bool {
+        self.leader == leader && !self.sent.broken.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.sent.waiting.lock().is_empty()
+    }
+
+    /// Takes out the commands whose deadline has passed.
+    pub(crate) fn expired(&self, now: Instant) -> Vec<Waiting> {
+        let mut waiting = self.sent.waiting.lock();
+        waiting.extract_if(|_, waiting| waiting.deadline <= now).map(|(_, late)| late).collect()
+    }
+
+    /// Sends a batch; `false` if the stream can't be used any more.
+    async fn send(&self, batch: Vec<Waiting>) -> bool {
+        let now = Instant::now();
+        let count = batch.len() as u64;
+        let first = self.sent.next.fetch_add(count, Ordering::Relaxed);
+        let mut commands = Vec::with_capacity(batch.len());
+        {
+            let mut sent = self.sent.waiting.lock();
+            for (tag, mut waiting) in (first..).zip(batch) {
+                waiting.age(now);
+                commands.push(Forwarded {
+                    tag,
+                    command: codec::encode(&*waiting.command).into(),
+                    timeout_ms: millis(waiting.deadline.saturating_duration_since(now)),
+                    held_ms: 0,
+                    caller: waiting.caller,
+                });
+                sent.insert(tag, waiting);
+            }
+        }
+        match tokio::time::timeout(SEND_TIMEOUT, self.stream.send(commands)).await {
+            Ok(Ok(())) => true,
+            Ok(Err(_)) => {
+                // Nothing of this batch was sent. If the stream was abandoned meanwhile, its
+                // callers already have their answers.
+                let unsent: Vec<Waiting> = {
+                    let mut sent = self.sent.waiting.lock();
+                    (first..first + count).filter_map(|tag| sent.remove(&tag)).collect()
+                };
+                if let Some(engine) = self.sent.engine.upgrade() {
+                    engine.turned_away.store(true, Ordering::Release);
+                    engine.queue.give_back(unsent);
+                }
+                false
+            }
+            Err(_) => false,
+        }
+    }
+}
+
+impl Drop for Link {
+    /// The leader has changed, or the node is stopping.
+    fn drop(&mut self) {
+        self.sent.give_up(true);
+    }
+}
+
+impl PendingForwards {
+    fn give_up(&self, sent_anything: bool) {
+        if self.broken.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let mut rest: Vec<(u64, Waiting)> = self.waiting.lock().drain().collect();
+        // In the order of their arrival.
+        rest.sort_unstable_by_key(|(tag, _)| *tag);
+        let rest: Vec<Waiting> = rest.into_iter().map(|(_, waiting)| waiting).collect();
+        let Some(engine) = self.engine.upgrade() else {
+            for waiting in rest {
+                waiting.answer(Err(ProposeError::Unknown { why: "stopped" }));
+            }
+            return;
+        };
+        engine.turned_away.store(true, Ordering::Release);
+        if sent_anything {
+            engine.repeat(rest, "the stream to the leader broke");
+        } else {
+            engine.queue.give_back(rest);
+        }
+        engine.queue.more.notify_one();
+    }
+}
+
+impl ForwardAnswers for PendingForwards {
+    fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
+        // Already answered if its deadline has passed.
+        let Some(waiting) = self.waiting.lock().remove(&tag) else { return };
+        let Some(engine) = self.engine.upgrade() else { return };
+        match result {
+            Err(ProposeError::NotProposed { .. }) => {
+                engine.turned_away.store(true, Ordering::Release);
+                engine.queue.give_back(vec![waiting]);
+            }
+            Err(ProposeError::Unknown { why }) => engine.repeat(vec![waiting], why),
+            Err(ProposeError::TooLarge { max, .. }) => {
+                let bytes = waiting.bytes;
+                engine.answer(waiting, Err(ProposeError::TooLarge { bytes, max }));
+            }
+            result => {
+                if let Err(ProposeError::Rejected { why }) = &result {
+                    tracing::warn!(%why, "the leader rejected a command");
+                }
+                engine.answer(waiting, result);
+            }
+        }
+    }
+
+    fn broken(&self, sent_anything: bool) {
+        self.give_up(sent_anything);
+    }
+}
+
+impl Engine {
+    /// Sends all waiting commands to the leader.
+    pub(crate) async fn forward_waiting(
+        self: &Arc<Self>,
+        link: &mut Option<Link>,
+        leader: NodeId,
+        member: &Member,
+    ) {
+        let mut leadership = self.leadership.subscribe();
+        while !self.turned_away.load(Ordering::Acquire) {
+            let batch = self.queue.take(limits::BATCH_COMMANDS_MAX, limits::BATCH_BYTES_MAX);
+            if batch.is_empty() {
+                return;
+            }
+            let open = link.get_or_insert_with(|| self.open_link(leader, member));
+            let sent = tokio::select! {
+                biased;
+                sent = open.send(batch) => sent,
+                // This leader may never accept the batch. When another one leads, that leader
+                // receives the commands without an answer.
+                _ = leadership.wait_for(|now| !now.follows(leader)) => false,
+            };
+            if !sent {
+                *link = None;
+                return;
+            }
+        }
+    }
+
+    fn open_link(self: &Arc<Self>, leader: NodeId, member: &Member) -> Link {
+        let sent = Arc::new(PendingForwards {
+            engine: Arc::downgrade(self),
+            waiting: Mutex::default(),
+            next: AtomicU64::new(0),
+            broken: AtomicBool::new(false),
+        });
+        let answers: Arc<dyn ForwardAnswers> = sent.clone();
+        Link { leader, stream: self.peers.forward(leader, member, answers), sent }
+    }
+
+    /// Queues the commands that a follower forwards.
+    pub(crate) fn take_forwarded(
+        &self,
+        from: NodeId,
+        commands: Vec<Forwarded>,
+        replies: Arc<dyn ReplySink>,
+    ) {
+        let now = Instant::now();
+        let leads = self.leadership.borrow().leads() && self.not_serving().is_none();
+        for forwarded in commands {
+            if !leads {
+                let retry_after = Duration::ZERO;
+                replies.reply(forwarded.tag, Err(ProposeError::NotProposed { retry_after }));
+                continue;
+            }
+            match codec::decode::<Command>(&forwarded.command, COMMAND_BYTES_MAX) {
+                Ok(Command {
+                    operation: Operation::RaiseLevel(_) | Operation::SetClockBack(_),
+                    ..
+                }) => {
+                    // Another node's proposal would be based on its knowledge from its own
+                    // leadership.
+                    let why = Arc::from("only the leader itself proposes this");
+                    replies.reply(forwarded.tag, Err(ProposeError::Rejected { why }));
+                }
+                Ok(mut command) => {
+                    command.grow_older(DurationMs(forwarded.held_ms));
+                    let deadline = now + Duration::from_millis(forwarded.timeout_ms);
+                    let sink = Arc::clone(&replies);
+                    let (command, tag) = (Arc::new(command), forwarded.tag);
+                    let mut waiting = Waiting::new(command, deadline, tag, sink, Some(from));
+                    waiting.caller = forwarded.caller;
+                    match self.refused_for_space(&waiting) {
+                        Some(error) => self.answer(waiting, Err(error)),
+                        None => self.queue.push(waiting, true),
+                    }
+                }
+                Err(error) => {
+                    let why = Arc::from(error.to_string());
+                    replies.reply(forwarded.tag, Err(ProposeError::Rejected { why }));
+                }
+            }
+        }
+    }
+}
