@@ -102,14 +102,14 @@ use jeton_storage::data_dir::DataDirError;
 use jeton_storage::init_plan::InitPlan;
 use tokio::time::{sleep, timeout};
 
-pub use crate::peer::join_handler::{Doorkeeper, Offer, OfferAnswer, OfferRefused, Purpose, Visit};
-pub use join::{Invitation, JoinError, offer_place};
-pub use start_progress::{InitError, Lobby, Phase, Scene};
-
+use crate::host::random::random;
 use crate::peer::handler::Identity;
+use crate::peer::join_handler::{Doorkeeper, Offer, OfferAnswer, Purpose, Visit};
 use crate::peer::resolver::{self, Resolver};
 use crate::peer::{Connector, DoorCalls};
 use crate::types::{Member, NodeId};
+pub use join::{Invitation, JoinError, offer_place};
+pub use start_progress::{InitError, Lobby, Phase, Scene};
 
 /// Largest number of first members. The ids up to this number are reserved for them.
 pub const FIRST_MEMBERS_MAX: u64 = 100;
@@ -176,7 +176,7 @@ pub async fn form(
     let expect = if by_name { 0 } else { lobby.flags.expect };
     door.expect(expect, first_members.clone());
     let (calls, door) = (DoorCalls::new(connector), Arc::clone(door));
-    let plan = Arc::clone(&door).plan().await?;
+    let plan = Arc::clone(&door).plan().await.map_err(BootstrapError::Plan)?;
     let (identity, forming) = (door.identity(), plan.as_ref().map(|plan| plan.members.clone()));
     lobby.change(|scene| {
         (scene.phase, scene.identity, scene.forming) = (Phase::Waiting, identity, forming);
@@ -269,7 +269,7 @@ impl Bootstrap {
             return Ok(Formed { identity, first_members: None });
         }
         let cluster = marked(random_cluster()?, &self.first_members);
-        let identity = Arc::clone(&self.door).stamp_own(Identity { cluster, node: 1 }).await?;
+        let identity = self.stamp_own(Identity { cluster, node: 1 }).await?;
         // An existing cluster may have stamped this node first.
         if identity.cluster != cluster {
             return Ok(Formed { identity, first_members: None });
@@ -293,9 +293,9 @@ impl Bootstrap {
         }
         let cluster = marked(random_cluster()?, members);
         let plan = InitPlan { cluster, members: members.to_vec() };
-        Arc::clone(&self.door).save_plan(plan).await?;
+        Arc::clone(&self.door).save_plan(plan).await.map_err(BootstrapError::Plan)?;
         let node = place_of(members, &self.door.own().peer_addr);
-        let identity = Arc::clone(&self.door).stamp_own(Identity { cluster, node }).await?;
+        let identity = self.stamp_own(Identity { cluster, node }).await?;
         self.lobby.change(|scene| scene.identity = Some(identity));
         if identity.cluster != cluster {
             self.lobby.overtaken(identity);
@@ -362,6 +362,11 @@ impl Bootstrap {
                 None => self.look_up().await?,
             }
         }
+    }
+
+    async fn stamp_own(&self, identity: Identity) -> Result<Identity, BootstrapError> {
+        let stamped = Arc::clone(&self.door).stamp_own(identity).await;
+        stamped.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
     }
 
     /// Resolves the names in the flags and probes the nodes behind them. When all are there, the
@@ -594,9 +599,7 @@ fn occupied(address: &str, visit: &Visit) -> Option<String> {
 }
 
 fn random_cluster() -> Result<ClusterId, BootstrapError> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|e| BootstrapError::Worker(io::Error::other(e)))?;
-    Ok(ClusterId(bytes))
+    random().map(ClusterId).map_err(BootstrapError::Worker)
 }
 
 /// Puts a digest of the first members' addresses into the last four bytes of a cluster id. So the

@@ -2,21 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::ClusterId;
-use jeton_core::level::Level;
 use jeton_core::planted::Fault;
-use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encryption::OperatorKeys;
-use jeton_tls::{Accepted, Port};
-use tokio::sync::mpsc;
 
-use crate::peer::resolver::{Resolver, SystemResolver};
-use crate::peer::{Connector, TcpConnector};
-use crate::store::state_machine::EventSink;
-use crate::time::clock::{Clock, SystemClock};
+use crate::time::millis;
 use crate::types::command_id::CommandId;
 
 /// Settings of a node. Every field has a default, except the directory and the addresses.
@@ -190,53 +182,6 @@ impl NodeConfig {
             enable_pre_vote: Some(true),
             backoff: "50ms 100ms 200ms ..500ms".to_owned(),
             ..openraft::Config::default()
-        }
-    }
-}
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Connections that a simulation accepts.
-pub type Incoming = mpsc::Receiver<std::io::Result<Accepted>>;
-
-/// The interfaces to the outside world, replaced in tests and simulation.
-pub struct Seams {
-    /// The disk.
-    pub disk: Arc<dyn Disk>,
-    /// The clock.
-    pub clock: Arc<dyn Clock>,
-    /// Receives security events, if set.
-    pub events: Option<Arc<dyn EventSink>>,
-    /// A socket that already listens for peers, instead of one bound to `peer_listen`.
-    pub peer_listener: Option<tokio::net::TcpListener>,
-    /// Connections from peers, if they don't come through a socket.
-    pub peer_connections: Option<Incoming>,
-    /// Makes connections to peers, unless they speak TLS.
-    pub connector: Arc<dyn Connector>,
-    /// TLS for both directions between peers, if they speak it.
-    pub tls: Option<Arc<Port>>,
-    /// Resolves the names in `join`.
-    pub resolver: Arc<dyn Resolver>,
-    /// The highest level that this release can read and apply. Tests simulate older and newer
-    /// releases.
-    pub level: Level,
-}
-
-impl Default for Seams {
-    /// The real implementations.
-    fn default() -> Self {
-        Self {
-            disk: Arc::new(RealDisk),
-            clock: Arc::new(SystemClock),
-            events: None,
-            peer_listener: None,
-            peer_connections: None,
-            connector: Arc::new(TcpConnector),
-            tls: None,
-            resolver: Arc::new(SystemResolver),
-            level: Level::KNOWN,
         }
     }
 }

@@ -1,7 +1,95 @@
 //! The health of this node and its cluster: what members report, and what is wrong.
 
+mod members;
 pub(crate) mod other_clusters;
 pub(crate) mod problem;
 pub(crate) mod reports;
+mod round_trips;
 pub(crate) mod stalls;
 pub(crate) mod status;
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::health::stalls::Stalls;
+use crate::health::status::Status;
+use crate::maintenance::compaction::Compaction;
+use crate::membership::Membership;
+use crate::membership::introductions::Whereabouts;
+use crate::peer::member_names::MemberNames;
+use crate::read::Reads;
+use crate::replica::Replica;
+use crate::types::trouble::Trouble;
+use crate::write::Writes;
+use crate::write::disk_space::DiskSpace;
+
+/// Collects what the other parts know about this node and its cluster, and exchanges it with the
+/// other members.
+pub(crate) struct HealthMonitor {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    writes: Arc<Writes>,
+    space: Arc<DiskSpace>,
+    compaction: Arc<Compaction>,
+    membership: Arc<Membership>,
+    whereabouts: Arc<Whereabouts>,
+    names: Arc<MemberNames>,
+    /// How much of the time the host keeps this node from running.
+    stalls: Stalls,
+    /// Other clusters found at the addresses of this one.
+    other_clusters: Mutex<Vec<Trouble>>,
+    /// Troubles that only the server sees.
+    server_troubles: Mutex<Vec<Trouble>>,
+    describe: OnceLock<DescribeNode>,
+}
+
+/// Encodes what the server reports about this node to operators.
+type DescribeNode = Box<dyn Fn(&Status) -> Bytes + Send + Sync>;
+
+impl HealthMonitor {
+    pub(crate) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<Reads>,
+        writes: &Arc<Writes>,
+        compaction: &Arc<Compaction>,
+        membership: &Arc<Membership>,
+        whereabouts: &Arc<Whereabouts>,
+        names: &Arc<MemberNames>,
+    ) -> Self {
+        Self {
+            replica: Arc::clone(replica),
+            reads: Arc::clone(reads),
+            writes: Arc::clone(writes),
+            space: Arc::clone(writes.space()),
+            compaction: Arc::clone(compaction),
+            membership: Arc::clone(membership),
+            whereabouts: Arc::clone(whereabouts),
+            names: Arc::clone(names),
+            stalls: Stalls::default(),
+            other_clusters: Mutex::default(),
+            server_troubles: Mutex::default(),
+            describe: OnceLock::new(),
+        }
+    }
+
+    /// Sets how the server describes this node. Later calls do nothing.
+    pub(crate) fn describe_with(&self, describe: DescribeNode) {
+        let _ = self.describe.set(describe);
+    }
+
+    /// Replaces the troubles that only the server sees.
+    pub(crate) fn set_server_troubles(&self, troubles: Vec<Trouble>) {
+        *self.server_troubles.lock() = troubles;
+    }
+
+    /// This node's troubles, including those that only its server sees.
+    fn own_troubles(&self) -> Vec<Trouble> {
+        let mut troubles = self.server_troubles.lock().clone();
+        troubles.extend(self.other_clusters.lock().clone());
+        troubles.extend(self.space.disk_low());
+        troubles.extend(self.stalls.trouble());
+        troubles
+    }
+}

@@ -65,28 +65,30 @@ mod leader;
 // The public node: it assembles the parts, and starts and stops their tasks.
 mod node;
 
-pub use config::{Incoming, NodeConfig, Seams, Timers};
-pub use health::problem::{Problem, Severity};
+pub use config::{NodeConfig, Timers};
+pub use health::problem::Problem;
 pub use health::status::{MemberStatus, Status};
 pub use maintenance::backup::{Backup, pieces};
+pub use node::peer_handler::AnswersOthers;
 pub use node::start::has_place;
 pub use node::{Node, Starting};
 #[doc(hidden)]
 pub use peer::fuzzing;
-pub use read::relay::AnswersOthers;
 pub use read::{Consistency, ReadPoint};
+pub use replica::seams::{Incoming, Seams};
 pub use store::state_machine::EventSink;
 pub use store::timeline::EntryTimes;
 pub use time::clock::{Clock, SystemClock};
+pub use time::work::timed_work;
 pub use types::command_id::{CommandId, CommandSummary, NoCommandId};
-pub use types::durations::Durations;
+pub use types::durations::{Durations, Stages};
 pub use types::errors::{DISK_FULL_PAUSE, MembersError, ProposeError, ReadError, StartError};
-pub use types::leadership::Health;
+pub use types::node_health::Health;
+pub use types::reply_sink::ReplySink;
+pub use types::severity::Severity;
 pub use types::trouble::{Trouble, TroubleKind};
 pub use types::{Member, NodeId};
-pub use write::Stages;
-pub use write::command_queue::ReplySink;
-pub use write::pacing::{RecentTenants, WorkDebt, timed_work};
+pub use write::pacing::{RecentTenants, WorkDebt};
 
 pub use offline::inspect; // MERGE
 pub use peer::resolver; // MERGE

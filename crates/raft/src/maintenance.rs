@@ -4,5 +4,7 @@
 pub(crate) mod backup;
 pub(crate) mod clock_jumps;
 pub(crate) mod compaction;
+pub(crate) mod level_upgrade;
 pub(crate) mod lock_expiry;
 pub(crate) mod revocation_sweep;
+pub(crate) mod sweeps;

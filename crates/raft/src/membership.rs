@@ -1,6 +1,59 @@
 //! The cluster's members: how they are added, promoted and removed, how they move to other
 //! addresses, and which certificates identify them.
 
-pub(crate) mod changes;
+pub(crate) mod certificate_names;
+mod changes;
 pub(crate) mod introductions;
 pub(crate) mod resume_changes;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use jeton_storage::data_dir::DataDir;
+use tokio::sync::{Mutex, MutexGuard};
+
+use crate::peer::Connector;
+use crate::peer::join_handler::Doorkeeper;
+use crate::read::Reads;
+use crate::replica::Replica;
+
+/// Changes the members of the cluster, one change at a time.
+pub(crate) struct Membership {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    connector: Arc<dyn Connector>,
+    /// Locked while the members change, and while the level is raised.
+    turn: Mutex<()>,
+    /// This node is a learner that is to vote. Its directory stores that. An offer may change it.
+    wants_vote: Arc<AtomicBool>,
+    /// The node's directory. Weak, since a stopping node releases it.
+    dir: Weak<DataDir>,
+}
+
+impl Membership {
+    pub(crate) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<Reads>,
+        connector: &Arc<dyn Connector>,
+        door: &Doorkeeper,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            reads: Arc::clone(reads),
+            connector: Arc::clone(connector),
+            turn: Mutex::default(),
+            wants_vote: door.wants_vote(),
+            dir: Arc::downgrade(door.dir()),
+        })
+    }
+
+    /// Prevents changes while the guard exists. `None`: a change is under way.
+    pub(crate) fn try_turn(&self) -> Option<MutexGuard<'_, ()>> {
+        self.turn.try_lock().ok()
+    }
+
+    /// Whether this node is a learner that is to vote.
+    pub(crate) fn wants_vote(&self) -> bool {
+        self.wants_vote.load(Ordering::Acquire)
+    }
+}

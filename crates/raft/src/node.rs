@@ -15,11 +15,14 @@
 //! awaited, with all of consensus behind it.
 
 pub(crate) mod peer_handler;
+mod peer_port;
 pub(crate) mod start;
+mod tasks;
+#[cfg(test)]
+mod tests;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -37,22 +40,30 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::bootstrap::Lobby;
-use crate::config::{NodeConfig, Seams};
+use crate::config::NodeConfig;
+use crate::health::HealthMonitor;
 use crate::health::status::Status;
 use crate::host::worker;
+use crate::leader::transfer::LeaderTransfer;
 use crate::maintenance::backup::Backup;
-use crate::read::relay::AnswersOthers;
-use crate::read::{Consistency, ReadPoint};
+use crate::maintenance::compaction::Compaction;
+use crate::maintenance::{backup, clock_jumps};
+use crate::membership::Membership;
+use crate::membership::introductions::Whereabouts;
+use crate::node::peer_handler::AnswersOthers;
+use crate::peer::Connector;
+use crate::peer::member_names::MemberNames;
+use crate::peer::resolver::Resolver;
+use crate::read::{Consistency, ReadPoint, Reads, relay};
+use crate::replica::Replica;
+use crate::replica::seams::Seams;
 use crate::store::timeline::EntryTimes;
 use crate::types::errors::{MembersError, ProposeError, ReadError, StartError};
-use crate::types::leadership::Health;
+use crate::types::node_health::Health;
+use crate::types::reply_sink::ReplySink;
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
-use crate::write::Engine;
-use crate::write::command_queue::ReplySink;
-
-/// How long a stopping node waits for the commands that it has proposed.
-const DRAIN_WAIT: Duration = Duration::from_secs(5);
+use crate::write::Writes;
 
 /// A running node. Clones refer to the same node. It runs until [`Node::shutdown`], or until the
 /// last clone is dropped.
@@ -62,24 +73,42 @@ pub struct Node {
 }
 
 struct Inner {
-    engine: Arc<Engine>,
+    parts: Arc<Parts>,
     /// Everything that ends with the node, in this order.
     life: Mutex<Option<Life>>,
     runtime: Runtime,
 }
 
+/// The parts of a running node, from the lowest layer up. Only this module sees all of them: each
+/// part and each task receives the ones that it calls.
+struct Parts {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    writes: Arc<Writes>,
+    membership: Arc<Membership>,
+    whereabouts: Arc<Whereabouts>,
+    names: Arc<MemberNames>,
+    compaction: Arc<Compaction>,
+    monitor: HealthMonitor,
+    transfer: LeaderTransfer,
+    connector: Arc<dyn Connector>,
+    resolver: Arc<dyn Resolver>,
+    /// Answers the reads that other nodes forward.
+    relay: OnceLock<Arc<dyn AnswersOthers>>,
+}
+
 /// The tasks and resources of a running node.
-pub(crate) struct Life {
-    pub(crate) tasks: Vec<JoinHandle<()>>,
+struct Life {
+    tasks: Vec<JoinHandle<()>>,
     /// Sending or dropping it stops the peer server.
-    pub(crate) server: oneshot::Sender<()>,
-    pub(crate) checkpointer: jeton_storage::state::Checkpointer,
-    pub(crate) data_dir: Arc<jeton_storage::data_dir::DataDir>,
+    server: oneshot::Sender<()>,
+    checkpointer: jeton_storage::state::Checkpointer,
+    data_dir: Arc<jeton_storage::data_dir::DataDir>,
 }
 
 /// The runtime of consensus and peers. It is separate, so that client load can't starve heartbeats.
-pub(crate) struct Runtime {
-    pub(crate) handle: tokio::runtime::Handle,
+struct Runtime {
+    handle: tokio::runtime::Handle,
     own: Option<tokio::runtime::Runtime>,
 }
 
@@ -114,7 +143,7 @@ pub struct Starting {
     runtime: Runtime,
 }
 
-type StartResult = Result<(Arc<Engine>, Life), StartError>;
+type StartResult = Result<(Arc<Parts>, Life), StartError>;
 
 struct AbortOnDrop(JoinHandle<StartResult>);
 
@@ -145,10 +174,10 @@ impl Starting {
     pub fn started(mut self) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(async move {
             let started = (&mut self.task.0).await;
-            let (engine, life) =
+            let (parts, life) =
                 started.map_err(|join| StartError::Consensus(join.to_string()))??;
             let (life, runtime) = (Mutex::new(Some(life)), self.runtime);
-            Ok(Node { inner: Arc::new(Inner { engine, life, runtime }) })
+            Ok(Node { inner: Arc::new(Inner { parts, life, runtime }) })
         })
     }
 }
@@ -186,13 +215,13 @@ impl Node {
     /// Which cluster this node belongs to.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
-        self.inner.engine.cluster
+        self.inner.parts.replica.cluster()
     }
 
     /// The node's number.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.inner.engine.id
+        self.inner.parts.replica.id()
     }
 
     /// Submits a command. `sink` receives the outcome once, under `tag`. The request's age is the
@@ -208,12 +237,7 @@ impl Node {
         tag: u64,
         sink: Arc<dyn ReplySink>,
     ) {
-        self.inner.engine.submit(command, received, deadline, tag, sink);
-    }
-
-    #[cfg(test)]
-    pub(crate) fn engine(&self) -> &Arc<Engine> {
-        &self.inner.engine
+        self.inner.parts.writes.submit(command, received, deadline, tag, sink);
     }
 
     /// Proposes one command, and waits for its reply.
@@ -225,7 +249,7 @@ impl Node {
         command: Command,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Reply, ProposeError>> {
-        Box::pin(async move { ReplyWaiter::submit(&self.inner.engine, command, deadline).await })
+        Box::pin(self.inner.parts.writes.propose(command, deadline))
     }
 
     /// Waits for a point of the requested consistency. [`Node::view`] then shows data that is at
@@ -238,10 +262,7 @@ impl Node {
         consistency: Consistency,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            engine.read_point(consistency, deadline).await
-        })
+        Box::pin(self.inner.parts.reads.read_point(consistency, deadline))
     }
 
     /// Returns the cluster's time, also on a node that can't keep up.
@@ -249,7 +270,7 @@ impl Node {
     /// # Errors
     /// [`ReadError`] if no leader answers before the deadline.
     pub fn time(&self, deadline: Instant) -> BoxFuture<'_, Result<UnixMs, ReadError>> {
-        Box::pin(async move { self.inner.engine.time(deadline).await })
+        Box::pin(self.inner.parts.reads.time(deadline))
     }
 
     /// Reads rows and counters of one moment. Applying waits meanwhile: read at most some 64 rows,
@@ -259,9 +280,9 @@ impl Node {
     /// [`TablesError`] if the state can't be read.
     pub fn view<R>(
         &self,
-        look: impl FnOnce(&View<'_>, &Meta) -> Result<R, TablesError>,
+        read: impl FnOnce(&View<'_>, &Meta) -> Result<R, TablesError>,
     ) -> Result<R, TablesError> {
-        self.inner.engine.with_view(look)?
+        self.inner.parts.replica.with_view(read)?
     }
 
     /// As [`Node::view`], for a question that may be refused: a refusal is an answer, not an error.
@@ -280,14 +301,14 @@ impl Node {
     /// The status of this node, and of its cluster as this node sees it.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.inner.engine.status()
+        self.inner.parts.monitor.status()
     }
 
     /// When this node wrote and applied the entry with this position, if that was recently and
     /// [`crate::NodeConfig::keeps_times`].
     #[must_use]
     pub fn times(&self, position: Position) -> Option<EntryTimes> {
-        let progress = &self.inner.engine.progress;
+        let progress = self.inner.parts.replica.progress();
         let base = progress.base.load(Ordering::Acquire);
         let index = (position.0 >> Position::PLACE_BITS).checked_sub(base)?;
         progress.timeline.as_ref()?.of(index)
@@ -298,39 +319,39 @@ impl Node {
     /// does, so that these files don't cause that. It does not keep the node running.
     #[must_use]
     pub fn lacking_space(&self) -> Box<dyn Fn() -> u64 + Send> {
-        let engine = Arc::downgrade(&self.inner.engine);
-        Box::new(move || engine.upgrade().map_or(0, |engine| engine.lacking_space()))
+        let parts = Arc::downgrade(&self.inner.parts);
+        Box::new(move || parts.upgrade().map_or(0, |parts| parts.writes.space().lacking_space()))
     }
 
     /// Sets the troubles that only the caller can see, until the next call. They appear in
     /// [`Status::problems`] on this node and on all others.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {
-        *self.inner.engine.server_troubles.lock() = troubles;
+        self.inner.parts.monitor.set_server_troubles(troubles);
     }
 
     /// Notifies of each change of [`Status::health`].
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Health> {
-        self.inner.engine.health.subscribe()
+        self.inner.parts.replica.watch_health()
     }
 
     /// Whether this node has contact to a leader but can't keep up with it. Then use
     /// [`Node::ask_leader`].
     #[must_use]
     pub fn lags(&self) -> bool {
-        self.inner.engine.relayed.lags()
+        self.inner.parts.reads.lags()
     }
 
     /// Whether this node has received commands of another tenant than this lately.
     #[must_use]
     pub fn has_other_tenant(&self, tenant: &TenantId) -> bool {
-        self.inner.engine.queue.has_other_tenant(tenant)
+        self.inner.parts.writes.has_other_tenant(tenant)
     }
 
     /// Sends an encoded read to the leader and returns its answer. `None`: the leader can't answer,
     /// or there is none.
     pub fn ask_leader(&self, read: Bytes, deadline: Instant) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(self.inner.engine.ask_leader(read, deadline))
+        Box::pin(relay::ask_leader(&self.inner.parts.replica, read, deadline))
     }
 
     /// Sends an encoded read to all other members at once, and returns their answers by node id.
@@ -340,12 +361,14 @@ impl Node {
         read: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<(u64, Option<Bytes>)>> {
-        Box::pin(self.inner.engine.ask_others(read, deadline))
+        Box::pin(relay::ask_others(&self.inner.parts.replica, read, deadline))
     }
 
     /// From now on this node answers reads that other nodes forward. Later calls do nothing.
     pub fn answer_others(&self, answers: Box<dyn AnswersOthers>) {
-        let _ = self.inner.engine.relayed.answers.set(answers);
+        let parts = &self.inner.parts;
+        let handler = Arc::clone(parts.relay.get_or_init(|| answers.into()));
+        parts.monitor.describe_with(Box::new(move |status| handler.report(status)));
     }
 
     /// Waits until a quorum has confirmed a leader, and this node has applied everything committed
@@ -354,7 +377,7 @@ impl Node {
     /// # Errors
     /// [`ReadError`] if that does not happen before the deadline.
     pub fn wait_ready(&self, deadline: Instant) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(async move { self.inner.engine.confirmed(deadline).await })
+        Box::pin(self.inner.parts.reads.confirmed(deadline))
     }
 
     /// Waits until this node has applied `position`.
@@ -366,9 +389,7 @@ impl Node {
         position: Position,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(async move {
-            self.inner.engine.read_point(Consistency::AtLeast(position), deadline).await
-        })
+        self.read_point(Consistency::AtLeast(position), deadline)
     }
 
     /// Waits until every member, including learners, has applied `position`. Returns the members
@@ -379,21 +400,9 @@ impl Node {
         position: Position,
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<(NodeId, Member)>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.wait_for_all(position, deadline).await });
-            match self.on_runtime(work).await {
-                Some(pending) => pending,
-                // The node is stopping, and no member was asked.
-                None => self.inner.engine.leadership.borrow().members.as_ref().clone(),
-            }
-        })
-    }
-
-    /// Runs work of consensus on its own runtime. Boxed, so that there is only one kind of task for
-    /// each kind of result.
-    async fn on_runtime<T: Send + 'static>(&self, work: BoxFuture<'static, T>) -> Option<T> {
-        self.inner.runtime.handle.spawn(work).await.ok()
+        // A stopping node asks no member.
+        let all = |parts: &Parts| parts.replica.leadership().members.as_ref().clone();
+        self.on_runtime(all, async move |parts| parts.reads.wait_for_all(position, deadline).await)
     }
 
     /// Invites the empty node at `member.peer_addr`, and adds it as a learner. Returns its number.
@@ -406,10 +415,8 @@ impl Node {
         member: Member,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.invite(member, false, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
+        self.on_runtime(timed_out, async move |parts| {
+            parts.membership.invite(member, false, deadline).await
         })
     }
 
@@ -423,10 +430,8 @@ impl Node {
         member: Member,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.invite(member, true, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
+        self.on_runtime(timed_out, async move |parts| {
+            parts.membership.invite(member, true, deadline).await
         })
     }
 
@@ -439,10 +444,8 @@ impl Node {
         node: NodeId,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.promote(node, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
+        self.on_runtime(timed_out, async move |parts| {
+            parts.membership.promote(node, deadline).await
         })
     }
 
@@ -455,11 +458,7 @@ impl Node {
         node: NodeId,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.remove(node, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
-        })
+        self.on_runtime(timed_out, async move |parts| parts.membership.remove(node, deadline).await)
     }
 
     /// Returns the best voter to hand leadership to. Only on the leader.
@@ -467,11 +466,7 @@ impl Node {
     /// # Errors
     /// [`MembersError`].
     pub fn heir(&self) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.heir().await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
-        })
+        self.on_runtime(timed_out, async move |parts| parts.transfer.heir().await)
     }
 
     /// Transfers leadership to a voter, and waits until that voter leads. Only on the leader.
@@ -483,10 +478,8 @@ impl Node {
         to: NodeId,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.transfer_leader(to, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
+        self.on_runtime(timed_out, async move |parts| {
+            parts.transfer.transfer_leader(to, deadline).await
         })
     }
 
@@ -499,11 +492,10 @@ impl Node {
         &self,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<DurationMs, MembersError>> {
-        Box::pin(async move {
-            let work = self.on_runtime(Box::pin(Arc::clone(&self.inner.engine).set_clock_back()));
-            let done = tokio::time::timeout_at(deadline, work).await.ok().flatten();
-            done.unwrap_or(Err(MembersError::DeadlineExceeded))
-        })
+        let work = self.on_runtime(timed_out, async |parts| {
+            clock_jumps::set_clock_back(&parts.replica, &parts.writes).await
+        });
+        Box::pin(async move { tokio::time::timeout_at(deadline, work).await? })
     }
 
     /// Makes everything applied so far durable in the rows, now.
@@ -511,10 +503,8 @@ impl Node {
     /// # Errors
     /// Those of the disk.
     pub fn checkpoint(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.machine.checkpoint().await.map(drop) });
-            self.on_runtime(work).await.unwrap_or_else(|| Err(stopping()))
+        self.on_runtime(stopping, async |parts| {
+            parts.replica.machine().checkpoint().await.map(drop)
         })
     }
 
@@ -523,11 +513,7 @@ impl Node {
     /// # Errors
     /// Those of the disk.
     pub fn rebase(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.rebase().await });
-            self.on_runtime(work).await.unwrap_or_else(|| Err(stopping()))
-        })
+        self.on_runtime(stopping, async |parts| parts.compaction.rebase().await)
     }
 
     /// Makes a backup of the state that this node has applied. `encrypt`: with this node's key, if
@@ -536,11 +522,7 @@ impl Node {
     /// # Errors
     /// Those of the disk, or too much changed meanwhile: then try again.
     pub fn backup(&self, encrypt: bool) -> BoxFuture<'_, std::io::Result<Backup>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.backup(encrypt).await });
-            self.on_runtime(work).await.unwrap_or_else(|| Err(stopping()))
-        })
+        self.on_runtime(stopping, async move |parts| backup::make(&parts.replica, encrypt).await)
     }
 
     /// Stops the node: refuses new commands, finishes those that it proposed, hands leadership over
@@ -548,47 +530,56 @@ impl Node {
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Some(life) = self.inner.life.lock().take() else { return };
-            let engine = Arc::clone(&self.inner.engine);
-            self.on_runtime(Box::pin(async move { stop(&engine, life).await })).await;
+            self.on_runtime(|_| (), async |parts| stop(&parts, life).await).await;
+        })
+    }
+
+    /// Runs work of consensus on its own runtime. If that runtime stops first, the result comes
+    /// from `stopped`.
+    fn on_runtime<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        stopped: fn(&Parts) -> T,
+        work: impl FnOnce(Arc<Parts>) -> F,
+    ) -> BoxFuture<'_, T> {
+        // Boxed, so that there is only one kind of task for each kind of result.
+        let work: BoxFuture<'static, T> = Box::pin(work(Arc::clone(&self.inner.parts)));
+        Box::pin(async move {
+            let done = self.inner.runtime.handle.spawn(work).await;
+            done.unwrap_or_else(|_| stopped(&self.inner.parts))
         })
     }
 }
 
-fn stopping() -> std::io::Error {
-    std::io::Error::other("the node is stopping")
+fn timed_out<T>(_: &Parts) -> Result<T, MembersError> {
+    Err(MembersError::DeadlineExceeded)
 }
 
-async fn stop(engine: &Arc<Engine>, life: Life) {
-    engine.health.send_replace(Health::Stopping);
-    for waiting in engine.queue.close() {
-        engine.answer(waiting, Err(ProposeError::Shutdown));
+fn stopping<T>(_: &Parts) -> std::io::Result<T> {
+    Err(std::io::Error::other("the node is stopping"))
+}
+
+async fn stop(parts: &Parts, life: Life) {
+    let Parts { replica, reads, writes, transfer, .. } = parts;
+    replica.begin_to_stop();
+    writes.drain().await;
+    if replica.leads() {
+        transfer.hand_over().await;
     }
-    let until = Instant::now() + DRAIN_WAIT;
-    while !engine.open_batches.is_empty() && Instant::now() < until {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    if engine.leadership.borrow().leads() {
-        engine.hand_over().await;
-    }
-    if let Err(error) = engine.raft.shutdown().await {
+    if let Err(error) = replica.raft().shutdown().await {
         tracing::warn!(%error, "consensus did not stop cleanly");
     }
-    engine.reads.close();
+    reads.close();
     // The receiver is gone only if the server has already stopped.
     let _ = life.server.send(());
     for task in &life.tasks {
         task.abort();
     }
-    // Commands that were turned away meanwhile wait in a queue that no task empties any more.
-    let left = std::mem::take(&mut *engine.settling.lock());
-    for waiting in engine.queue.close().into_iter().chain(left) {
-        engine.answer(waiting, Err(ProposeError::Shutdown));
-    }
-    let last = engine.machine.checkpoint().await;
+    writes.close();
+    let last = replica.machine().checkpoint().await;
     if let Err(error) = last {
         tracing::warn!(%error, "the last checkpoint failed: the next start replays the log");
     }
-    let log = engine.log.clone();
+    let log = replica.log().clone();
     let (checkpointer, data_dir) = (life.checkpointer, life.data_dir);
     let closed = worker::run("jeton-stop", move || {
         drop(checkpointer);
@@ -608,31 +599,6 @@ impl Drop for Inner {
             for task in &life.tasks {
                 task.abort();
             }
-        }
-    }
-}
-
-/// A sink for the answer to one command.
-pub(crate) struct ReplyWaiter(Mutex<Option<oneshot::Sender<Result<Reply, ProposeError>>>>);
-
-impl ReplyWaiter {
-    pub(crate) async fn submit(
-        engine: &Engine,
-        command: Command,
-        deadline: Instant,
-    ) -> Result<Reply, ProposeError> {
-        let (sender, receiver) = oneshot::channel();
-        let sink = Arc::new(Self(Mutex::new(Some(sender))));
-        engine.submit(command, Instant::now(), deadline, 0, sink);
-        receiver.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }))
-    }
-}
-
-impl ReplySink for ReplyWaiter {
-    fn reply(&self, _tag: u64, result: Result<Reply, ProposeError>) {
-        if let Some(sender) = self.0.lock().take() {
-            // The caller may have given up.
-            let _ = sender.send(result);
         }
     }
 }

@@ -19,6 +19,7 @@
 //! begin again. Nodes of the old cluster have another cluster id, which peers compare on each call.
 
 mod file;
+pub(crate) mod header;
 pub mod inspect;
 mod pipe;
 #[cfg(test)]
@@ -36,21 +37,23 @@ use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId};
 use jeton_core::rows;
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
-pub use jeton_storage::encryption::OperatorKeys;
 use jeton_storage::encryption::{self, EncryptionError};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 use jeton_storage::ownership::{OwnershipError, Parts};
-pub use jeton_storage::sealed::Passphrase;
 use jeton_storage::sealed::SealedError;
 use jeton_storage::state::{BackupReader, Marker, State, StateError, StateOptions, base_of_backup};
 
-use crate::node::start;
+use crate::host::random;
 use crate::offline::inspect::InspectError;
 use crate::store::state_machine::MarkerForm;
 use crate::time::clock::{Clock, SystemClock};
-use crate::types::{Member, Membership, NodeId, Vote, encode_log_id, encode_vote, log_id};
-pub use file::Incoming;
+use crate::types::encoding::{encode_log_id, encode_vote};
+use crate::types::{Member, NodeId, RaftMembership, Vote, log_id};
 use file::Source;
+pub use jeton_storage::encryption::OperatorKeys;
+pub use jeton_storage::sealed::Passphrase;
+
+pub use file::Incoming;
 pub(crate) use file::Writer;
 pub use pipe::Outgoing;
 pub use recover::{Recovered, recover};
@@ -361,7 +364,7 @@ fn restore_on(
     dir.begin_restore()?;
     let cluster = ClusterId(random()?);
     dir.stamp(cluster, NODE)?;
-    let disk = encryption::open(&dir, &restore.encryption_keys, &start::random)?;
+    let disk = encryption::open(&dir, &restore.encryption_keys, &random::random)?;
     let place = &Target { disk, log: place.log.clone() };
     let (log_dir, state_dir) = (restore.data_dir.join("log"), restore.data_dir.join("state"));
     for made in [&log_dir, &state_dir] {
@@ -384,7 +387,7 @@ fn write_state(
     let member =
         Member { peer_addr: restore.peer_addr.clone(), client_addr: restore.client_addr.clone() };
     let members = BTreeMap::from([(NODE, member)]);
-    let membership = Membership::new(vec![BTreeSet::from([NODE])], members)
+    let membership = RaftMembership::new(vec![BTreeSet::from([NODE])], members)
         .unwrap_or_else(|_| unreachable!("its one voter is a member"));
     let (disk, options) = (Arc::clone(&place.disk), StateOptions::default());
     let opened = State::open(Arc::clone(&disk), dir, options);
@@ -428,7 +431,7 @@ fn write_log(place: &Target, parts: &Parts<'_>) -> Result<(), OfflineError> {
 }
 
 fn random<const N: usize>() -> Result<[u8; N], OfflineError> {
-    start::random().map_err(io_error("draw", Path::new("a random number")))
+    random::random().map_err(io_error("draw", Path::new("a random number")))
 }
 
 fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OfflineError {

@@ -21,7 +21,7 @@
 //! identity: [`crate::membership::introductions`].
 
 mod addresses;
-pub(crate) mod client;
+mod client;
 pub(crate) mod convert;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -3,3 +3,255 @@
 pub(crate) mod digests;
 pub(crate) mod liveness;
 pub(crate) mod quorum;
+mod role;
+pub(crate) mod seams;
+mod serving;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use jeton_core::clock::Jump;
+use jeton_core::ids::{ClusterId, UnixMs};
+use jeton_core::machine::Meta;
+use jeton_core::tables::TablesError;
+use jeton_storage::disk::Disk;
+use jeton_storage::log::RaftLog;
+use jeton_storage::state::{Checkpointer, State, View};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::config::NodeConfig;
+use crate::peer::Peers;
+use crate::peer::handler::Identity;
+use crate::peer::member_names::MemberNames;
+use crate::replica::digests::DigestBook;
+use crate::replica::liveness::Liveness;
+use crate::replica::quorum::Questions;
+use crate::replica::seams::Seams;
+use crate::store::Raft;
+use crate::store::applier::Applier;
+use crate::store::levels::Levels;
+use crate::store::log_store::LogStore;
+use crate::store::open::{ClaimedStores, Stores};
+use crate::store::progress::Progress;
+use crate::store::state_machine::{MarkerForm, StateMachine};
+use crate::time::clock::{Clock, Stamps};
+use crate::types::durations::Stages;
+use crate::types::errors::{Boxed, StartError, boxed};
+use crate::types::leadership::Leadership;
+use crate::types::node_health::Health;
+use crate::types::{NodeId, Vote};
+
+/// The running consensus of one node, and the base of all other parts.
+///
+/// It lends the lower layers that it runs on. Its role changes only when consensus reports a
+/// change, and its health only through the functions in [`serving`].
+pub(crate) struct Replica {
+    config: NodeConfig,
+    identity: Identity,
+    raft: Raft,
+    disk: Arc<dyn Disk>,
+    log: RaftLog,
+    log_store: LogStore,
+    state: State,
+    machine: StateMachine,
+    progress: Arc<Progress>,
+    peers: Arc<Peers>,
+    clock: Arc<dyn Clock>,
+    stamps: Stamps,
+    questions: Questions,
+    digests: Mutex<DigestBook>,
+    leadership: watch::Sender<Leadership>,
+    health: watch::Sender<Health>,
+    liveness: Liveness,
+    stages: Stages,
+    /// The last marker read, and its decoded counters.
+    seen_meta: Mutex<(Bytes, Arc<Meta>)>,
+}
+
+impl Replica {
+    /// Builds consensus on top of the stores, with all committed entries applied.
+    pub(crate) async fn start(
+        config: NodeConfig,
+        seams: &Seams,
+        identity: Identity,
+        stores: ClaimedStores,
+        names: &MemberNames,
+    ) -> Result<(Arc<Self>, Checkpointer), StartError> {
+        let ClaimedStores { stores: Stores { log, state }, skipped, watch } = stores;
+        let sync_log = {
+            let log = log.clone();
+            Arc::new(move |index| log.wait_synced(index).map_err(Boxed::from))
+        };
+        // Needed for the replay, which may fill the overlay.
+        let checkpointer =
+            Checkpointer::start(&state, sync_log.clone()).map_err(StartError::Thread)?;
+        let levels = Levels::new(seams.level);
+        let timeline = config.keeps_times.then(Arc::default);
+        let mut log_store = LogStore::new(log.clone()).map_err(boxed(StartError::Log))?;
+        log_store.timeline.clone_from(&timeline);
+        log_store.skipped = (!skipped.is_empty()).then(|| Arc::new(skipped));
+        let progress = Arc::new(Progress { levels, timeline, ..Progress::default() });
+        let stages = Stages { log: Arc::clone(&log_store.durations), ..Stages::default() };
+        let reported = log_store.last_log_id().map_err(boxed(StartError::Log))?;
+        let machine =
+            Applier::over(state.clone(), Arc::clone(&progress), seams.events.clone(), reported)
+                .and_then(|applier| {
+                    StateMachine::start(state.clone(), sync_log, applier.watched_by(watch))
+                })
+                .map_err(boxed(StartError::State))?;
+        let peers = Peers::new(seams.connector.clone(), identity, Arc::clone(&seams.disk))
+            .waited_by(Arc::clone(&progress.waited));
+        names.locate(peers.shared_addresses());
+        let raft_config = config.openraft(identity.cluster.to_string());
+        let raft_config =
+            raft_config.validate().map_err(|error| StartError::Config(error.to_string()))?;
+        let raft = Raft::new(
+            identity.node,
+            Arc::new(raft_config),
+            peers.clone(),
+            log_store.clone(),
+            machine.clone(),
+        )
+        .await
+        .map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
+        let replica = Self {
+            config,
+            identity,
+            raft,
+            disk: Arc::clone(&seams.disk),
+            log,
+            log_store,
+            state,
+            machine,
+            progress,
+            peers: Arc::new(peers),
+            clock: Arc::clone(&seams.clock),
+            stamps: Stamps::new(Arc::clone(&seams.clock)),
+            questions: Questions::default(),
+            digests: Mutex::default(),
+            leadership: watch::Sender::default(),
+            health: watch::Sender::new(Health::Serving),
+            liveness: Liveness::default(),
+            stages,
+            seen_meta: Mutex::default(),
+        };
+        Ok((Arc::new(replica), checkpointer))
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        self.identity
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        self.identity.node
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.identity.cluster
+    }
+
+    pub(crate) fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    pub(crate) fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    pub(crate) fn log(&self) -> &RaftLog {
+        &self.log
+    }
+
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub(crate) fn machine(&self) -> &StateMachine {
+        &self.machine
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub(crate) fn stamps(&self) -> &Stamps {
+        &self.stamps
+    }
+
+    pub(crate) fn liveness(&self) -> &Liveness {
+        &self.liveness
+    }
+
+    pub(crate) fn stages(&self) -> &Stages {
+        &self.stages
+    }
+
+    /// The vote that this node has on disk.
+    pub(crate) fn held_vote(&self) -> Option<Vote> {
+        self.log_store.held_vote()
+    }
+
+    /// The time on this node's host.
+    pub(crate) fn wall_clock(&self) -> UnixMs {
+        self.clock.wall()
+    }
+
+    /// The time of the state machine, as far as this node has applied.
+    pub(crate) fn machine_clock(&self) -> UnixMs {
+        UnixMs(self.progress.clock.load(Ordering::Acquire))
+    }
+
+    /// The stamp that this node makes now as leader; `None` while it doesn't know the time.
+    pub(crate) fn stamp(&self, now: Instant) -> Option<UnixMs> {
+        let configs = Arc::clone(&self.leadership.borrow().configs);
+        self.stamps.report(self.id(), self.clock.wall(), now);
+        self.stamps.stamp(&configs, self.machine_clock(), now)
+    }
+
+    /// The last jump, if it can still be reverted automatically.
+    pub(crate) fn clock_jump(&self) -> Option<Jump> {
+        let jump = self.with_view(|view, _| Jump::last(view)).and_then(|jump| jump).ok()??;
+        let now = self.machine_clock();
+        (now < jump.doubted_until).then_some(jump)
+    }
+
+    /// Index of the last applied entry.
+    pub(crate) fn applied_now(&self) -> u64 {
+        *self.progress.applied.borrow()
+    }
+
+    /// Reads rows and counters of one moment.
+    pub(crate) fn with_view<R>(
+        &self,
+        read: impl FnOnce(&View<'_>, &Meta) -> R,
+    ) -> Result<R, TablesError> {
+        let view = self.state.view();
+        let meta = self.meta_of(&view)?;
+        Ok(read(&view, &meta))
+    }
+
+    /// The machine's counters at a view. Decoded once for all reads between two entries.
+    fn meta_of(&self, view: &View<'_>) -> Result<Arc<Meta>, TablesError> {
+        let Some(marker) = view.marker() else { return Ok(Arc::default()) };
+        let mut seen = self.seen_meta.lock();
+        let (bytes, meta) = &*seen;
+        if std::ptr::eq::<[u8]>(&**bytes, &*marker.opaque) {
+            return Ok(Arc::clone(meta));
+        }
+        let form = MarkerForm::decode(&marker.opaque).map_err(|e| TablesError(Box::new(e)))?;
+        let meta = Arc::new(form.meta().clone());
+        *seen = (marker.opaque.clone(), Arc::clone(&meta));
+        Ok(meta)
+    }
+}

@@ -2,6 +2,7 @@
 
 pub(crate) mod applier;
 pub(crate) mod apply_watch;
+pub(crate) mod follower_waiters;
 pub(crate) mod levels;
 pub(crate) mod log_store;
 pub(crate) mod open;
@@ -12,3 +13,11 @@ pub(crate) mod state_machine;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timeline;
+
+use crate::types::{LeaderId, Member, NodeId, TypeConfig};
+
+/// The consensus module.
+pub type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
+
+/// A snapshot: a base file and its position.
+pub type Snapshot = openraft::Snapshot<LeaderId, NodeId, Member, snapshot::SnapshotFile>;

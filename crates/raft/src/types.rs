@@ -1,28 +1,24 @@
-//! openraft's generic types with our parameters, and their encoding in the log, in markers and
-//! between peers.
-//!
-//! openraft changes its own serialized forms with every alpha, so none of them is stored. Every
-//! byte that outlives the process is written here, with a version in front.
+//! openraft's generic types with our parameters. The modules below contain the other plain data
+//! that all layers share.
 
 pub(crate) mod command_id;
 pub(crate) mod durations;
+pub(crate) mod encoding;
 pub(crate) mod errors;
 pub(crate) mod leadership;
+pub(crate) mod node_health;
+pub(crate) mod reply_sink;
+pub(crate) mod severity;
 pub(crate) mod trouble;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use jeton_core::codec;
+use bytes::Bytes;
 use jeton_core::command::Entry as CoreEntry;
-use jeton_core::level::BeyondLevel;
 use jeton_core::reply::Reply;
-use openraft::vote::RaftLeaderId;
+use openraft::vote::RaftLeaderId as _;
 use serde::{Deserialize, Serialize};
-
-use crate::store::state_machine::StateMachine;
 
 /// Number of a node, from 1. Never reused with another data directory.
 pub type NodeId = u64;
@@ -53,8 +49,6 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// The consensus module.
-pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 /// The leader of a term.
 pub type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
 /// Identifies a log entry: leader and index.
@@ -66,14 +60,11 @@ pub type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
 /// An entry of the log as openraft sees it.
 pub type Entry = openraft::Entry<LeaderId, Payload>;
 /// Voters and learners.
-pub type Membership = openraft::Membership<NodeId, Member>;
+pub type RaftMembership = openraft::Membership<NodeId, Member>;
 /// A membership with the log entry that set it.
 pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, Member>;
 /// The position and membership of a snapshot.
 pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, NodeId, Member>;
-/// A snapshot: a base file and its position.
-pub type Snapshot =
-    openraft::Snapshot<LeaderId, NodeId, Member, crate::store::snapshot::SnapshotFile>;
 
 /// Entries for a follower's log, or a heartbeat.
 pub type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
@@ -148,47 +139,6 @@ impl<T: openraft::OptionalSend + 'static> openraft::raft::responder::Responder<T
     }
 }
 
-/// Bytes that could not be decoded. They passed a checksum, so another program version wrote them.
-#[derive(Debug, thiserror::Error)]
-pub enum FormError {
-    /// Shorter than its fixed part.
-    #[error("{what} ends too early, after {len} bytes")]
-    Short { what: &'static str, len: usize },
-    /// A version or kind that this program does not know.
-    #[error("{what} has the unknown number {found}: a newer release wrote it")]
-    Unknown { what: &'static str, found: u8 },
-    /// The inner value does not decode.
-    #[error("{what} can't be decoded")]
-    Decode { what: &'static str, source: codec::DecodeError },
-    /// A state that this release can't read.
-    #[error(transparent)]
-    Beyond(#[from] BeyondLevel),
-    /// A membership that contradicts itself.
-    #[error("a membership without nodes for all of its voters")]
-    Membership,
-}
-
-/// A log id as bytes: term, leader's node id, index; big endian.
-pub const LOG_ID_BYTES: usize = 24;
-
-/// Encodes a log id.
-pub fn encode_log_id(id: &LogId) -> Bytes {
-    let leader = id.committed_leader_id();
-    [leader.term, leader.node_id, id.index()].map(u64::to_be_bytes).concat().into()
-}
-
-/// Decodes a log id.
-///
-/// # Errors
-/// [`FormError::Short`] if bytes are missing.
-pub fn decode_log_id(mut bytes: &[u8]) -> Result<LogId, FormError> {
-    if bytes.len() < LOG_ID_BYTES {
-        return Err(FormError::Short { what: "a log id", len: bytes.len() });
-    }
-    let (term, node) = (bytes.get_u64(), bytes.get_u64());
-    Ok(log_id(term, node, bytes.get_u64()))
-}
-
 /// Makes a log id from its parts.
 pub fn log_id(term: u64, node: NodeId, index: u64) -> LogId {
     LogId::new(LeaderId::new(term, node), index)
@@ -197,130 +147,4 @@ pub fn log_id(term: u64, node: NodeId, index: u64) -> LogId {
 /// Makes a vote from its parts.
 pub fn vote(term: u64, node: NodeId, committed: bool) -> Vote {
     Vote { leader_id: LeaderId::new(term, node), committed }
-}
-
-/// Encodes a vote: term, node id, whether a quorum granted it.
-pub fn encode_vote(vote: &Vote) -> Bytes {
-    let LeaderId { term, node_id } = vote.leader_id();
-    let committed = [u8::from(vote.is_committed())];
-    [&term.to_be_bytes()[..], &node_id.to_be_bytes(), &committed].concat().into()
-}
-
-/// Decodes a vote.
-///
-/// # Errors
-/// [`FormError::Short`] if bytes are missing.
-pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, FormError> {
-    if bytes.len() < 17 {
-        return Err(FormError::Short { what: "a vote", len: bytes.len() });
-    }
-    let (term, node) = (bytes.get_u64(), bytes.get_u64());
-    Ok(vote(term, node, bytes.get_u8() != 0))
-}
-
-/// A membership as stored: plain lists.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct MembershipForm {
-    configs: Vec<Vec<NodeId>>,
-    nodes: Vec<(NodeId, Member)>,
-}
-
-const MEMBERSHIP_BYTES_MAX: usize = 1024 * 1024;
-
-/// Encodes a membership.
-pub fn encode_membership(membership: &Membership) -> Bytes {
-    let form = MembershipForm {
-        configs: membership
-            .get_joint_config()
-            .iter()
-            .map(|config| config.iter().copied().collect())
-            .collect(),
-        nodes: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
-    };
-    codec::encode(&form).into()
-}
-
-/// Decodes a membership.
-///
-/// # Errors
-/// [`FormError`] if it does not decode or contradicts itself.
-pub fn decode_membership(bytes: &[u8]) -> Result<Membership, FormError> {
-    let form: MembershipForm = codec::decode(bytes, MEMBERSHIP_BYTES_MAX)
-        .map_err(|source| FormError::Decode { what: "a membership", source })?;
-    let configs: Vec<BTreeSet<NodeId>> =
-        form.configs.into_iter().map(|config| config.into_iter().collect()).collect();
-    let nodes: BTreeMap<NodeId, Member> = form.nodes.into_iter().collect();
-    if configs.is_empty() && nodes.is_empty() {
-        return Ok(Membership::default());
-    }
-    Membership::new(configs, nodes).map_err(|_| FormError::Membership)
-}
-
-const KIND_BLANK: u8 = 0;
-const KIND_NORMAL: u8 = 1;
-const KIND_MEMBERSHIP: u8 = 2;
-
-/// Encodes a payload as (kind, bytes). A normal one shares its bytes without a copy.
-pub fn encode_payload(payload: &Payload) -> (u8, Bytes) {
-    match payload {
-        Payload::Blank => (KIND_BLANK, Bytes::new()),
-        Payload::Normal(proposal) => (KIND_NORMAL, proposal.bytes.clone()),
-        Payload::Membership(membership) => (KIND_MEMBERSHIP, encode_membership(membership)),
-    }
-}
-
-/// Decodes a payload. A normal one keeps `bytes` unchanged: the core entry in it is decoded when it
-/// is applied.
-///
-/// # Errors
-/// [`FormError`] if the kind is unknown or a membership does not decode.
-pub fn decode_payload(kind: u8, bytes: Bytes) -> Result<Payload, FormError> {
-    match kind {
-        KIND_BLANK => Ok(Payload::Blank),
-        KIND_NORMAL => Ok(Payload::Normal(Proposal { bytes, entry: None })),
-        KIND_MEMBERSHIP => decode_membership(&bytes).map(Payload::Membership),
-        found => Err(FormError::Unknown { what: "a log entry's kind", found }),
-    }
-}
-
-const RECORD_VERSION: u8 = 1;
-const RECORD_HEADER_BYTES: usize = 18;
-
-/// Encodes a log record: version, kind, term, leader's node id, payload. The log stores the index.
-pub fn encode_record(entry: &Entry) -> Bytes {
-    let (kind, payload) = encode_payload(&entry.payload);
-    let mut out = BytesMut::with_capacity(RECORD_HEADER_BYTES + payload.len());
-    out.put_u8(RECORD_VERSION);
-    out.put_u8(kind);
-    out.put_u64(entry.log_id.committed_leader_id().term);
-    out.put_u64(entry.log_id.committed_leader_id().node_id);
-    out.put_slice(&payload);
-    out.freeze()
-}
-
-/// Decodes a log record.
-///
-/// # Errors
-/// [`FormError`] if another program version wrote it.
-pub fn decode_record(index: u64, mut bytes: Bytes) -> Result<Entry, FormError> {
-    let (kind, id) = decode_record_header(index, &bytes)?;
-    bytes.advance(RECORD_HEADER_BYTES);
-    Ok(Entry { log_id: id, payload: decode_payload(kind, bytes)? })
-}
-
-/// Decodes the kind and log id of a log record, without its payload.
-///
-/// # Errors
-/// [`FormError`] if another program version wrote it.
-pub fn decode_record_header(index: u64, mut bytes: &[u8]) -> Result<(u8, LogId), FormError> {
-    if bytes.len() < RECORD_HEADER_BYTES {
-        return Err(FormError::Short { what: "a log record", len: bytes.len() });
-    }
-    match bytes.get_u8() {
-        RECORD_VERSION => {}
-        found => return Err(FormError::Unknown { what: "a log record's version", found }),
-    }
-    let kind = bytes.get_u8();
-    let (term, node) = (bytes.get_u64(), bytes.get_u64());
-    Ok((kind, log_id(term, node, index)))
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use jeton_core::ids::ClusterId;
 use jeton_core::level::Level;
 
-use super::{OFFER_TIMEOUT, Offer, OfferAnswer, PROBE_TIMEOUT, Purpose, Visit};
+use super::{OFFER_TIMEOUT, PROBE_TIMEOUT};
 use crate::peer::handler::Identity;
+use crate::peer::join_handler::{Offer, OfferAnswer, Purpose, Visit};
 use crate::peer::{Connector, DoorCalls, PeerCallError};
 use crate::types::{Member, NodeId};
 

@@ -17,16 +17,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
-use jeton_core::command::{Operation, Part};
 use jeton_core::ids::ClusterId;
-use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::bootstrap::Visit;
-use crate::peer::{DoorCalls, resolver};
-use crate::types::errors::ProposeError;
+use crate::health::HealthMonitor;
+use crate::peer::join_handler::Visit;
+use crate::peer::resolver::{self, Resolver};
+use crate::peer::{Connector, DoorCalls};
 use crate::types::trouble::{Trouble, TroubleKind};
-use crate::write::Engine;
 
 /// How often the addresses are probed.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -35,57 +33,36 @@ const MISSED_MAX: u32 = 3;
 /// Timeout of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The other clusters found.
-#[derive(Default)]
-pub(crate) struct Strangers {
-    pub(crate) met: Mutex<Vec<Trouble>>,
-    /// Why this cluster accepts no logins; `None` if it does.
-    yields: Mutex<Option<Arc<str>>>,
-}
-
-/// Whether an operation is a login.
-fn is_login(operation: &Operation) -> bool {
-    match operation {
-        Operation::CreateFamily(_) | Operation::CreateSession(_) => true,
-        Operation::Transact(transact) => transact
-            .parts()
-            .any(|part| matches!(part, Part::CreateFamily(_) | Part::CreateSession(_))),
-        _ => false,
-    }
-}
-
-impl Engine {
-    /// The error for a login while an older cluster exists.
-    pub(crate) fn refused_for_another(&self, operation: &Operation) -> Option<ProposeError> {
-        let why = is_login(operation).then(|| self.strangers.yields.lock().clone());
-        why.flatten().map(|why| ProposeError::OlderCluster { why })
-    }
-
+impl HealthMonitor {
     /// Looks for other clusters as long as the node runs.
-    pub(crate) async fn run_strangers(self: Arc<Self>) {
-        let calls = DoorCalls::new(Arc::clone(&self.connector));
+    pub(crate) async fn run_strangers(
+        &self,
+        connector: &Arc<dyn Connector>,
+        resolver: &dyn Resolver,
+    ) {
+        let calls = DoorCalls::new(Arc::clone(connector));
         let older = |all: &[Trouble]| all.iter().any(|it| it.kind == TroubleKind::OlderCluster);
         let mut missed = 0;
         loop {
-            let met = self.look_for_strangers(&calls).await;
+            let met = self.look_for_strangers(&calls, resolver).await;
             missed = if older(&met) { 0 } else { missed + 1 };
             {
-                let mut known = self.strangers.met.lock();
+                let mut known = self.other_clusters.lock();
                 if missed >= MISSED_MAX || !older(&known) {
                     *known = met;
                 }
             }
             // Another member may have found one.
-            let all = self.troubles(&self.leadership());
+            let all = self.troubles(&self.replica.leadership());
             let older = all.into_iter().find(|(_, it)| it.kind == TroubleKind::OlderCluster);
-            *self.strangers.yields.lock() = older.map(|(_, it)| it.what.into());
+            self.writes.refuse_logins(older.map(|(_, it)| it.what.into()));
             sleep(LOOK_EVERY).await;
         }
     }
 
-    async fn look_for_strangers(&self, calls: &DoorCalls) -> Vec<Trouble> {
-        let named = resolver::all_behind(self.resolver.as_ref(), &self.config.join).await.addresses;
-        let members = self.peers.addresses().all();
+    async fn look_for_strangers(&self, calls: &DoorCalls, resolver: &dyn Resolver) -> Vec<Trouble> {
+        let named = resolver::all_behind(resolver, &self.replica.config().join).await.addresses;
+        let members = self.replica.peers().addresses().all();
         let visits = named.iter().map(async |address| {
             let mut visit = calls.probe(address, PROBE_TIMEOUT).await.ok()?;
             if members.contains(address) {
@@ -100,10 +77,12 @@ impl Engine {
 
     fn judge_stranger(&self, address: &str, visit: &Visit) -> Option<Trouble> {
         let cluster = visit.identity.filter(|_| visit.formed)?.cluster;
-        if cluster == self.cluster || self.config.other_clusters.contains(&cluster) {
+        if cluster == self.replica.cluster()
+            || self.replica.config().other_clusters.contains(&cluster)
+        {
             return None;
         }
-        let own = (self.progress.base.load(Ordering::Acquire), self.cluster);
+        let own = (self.replica.progress().base.load(Ordering::Acquire), self.replica.cluster());
         // An older release doesn't report its age.
         let is_older = visit.known.begins_at.is_some_and(|begins| is_older((begins, cluster), own));
         if !is_older || !visit.known.serves {

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use jeton_core::ids::DurationMs;
 
-use crate::config::{NodeConfig, millis};
+use crate::config::NodeConfig;
 use crate::health::status::Status;
+use crate::time::millis;
 use crate::types::NodeId;
-use crate::types::leadership::Health;
+use crate::types::node_health::Health;
+use crate::types::severity::Severity;
 use crate::types::trouble::Trouble;
 
 /// A member that lacks more entries than this does not keep up.
@@ -27,15 +29,6 @@ const VOTERS_MIN: usize = 3;
 
 /// A planned stop is shorter: only a clock that went ahead by more is a problem.
 const PLANNED_STOP_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
-
-/// How severe a problem is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
-    /// Everything is served, but the next fault may end that.
-    Warning,
-    /// This node doesn't serve, or the cluster refuses writes.
-    Critical,
-}
 
 /// A problem of this node or its cluster. Its `Display` describes it from the node's point of view.
 #[derive(Debug, Clone, PartialEq, Eq)]

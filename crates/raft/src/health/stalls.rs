@@ -1,14 +1,13 @@
 //! Measures whether the host lets this node run. A virtual machine that is paused again and again,
 //! or a container that has used up its CPU quota, still leads, but slows the whole cluster down.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
+use crate::health::HealthMonitor;
 use crate::types::trouble::{Trouble, TroubleKind};
-use crate::write::Engine;
 
 /// How often the node checks whether it is late.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -40,9 +39,9 @@ fn after(share: f64, late: Duration) -> f64 {
     share + weight * (late.as_secs_f64() / took.as_secs_f64() - share)
 }
 
-impl Engine {
+impl HealthMonitor {
     /// Measures the share as long as the node runs.
-    pub(crate) async fn run_stalls(self: Arc<Self>) {
+    pub(crate) async fn run_stalls(&self) {
         let mut share = 0.0;
         loop {
             let due = Instant::now() + LOOK_EVERY;

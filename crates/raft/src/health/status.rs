@@ -10,12 +10,13 @@ use jeton_core::reply::StateDigest;
 use jeton_storage::log::LogStats;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use crate::health::HealthMonitor;
 use crate::health::problem::{self, Problem};
-use crate::replica::liveness::MemberHealth;
-use crate::types::leadership::Health;
+use crate::peer::handler::MemberHealth;
+use crate::types::durations::Stages;
+use crate::types::node_health::Health;
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
-use crate::write::{Engine, Stages};
 
 /// The status of a node, and of its cluster as this node sees it.
 #[derive(Debug, Clone)]
@@ -149,11 +150,11 @@ impl Status {
     }
 }
 
-impl Engine {
+impl HealthMonitor {
     pub(crate) fn status(&self) -> Status {
-        let leadership = self.leadership();
+        let leadership = self.replica.leadership();
         let (last_log, committed) = {
-            let metrics = self.raft.metrics();
+            let metrics = self.replica.raft().metrics();
             let metrics = metrics.borrow_watched();
             // A follower's request says nothing about what is committed.
             let committed = metrics.cluster_committed.max(metrics.local_committed);
@@ -163,63 +164,65 @@ impl Engine {
         let members = self.members(&leadership);
         // One after the other: a lock taken within the expression below is held until its end. Then
         // this function would wait for threads that apply and report, and they for it.
-        let applied = *self.progress.applied.borrow();
-        let digests = self.progress.digests.lock().iter().copied().collect();
-        let health = self.health.borrow().clone();
-        let clock_jump = self.clock_jump().map_or(DurationMs(0), |jump| jump.span());
-        let log_first = self.log.state().first;
-        let base = self.state.base().map(|base| (base.marker.index, base.bytes));
+        let applied = self.replica.applied_now();
+        let digests = self.replica.progress().digests.lock().iter().copied().collect();
+        let health = self.replica.health();
+        let clock_jump = self.replica.clock_jump().map_or(DurationMs(0), |jump| jump.span());
+        let log_first = self.replica.log().state().first;
+        let base = self.replica.state().base().map(|base| (base.marker.index, base.bytes));
         let (proven, confirmed) = self.reads.last_proof();
-        let keys = self.disk.encryption().and_then(|encrypted| encrypted.change());
+        let keys = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
         let changing = keys.filter(|change| !change.is_complete());
+        let counts = self.writes.counts();
+        let (bases, base_time) = self.compaction.bases_built();
         let mut status = Status {
-            cluster: self.cluster,
-            node: self.id,
-            leader: leadership.role.leader(self.id),
+            cluster: self.replica.cluster(),
+            node: self.replica.id(),
+            leader: leadership.role.leader(self.replica.id()),
             term: leadership.term,
             first_log: log_first.unwrap_or(last_log + 1),
             last_log,
             committed,
             applied,
-            position: Position(self.progress.position.load(Ordering::Acquire)),
+            position: Position(self.replica.progress().position.load(Ordering::Acquire)),
             members,
             changing: leadership.is_changing(),
-            level: self.progress.levels.in_force(),
+            level: self.replica.progress().levels.in_force(),
             digests,
             health,
             problems: Vec::new(),
             troubles: self.troubles(&leadership),
-            up: self.liveness.up(),
+            up: self.replica.liveness().up(),
             proven: proven.map(|at| at.elapsed()),
             confirmed: confirmed.map(|at| at.elapsed()),
-            answered: self.liveness.answered_ago(),
+            answered: self.replica.liveness().answered_ago(),
             writes_refused: self.writes_refused(&leadership),
-            disk_full: self.short_of_space(),
-            log_has_room: self.log.has_room(0),
-            clock_skew_ms: self.stamps.own_skew(),
-            cluster_clock_ahead_ms: self.stamps.cluster_ahead_ms(),
+            disk_full: self.space.short_of_space(),
+            log_has_room: self.replica.log().has_room(0),
+            clock_skew_ms: self.replica.stamps().own_skew(),
+            cluster_clock_ahead_ms: self.replica.stamps().cluster_ahead_ms(),
             clock_jump,
-            log: self.log.stats(),
+            log: self.replica.log().stats(),
             disk_free: self.space.free(),
             encrypted: keys.is_some_and(|change| change.operator_key().is_some()),
             // After the last file, earlier keys are still to be removed.
             files_to_replace: changing.map_or(0, |change| change.outdated().max(1)),
-            overlay_bytes: self.state.overlay_bytes(),
-            checkpoint: self.state.checkpointed(),
+            overlay_bytes: self.replica.state().overlay_bytes(),
+            checkpoint: self.replica.state().checkpointed(),
             base,
-            waiting: self.queue.waiting().0,
-            batches: self.counters.batches.load(Ordering::Relaxed),
-            commands: self.counters.commands.load(Ordering::Relaxed),
-            commands_applied: self.progress.commands.load(Ordering::Relaxed),
-            collapsed: self.counters.collapsed.load(Ordering::Relaxed),
-            bases: self.counters.bases.load(Ordering::Relaxed),
-            base_time: Duration::from_micros(self.counters.base_micros.load(Ordering::Relaxed)),
-            read_rounds: self.counters.read_rounds.load(Ordering::Relaxed),
-            stages: self.counters.stages.clone(),
+            waiting: counts.waiting,
+            batches: counts.batches,
+            commands: counts.commands,
+            commands_applied: self.replica.progress().commands.load(Ordering::Relaxed),
+            collapsed: counts.collapsed,
+            bases,
+            base_time,
+            read_rounds: self.reads.rounds(),
+            stages: self.replica.stages().clone(),
         };
-        status.problems = problem::judge(&status, &self.config);
-        let report = self.relayed.answers.get().map(|server| server.report(&status));
-        let own = status.members.iter_mut().find(|member| member.id == self.id);
+        status.problems = problem::judge(&status, self.replica.config());
+        let report = self.describe.get().map(|describe| describe(&status));
+        let own = status.members.iter_mut().find(|member| member.id == self.replica.id());
         if let (Some(own), Some(report)) = (own, report) {
             own.health.report = report;
         }

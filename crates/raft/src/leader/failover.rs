@@ -18,11 +18,12 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::peer::handler::{CallError, ForwardAnswers, PeerLinks};
+use crate::health::HealthMonitor;
+use crate::peer::handler::{CallError, ForwardAnswers};
+use crate::replica::Replica;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
 use crate::types::{Member, NodeId};
-use crate::write::Engine;
 
 /// The voters see a leader go at about the same time. The first one gives the others this long to
 /// see it, too.
@@ -45,72 +46,72 @@ impl ForwardAnswers for Lifeline {
     }
 }
 
-impl Engine {
-    /// Watches the leader, and helps to replace it when it is gone.
-    pub(crate) async fn run_failover(self: Arc<Self>) {
-        let mut leadership = self.leadership.subscribe();
-        loop {
-            let now = leadership.borrow_and_update().clone();
-            let replacing = async {
-                if let Role::Follower { leader, member } = &now.role
-                    && now.is_voter(self.id)
-                {
-                    self.leader_is_gone(*leader, member).await;
-                    tracing::info!(
-                        leader,
-                        "the leader does not answer: the nodes elect another one"
-                    );
-                    self.replace_leader(&now, *leader).await;
-                }
-                // From here on the timers decide.
-                std::future::pending::<()>().await;
-            };
-            // Another node leads, or the same one in another term, or the voters have changed.
-            let differs = |new: &Leadership| {
-                (&new.role, new.term, &new.configs) != (&now.role, now.term, &now.configs)
-            };
-            let replaced = async { leadership.wait_for(differs).await.map(drop) };
-            tokio::select! {
-                biased;
-                changed = replaced => if changed.is_err() { return },
-                () = replacing => {}
+/// Watches the leader, and helps to replace it when it is gone.
+pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
+    let mut leadership = replica.watch_leadership();
+    loop {
+        let now = leadership.borrow_and_update().clone();
+        let replacing = async {
+            if let Role::Follower { leader, member } = &now.role
+                && now.is_voter(replica.id())
+            {
+                leader_is_gone(replica, monitor, *leader, member).await;
+                tracing::info!(leader, "the leader does not answer: the nodes elect another one");
+                replace_leader(replica, &now, *leader).await;
             }
+            // From here on the timers decide.
+            std::future::pending::<()>().await;
+        };
+        // Another node leads, or the same one in another term, or the voters have changed.
+        let differs = |new: &Leadership| {
+            (&new.role, new.term, &new.configs) != (&now.role, now.term, &now.configs)
+        };
+        let replaced = async { leadership.wait_for(differs).await.map(drop) };
+        tokio::select! {
+            biased;
+            changed = replaced => if changed.is_err() { return },
+            () = replacing => {}
         }
     }
+}
 
-    /// Returns when the leader's port is closed.
-    async fn leader_is_gone(&self, leader: NodeId, member: &Member) {
-        loop {
-            let (broken, breaks) = oneshot::channel();
-            let answers = Arc::new(Lifeline(Mutex::new(Some(broken))));
-            let _stream = self.peers.forward(leader, member, answers);
-            // A dropped sender also means that the stream broke.
-            let _ = breaks.await;
-            let asked = self.peers.report(leader, member, self.own_report()).await;
-            if matches!(asked, Err(CallError::Closed { .. })) {
-                return;
-            }
-            sleep(REOPEN_PAUSE).await;
-        }
-    }
-
-    async fn replace_leader(&self, now: &Leadership, gone: NodeId) {
-        // This request names the lost leader as its own successor. That transfers nothing, but
-        // releases this node from its promise.
-        let vote = self.raft.metrics().borrow_watched().vote;
-        let release = TransferLeaderRequest::new(vote, gone, None);
-        if self.raft.handle_transfer_leader(release).await.is_err() {
+/// Returns when the leader's port is closed.
+async fn leader_is_gone(
+    replica: &Replica,
+    monitor: &HealthMonitor,
+    leader: NodeId,
+    member: &Member,
+) {
+    loop {
+        let (broken, breaks) = oneshot::channel();
+        let answers = Arc::new(Lifeline(Mutex::new(Some(broken))));
+        let _stream = replica.peers().forward(leader, member, answers);
+        // A dropped sender also means that the stream broke.
+        let _ = breaks.await;
+        let asked = replica.peers().report(leader, member, monitor.own_report()).await;
+        if matches!(asked, Err(CallError::Closed { .. })) {
             return;
         }
-        let others = || now.voters().into_iter().filter(|voter| *voter != gone);
-        let turn = self.config.timers.round_trip_max();
-        let count = |voters: usize| u32::try_from(voters).unwrap_or(u32::MAX);
-        let rank = count(others().filter(|voter| *voter < self.id).count());
-        let round = turn.saturating_mul(count(others().count()));
-        let until = Instant::now() + self.config.timers.election_max;
-        sleep(OTHERS_NOTICE_WITHIN + turn * rank).await;
-        while Instant::now() < until && self.raft.trigger().elect(true).await.is_ok() {
-            sleep(round).await;
-        }
+        sleep(REOPEN_PAUSE).await;
+    }
+}
+
+async fn replace_leader(replica: &Replica, now: &Leadership, gone: NodeId) {
+    // This request names the lost leader as its own successor. That transfers nothing, but
+    // releases this node from its promise.
+    let vote = replica.raft().metrics().borrow_watched().vote;
+    let release = TransferLeaderRequest::new(vote, gone, None);
+    if replica.raft().handle_transfer_leader(release).await.is_err() {
+        return;
+    }
+    let others = || now.voters().into_iter().filter(|voter| *voter != gone);
+    let turn = replica.config().timers.round_trip_max();
+    let count = |voters: usize| u32::try_from(voters).unwrap_or(u32::MAX);
+    let rank = count(others().filter(|voter| *voter < replica.id()).count());
+    let round = turn.saturating_mul(count(others().count()));
+    let until = Instant::now() + replica.config().timers.election_max;
+    sleep(OTHERS_NOTICE_WITHIN + turn * rank).await;
+    while Instant::now() < until && replica.raft().trigger().elect(true).await.is_ok() {
+        sleep(round).await;
     }
 }

@@ -2,49 +2,64 @@
 //! leader that has named its successor accepts no more writes, so an unreachable successor would
 //! cost an election.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::config::millis;
+use crate::health::reports::REPORT_EVERY;
+use crate::read::Reads;
+use crate::replica::Replica;
+use crate::time::millis;
 use crate::types::NodeId;
 use crate::types::errors::MembersError;
-use crate::types::leadership::Health;
-use crate::write::Engine;
+use crate::types::node_health::Health;
+use crate::write::disk_space::DiskSpace;
 
 /// Timeout of a transfer of leadership.
 const TRANSFER_WAIT: Duration = Duration::from_secs(2);
 
-impl Engine {
+/// Hands leadership to another voter: on request, at a shutdown, or when this node is unfit.
+pub(crate) struct LeaderTransfer {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    space: Arc<DiskSpace>,
+}
+
+impl LeaderTransfer {
+    pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>, space: &Arc<DiskSpace>) -> Self {
+        Self { replica: Arc::clone(replica), reads: Arc::clone(reads), space: Arc::clone(space) }
+    }
+
     /// Transfers leadership to `node`, and waits until it leads.
     pub(crate) async fn transfer_leader(
         &self,
         node: NodeId,
         deadline: Instant,
     ) -> Result<(), MembersError> {
-        let mut leadership = self.leadership.subscribe();
+        let mut leadership = self.replica.watch_leadership();
         let now = leadership.borrow_and_update().clone();
         if !now.leads() {
-            return Err(self.not_leader());
+            return Err(self.replica.not_leader());
         }
-        if node == self.id {
+        if node == self.replica.id() {
             return Ok(());
         }
         if !now.is_voter(node) {
             return Err(MembersError::Unknown(node));
         }
-        let patience = self.config.timers.election_max;
-        if !self.answering(patience, |them| them.contains(&node)).await.contains(&node) {
+        let patience = self.replica.config().timers.election_max;
+        if !self.replica.answering(patience, |them| them.contains(&node)).await.contains(&node) {
             return Err(MembersError::Silent(node));
         }
         // A leader that must step down may have no better successor.
-        let is_well = *self.health.borrow() == Health::Serving
+        let is_well = self.replica.health() == Health::Serving
             && !self.space.is_full()
-            && !self.serves_no_more();
-        if is_well && self.liveness.disk_full(node) == Some(true) {
+            && !self.reads.serves_no_more();
+        if is_well && self.replica.liveness().disk_full(node) == Some(true) {
             return Err(MembersError::DiskFull(node));
         }
-        let asked = self.raft.trigger().transfer_leader(node).await;
+        let asked = self.replica.raft().trigger().transfer_leader(node).await;
         asked.map_err(MembersError::refused)?;
         let until = deadline.min(Instant::now() + TRANSFER_WAIT);
         let taken = timeout_at(until, leadership.wait_for(|now| now.follows(node))).await?;
@@ -58,23 +73,24 @@ impl Engine {
     /// ignores both: a leader with a broken clock is better than none, since its stamps come from a
     /// majority.
     pub(crate) async fn heir(&self) -> Result<NodeId, MembersError> {
-        let leadership = self.leadership();
+        let leadership = self.replica.leadership();
         if !leadership.leads() {
-            return Err(self.not_leader());
+            return Err(self.replica.not_leader());
         }
         let voters = leadership.voters();
-        let patience = self.config.timers.heartbeat * 2;
-        let answering = self.answering(patience, |them| them.is_superset(&voters)).await;
-        let skew_max = millis(self.config.clock_skew_max);
-        let stopping = *self.health.borrow() == Health::Stopping;
-        let has_room = |node: NodeId| self.liveness.disk_full(node) == Some(false);
+        let patience = self.replica.config().timers.heartbeat * 2;
+        let answering = self.replica.answering(patience, |them| them.is_superset(&voters)).await;
+        let skew_max = millis(self.replica.config().clock_skew_max);
+        let stopping = self.replica.health() == Health::Stopping;
+        let has_room = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
         let fit = |node: NodeId| {
-            let skew = self.stamps.skew(node);
+            let skew = self.replica.stamps().skew(node);
             skew.is_some_and(|ms| ms.unsigned_abs() <= skew_max)
                 && (has_room(node) || !self.space.is_full())
         };
-        let others = voters.intersection(&answering).copied().filter(|node| *node != self.id);
-        let lacks = |node: &NodeId| (!has_room(*node), self.lag(*node).unwrap_or(u64::MAX));
+        let others =
+            voters.intersection(&answering).copied().filter(|node| *node != self.replica.id());
+        let lacks = |node: &NodeId| (!has_room(*node), self.replica.lag(*node).unwrap_or(u64::MAX));
         let heir = others.filter(|node| stopping || fit(*node)).min_by_key(lacks);
         heir.ok_or(MembersError::NoHeir)
     }
@@ -84,6 +100,44 @@ impl Engine {
         let Ok(heir) = self.heir().await else { return };
         if let Err(error) = self.transfer_leader(heir, Instant::now() + TRANSFER_WAIT).await {
             tracing::warn!(%error, heir, "leadership was not taken over");
+        }
+    }
+
+    /// Hands leadership over if this node may not lead (clock skewed, fenced), or can't do a
+    /// leader's work: its disk is full, or it can't apply committed entries in time.
+    pub(crate) async fn run_stepping_down(&self) {
+        let mut leadership = self.replica.watch_leadership();
+        let mut health = self.replica.watch_health();
+        // The latest term that this node leads in, and since when.
+        let mut led = (0, Instant::now());
+        loop {
+            let (leads, term) = {
+                let now = leadership.borrow_and_update();
+                (now.leads(), now.term)
+            };
+            if leads && led.0 != term {
+                led = (term, Instant::now());
+            }
+            // What a node found out before its election doesn't count: no node could serve, and
+            // another leader judged its clock.
+            let leads_for = led.1.elapsed();
+            let unfit = match *health.borrow_and_update() {
+                Health::Fenced(_) => true,
+                Health::ClockSkewed { .. } => leads_for >= REPORT_EVERY,
+                _ => {
+                    leads_for >= self.replica.config().timers.patience()
+                        && self.reads.serves_no_more()
+                }
+            };
+            if leads && (unfit || self.space.is_full()) {
+                self.hand_over().await;
+            }
+            tokio::select! {
+                biased;
+                changed = health.changed() => if changed.is_err() { return },
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(REPORT_EVERY) => {}
+            }
         }
     }
 }

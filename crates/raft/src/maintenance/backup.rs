@@ -13,18 +13,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jeton_core::backup::{self, Header};
-use jeton_core::ids::UnixMs;
 use jeton_storage::disk::{Disk, DiskFile};
 use jeton_storage::encryption::OperatorKeys;
 use jeton_storage::sealed::Passphrase;
-use jeton_storage::state::{Marker, StateError, write_backup};
+use jeton_storage::state::{Marker, write_backup};
 use tokio::sync::mpsc;
 
 use crate::host::worker;
 use crate::offline::Writer;
-use crate::peer::handler::Identity;
-use crate::store::state_machine::MarkerForm;
-use crate::write::Engine;
+use crate::offline::header::header;
+use crate::replica::Replica;
 
 /// Bytes sent at once.
 const PIECE_BYTES: usize = 256 << 10;
@@ -94,55 +92,32 @@ pub fn pieces(
     Ok(taken)
 }
 
-impl Engine {
-    /// Makes a backup of the state that this node has applied. `encrypt`: with this node's key, if
-    /// it has one.
-    pub(crate) async fn backup(&self, encrypt: bool) -> io::Result<Backup> {
-        if !self.machine.build_base().await? {
-            let words = "too much changed while the base file was made: try again";
-            return Err(io::Error::other(words));
-        }
-        let base = self.state.base().ok_or_else(|| io::Error::other("there is no base file"))?;
-        let (of, made_at) = (Identity { cluster: self.cluster, node: self.id }, self.clock.wall());
-        let nth = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("outgoing-{nth}.tmp");
-        let path = self.config.data_dir.join("state").join(name);
-        let disk = Arc::clone(&self.disk);
-        let work = move || {
-            let header =
-                |marker: &Marker, rows| header(marker, Path::new("base"), of, made_at, rows);
-            let encoded = |marker: &Marker, rows: u64| header(marker, rows).map(|it| it.encode());
-            let disk = disk.as_ref();
-            let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encoded)
-                .map_err(io::Error::other)?;
-            let header = header(&base.marker, 0).map_err(io::Error::other)?;
-            let backup = Backup { header, bytes, file };
-            let change = disk.encryption().and_then(|encrypted| encrypted.change());
-            match change.and_then(|change| change.operator_key()).filter(|_| encrypt) {
-                Some(key) => backup.seal(disk, path, key),
-                None => Ok(backup),
-            }
-        };
-        worker::run("jeton-backup", work).await?
+/// Makes a backup of the state that this node has applied. `encrypt`: with this node's key, if
+/// it has one.
+pub(crate) async fn make(replica: &Replica, encrypt: bool) -> io::Result<Backup> {
+    if !replica.machine().build_base().await? {
+        let words = "too much changed while the base file was made: try again";
+        return Err(io::Error::other(words));
     }
-}
-
-/// Makes the header for a backup of the base at `path` with this marker.
-pub(crate) fn header(
-    marker: &Marker,
-    path: &Path,
-    Identity { cluster, node }: Identity,
-    made_at: UnixMs,
-    rows: u64,
-) -> Result<Header, StateError> {
-    let form = MarkerForm::decode(&marker.opaque)
-        .map_err(|error| StateError::Damaged { path: path.into(), why: error.to_string() })?;
-    Ok(Header {
-        cluster,
-        node,
-        meta: form.meta().clone(),
-        made_at,
-        rows,
-        release: jeton_core::release::name().to_owned(),
-    })
+    let base = replica.state().base().ok_or_else(|| io::Error::other("there is no base file"))?;
+    let (of, made_at) = (replica.identity(), replica.wall_clock());
+    let nth = NEXT.fetch_add(1, Ordering::Relaxed);
+    let name = format!("outgoing-{nth}.tmp");
+    let path = replica.config().data_dir.join("state").join(name);
+    let disk = Arc::clone(replica.disk());
+    let work = move || {
+        let header = |marker: &Marker, rows| header(marker, Path::new("base"), of, made_at, rows);
+        let encoded = |marker: &Marker, rows: u64| header(marker, rows).map(|it| it.encode());
+        let disk = disk.as_ref();
+        let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encoded)
+            .map_err(io::Error::other)?;
+        let header = header(&base.marker, 0).map_err(io::Error::other)?;
+        let backup = Backup { header, bytes, file };
+        let change = disk.encryption().and_then(|encrypted| encrypted.change());
+        match change.and_then(|change| change.operator_key()).filter(|_| encrypt) {
+            Some(key) => backup.seal(disk, path, key),
+            None => Ok(backup),
+        }
+    };
+    worker::run("jeton-backup", work).await?
 }

@@ -9,7 +9,6 @@
 //! Nothing is stored: this node looks up the next end when it begins to lead, and after each
 //! proposal. In between, applied entries report what they add.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -18,78 +17,77 @@ use jeton_core::ids::LeaseMs;
 use jeton_core::{limits, read};
 use tokio::time::Instant;
 
-use crate::config::millis;
-use crate::write::Engine;
+use crate::replica::Replica;
+use crate::time::millis;
+use crate::write::Writes;
 
 /// Pause after a failed proposal: leaders change in milliseconds.
 const FAILED_PAUSE: Duration = Duration::from_millis(20);
 
-impl Engine {
-    /// As leader, proposes an entry whenever lease time has reached the next end.
-    pub(crate) async fn run_leases(self: Arc<Self>) {
-        let mut leadership = self.leadership.subscribe();
-        let mut leading = None;
-        loop {
-            let (leads, term) = {
-                let now = leadership.borrow_and_update();
-                (now.leads(), now.term)
-            };
-            if !leads || self.not_serving().is_some() {
-                leading = None;
-                if leadership.changed().await.is_err() {
-                    return;
-                }
-                continue;
+/// As leader, proposes an entry whenever lease time has reached the next end.
+pub(crate) async fn run(replica: &Replica, writes: &Writes) {
+    let mut leadership = replica.watch_leadership();
+    let mut leading = None;
+    loop {
+        let (leads, term) = {
+            let now = leadership.borrow_and_update();
+            (now.leads(), now.term)
+        };
+        if !leads || replica.not_serving().is_some() {
+            leading = None;
+            if leadership.changed().await.is_err() {
+                return;
             }
-            if leading != Some(term) {
-                self.look_for_leases();
-                leading = Some(term);
+            continue;
+        }
+        if leading != Some(term) {
+            look_for_leases(replica);
+            leading = Some(term);
+        }
+        let left = until_lease_due(replica);
+        if left == Some(Duration::ZERO) {
+            let sweep = Sweep { rows_max: limits::SWEEP_ROWS_MAX };
+            if writes.propose_own(Operation::ExpireLeases(sweep)).await.is_err() {
+                tokio::time::sleep(FAILED_PAUSE).await;
             }
-            let left = self.until_lease_due();
-            if left == Some(Duration::ZERO) {
-                let sweep = Sweep { rows_max: limits::SWEEP_ROWS_MAX };
-                if self.propose_own(Operation::ExpireLeases(sweep)).await.is_err() {
-                    tokio::time::sleep(FAILED_PAUSE).await;
-                }
-                self.look_for_leases();
-                continue;
-            }
-            tokio::select! {
-                biased;
-                changed = leadership.changed() => if changed.is_err() { return },
-                () = self.progress.lease_due_earlier.notified() => {}
-                () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => {}
-            }
+            look_for_leases(replica);
+            continue;
+        }
+        tokio::select! {
+            biased;
+            changed = leadership.changed() => if changed.is_err() { return },
+            () = replica.progress().lease_due_earlier.notified() => {}
+            () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => {}
         }
     }
+}
 
-    /// Looks up the next end. An entry that reports one meanwhile is not lost, since it can only
-    /// make it earlier.
-    fn look_for_leases(&self) {
-        self.progress.lease_due.store(u64::MAX, Ordering::Release);
-        match self.with_view(|view, _| read::next_lease_due(view)) {
-            Ok(Ok(Some(due))) => self.progress.note_lease_due(due),
-            Ok(Ok(None)) => {}
-            Ok(Err(error)) | Err(error) => {
-                tracing::error!(%error, "the next lease to expire can't be read");
-                // Try again after that time. Other parts report a state that can't be read.
-                let now = LeaseMs(self.progress.lease_clock.load(Ordering::Acquire));
-                self.progress.note_lease_due(now.plus(jeton_core::ids::DurationMs::from_secs(1)));
-            }
+/// Looks up the next end. An entry that reports one meanwhile is not lost, since it can only
+/// make it earlier.
+fn look_for_leases(replica: &Replica) {
+    replica.progress().lease_due.store(u64::MAX, Ordering::Release);
+    match replica.with_view(|view, _| read::next_lease_due(view)) {
+        Ok(Ok(Some(due))) => replica.progress().note_lease_due(due),
+        Ok(Ok(None)) => {}
+        Ok(Err(error)) | Err(error) => {
+            tracing::error!(%error, "the next lease to expire can't be read");
+            // Try again after that time. Other parts report a state that can't be read.
+            let now = LeaseMs(replica.progress().lease_clock.load(Ordering::Acquire));
+            replica.progress().note_lease_due(now.plus(jeton_core::ids::DurationMs::from_secs(1)));
         }
     }
+}
 
-    /// Time until an entry would end something; `None` if nothing is due ever.
-    fn until_lease_due(&self) -> Option<Duration> {
-        let due = self.progress.lease_due.load(Ordering::Acquire);
-        if due == u64::MAX {
-            return None;
-        }
-        // Read first: an entry that is applied in between makes the sum smaller, never larger.
-        let counted = self.progress.lease_clock.load(Ordering::Acquire);
-        let uncounted = self.stamps.lease_uncounted(Instant::now());
-        // A leader without an entry of its own counts no time.
-        let Some(uncounted) = uncounted else { return Some(Duration::ZERO) };
-        Some(Duration::from_millis(due.saturating_sub(counted.saturating_add(millis(uncounted)))))
+/// Time until an entry would end something; `None` if nothing is due ever.
+fn until_lease_due(replica: &Replica) -> Option<Duration> {
+    let due = replica.progress().lease_due.load(Ordering::Acquire);
+    if due == u64::MAX {
+        return None;
     }
+    // Read first: an entry that is applied in between makes the sum smaller, never larger.
+    let counted = replica.progress().lease_clock.load(Ordering::Acquire);
+    let uncounted = replica.stamps().lease_uncounted(Instant::now());
+    // A leader without an entry of its own counts no time.
+    let Some(uncounted) = uncounted else { return Some(Duration::ZERO) };
+    Some(Duration::from_millis(due.saturating_sub(counted.saturating_add(millis(uncounted)))))
 }

@@ -15,33 +15,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft::ChangeMembers;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::time::{Instant, timeout_at};
 
 use crate::bootstrap::{Invitation, JoinError, node_id_at, offer_place};
+use crate::membership::Membership;
 use crate::types::errors::MembersError;
 use crate::types::leadership::Leadership;
 use crate::types::{Member, NodeId, TypeConfig};
-use crate::write::Engine;
 
 /// A learner may lack at most this many entries when it is promoted.
 const PROMOTE_LAG_MAX: u64 = 1_000;
 
-/// Names the leader's client address in the error, unless the leader has none.
-fn leads_elsewhere(leader: Option<Member>) -> MembersError {
-    let leader = leader.map(|member| member.client_addr).filter(|address| !address.is_empty());
-    MembersError::NotLeader { leader }
-}
-
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-impl Engine {
-    pub(crate) fn not_leader(&self) -> MembersError {
-        let leader = self.leadership().role.not_leader().leader;
-        leads_elsewhere(leader.map(|(_, member)| member))
-    }
-
+impl Membership {
     fn refused(&self, error: WriteError) -> MembersError {
         // The change may have been written before consensus stopped here, and other nodes may keep
         // it.
@@ -55,9 +43,9 @@ impl Engine {
             // This error may know the leader better than `leadership`, which is updated a moment
             // later.
             ClientWriteError::ForwardToLeader(forward) => {
-                match forward.leader_node.filter(|_| forward.leader_id != Some(self.id)) {
-                    Some(leader) => leads_elsewhere(Some(leader)),
-                    None => self.not_leader(),
+                match forward.leader_node.filter(|_| forward.leader_id != Some(self.replica.id())) {
+                    Some(leader) => MembersError::not_leader(Some(leader)),
+                    None => self.replica.not_leader(),
                 }
             }
             ClientWriteError::LogEntryDiscarded(_) => MembersError::InDoubt,
@@ -67,7 +55,7 @@ impl Engine {
 
     /// Returns a number that no node has ever had. Needs a quorum.
     async fn fresh_id(&self) -> Result<NodeId, String> {
-        let written = self.raft.write_blank().await.map_err(|error| error.to_string())?;
+        let written = self.replica.raft().write_blank().await.map_err(|error| error.to_string())?;
         Ok(node_id_at(written.log_id.index()))
     }
 
@@ -76,11 +64,11 @@ impl Engine {
         &self,
         deadline: Instant,
     ) -> Result<(tokio::sync::MutexGuard<'_, ()>, Leadership), MembersError> {
-        let turn = timeout_at(deadline, self.progress.levels.members.lock()).await?;
-        let mut leadership = self.leadership.subscribe();
+        let turn = timeout_at(deadline, self.turn.lock()).await?;
+        let mut leadership = self.replica.watch_leadership();
         let now = leadership.borrow_and_update().clone();
         if !now.leads() {
-            return Err(self.not_leader());
+            return Err(self.replica.not_leader());
         }
         if !now.is_changing() {
             return Ok((turn, now));
@@ -89,7 +77,7 @@ impl Engine {
         let settled = leadership.wait_for(|now| !now.leads() || !now.is_changing());
         let now = timeout_at(deadline, settled).await?;
         let now = now.map_err(|_| MembersError::DeadlineExceeded)?.clone();
-        if now.leads() { Ok((turn, now)) } else { Err(self.not_leader()) }
+        if now.leads() { Ok((turn, now)) } else { Err(self.replica.not_leader()) }
     }
 
     /// Checks that the node at that address is empty, gives it a place in this cluster, and adds
@@ -101,13 +89,13 @@ impl Engine {
         voter: bool,
         deadline: Instant,
     ) -> Result<NodeId, MembersError> {
-        let levels = &self.progress.levels;
+        let levels = &self.replica.progress().levels;
         let (_turn, leadership) = self.turn_to_change(deadline).await?;
         // An earlier leader may have raised the level in an entry that is not applied here yet.
-        self.confirmed(deadline).await.map_err(MembersError::refused)?;
+        self.reads.confirmed(deadline).await.map_err(MembersError::refused)?;
         let place = Invitation {
-            cluster: self.cluster,
-            leader_address: self.config.peer_addr.clone(),
+            cluster: self.replica.cluster(),
+            leader_address: self.replica.config().peer_addr.clone(),
             members: leadership.members.as_ref().clone(),
             level: levels.in_force(),
             voter,
@@ -117,7 +105,8 @@ impl Engine {
         let offered = timeout_at(deadline, offered).await?;
         let (node, own) = match offered {
             Err(JoinError::AlreadyMember { node, .. }) => {
-                let wants_vote = self.liveness.last_report(node, |report| report.wants_vote);
+                let wants_vote =
+                    self.replica.liveness().last_report(node, |report| report.wants_vote);
                 if voter && wants_vote != Some(true) {
                     self.promote_in_turn(&leadership, node, deadline).await?;
                 }
@@ -131,7 +120,7 @@ impl Engine {
         let member = Member { peer_addr: member.peer_addr, client_addr };
         self.add_learner(node, member, deadline).await?;
         // Callers that count the members after this must also count the new one.
-        let mut leadership = self.leadership.subscribe();
+        let mut leadership = self.replica.watch_leadership();
         let known = leadership.wait_for(|now| now.has_member(node));
         // The node is added, even if this node doesn't see it in time.
         let _ = timeout_at(deadline, known).await;
@@ -145,10 +134,11 @@ impl Engine {
         member: Member,
         deadline: Instant,
     ) -> Result<(), MembersError> {
-        if !self.leadership.borrow().leads() {
-            return Err(self.not_leader());
+        if !self.replica.leads() {
+            return Err(self.replica.not_leader());
         }
-        let added = timeout_at(deadline, self.raft.add_learner(node, member, false)).await?;
+        let added =
+            timeout_at(deadline, self.replica.raft().add_learner(node, member, false)).await?;
         added.map_err(|error| self.refused(error))?;
         Ok(())
     }
@@ -176,13 +166,13 @@ impl Engine {
         if now.is_voter(node) {
             return Ok(());
         }
-        let lag = if node == self.id { Some(0) } else { self.lag(node) };
+        let lag = if node == self.replica.id() { Some(0) } else { self.replica.lag(node) };
         if lag.is_none_or(|lag| lag > PROMOTE_LAG_MAX) {
             return Err(MembersError::Lagging { node, lag: lag.unwrap_or(u64::MAX) });
         }
         let mut then = now.voters();
         then.insert(node);
-        self.check_quorum(now, &then).await?;
+        self.replica.check_quorum(now, &then).await?;
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), deadline).await
     }
 
@@ -197,10 +187,10 @@ impl Engine {
         if then.is_empty() {
             return Err(MembersError::refused("it is the last voter"));
         }
-        self.check_quorum(&leadership, &then).await?;
+        self.replica.check_quorum(&leadership, &then).await?;
         let remove = if votes { ChangeMembers::RemoveVoters } else { ChangeMembers::RemoveNodes };
         self.change(remove(BTreeSet::from([node])), deadline).await?;
-        self.peers.forget(&member.peer_addr);
+        self.replica.peers().forget(&member.peer_addr);
         Ok(())
     }
 
@@ -215,7 +205,8 @@ impl Engine {
         change: ChangeMembers<NodeId, Member>,
         deadline: Instant,
     ) -> Result<(), MembersError> {
-        let changed = timeout_at(deadline, self.raft.change_membership(change, false)).await?;
+        let changed =
+            timeout_at(deadline, self.replica.raft().change_membership(change, false)).await?;
         match changed.map_err(|error| self.refused(error)) {
             Ok(_) => Ok(()),
             // A change takes two entries, and the error doesn't say for which of them this node was
@@ -223,14 +214,5 @@ impl Engine {
             Err(MembersError::NotLeader { .. }) => Err(MembersError::InDoubt),
             Err(error) => Err(error),
         }
-    }
-
-    /// Number of entries that `node` lacks, if this node leads and knows it.
-    pub(crate) fn lag(&self, node: NodeId) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let last = metrics.last_log_index.unwrap_or(0);
-        let matched = metrics.replication.as_ref()?.get(&node)?.as_ref()?.index();
-        Some(last.saturating_sub(matched))
     }
 }

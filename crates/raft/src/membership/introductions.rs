@@ -33,10 +33,13 @@ use crate::host::worker;
 use crate::peer::handler::{
     CallError, ClockVerdict, Identity, Introduction, IntroductionAnswer, Welcome,
 };
-use crate::peer::{DoorCalls, resolver};
-use crate::types::leadership::{Health, Role};
+use crate::peer::join_handler::Doorkeeper;
+use crate::peer::resolver::{self, Resolver};
+use crate::peer::{Connector, DoorCalls};
+use crate::read::Reads;
+use crate::replica::Replica;
+use crate::types::leadership::Role;
 use crate::types::{Member, NodeId};
-use crate::write::Engine;
 
 /// How often a node checks whether a leader accepts its reports.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -51,29 +54,45 @@ const STILL_THERE_TIMEOUT: Duration = Duration::from_millis(300);
 /// quorum.
 const QUORUM_ELECTIONS: u32 = 3;
 
-/// This node's address and directory, and those of the members that it has met.
+/// Introduces this node to the other members, and checks their introductions.
 pub(crate) struct Whereabouts {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    connector: Arc<dyn Connector>,
     own: Member,
     /// The incarnation of this node's directory.
-    pub(crate) incarnation: Incarnation,
+    incarnation: Incarnation,
     lives: Mutex<Lives>,
     /// The node's directory. Weak, since a stopping node releases it.
-    pub(crate) dir: Weak<DataDir>,
+    dir: Weak<DataDir>,
     /// Whether the leader has accepted this node's last report, and knows its address.
     known_to_leader: AtomicBool,
 }
 
 impl Whereabouts {
     /// For a node whose directory has begun a new life.
-    pub(crate) fn new(own: Member, lives: Lives, dir: &Arc<DataDir>) -> Self {
-        let incarnation = dir.stamped().and_then(|stamp| stamp.incarnation);
-        Self {
-            own,
+    pub(crate) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<Reads>,
+        connector: &Arc<dyn Connector>,
+        door: &Doorkeeper,
+        lives: Lives,
+    ) -> Arc<Self> {
+        let incarnation = door.dir().stamped().and_then(|stamp| stamp.incarnation);
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            reads: Arc::clone(reads),
+            connector: Arc::clone(connector),
+            own: door.own().clone(),
             incarnation: incarnation.unwrap_or(Incarnation([0; 16])),
             lives: Mutex::new(lives),
-            dir: Arc::downgrade(dir),
+            dir: Arc::downgrade(door.dir()),
             known_to_leader: AtomicBool::new(false),
-        }
+        })
+    }
+
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        self.incarnation
     }
 
     /// Whether a member can have this directory: the first one met for this member counts.
@@ -125,52 +144,50 @@ impl Whereabouts {
             tracing::debug!(%error, "the incarnations of the members were not written");
         }
     }
-}
 
-impl Engine {
     fn introduction(&self) -> Introduction {
         Introduction {
-            identity: Identity { cluster: self.cluster, node: self.id },
-            incarnation: self.whereabouts.incarnation,
-            lives: self.whereabouts.lives.lock().own.clone(),
-            place: self.whereabouts.own.clone(),
+            identity: self.replica.identity(),
+            incarnation: self.incarnation,
+            lives: self.lives.lock().own.clone(),
+            place: self.own.clone(),
         }
     }
 
     /// Notes the leader's answer to this node's report.
     pub(crate) fn note_report(&self, verdict: &Result<ClockVerdict, CallError>) {
-        let own = &self.whereabouts.own.peer_addr;
+        let own = &self.own.peer_addr;
         let is_known = verdict.as_ref().is_ok_and(|verdict| {
             // A leader of an older release doesn't send the address at which it reaches this node.
             verdict.known_address.as_ref().is_none_or(|known| known == own)
         });
-        self.whereabouts.known_to_leader.store(is_known, Ordering::Release);
+        self.known_to_leader.store(is_known, Ordering::Release);
     }
 
     /// Whether this node leads with a quorum, or the leader knows its address.
     fn is_in_touch(&self) -> bool {
-        let leadership = self.leadership();
+        let leadership = self.replica.leadership();
         match leadership.role {
             Role::Leader => {
-                let lasting = self.config.timers.election_max * QUORUM_ELECTIONS;
-                self.has_quorum(&leadership.configs, lasting)
+                let lasting = self.replica.config().timers.election_max * QUORUM_ELECTIONS;
+                self.replica.has_quorum(&leadership.configs, lasting)
             }
-            Role::Follower { .. } => self.whereabouts.known_to_leader.load(Ordering::Acquire),
+            Role::Follower { .. } => self.known_to_leader.load(Ordering::Acquire),
             Role::Nobody => false,
         }
     }
 
     /// Introduces this node at its start, and whenever it has lost touch.
-    pub(crate) async fn run_introductions(self: Arc<Self>) {
+    pub(crate) async fn run(&self, resolver: &dyn Resolver) {
         let calls = DoorCalls::new(Arc::clone(&self.connector));
         let (mut hints, mut logged) = (BTreeSet::new(), BTreeSet::new());
-        let mut leadership = self.leadership.subscribe();
+        let mut leadership = self.replica.watch_leadership();
         // A node that was not added yet knows no members, and no member knows it.
         if leadership.wait_for(|now| !now.members.is_empty()).await.is_err() {
             return;
         }
-        while self.not_serving().is_none() {
-            hints = self.introduce(&calls, hints, &mut logged).await;
+        while self.replica.not_serving().is_none() {
+            hints = self.introduce(&calls, resolver, hints, &mut logged).await;
             sleep(LOOK_EVERY).await;
             while self.is_in_touch() {
                 logged.clear();
@@ -184,14 +201,15 @@ impl Engine {
     async fn introduce(
         &self,
         calls: &DoorCalls,
+        resolver: &dyn Resolver,
         hints: BTreeSet<String>,
         logged: &mut BTreeSet<String>,
     ) -> BTreeSet<String> {
         let mut addresses = hints;
-        addresses.extend(self.peers.addresses().all());
-        let named = resolver::all_behind(self.resolver.as_ref(), &self.config.join).await;
+        addresses.extend(self.replica.peers().addresses().all());
+        let named = resolver::all_behind(resolver, &self.replica.config().join).await;
         addresses.extend(named.addresses);
-        addresses.remove(&self.whereabouts.own.peer_addr);
+        addresses.remove(&self.own.peer_addr);
         let own = self.introduction();
         let visits = addresses.iter().map(|at| calls.introduce(at, &own, INTRODUCE_TIMEOUT));
         let mut named = BTreeSet::new();
@@ -217,7 +235,7 @@ impl Engine {
             Welcome::Removed => return self.retire().await,
             Welcome::Impostor(why) => {
                 tracing::error!(why, "another member refuses this node");
-                self.health.send_replace(Health::Failed(why.into()));
+                self.replica.fail(why);
                 return;
             }
             Welcome::Later(why) => why,
@@ -230,15 +248,15 @@ impl Engine {
     /// Accepts a member's new address, if the caller is that member.
     async fn meet(&self, who: &Introduction) -> Result<(), String> {
         let (Identity { cluster, node }, place) = (who.identity, &who.place);
-        if cluster != self.cluster {
+        if cluster != self.replica.cluster() {
             return Err(format!("it belongs to cluster {cluster}"));
         }
-        if node == self.id {
+        if node == self.replica.id() {
             return Ok(());
         }
-        let before = self.peers.addresses().of(node);
+        let before = self.replica.peers().addresses().of(node);
         let moved = before.filter(|before| before.peer_addr != place.peer_addr);
-        if let (Some(life), Some(before)) = (self.whereabouts.earlier_life(who), &moved)
+        if let (Some(life), Some(before)) = (self.earlier_life(who), &moved)
             && self.still_there(before, life).await
         {
             return Err(format!(
@@ -246,14 +264,14 @@ impl Engine {
                 before.peer_addr
             ));
         }
-        if self.whereabouts.recognise(who)? {
-            self.whereabouts.remember().await;
+        if self.recognise(who)? {
+            self.remember().await;
         }
-        if self.peers.addresses().moved(node, place)
+        if self.replica.peers().addresses().moved(node, place)
             && let Some(before) = moved
         {
             let (from, to) = (before.peer_addr, &place.peer_addr);
-            self.peers.forget(&from);
+            self.replica.peers().forget(&from);
             tracing::info!(node, from, to, "a member has moved");
         }
         Ok(())
@@ -272,18 +290,19 @@ impl Engine {
         if let Welcome::Impostor(why) = &answer {
             tracing::warn!(at = caller.place.peer_addr, why, "a node was refused");
         }
-        IntroductionAnswer { answer, members: self.peers.addresses().all() }
+        IntroductionAnswer { answer, members: self.replica.peers().addresses().all() }
     }
 
     async fn judge_caller(&self, caller: &Introduction) -> Welcome {
         let (Identity { cluster, node }, own) = (caller.identity, self.introduction());
-        if cluster != self.cluster {
+        if cluster != self.replica.cluster() {
             return Welcome::Later(format!(
                 "{} belongs to cluster {}, not to {cluster}",
-                own.place.peer_addr, self.cluster
+                own.place.peer_addr,
+                self.replica.cluster()
             ));
         }
-        if node == self.id {
+        if node == self.replica.id() {
             return match own.lives.last() == caller.lives.last() {
                 true => Welcome::Met(own),
                 // The other members can find out which of the two is the copy.
@@ -296,13 +315,13 @@ impl Engine {
         }
         if !self.has_member(node) {
             // Only a leader can know this, and only one that a quorum has just confirmed.
-            let leads = self.leadership.borrow().leads();
-            if leads && self.confirmed(Instant::now() + CONFIRM_TIMEOUT).await.is_ok() {
+            let leads = self.replica.leads();
+            if leads && self.reads.confirmed(Instant::now() + CONFIRM_TIMEOUT).await.is_ok() {
                 if !self.has_member(node) {
                     return Welcome::Removed;
                 }
             } else {
-                return Welcome::Later(format!("node {} has no member {node}", self.id));
+                return Welcome::Later(format!("node {} has no member {node}", self.replica.id()));
             }
         }
         match self.meet(caller).await {
@@ -313,7 +332,7 @@ impl Engine {
 
     /// Whether the log contains this member. Until its removal is committed, it does.
     fn has_member(&self, node: NodeId) -> bool {
-        let metrics = self.raft.metrics();
+        let metrics = self.replica.raft().metrics();
         let metrics = metrics.borrow_watched();
         [&metrics.membership_config, &metrics.committed_membership_config]
             .iter()
@@ -326,18 +345,10 @@ impl Engine {
             "node {} was removed from cluster {}: stop it. To use this machine again, empty the \
              data directory, start the node, and add it as a new member (jeton cluster add {} \
              --voter)",
-            self.id, self.cluster, self.whereabouts.own.peer_addr
+            self.replica.id(),
+            self.replica.cluster(),
+            self.own.peer_addr
         );
-        let news = self.health.send_if_modified(|health| {
-            let news = !matches!(health, Health::Stopping | Health::Failed(_) | Health::Removed(_));
-            if news {
-                tracing::warn!("{why}");
-                *health = Health::Removed(why.into());
-            }
-            news
-        });
-        if news && let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "consensus did not stop cleanly");
-        }
+        self.replica.retire(why).await;
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use jeton_core::ids::{ClusterId, Position};
 use jeton_core::read;
 use jeton_storage::disk::Disk;
@@ -12,48 +13,59 @@ use jeton_storage::log::LogError;
 use jeton_storage::state::{BaseReader, StateError};
 use tokio::time::Instant;
 
+use super::Parts;
+use crate::health::status::Status;
 use crate::host::worker;
 use crate::peer::handler::{
-    ClockReport, ClockVerdict, ConfirmedIndex, Forwarded, Introduction, IntroductionAnswer, Known,
-    NotLeader, PeerHandler, ReadIndexError,
+    ClockReport, ClockVerdict, Forwarded, Introduction, IntroductionAnswer, Known, PeerHandler,
+    ReadIndexError,
 };
-use crate::store::open;
 use crate::store::state_machine::MarkerForm;
+use crate::store::{Raft, Snapshot, open};
 use crate::types::errors::ReadError;
-use crate::types::leadership::Health;
-use crate::types::{NodeId, Raft, Snapshot, Vote};
-use crate::write::Engine;
-use crate::write::command_queue::ReplySink;
+use crate::types::leadership::{ConfirmedIndex, NotLeader};
+use crate::types::node_health::Health;
+use crate::types::reply_sink::ReplySink;
+use crate::types::{NodeId, Vote};
+
+/// Answers reads that other nodes forward, and describes this node to them.
+pub trait AnswersOthers: Send + Sync {
+    /// What this node reports about itself, encoded. `status` does not contain it yet.
+    fn report(&self, status: &Status) -> Bytes;
+
+    /// Answers one encoded read. `None`: not possible, or not before the deadline.
+    fn answer(&self, read: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>>;
+}
 
 #[tonic::async_trait]
-impl PeerHandler for Engine {
+impl PeerHandler for Parts {
     fn identity(&self) -> (ClusterId, NodeId) {
-        (self.cluster, self.id)
+        (self.replica.cluster(), self.replica.id())
     }
 
     fn raft(&self) -> &Raft {
-        &self.raft
+        self.replica.raft()
     }
 
     fn held_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
-        match *self.health.borrow() {
+        match self.replica.health() {
             Health::Stopping => Err(ReadIndexError::Stopping),
-            _ => Ok(self.log_store.held_vote()),
+            _ => Ok(self.replica.held_vote()),
         }
     }
 
     fn forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>) {
-        self.take_forwarded(from, commands, replies);
+        self.writes.take_forwarded(from, commands, replies);
     }
 
     async fn read_index(&self, deadline: Instant) -> Result<ConfirmedIndex, ReadIndexError> {
-        let leadership = self.leadership();
+        let leadership = self.replica.leadership();
         if !leadership.leads() {
             return Err(leadership.role.not_leader().into());
         }
         match self.reads.round(deadline).await {
             Ok(confirmed) => {
-                self.progress.waited.begin();
+                self.replica.progress().waited.begin();
                 Ok(confirmed.index())
             }
             Err(ReadError::Shutdown) => Err(ReadIndexError::Stopping),
@@ -62,16 +74,17 @@ impl PeerHandler for Engine {
     }
 
     async fn read_for_another(&self, operation: Bytes, deadline: Instant) -> Option<Bytes> {
-        self.relayed.answer(operation, deadline).await
+        // A member that lags itself could only forward the read again.
+        self.relay.get().filter(|_| !self.reads.lags())?.answer(operation, deadline).await
     }
 
     async fn applied(&self, position: Position, deadline: Instant) -> bool {
-        self.progress.waited.begin();
-        self.has_applied(position, deadline).await
+        self.replica.progress().waited.begin();
+        self.reads.has_applied(position, deadline).await
     }
 
     fn clock_report(&self, report: ClockReport) -> Result<ClockVerdict, NotLeader> {
-        let leadership = self.leadership();
+        let leadership = self.replica.leadership();
         if !leadership.leads() {
             return Err(leadership.role.not_leader());
         }
@@ -80,23 +93,23 @@ impl PeerHandler for Engine {
         if !leadership.has_member(report.node) {
             return Err(NotLeader { leader: None });
         }
-        Ok(self.judge_report(report))
+        Ok(self.monitor.judge_report(report))
     }
 
     fn has_room(&self, bytes: usize) -> bool {
-        self.log.has_room(bytes)
+        self.replica.log().has_room(bytes)
     }
 
     fn incoming_dir(&self) -> PathBuf {
-        open::state_dir(&self.config)
+        open::state_dir(self.replica.config())
     }
 
     fn disk(&self) -> Arc<dyn Disk> {
-        Arc::clone(&self.disk)
+        Arc::clone(self.replica.disk())
     }
 
     async fn synced(&self, index: u64) -> Result<(), String> {
-        let log = self.log.clone();
+        let log = self.replica.log().clone();
         let waited = worker::run("jeton-synced", move || log.wait_synced(index)).await;
         match waited.map_err(|error| error.to_string())? {
             // The log begins behind the base file.
@@ -108,7 +121,8 @@ impl PeerHandler for Engine {
     /// Reads the whole file, which may take long: on a separate thread.
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String> {
         let Snapshot { meta, snapshot: file } = received;
-        let (state, disk, path) = (self.state.clone(), Arc::clone(&self.disk), file.path.clone());
+        let (state, disk, path) =
+            (self.replica.state().clone(), Arc::clone(self.replica.disk()), file.path.clone());
         let read = worker::run("jeton-verify", move || match state.receive(&path) {
             Ok(received) => Ok((received.marker().clone(), Some(Box::new(received)))),
             // This node has already applied as much: openraft will see that there is nothing to do.
@@ -123,9 +137,9 @@ impl PeerHandler for Engine {
             .map_err(|error: StateError| error.to_string())?;
         let form = MarkerForm::decode(&marker.opaque).map_err(|error| error.to_string())?;
         let membership = form.membership().map_err(|error| error.to_string())?;
-        if let Err(beyond) = form.level().admit(self.progress.levels.known) {
+        if let Err(beyond) = form.level().admit(self.replica.progress().levels.known) {
             // The entries that this node lacks can only arrive in this way.
-            self.health.send_replace(Health::Failed(beyond.to_string().into()));
+            self.replica.fail(beyond.to_string());
             return Err(beyond.to_string());
         }
         if form.applied() != meta.last_log_id || membership != meta.last_membership {
@@ -136,18 +150,18 @@ impl PeerHandler for Engine {
     }
 
     async fn introduced(&self, caller: Introduction) -> IntroductionAnswer {
-        self.welcome(caller).await
+        self.whereabouts.welcome(caller).await
     }
 
     fn known(&self) -> Known {
-        let leadership = self.leadership();
-        let tenants = self.with_view(|rows, _| read::tenants(rows, None, 1));
+        let leadership = self.replica.leadership();
+        let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
         let is_used = matches!(tenants, Ok(Ok(found)) if !found.is_empty());
         Known {
             members: leadership.members.as_ref().clone(),
-            leader: leadership.role.leader(self.id),
-            begins_at: Some(self.progress.base.load(Ordering::Acquire)),
-            serves: self.reads.last_proof().0.is_some() && !self.serves_no_more() && is_used,
+            leader: leadership.role.leader(self.replica.id()),
+            begins_at: Some(self.replica.progress().base.load(Ordering::Acquire)),
+            serves: self.reads.last_proof().0.is_some() && !self.reads.serves_no_more() && is_used,
         }
     }
 }

@@ -25,13 +25,13 @@ use jeton_storage::log::{LogError, LogOptions, LogReport, RaftLog};
 use jeton_storage::ownership::{OwnershipError, Parts};
 use jeton_storage::state::{BaseReader, Checkpointer, Finding, State, StateError, StateOptions};
 
-use crate::node::start;
-use crate::store::applier;
-use crate::store::open;
+use crate::host::random::random;
 use crate::store::skipped_commands::{SkippedCommands, is_placeholder};
 use crate::store::state_machine::MarkerForm;
+use crate::store::{applier, open};
 pub use crate::types::command_id::{CommandId, CommandSummary};
-use crate::types::{FormError, Member, NodeId, Payload, decode_log_id, decode_record, decode_vote};
+use crate::types::encoding::{FormError, decode_log_id, decode_record, decode_vote};
+use crate::types::{Member, NodeId, Payload};
 
 /// Rows read at a time.
 const PAGE_ROWS: usize = 1_000;
@@ -236,7 +236,7 @@ impl Inspection {
             return Err(InspectError::NoNode(dir.to_owned()));
         }
         let held = DataDir::open(Arc::new(RealDisk), dir, Expect::default())?;
-        let disk = encryption::open_copies(&held, keys, &start::random)?;
+        let disk = encryption::open_copies(&held, keys, &random)?;
         for part in ["log", "state"] {
             copy(&dir.join(part), &scratch.join(part))?;
         }

@@ -48,9 +48,9 @@ impl Replies for Nobody {
     fn event(&mut self, _: Event) {}
 }
 
-fn membership() -> Membership {
+fn membership() -> RaftMembership {
     let members = BTreeMap::from([(7, Member::default())]);
-    Membership::new(vec![BTreeSet::from([7])], members).unwrap()
+    RaftMembership::new(vec![BTreeSet::from([7])], members).unwrap()
 }
 
 fn operations() -> Vec<Operation> {
@@ -139,7 +139,7 @@ impl Attempt {
     fn is_whole(&self) {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let dir = Arc::new(DataDir::open(disk, Path::new(DIR), Expect::default()).unwrap());
-        let disk = encryption::open(&dir, &self.keys, &start::random).unwrap();
+        let disk = encryption::open(&dir, &self.keys, &random::random).unwrap();
         let (log_dir, state_dir) = (Path::new(DIR).join("log"), Path::new(DIR).join("state"));
         let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
         parts.check_log_exists().unwrap();

@@ -34,7 +34,7 @@ use jeton_storage::state::{Marker, write_backup};
 
 use super::file::Source;
 use super::{OfflineError, Restore, Restored, Target, restore_on};
-use crate::maintenance::backup::header;
+use crate::offline::header::header;
 use crate::offline::inspect::Inspection;
 use crate::peer::handler::Identity;
 use crate::time::clock::{Clock, SystemClock};

@@ -25,7 +25,6 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::addresses::Addresses;
-use super::client::commit_notice::Waited;
 use super::client::connect::{Connections, Connector, Lane, PeerCallError};
 use super::client::forward::ForwardLink;
 use super::client::log_recipients::Admitted;
@@ -37,15 +36,18 @@ use super::convert::{
     introduction_to_pb, not_leader_from_pb, offer_to_pb, visit_from_pb, vote_to_pb,
 };
 use super::handler::{
-    CallError, ClockReport, ClockVerdict, ConfirmedIndex, ForwardAnswers, Identity, Introduction,
-    IntroductionAnswer, PeerLinks,
+    CallError, ClockReport, ClockVerdict, ForwardAnswers, Identity, Introduction,
+    IntroductionAnswer,
 };
 use super::headers::addressed;
 use super::pb::door_service_client::DoorServiceClient;
 use super::pb::leader_service_client::LeaderServiceClient;
 use super::pb::raft_service_client::RaftServiceClient;
 use super::{MESSAGE_BYTES_MAX, pb};
-use crate::bootstrap::{Offer, OfferAnswer, Visit};
+use crate::peer::join_handler::{Offer, OfferAnswer, Visit};
+use crate::store::follower_waiters::Waited;
+use crate::time::millis;
+use crate::types::leadership::ConfirmedIndex;
 use crate::types::{Member, NodeId, TypeConfig, Vote};
 
 /// A report that takes longer is useless for comparing clocks.
@@ -215,8 +217,10 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     }
 }
 
-impl PeerLinks for Peers {
-    async fn read_index(
+/// A node's calls to its peers, beside openraft's own. Connections are made when first used.
+impl Peers {
+    /// Requests a confirmed read index from the leader.
+    pub async fn read_index(
         &self,
         leader: NodeId,
         member: &Member,
@@ -242,7 +246,8 @@ impl PeerLinks for Peers {
         }
     }
 
-    async fn read(
+    /// Sends a client's read to the leader. An empty answer: the leader can't answer it.
+    pub async fn read(
         &self,
         leader: NodeId,
         member: &Member,
@@ -257,8 +262,9 @@ impl PeerLinks for Peers {
         Ok(within(left, address, call).await.map_err(named(leader))?.result)
     }
 
-    /// Asks with a heartbeat: every release answers those.
-    async fn follows(
+    /// Asks a member whether it follows the leader of this vote.
+    /// The question is a heartbeat, since every release answers those.
+    pub async fn follows(
         &self,
         node: NodeId,
         member: &Member,
@@ -272,7 +278,9 @@ impl PeerLinks for Peers {
         Ok(!matches!(answer, Err(StreamAppendError::HigherVote(_))))
     }
 
-    async fn upholds(
+    /// Asks a member whether it has no newer vote than this one on disk. `None`: its release can't
+    /// answer that.
+    pub async fn upholds(
         &self,
         node: NodeId,
         member: &Member,
@@ -286,7 +294,8 @@ impl PeerLinks for Peers {
         }
     }
 
-    async fn report(
+    /// Sends this member's report to the leader.
+    pub async fn report(
         &self,
         leader: NodeId,
         member: &Member,
@@ -329,7 +338,8 @@ impl PeerLinks for Peers {
         }
     }
 
-    async fn applied(
+    /// Asks a member whether it has applied a position, and waits for that until the deadline.
+    pub async fn applied(
         &self,
         node: NodeId,
         member: &Member,
@@ -345,7 +355,9 @@ impl PeerLinks for Peers {
         Ok(within(left, address, call).await.map_err(named(node))?.applied)
     }
 
-    fn forward(
+    /// Opens the ordered stream of forwarded commands to the leader. Returns at once. If no
+    /// connection can be made, it is reported through [`ForwardAnswers::broken`].
+    pub fn forward(
         &self,
         leader: NodeId,
         member: &Member,
@@ -447,8 +459,4 @@ fn named(node: NodeId) -> impl FnOnce(PeerCallError) -> CallError {
 
 fn refused(node: NodeId, why: &str) -> CallError {
     CallError::Refused { node, why: why.to_owned() }
-}
-
-pub(super) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

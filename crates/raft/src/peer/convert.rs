@@ -12,13 +12,16 @@ use jeton_core::reply::StateDigest;
 use jeton_storage::data_dir::Incarnation;
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 
-use super::handler::{Identity, Introduction, IntroductionAnswer, Known, NotLeader, Welcome};
+use super::handler::{Identity, Introduction, IntroductionAnswer, Known, Welcome};
 use super::pb;
-use crate::bootstrap::{Offer, Purpose, Visit};
+use crate::peer::join_handler::{Offer, Purpose, Visit};
+use crate::types::encoding::{
+    decode_membership, decode_payload, encode_membership, encode_payload,
+};
+use crate::types::leadership::NotLeader;
 use crate::types::{
     self, AppendRequest, AppendResult, Entry, LogId, Member, NodeId, SnapshotMeta,
-    StoredMembership, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse,
-    decode_membership, decode_payload, encode_membership, encode_payload, log_id,
+    StoredMembership, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse, log_id,
 };
 
 /// A message that can't be decoded. Its stream ends with it.

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::peer::{convert, pb};
+use crate::types::encoding::{decode_log_id, decode_record, decode_vote};
 use crate::types::{
-    AppendRequest, Entry, Member, Membership, Payload, Proposal, SnapshotMeta, StoredMembership,
-    decode_log_id, decode_record, decode_vote, log_id, vote,
+    AppendRequest, Entry, Member, Payload, Proposal, RaftMembership, SnapshotMeta,
+    StoredMembership, log_id, vote,
 };
 
 /// Decodes a message from a peer. The first byte is its type. Returns whether it is accepted.
@@ -41,7 +42,7 @@ pub fn peer_messages(entry: &[u8]) -> Vec<Vec<u8>> {
     let (vote, at) = (vote(3, 1, true), |index| log_id(3, 1, index));
     let member = |id| (id, Member { peer_addr: format!("node{id}:7402"), ..Member::default() });
     let members = BTreeMap::from([1, 2, 3].map(member));
-    let membership = Membership::new(vec![BTreeSet::from([1, 2])], members).unwrap_or_default();
+    let membership = RaftMembership::new(vec![BTreeSet::from([1, 2])], members).unwrap_or_default();
     let proposal = Proposal { bytes: Bytes::copy_from_slice(entry), entry: None };
     let meta = SnapshotMeta {
         last_log_id: Some(at(6)),

@@ -15,14 +15,17 @@ use jeton_storage::data_dir::Incarnation;
 use jeton_tls::Names;
 use tokio::time::Instant;
 
-use super::ForwardLink;
+use crate::store::{Raft, Snapshot};
+use crate::types::errors::ProposeError;
+use crate::types::leadership::{ConfirmedIndex, NotLeader};
+use crate::types::reply_sink::ReplySink;
+use crate::types::trouble::Trouble;
+use crate::types::{Member, NodeId, Vote};
+
 /// One forwarded command. `peer.proto` describes the fields.
 pub use super::pb::ForwardedCommand as Forwarded;
-pub use crate::replica::liveness::{ClusterHealth, MemberHealth};
-use crate::types::errors::ProposeError;
-use crate::types::trouble::Trouble;
-use crate::types::{Member, NodeId, Raft, Snapshot, Vote};
-use crate::write::command_queue::ReplySink;
+/// The leader's information about one member. `peer.proto` describes the fields.
+pub use super::pb::MemberHealth;
 
 /// The calls of the peer server. Implemented by the node.
 #[tonic::async_trait]
@@ -140,18 +143,6 @@ pub struct Known {
     pub serves: bool,
 }
 
-/// A read index confirmed by a quorum.
-#[derive(Debug, Clone, Copy)]
-pub struct ConfirmedIndex {
-    /// The node must have applied this index before it reads.
-    pub index: u64,
-    /// The leader's term. A node that has applied an entry of a later term has also applied
-    /// everything acknowledged before the index was requested. 0: unknown.
-    pub term: u64,
-    /// The leader's stamp at the confirmation.
-    pub stamp: UnixMs,
-}
-
 /// Why there is no read index.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadIndexError {
@@ -164,14 +155,6 @@ pub enum ReadIndexError {
     /// The node is shutting down or has failed.
     #[error("the node is stopping")]
     Stopping,
-}
-
-/// This node does not lead. It may know the leader.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("this node is not the leader")]
-pub struct NotLeader {
-    /// The leader, if known.
-    pub leader: Option<(NodeId, Member)>,
 }
 
 /// Every member sends this to the leader once a second, and at once when the leader changes.
@@ -220,48 +203,15 @@ pub struct ClockVerdict {
     pub cluster: Option<ClusterHealth>,
 }
 
-type Answer<T> = Result<T, CallError>;
-
-/// A node's calls to its peers, beside openraft's own RPCs. `to` is the peer's number, `at` its
-/// addresses. Implemented by [`super::client::Peers`], which also makes openraft's network factory.
-/// Connections are shared per peer and made when first used.
-// Nobody else implements it, so callers see that its futures can be sent.
-#[allow(async_fn_in_trait)]
-pub trait PeerLinks: Send + Sync + 'static {
-    /// Requests a confirmed read index from the leader.
-    async fn read_index(&self, to: NodeId, at: &Member, until: Instant) -> Answer<ConfirmedIndex>;
-
-    /// Sends a client's read to the leader. An empty answer: the leader can't answer it.
-    async fn read(&self, to: NodeId, at: &Member, read: Bytes, until: Instant) -> Answer<Bytes>;
-
-    /// Asks a member whether it follows the leader of this vote.
-    async fn follows(&self, to: NodeId, at: &Member, vote: &Vote, until: Instant) -> Answer<bool>;
-
-    /// Asks a member whether it has no newer vote than this one on disk. `None`: its release can't
-    /// answer that.
-    async fn upholds(
-        &self,
-        to: NodeId,
-        at: &Member,
-        vote: &Vote,
-        until: Instant,
-    ) -> Answer<Option<bool>>;
-
-    /// Sends this member's report to the leader.
-    async fn report(&self, to: NodeId, at: &Member, report: ClockReport) -> Answer<ClockVerdict>;
-
-    /// Asks a member whether it has applied a position, and waits for that until the deadline.
-    async fn applied(
-        &self,
-        to: NodeId,
-        at: &Member,
-        position: Position,
-        until: Instant,
-    ) -> Answer<bool>;
-
-    /// Opens the ordered stream of forwarded commands to the leader. Returns at once. If no
-    /// connection can be made, it is reported through [`ForwardAnswers::broken`].
-    fn forward(&self, to: NodeId, at: &Member, answers: Arc<dyn ForwardAnswers>) -> ForwardLink;
+/// The leader's information about the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterHealth {
+    /// The node whose full disk makes the leader refuse all writes but revocations.
+    pub writes_refused: Option<NodeId>,
+    /// All members.
+    pub members: Vec<MemberHealth>,
+    /// Troubles that members report of themselves.
+    pub troubles: Vec<(NodeId, Trouble)>,
 }
 
 /// Receives the answers of a forward stream. Must not block.

@@ -13,7 +13,6 @@ use jeton_storage::init_plan::InitPlan;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::bootstrap::BootstrapError;
 use crate::host::worker;
 use crate::peer::handler::{Identity, Known};
 use crate::types::{Member, NodeId};
@@ -173,6 +172,11 @@ impl Doorkeeper {
         &self.own
     }
 
+    /// The node's data directory.
+    pub(crate) fn dir(&self) -> &Arc<DataDir> {
+        &self.dir
+    }
+
     /// This node's id and cluster, once its directory is stamped.
     pub fn identity(&self) -> Option<Identity> {
         *self.stamped.borrow()
@@ -208,15 +212,13 @@ impl Doorkeeper {
     }
 
     /// Reads the plan of the cluster that this node was ordered to form, if it was stamped for it.
-    pub(crate) async fn plan(self: Arc<Self>) -> Result<Option<InitPlan>, BootstrapError> {
-        let read = worker::run("plan", move || InitPlan::read(&self.dir)).await;
-        read.and_then(|read| read).map_err(BootstrapError::Plan)
+    pub(crate) async fn plan(self: Arc<Self>) -> io::Result<Option<InitPlan>> {
+        worker::run("plan", move || InitPlan::read(&self.dir)).await?
     }
 
     /// Durably stores the plan of the cluster that this node is about to form.
-    pub(crate) async fn save_plan(self: Arc<Self>, plan: InitPlan) -> Result<(), BootstrapError> {
-        let written = worker::run("plan", move || plan.write(&self.dir)).await;
-        written.and_then(|written| written).map_err(BootstrapError::Plan)
+    pub(crate) async fn save_plan(self: Arc<Self>, plan: InitPlan) -> io::Result<()> {
+        worker::run("plan", move || plan.write(&self.dir)).await?
     }
 
     #[cfg(test)]
@@ -334,7 +336,7 @@ impl Doorkeeper {
     pub(crate) async fn stamp_own(
         self: Arc<Self>,
         identity: Identity,
-    ) -> Result<Identity, BootstrapError> {
+    ) -> io::Result<Result<Identity, DataDirError>> {
         let stamped = worker::run("stamp", move || {
             let _deciding = self.deciding.lock();
             match self.identity() {
@@ -342,7 +344,7 @@ impl Doorkeeper {
                 None => self.stamp(identity).map(|()| identity),
             }
         });
-        stamped.await.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
+        stamped.await
     }
 
     fn stamp(&self, identity: Identity) -> Result<(), DataDirError> {

@@ -16,28 +16,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use jeton_core::command::{NameMember, Operation};
-use jeton_core::level::Level;
-use jeton_core::member_name::member_names;
-use jeton_storage::data_dir::DataDir;
+use jeton_core::command::NameMember;
 use jeton_tls::{Accepted, Answerer, Dial, Mode, Names, Port, Shown};
 use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpStream;
-use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
 use tracing::warn;
 
-use crate::host::worker;
-use crate::node::start::boxed;
 use crate::peer::{Addresses, Connector};
-use crate::types::errors::StartError;
 use crate::types::{Member, NodeId};
-use crate::write::Engine;
-
-/// How often the leader looks up the names and stores missing ones.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 type Known = BTreeMap<NodeId, Arc<str>>;
 
@@ -100,7 +88,8 @@ impl MemberNames {
         judge(&self.known.read(), place, node, names)
     }
 
-    fn is_required(&self) -> bool {
+    /// Whether callers need a certificate.
+    pub(crate) fn is_required(&self) -> bool {
         self.port.as_ref().is_some_and(|port| port.mode() == Mode::Require)
     }
 
@@ -110,12 +99,22 @@ impl MemberNames {
     }
 
     /// The names in this node's own certificate.
-    fn own(&self) -> Option<Names> {
+    pub(crate) fn own(&self) -> Option<Names> {
         self.port.as_ref().map(|port| port.certificate().names)
     }
 
+    /// Checks that this node's certificate contains its stored name.
+    pub(crate) fn check_own_name(&self) -> Result<(), String> {
+        self.port.as_ref().map_or(Ok(()), |port| port.check_name().map_err(|why| why.to_string()))
+    }
+
+    /// Forgets the certificates that members have presented to this node as leader.
+    pub(crate) fn forget_presented(&self) {
+        self.shown.lock().clear();
+    }
+
     /// Takes over the names that the cluster has stored.
-    fn learn(&self, known: Known, own: NodeId) {
+    pub(crate) fn learn(&self, known: Known, own: NodeId) {
         if let Some(port) = &self.port {
             let own = known.get(&own).filter(|_| self.is_required());
             port.keep_name(own.map(|name| &**name));
@@ -125,7 +124,7 @@ impl MemberNames {
 
     /// The names to store: for members that have presented a certificate without their stored name.
     /// They may get the name of a removed member, which then loses it.
-    fn missing(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
+    pub(crate) fn missing(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
         let (all, shown) = (self.known.read().clone(), self.shown.lock());
         let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
         let (mut known, gone): (Known, Known) =
@@ -219,82 +218,6 @@ impl Answerer for MemberNames {
     fn admit(&self, member: Option<NodeId>, names: &Names) -> Result<(), String> {
         // Any other node has yet to identify itself.
         member.map_or(Ok(()), |member| self.judge(member, names))
-    }
-}
-
-impl Engine {
-    /// Looks up the names, and as leader stores missing ones.
-    pub(crate) async fn run_names(self: Arc<Self>) {
-        loop {
-            if let Ok(Ok(known)) = self.with_view(|rows, _| member_names(rows)) {
-                self.names.learn(known, self.id);
-            }
-            if let Some(own) = self.names.own() {
-                self.names.note(self.id, own);
-                self.note_names().await;
-            }
-            sleep(LOOK_EVERY).await;
-        }
-    }
-
-    async fn note_names(&self) {
-        let leadership = self.leadership();
-        let knows = self.progress.levels.in_force() >= Level::OF_IDENTITIES;
-        if !leadership.leads() {
-            // The next leader collects the members' certificates anew.
-            self.names.shown.lock().clear();
-            return;
-        }
-        if !knows || self.not_serving().is_some() {
-            return;
-        }
-        for note in self.names.missing(&leadership.members) {
-            let (node, name) = (note.member, note.name.clone());
-            match self.propose_own(Operation::NameMember(note)).await {
-                Ok(_) => match name {
-                    Some(name) => {
-                        tracing::info!(node, %name, "the name of a member was registered")
-                    }
-                    None => tracing::info!(node, "the name of a former member is free"),
-                },
-                Err(error) => tracing::debug!(%error, node, "a member's name could not be \
-                                                             registered"),
-            }
-        }
-    }
-
-    /// Checks whether this node may refuse callers without TLS: only after all members have shown
-    /// that they speak it. A node that required TLS before, or is new, may go on.
-    pub(crate) async fn check_required_tls(&self, dir: &Arc<DataDir>) -> Result<(), StartError> {
-        let required = self.names.is_required();
-        if let Ok(Ok(known)) = self.with_view(|rows, _| member_names(rows)) {
-            self.names.learn(known, self.id);
-        }
-        if let Some(Err(misnamed)) = self.names.port.as_ref().map(|port| port.check_name()) {
-            return Err(StartError::Config(misnamed.to_string()));
-        }
-        let seen = self.raft.with_raft_state(|state| state.membership_state.effective().clone());
-        let seen = seen.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
-        let others = seen.membership().nodes().filter(|(node, _)| **node != self.id);
-        let unnamed = others.into_iter().find(|(node, _)| self.names.of(**node).is_none());
-        let dir = Arc::clone(dir);
-        let refusal = unnamed.map(|(node, member)| {
-            format!(
-                "peer_tls = \"require\" would cut off node {node} at {}, which has not presented a \
-                 certificate of its own yet: start all nodes with \"prefer\", wait until \
-                 `jeton cluster status` names all members, and then change to \"require\"",
-                member.peer_addr
-            )
-        });
-        let note = move || {
-            if let Some(refusal) = refusal.filter(|_| required)
-                && !dir.requires_tls().map_err(boxed(StartError::DataDir))?
-            {
-                return Err(StartError::Config(refusal));
-            }
-            dir.require_tls(required).map_err(boxed(StartError::DataDir))
-        };
-        worker::run("jeton-tls", note).await.map_err(boxed(StartError::DataDir))?
     }
 }
 

@@ -44,7 +44,7 @@ use super::server::raft_rpc::{RaftDoor, Stopped};
 use super::server::receive_snapshot::receive;
 use super::server::routes::Routes;
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, headers, pb};
-use crate::bootstrap::Doorkeeper;
+use crate::peer::join_handler::Doorkeeper;
 use crate::peer::member_names::MemberNames;
 use crate::types::NodeId;
 

@@ -9,7 +9,6 @@
 //! those keep the reader waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -17,10 +16,9 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::peer::handler::PeerLinks;
+use crate::read::Reads;
 use crate::replica::quorum::Leading;
 use crate::types::{Member, NodeId, Vote};
-use crate::write::Engine;
 
 /// Pause before a member is asked again after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -57,50 +55,32 @@ impl Quickness {
     }
 }
 
-impl Engine {
+impl Reads {
     /// Returns the index at which to read, and the term. `None` if this node doesn't lead, or no
     /// majority confirms it before the deadline.
-    pub(crate) async fn read_index(&self, until: Instant) -> Option<Leading> {
-        let leading = match self.leading_at_rest() {
+    pub(super) async fn confirm_leader(&self, until: Instant) -> Option<Leading> {
+        let leading = match self.replica.leading_at_rest() {
             Some(leading) => leading,
-            None => self.leading().await?,
+            None => self.replica.leading().await?,
         };
         if self.is_upheld(&leading, until).await? {
             return Some(leading);
         }
         // Some members run a release that answers only heartbeats. A heartbeat binds the member
         // that answers it, so a leader that has lost its majority must send none.
-        let leading = self.leading().await?;
-        if !self.has_lease(&leading) {
+        let leading = self.replica.leading().await?;
+        if !self.replica.has_lease(&leading) {
             return None;
         }
         let led = |answering: &BTreeSet<NodeId>| leading.is_quorum(answering);
-        let answering = self.followers(&leading, |node| leading.is_voter(node), until, led);
+        let answering = self.replica.followers(&leading, |node| leading.is_voter(node), until, led);
         led(&answering.await).then_some(leading)
-    }
-
-    /// The state of this leadership, without waking the thread of consensus. `None` unless this
-    /// node leads and has applied its whole log. So the membership is the applied one, too.
-    pub(crate) fn leading_at_rest(&self) -> Option<Leading> {
-        let vote = self.log_store.held_vote()?;
-        let leads = {
-            let leadership = self.leadership.borrow();
-            leadership.leads() && leadership.term == vote.leader_id().term
-        };
-        if !leads || !vote.is_committed() || vote.leader_id().node_id != self.id {
-            return None;
-        }
-        // The order matters: a committed entry was in the log before.
-        let last = self.log.state().last?;
-        let index = self.applied_now();
-        let membership = Arc::clone(&self.progress.membership.lock());
-        (index >= last).then_some(Leading { vote, membership, index, elected: None })
     }
 
     /// Whether a majority has no newer vote. `None`: no majority has confirmed that. `Some(false)`:
     /// a member's release can't answer the question.
     async fn is_upheld(&self, leading: &Leading, until: Instant) -> Option<bool> {
-        let mut upholding = BTreeSet::from([self.id]);
+        let mut upholding = BTreeSet::from([self.replica.id()]);
         if leading.is_quorum(&upholding) {
             return Some(true);
         }
@@ -148,10 +128,11 @@ impl Engine {
     #[allow(clippy::type_complexity)]
     fn whom_to_ask(&self, leading: &Leading) -> (Vec<(NodeId, Member)>, Vec<(NodeId, Member)>) {
         let members = leading.membership.membership().nodes();
-        let voters = members.filter(|(node, _)| **node != self.id && leading.is_voter(**node));
+        let voters =
+            members.filter(|(node, _)| **node != self.replica.id() && leading.is_voter(**node));
         let mut others: Vec<_> = voters.map(|(node, member)| (*node, member.clone())).collect();
         others.sort_by_key(|(node, _)| self.quickness.of(*node));
-        let mut would = BTreeSet::from([self.id]);
+        let mut would = BTreeSet::from([self.replica.id()]);
         let needed = others.iter().take_while(|(node, _)| {
             let lacking = !leading.is_quorum(&would);
             would.insert(*node);
@@ -167,7 +148,7 @@ impl Engine {
     async fn ask(&self, vote: &Vote, node: NodeId, member: Member, until: Instant) -> Option<bool> {
         loop {
             let sent = Instant::now();
-            match self.peers.upholds(node, &member, vote, until).await {
+            match self.replica.peers().upholds(node, &member, vote, until).await {
                 Ok(upholds) => {
                     self.quickness.answered(node, sent.elapsed());
                     return upholds;

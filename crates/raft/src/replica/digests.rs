@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use jeton_core::ids::Position;
 use jeton_core::reply::StateDigest;
 
-use crate::replica::quorum::is_majority;
+use crate::peer::handler::ClockReport;
+use crate::replica::Replica;
 use crate::types::NodeId;
+use crate::types::leadership::is_majority;
 
 /// Number of positions remembered.
 const POSITIONS_MAX: usize = 16;
@@ -29,10 +31,6 @@ impl DigestBook {
         while self.said.len() > POSITIONS_MAX {
             self.said.pop_first();
         }
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.said.clear();
     }
 
     /// The digests that a majority of each config share, oldest first.
@@ -57,6 +55,24 @@ impl DigestBook {
             })
             .map(|(at, _)| *at)
             .next_back()
+    }
+}
+
+impl Replica {
+    /// Notes a member's digests. Returns those that a majority shares, and a disputed position.
+    pub(crate) fn note_digests(
+        &self,
+        report: &ClockReport,
+        configs: &[BTreeSet<NodeId>],
+    ) -> (Vec<(Position, StateDigest)>, Option<Position>) {
+        let mut book = self.digests.lock();
+        book.note(report.node, &report.digests);
+        (book.agreed(configs), book.dispute(configs))
+    }
+
+    /// Forgets the digests that members reported in an earlier term.
+    pub(crate) fn forget_digests(&self) {
+        self.digests.lock().said.clear();
     }
 }
 

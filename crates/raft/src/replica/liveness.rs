@@ -1,48 +1,23 @@
 //! Which members are reachable, as far as this node knows.
 //!
-//! Members report to their leader once a second. So the leader knows which of them lag, have a full
-//! disk or are silent. It sends this with each answer, so that any node can report it. If a node
-//! receives nothing, because there is no leader or it doesn't answer, it asks all members itself.
-//! A removed node finds out by introducing itself ([`crate::membership::introductions`]).
+//! This is a table of what the members and the leader have reported, and when. [`crate::health`]
+//! fills it. A removed node finds out by introducing itself ([`crate::membership::introductions`]).
 //!
 //! Nothing here is durable, and no decision depends on it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-use jeton_core::release;
 use parking_lot::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
-use crate::config::millis;
-use crate::health::status::MemberStatus;
-use crate::peer::handler::{CallError, ClockReport, ClockVerdict, NotLeader, PeerLinks};
-use crate::types::leadership::Leadership;
+use crate::peer::handler::{ClockReport, ClusterHealth};
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
-use crate::write::Engine;
 
 /// A member counts as reachable for this long after its last sign of life. The leader's information
 /// is valid for as long.
 const FRESH: Duration = Duration::from_secs(3);
-/// How often a node without information from a leader asks the other members.
-const ASK_EVERY: Duration = Duration::from_secs(1);
-
-/// The leader's information about one member. `peer.proto` describes the fields.
-pub use crate::peer::pb::MemberHealth;
-
-/// The leader's information about the cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ClusterHealth {
-    /// The node whose full disk makes the leader refuse all writes but revocations.
-    pub writes_refused: Option<NodeId>,
-    /// All members.
-    pub members: Vec<MemberHealth>,
-    /// Troubles that members report of themselves.
-    pub troubles: Vec<(NodeId, Trouble)>,
-}
 
 /// See the module's documentation.
 pub(crate) struct Liveness {
@@ -116,7 +91,7 @@ impl Liveness {
     }
 
     /// Troubles that members have recently reported of themselves to this node.
-    fn troubles(&self) -> Vec<(NodeId, Trouble)> {
+    pub(crate) fn troubles(&self) -> Vec<(NodeId, Trouble)> {
         let said =
             self.recent_reports(Instant::now(), |report| report.troubles.clone()).into_iter();
         said.flat_map(|(node, all)| all.into_iter().map(move |it| (node, it))).collect()
@@ -142,14 +117,14 @@ impl Liveness {
     }
 
     /// The leader's recent information, and its age.
-    fn leader_report(&self) -> Option<(Duration, ClusterHealth)> {
+    pub(crate) fn leader_report(&self) -> Option<(Duration, ClusterHealth)> {
         let inner = self.inner.lock();
         let report = inner.leader_report.as_ref().map(|(at, cluster)| (at.elapsed(), cluster));
         report.filter(|(ago, _)| *ago < FRESH).map(|(ago, cluster)| (ago, cluster.clone()))
     }
 
     /// Replaces the list of members.
-    fn enrol(&self, members: &[(NodeId, Member)], now: Instant) {
+    pub(crate) fn enrol(&self, members: &[(NodeId, Member)], now: Instant) {
         let mut inner = self.inner.lock();
         let Inner { last_seen, known, said, .. } = &mut *inner;
         let is_member = |node: &NodeId| members.iter().any(|(id, _)| id == node);
@@ -163,7 +138,7 @@ impl Liveness {
 
     /// Whether a member is reachable, if this node can know it. Second, for how long it has been
     /// silent.
-    fn look(&self, node: NodeId, now: Instant) -> (Option<bool>, Option<Duration>) {
+    pub(crate) fn look(&self, node: NodeId, now: Instant) -> (Option<bool>, Option<Duration>) {
         let inner = self.inner.lock();
         let last_seen = inner.last_seen.get(&node);
         let since = last_seen.or_else(|| inner.known.get(&node));
@@ -176,139 +151,6 @@ impl Liveness {
             Some(_) if leader_is_old => (None, None),
             Some(silent) => (Some(false), Some(silent)),
             None => (last_seen.map(|_| true), None),
-        }
-    }
-}
-
-impl Engine {
-    /// The information that this node, as leader, sends to the others.
-    pub(crate) fn cluster_health(&self, leadership: &Leadership) -> ClusterHealth {
-        let now = Instant::now();
-        let members = leadership.members.iter();
-        ClusterHealth {
-            writes_refused: self.short_of_space(),
-            members: members.map(|(node, _)| self.see(*node, now)).collect(),
-            troubles: self.liveness.troubles(),
-        }
-    }
-
-    /// What this node, as leader, knows of a member, or any node of itself.
-    fn see(&self, node: NodeId, now: Instant) -> MemberHealth {
-        if node == self.id {
-            return MemberHealth {
-                node_id: node,
-                lag_entries: Some(0),
-                silent_ms: None,
-                clock_skew_ms: self.stamps.own_skew(),
-                level: Some(self.progress.levels.known.0),
-                disk_full: Some(self.short_of_own_space()),
-                release: release::name().to_owned(),
-                report: self.liveness.last_report(node, |it| it.report.clone()).unwrap_or_default(),
-            };
-        }
-        let said = self.liveness.last_report(node, |it| (it.release.clone(), it.report.clone()));
-        let (release, report) = said.unwrap_or_default();
-        MemberHealth {
-            node_id: node,
-            lag_entries: self.lag(node),
-            silent_ms: self.liveness.look(node, now).1.map(millis),
-            clock_skew_ms: self.stamps.skew(node),
-            level: self.liveness.last_report(node, |report| report.level.0),
-            disk_full: self.liveness.disk_full(node),
-            release,
-            report,
-        }
-    }
-
-    /// The node whose full disk makes the leader refuse writes, if this node knows of one.
-    pub(crate) fn writes_refused(&self, leadership: &Leadership) -> Option<NodeId> {
-        match leadership.leads() {
-            true => self.short_of_space(),
-            false => self.liveness.leader_report().and_then(|(_, cluster)| cluster.writes_refused),
-        }
-    }
-
-    /// The members: a leader uses its own information, a follower that of its leader.
-    pub(crate) fn members(&self, leadership: &Leadership) -> Vec<MemberStatus> {
-        let now = Instant::now();
-        let report = self.liveness.leader_report();
-        let see = |node: NodeId| {
-            if leadership.leads() || node == self.id {
-                return Some(self.see(node, now));
-            }
-            let (ago, cluster) = report.as_ref()?;
-            let seen = cluster.members.iter().find(|seen| seen.node_id == node)?;
-            let silent_ms = seen.silent_ms.map(|silent| silent.saturating_add(millis(*ago)));
-            Some(MemberHealth { silent_ms, ..seen.clone() })
-        };
-        let members = leadership.members.iter().map(|(id, member)| {
-            let (reachable, health) = match see(*id) {
-                Some(seen) => (Some(seen.silent_ms.is_none()), seen),
-                None => {
-                    let (reachable, silent) = self.liveness.look(*id, now);
-                    let silent_ms = silent.map(millis);
-                    (reachable, MemberHealth { silent_ms, ..MemberHealth::default() })
-                }
-            };
-            let (member, name, voter) =
-                (member.clone(), self.names.of(*id), leadership.is_voter(*id));
-            MemberStatus { id: *id, member, name, voter, reachable, health }
-        });
-        members.collect()
-    }
-
-    /// Troubles that members report of themselves, as far as this node knows. Its own come first.
-    pub(crate) fn troubles(&self, leadership: &Leadership) -> Vec<(NodeId, Trouble)> {
-        let others = match leadership.leads() {
-            true => self.liveness.troubles(),
-            false => {
-                self.liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.troubles)
-            }
-        };
-        let own = self.own_troubles().into_iter().map(|trouble| (self.id, trouble));
-        own.chain(others.into_iter().filter(|(node, _)| *node != self.id)).collect()
-    }
-
-    /// Maintains the list of members, and asks them directly while no leader sends information.
-    pub(crate) async fn run_liveness(self: Arc<Self>) {
-        let mut ticks = interval(ASK_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            let leadership = self.leadership();
-            self.liveness.enrol(&leadership.members, Instant::now());
-            let answered = self.liveness.answered_ago().is_some_and(|ago| ago < ASK_EVERY * 2);
-            if !leadership.leads() && !answered && self.liveness.up() > ASK_EVERY {
-                self.ask_members(&leadership).await;
-            }
-        }
-    }
-
-    async fn ask_members(&self, leadership: &Leadership) {
-        let others = leadership.members.iter().filter(|(node, _)| *node != self.id);
-        let named = join_all(others.map(|(node, member)| self.ask_who_leads(*node, member))).await;
-        // The leader may be a member that was added while this node had no contact.
-        let mut named = named.into_iter().flatten();
-        let stranger = named.find(|(node, _)| *node != self.id && !leadership.has_member(*node));
-        if let Some((leader, member)) = stranger {
-            self.ask_who_leads(leader, &member).await;
-        }
-    }
-
-    /// Asks one node. If that node doesn't lead, it names the leader.
-    async fn ask_who_leads(&self, node: NodeId, member: &Member) -> Option<(NodeId, Member)> {
-        let answer = self.peers.report(node, member, self.own_report()).await;
-        let now = Instant::now();
-        match answer {
-            Ok(ClockVerdict { cluster, .. }) => {
-                self.liveness.note_leader(node, cluster, now);
-                None
-            }
-            Err(CallError::NotLeader(NotLeader { leader })) => {
-                self.liveness.note_contact(node, now);
-                leader
-            }
-            Err(_) => None,
         }
     }
 }

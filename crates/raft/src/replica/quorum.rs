@@ -22,11 +22,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::peer::Peers;
-use crate::peer::handler::PeerLinks;
+use crate::replica::Replica;
 use crate::types::errors::MembersError;
-use crate::types::leadership::Leadership;
+use crate::types::leadership::{Leadership, is_majority};
 use crate::types::{Member, NodeId, StoredMembership, TypeConfig, Vote};
-use crate::write::Engine;
 
 /// Requests under way to one member at once: the second is sent while the first is being answered.
 const QUESTIONS_MAX: usize = 2;
@@ -90,12 +89,26 @@ impl Leading {
     }
 }
 
-/// Whether the `counted` nodes are a majority of these voters.
-pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, counted: impl Fn(&NodeId) -> bool) -> bool {
-    voters.iter().filter(|node| counted(node)).count() > voters.len() / 2
-}
+impl Replica {
+    /// The state of this leadership, without waking the thread of consensus. `None` unless this
+    /// node leads and has applied its whole log. So the membership is the applied one, too.
+    pub(crate) fn leading_at_rest(&self) -> Option<Leading> {
+        let vote = self.log_store.held_vote()?;
+        let leads = {
+            let leadership = self.leadership.borrow();
+            leadership.leads() && leadership.term == vote.leader_id().term
+        };
+        if !leads || !vote.is_committed() || vote.leader_id().node_id != self.id() {
+            return None;
+        }
+        // The order matters: a committed entry was in the log before.
+        let last = self.log.state().last?;
+        let index = self.applied_now();
+        let membership = Arc::clone(&self.progress.membership.lock());
+        (index >= last).then_some(Leading { vote, membership, index, elected: None })
+    }
 
-impl Engine {
+    /// The state of this leadership; `None` if this node does not lead.
     pub(crate) async fn leading(&self) -> Option<Leading> {
         self.raft.with_raft_state(Leading::of).await.ok()?
     }
@@ -103,7 +116,7 @@ impl Engine {
     /// Whether a majority of these voters has acknowledged this leader within that time.
     pub(crate) fn has_quorum(&self, voters: &[BTreeSet<NodeId>], within: Duration) -> bool {
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
-        voters.iter().flatten().all(|voter| *voter == self.id)
+        voters.iter().flatten().all(|voter| *voter == self.id())
             || acked.is_some_and(|acked| acked.elapsed() < within)
     }
 
@@ -132,7 +145,7 @@ impl Engine {
             }
             sleep(RETRY_PAUSE).await;
         }
-        BTreeSet::from([self.id])
+        BTreeSet::from([self.id()])
     }
 
     /// Returns the `asked` members that follow this leader, this node included.
@@ -143,10 +156,10 @@ impl Engine {
         until: Instant,
         enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> BTreeSet<NodeId> {
-        let mut followers = BTreeSet::from([self.id]);
+        let mut followers = BTreeSet::from([self.id()]);
         let (sender, mut answers) = mpsc::unbounded_channel();
         for (node, member) in leading.membership.membership().nodes() {
-            if *node != self.id && asked(*node) {
+            if *node != self.id() && asked(*node) {
                 let question = Question {
                     peers: Arc::clone(&self.peers),
                     under_way: self.questions.to(*node),

@@ -24,10 +24,9 @@ use crate::store::apply_watch::ApplyWatch;
 use crate::store::progress::Progress;
 use crate::store::snapshot::SnapshotFile;
 use crate::store::state_machine::{EventSink, MarkerForm, parts};
-use crate::types::{
-    Applied, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig, encode_membership,
-};
-use crate::write::pacing::timed_work;
+use crate::time::work::timed_work;
+use crate::types::encoding::encode_membership;
+use crate::types::{Applied, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig};
 
 /// Commands of an entry that counts as short, and its bytes.
 const SHORT_COMMANDS: usize = 4;

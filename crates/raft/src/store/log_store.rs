@@ -31,10 +31,11 @@ use tokio::time::Instant;
 use crate::store::skipped_commands::SkippedCommands;
 use crate::store::timeline::Timeline;
 use crate::types::durations::Durations;
-use crate::types::{
-    Entry, LogId, Payload, TypeConfig, Vote, decode_log_id, decode_record, decode_record_header,
-    decode_vote, encode_log_id, encode_record, encode_vote,
+use crate::types::encoding::{
+    decode_log_id, decode_record, decode_record_header, decode_vote, encode_log_id, encode_record,
+    encode_vote,
 };
+use crate::types::{Entry, LogId, Payload, TypeConfig, Vote};
 
 /// Largest number of bytes in one append RPC, and in one step of applying.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;

@@ -9,16 +9,17 @@ use std::sync::Arc;
 use jeton_core::ids::ClusterId;
 use jeton_storage::background;
 use jeton_storage::data_dir::{DataDir, Incarnation};
+use jeton_storage::disk::Disk;
 use jeton_storage::log::{LogOptions, LogState, RaftLog};
 use jeton_storage::ownership::Parts;
 use jeton_storage::state::{State, StateOptions};
 
-use crate::config::{NodeConfig, Seams};
+use crate::config::NodeConfig;
+use crate::host::random::random;
 use crate::host::worker;
-use crate::node::start::boxed;
 use crate::store::apply_watch::ApplyWatch;
 use crate::store::skipped_commands::SkippedCommands;
-use crate::types::errors::StartError;
+use crate::types::errors::{StartError, boxed};
 
 /// An open log and an open state.
 pub(crate) struct Stores {
@@ -37,10 +38,10 @@ pub(crate) struct ClaimedStores {
 /// Opens both, and refuses them if they don't belong to this node.
 pub(crate) async fn open(
     config: &NodeConfig,
-    seams: &Seams,
+    disk: &Arc<dyn Disk>,
     dir: &Arc<DataDir>,
 ) -> Result<Stores, StartError> {
-    let (disk, config) = (Arc::clone(&seams.disk), config.clone());
+    let (disk, config) = (Arc::clone(disk), config.clone());
     let dir = Arc::clone(dir);
     let open = move || {
         let (log_dir, state_dir) = (log_dir(&config), state_dir(&config));
@@ -88,9 +89,7 @@ impl Stores {
         dir: &Arc<DataDir>,
         cluster: ClusterId,
     ) -> Result<ClaimedStores, StartError> {
-        let mut fresh = [0; 16];
-        getrandom::fill(&mut fresh)
-            .map_err(|error| StartError::Thread(std::io::Error::other(error)))?;
+        let fresh = random().map_err(StartError::Thread)?;
         let (dir, wanted) = (Arc::clone(dir), config.skip_commands.clone());
         let is_watched = !background::is_simulated();
         let (log_dir, state_dir) = (log_dir(config), state_dir(config));

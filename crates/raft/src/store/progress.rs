@@ -9,11 +9,11 @@ use jeton_core::reply::StateDigest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::peer::client::commit_notice::Waited;
-use crate::peer::handler::ConfirmedIndex;
+use crate::store::follower_waiters::Waited;
 use crate::store::levels::Levels;
 use crate::store::timeline::Timeline;
 use crate::types::StoredMembership;
+use crate::types::leadership::ConfirmedIndex;
 
 /// How far this node has applied, shared with those that wait for it.
 #[derive(Default)]

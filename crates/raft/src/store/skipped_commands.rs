@@ -28,10 +28,10 @@ use jeton_storage::data_dir::DataDir;
 use jeton_storage::disk;
 use jeton_storage::log::RaftLog;
 
-use crate::node::start::boxed;
 use crate::types::command_id::{CommandId, CommandSummary};
-use crate::types::errors::StartError;
-use crate::types::{Entry, Payload, Proposal, decode_record};
+use crate::types::encoding::decode_record;
+use crate::types::errors::{StartError, boxed};
+use crate::types::{Entry, Payload, Proposal};
 
 const SKIPPED: &str = "SKIPPED";
 

@@ -23,8 +23,9 @@ use jeton_storage::state::Received;
 use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
+use crate::store::Snapshot;
 use crate::store::state_machine::{MarkerForm, StateMachine};
-use crate::types::{Snapshot, SnapshotMeta, TypeConfig};
+use crate::types::{SnapshotMeta, TypeConfig};
 
 /// A base file: one of this node's to send, or a received and verified one to install.
 pub struct SnapshotFile {

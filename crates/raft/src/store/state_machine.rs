@@ -28,12 +28,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::host::worker;
+use crate::store::Snapshot;
 use crate::store::applier::{Applier, Chunk, Job};
 use crate::store::snapshot::{self, SnapshotBuilder, SnapshotFile};
-use crate::types::{
-    FormError, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
-    decode_membership, encode_membership, log_id,
-};
+use crate::types::encoding::{FormError, decode_membership, encode_membership};
+use crate::types::{LogId, RaftMembership, SnapshotMeta, StoredMembership, TypeConfig, log_id};
 
 /// Entries handed to the applying thread at once.
 const CHUNK_ENTRIES: usize = 64;
@@ -125,7 +124,7 @@ impl MarkerForm {
         meta: Meta,
         level: Level,
         at: LogId,
-        membership: &Membership,
+        membership: &RaftMembership,
     ) -> (u128, Self) {
         let (rows, at) = (meta.rows, Some(parts(&at)));
         let membership = encode_membership(membership);
@@ -160,7 +159,7 @@ impl MarkerForm {
     /// [`FormError`] if another program version wrote it.
     pub fn membership(&self) -> Result<StoredMembership, FormError> {
         let membership = if self.membership.is_empty() {
-            Membership::default()
+            RaftMembership::default()
         } else {
             decode_membership(&self.membership)?
         };

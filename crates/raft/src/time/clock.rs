@@ -20,10 +20,10 @@ use jeton_core::planted::Fault;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::config::millis;
-use crate::replica::quorum::is_majority;
 use crate::time::cluster_clock::{ClusterClock, signed_ms};
+use crate::time::millis;
 use crate::types::NodeId;
+use crate::types::leadership::is_majority;
 
 /// A report counts for this long.
 const FRESH: Duration = Duration::from_secs(3);

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, UnixMs};
 
-use crate::config::millis;
+use crate::time::millis;
 
 /// Interval of the corrections. With a shorter one, a hundredth would be lost in rounding.
 const LOOK_EVERY: DurationMs = DurationMs::from_secs(1);

@@ -1,5 +1,6 @@
 //! Histograms of durations. Each added duration costs two atomic additions.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -45,6 +46,17 @@ impl Durations {
     pub fn sum(&self) -> Duration {
         Duration::from_micros(self.micros.load(Ordering::Relaxed))
     }
+}
+
+/// How long the stages of an operation take. Clones share the same counters.
+#[derive(Debug, Default, Clone)]
+pub struct Stages {
+    /// Time until entries are on disk in this node's log.
+    pub log: Arc<Durations>,
+    /// Time from this node's proposal of a batch until it is applied here.
+    pub commit: Arc<Durations>,
+    /// Time of rounds that confirm a read index.
+    pub read: Arc<Durations>,
 }
 
 #[cfg(test)]

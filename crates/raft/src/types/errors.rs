@@ -1,11 +1,14 @@
 //! Errors for requests without an answer. Refusals are answers, and not among them.
 
+use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::level::Level;
 use tokio::time::error::Elapsed;
+
+use crate::types::Member;
 
 /// Retry interval for commands that a full disk has no room for.
 pub const DISK_FULL_PAUSE: Duration = Duration::from_millis(500);
@@ -88,23 +91,23 @@ pub enum StartError {
     Config(String),
     /// Another process uses the data directory.
     #[error("the data directory can't be used")]
-    InUse(#[source] Box<dyn std::error::Error + Send + Sync>),
+    InUse(#[source] Boxed),
     /// The data directory belongs to another cluster or node, or has another format.
     #[error("the data directory can't be used")]
-    DataDir(#[source] Box<dyn std::error::Error + Send + Sync>),
+    DataDir(#[source] Boxed),
     /// The data directory is encrypted, and its key is missing, or another one was given.
     #[error("the data directory can't be decrypted")]
-    Key(#[source] Box<dyn std::error::Error + Send + Sync>),
+    Key(#[source] Boxed),
     /// The log does not open.
     #[error("the Raft log can't be opened")]
-    Log(#[source] Box<dyn std::error::Error + Send + Sync>),
+    Log(#[source] Boxed),
     /// The state does not open.
     #[error("the state can't be opened")]
-    State(#[source] Box<dyn std::error::Error + Send + Sync>),
+    State(#[source] Boxed),
     /// Log or state are missing, or belong to another node. A start with them could vote a second
     /// time.
     #[error("this node can't continue with its data directory")]
-    Ownership(#[source] Box<dyn std::error::Error + Send + Sync>),
+    Ownership(#[source] Boxed),
     /// The state is gone, and the log does not reach back far enough to rebuild it.
     #[error(
         "the state is at {applied:?}, but the log begins after {purged}: this node's data is \
@@ -122,7 +125,7 @@ pub enum StartError {
     Listen { addr: std::net::SocketAddr, source: std::io::Error },
     /// No cluster was formed or joined.
     #[error("no cluster could be formed or joined")]
-    Bootstrap(#[source] Box<dyn std::error::Error + Send + Sync>),
+    Bootstrap(#[source] Boxed),
     /// The consensus module did not start.
     #[error("consensus did not start: {0}")]
     Consensus(String),
@@ -192,6 +195,12 @@ pub enum MembersError {
 }
 
 impl MembersError {
+    /// Names the leader's client address in the error, unless the leader has none.
+    pub(crate) fn not_leader(leader: Option<Member>) -> Self {
+        let leader = leader.map(|member| member.client_addr).filter(|address| !address.is_empty());
+        Self::NotLeader { leader }
+    }
+
     /// An error with the reason in words.
     pub(crate) fn refused(why: impl fmt::Display) -> Self {
         Self::Refused(why.to_string())
@@ -218,5 +227,24 @@ fn silent_nodes(silent: &[u64]) -> String {
     match silent {
         [one] => format!("node {one} does not answer"),
         _ => format!("nodes {} do not answer", names.join(", ")),
+    }
+}
+
+/// The cause of a [`StartError`].
+pub(crate) type Boxed = Box<dyn Error + Send + Sync>;
+
+/// For `map_err`: wraps an error in a variant of [`StartError`].
+pub(crate) fn boxed<E: Into<Boxed>>(wrap: fn(Boxed) -> StartError) -> impl FnOnce(E) -> StartError {
+    move |error| wrap(error.into())
+}
+
+impl From<&ReadError> for ProposeError {
+    /// For commands that only a read could settle: none of them was proposed.
+    fn from(error: &ReadError) -> Self {
+        match error {
+            ReadError::DeadlineExceeded { .. } => Self::DeadlineExceeded { sent: false },
+            ReadError::Shutdown => Self::Shutdown,
+            ReadError::NotServing { why } => Self::NotServing { why: Arc::clone(why) },
+        }
     }
 }

@@ -1,16 +1,11 @@
-//! The current leader as this node knows it, and whether this node may serve.
+//! The current leader and the members, as this node knows them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use openraft::ServerState;
-use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::watch;
+use jeton_core::ids::UnixMs;
 
-use crate::bootstrap::Doorkeeper;
-use crate::peer::Peers;
-use crate::peer::handler::NotLeader;
-use crate::types::{Member, NodeId, Raft};
+use crate::types::{Member, NodeId};
 
 /// This node's current role.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,7 +70,7 @@ impl Leadership {
     }
 
     /// Logs the leader.
-    fn log(&self, own: NodeId) {
+    pub(crate) fn log(&self, own: NodeId) {
         let term = self.term;
         match self.role.leader(own) {
             Some(leader) if leader == own => tracing::info!(term, "this node leads"),
@@ -93,75 +88,27 @@ impl Leadership {
     }
 }
 
-/// Whether this node may serve.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Health {
-    /// The node may serve.
-    Serving,
-    /// The node's clock is so far from the voters' median that it may not lead. Positive: it is
-    /// ahead.
-    ClockSkewed { skew_ms: i64 },
-    /// The node's state differs from that of a majority, or there is no majority: it serves
-    /// nothing.
-    Fenced(Arc<str>),
-    /// The node was removed from its cluster, and no longer takes part in it: it serves nothing.
-    Removed(Arc<str>),
-    /// The node's disk or log failed: it serves nothing, and must be restarted or replaced.
-    Failed(Arc<str>),
-    /// The node is stopping.
-    Stopping,
+/// This node does not lead. It may know the leader.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("this node is not the leader")]
+pub struct NotLeader {
+    /// The leader, if known.
+    pub leader: Option<(NodeId, Member)>,
 }
 
-/// Follows openraft's metrics until it stops. Returns why it stopped.
-pub(crate) async fn follow(
-    raft: &Raft,
-    id: NodeId,
-    leadership: &watch::Sender<Leadership>,
-    door: &Doorkeeper,
-    peers: &Peers,
-) -> String {
-    let addresses = peers.addresses();
-    let mut metrics = raft.server_metrics();
-    loop {
-        let now = {
-            let seen = metrics.borrow_watched();
-            peers.admitted().take_over(&seen.membership_config, &seen.committed_membership_config);
-            let membership = seen.membership_config.membership();
-            addresses.log_says(membership.nodes());
-            addresses.moved(id, door.own());
-            let place = |id, logged: &Member| addresses.of(id).unwrap_or_else(|| logged.clone());
-            let role = match seen.current_leader {
-                Some(leader) if leader == id && seen.state == ServerState::Leader => Role::Leader,
-                Some(leader) if leader != id => match membership.get_node(&leader) {
-                    Some(member) => Role::Follower { leader, member: place(leader, member) },
-                    None => Role::Nobody,
-                },
-                _ => Role::Nobody,
-            };
-            Leadership {
-                role,
-                term: seen.vote.leader_id().term,
-                configs: Arc::new(membership.get_joint_config().clone()),
-                members: Arc::new(membership.nodes().map(|(id, m)| (*id, place(*id, m))).collect()),
-            }
-        };
-        if now.role != Role::Nobody {
-            door.set_formed();
-        }
-        leadership.send_if_modified(|old| {
-            let changed = *old != now;
-            if changed {
-                if (old.role.leader(id), old.term) != (now.role.leader(id), now.term) {
-                    now.log(id);
-                }
-                *old = now;
-            }
-            changed
-        });
-        if metrics.changed().await.is_err() {
-            let why = raft.metrics().borrow_watched().running_state.clone();
-            return why.err().map_or_else(|| "stopped".to_owned(), |fatal| fatal.to_string());
-        }
-    }
+/// A read index confirmed by a quorum.
+#[derive(Debug, Clone, Copy)]
+pub struct ConfirmedIndex {
+    /// The node must have applied this index before it reads.
+    pub index: u64,
+    /// The leader's term. A node that has applied an entry of a later term has also applied
+    /// everything acknowledged before the index was requested. 0: unknown.
+    pub term: u64,
+    /// The leader's stamp at the confirmation.
+    pub stamp: UnixMs,
+}
+
+/// Whether the `counted` nodes are a majority of these voters.
+pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, counted: impl Fn(&NodeId) -> bool) -> bool {
+    voters.iter().filter(|node| counted(node)).count() > voters.len() / 2
 }

@@ -3,14 +3,8 @@
 //! can report them.
 
 use std::fmt;
-use std::sync::atomic::Ordering;
 
-use crate::health::problem::Severity;
-use crate::write::Engine;
-
-/// Free space is low if it is less than twice the next base file plus this many segments of the
-/// log.
-const SEGMENTS_LEFT: u64 = 4;
+use crate::types::severity::Severity;
 
 /// The kind of a trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,38 +95,5 @@ impl Trouble {
 impl fmt::Display for Trouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.what)
-    }
-}
-
-impl Engine {
-    /// This node's troubles, including those that only its server sees.
-    pub(crate) fn own_troubles(&self) -> Vec<Trouble> {
-        let mut troubles = self.server_troubles.lock().clone();
-        troubles.extend(self.strangers.met.lock().clone());
-        troubles.extend(self.disk_low());
-        troubles.extend(self.stalls.trouble());
-        troubles
-    }
-
-    /// The free space below which this node reports [`TroubleKind::DiskLow`].
-    fn needed_space(&self) -> u64 {
-        2 * self.state.left_free().load(Ordering::Relaxed)
-            + SEGMENTS_LEFT * self.config.segment_bytes
-    }
-
-    /// See [`crate::Node::lacking_space`].
-    pub(crate) fn lacking_space(&self) -> u64 {
-        let needed = self.needed_space();
-        (needed + needed / 4).saturating_sub(self.space.free.load(Ordering::Relaxed))
-    }
-
-    fn disk_low(&self) -> Option<Trouble> {
-        let free = self.space.free.load(Ordering::Relaxed);
-        let needed = self.needed_space();
-        (free < needed).then(|| {
-            let what = format!("its disk has {} MiB left", free >> 20);
-            let advice = format!("make sure that {} MiB are free", needed >> 20);
-            Trouble::new(TroubleKind::DiskLow, what, &advice)
-        })
     }
 }

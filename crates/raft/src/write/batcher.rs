@@ -32,9 +32,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::types::errors::ProposeError;
-use crate::types::leadership::{Health, Leadership, Role};
+use crate::types::leadership::{Leadership, Role};
+use crate::types::node_health::Health;
 use crate::types::{Applied, Callback, Proposal, TypeConfig};
-use crate::write::Engine;
+use crate::write::Writes;
 use crate::write::command_queue::{BATCHES_MIN, Waiting};
 use crate::write::forwarding::Link;
 use crate::write::pacing::WorkTicket;
@@ -50,6 +51,7 @@ const TICK: Duration = Duration::from_millis(20);
 const SHED_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after the leader, or openraft, turned commands away.
 const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(5);
+
 /// Batches that were proposed and are not answered yet.
 #[derive(Default)]
 pub(crate) struct OpenBatches {
@@ -66,12 +68,6 @@ struct Batch {
 impl OpenBatches {
     pub(crate) fn is_empty(&self) -> bool {
         self.open.lock().is_empty()
-    }
-
-    /// Starts a batch that never ends, as if clients were always writing.
-    #[cfg(test)]
-    pub(crate) fn start_endless(&self) {
-        self.start(Vec::new());
     }
 
     fn start(&self, waiting: Vec<Waiting>) -> (u64, Arc<Batch>) {
@@ -103,7 +99,7 @@ impl OpenBatches {
 
 /// Delivers a batch's outcome to its callers exactly once, even if openraft drops the callback.
 struct Completion {
-    engine: Arc<Engine>,
+    writes: Arc<Writes>,
     proposed: Instant,
     number: u64,
     batch: Arc<Batch>,
@@ -115,31 +111,32 @@ impl Completion {
         self.answered = true;
         match result {
             Ok(written) => {
-                self.engine.counters.stages.commit.add(self.proposed.elapsed());
+                self.writes.replica.stages().commit.add(self.proposed.elapsed());
                 self.reply(written.data);
             }
             Err(ClientWriteError::ForwardToLeader(_)) => {
-                self.engine.turned_away.store(true, Ordering::Release);
-                self.engine.queue.give_back(self.rest());
+                self.writes.turned_away.store(true, Ordering::Release);
+                self.writes.queue.give_back(self.rest());
             }
-            Err(_) => self.engine.repeat(self.rest(), "the leader changed"),
+            Err(_) => self.writes.repeat(self.rest(), "the leader changed"),
         }
         self.close();
     }
 
-    fn reply(&self, Applied { replies, costly, took }: Applied) {
+    fn reply(&self, applied: Applied) {
+        let Applied { replies, costly, took } = applied;
         if costly.is_empty() {
-            self.engine.queue.speed.note(replies.len(), took);
+            self.writes.queue.speed.note(replies.len(), took);
         }
         self.settle_work(replies.len(), &costly);
         let mut slots = std::mem::take(&mut *self.batch.waiting.lock()).into_iter();
         for (reply, slot) in replies.into_iter().zip(slots.by_ref()) {
             if let Some(waiting) = slot {
-                self.engine.answer(waiting, Ok(reply));
+                self.writes.answer(waiting, Ok(reply));
             }
         }
         if slots.len() > 0 {
-            self.engine.queue.give_back(slots.flatten().collect());
+            self.writes.queue.give_back(slots.flatten().collect());
         }
     }
 
@@ -149,7 +146,7 @@ impl Completion {
         for (place, ticket) in self.batch.tickets.iter().enumerate() {
             let work = costly.next_if(|(at, _)| *at == place).map(|(_, work)| *work);
             if work.is_some() || ticket.is_prepaid() {
-                self.engine
+                self.writes
                     .queue
                     .settle(ticket, (place < applied).then(|| work.unwrap_or_default()));
             }
@@ -161,9 +158,9 @@ impl Completion {
     }
 
     fn close(&self) {
-        self.engine.open_batches.open.lock().remove(&self.number);
-        self.engine.queue.in_flight.fetch_sub(1, Ordering::AcqRel);
-        self.engine.queue.more.notify_one();
+        self.writes.open_batches.open.lock().remove(&self.number);
+        self.writes.queue.in_flight.fetch_sub(1, Ordering::AcqRel);
+        self.writes.queue.more.notify_one();
     }
 }
 
@@ -172,7 +169,7 @@ impl Drop for Completion {
         if !self.answered {
             for waiting in self.rest() {
                 let why = "consensus stopped";
-                self.engine.answer(waiting, Err(ProposeError::Unknown { why }));
+                self.writes.answer(waiting, Err(ProposeError::Unknown { why }));
             }
             self.close();
         }
@@ -207,11 +204,11 @@ impl Pump {
     }
 }
 
-impl Engine {
+impl Writes {
     /// Runs the pump until the node stops.
-    pub(crate) async fn run_pump(self: Arc<Self>) {
-        let mut leadership = self.leadership.subscribe();
-        let mut health = self.health.subscribe();
+    pub(crate) async fn run_pump(self: &Arc<Self>) {
+        let mut leadership = self.replica.watch_leadership();
+        let mut health = self.replica.watch_health();
         let mut pump = Pump::default();
         loop {
             self.answer_expired(&pump);
@@ -236,16 +233,16 @@ impl Engine {
     }
 
     async fn step(self: &Arc<Self>, pump: &mut Pump, leadership: &Leadership) {
-        pump.give_up_former_leaders(self.config.timers.heartbeat);
+        pump.give_up_former_leaders(self.replica.config().timers.heartbeat);
         if !leadership.leads() && pump.leading.take().is_some() {
-            self.stamps.change_of_leader(None);
+            self.replica.stamps().change_of_leader(None);
         }
         match &leadership.role {
             Role::Leader => {
                 pump.retire_link();
                 if pump.leading != Some(leadership.term) {
-                    self.stamps.change_of_leader(Some(Instant::now()));
-                    self.digests.lock().clear();
+                    self.replica.stamps().change_of_leader(Some(Instant::now()));
+                    self.replica.forget_digests();
                     pump.leading = Some(leadership.term);
                 }
                 self.propose_waiting(pump).await;
@@ -272,7 +269,7 @@ impl Engine {
     }
 
     fn refuse_waiting(&self) {
-        let why = self.not_serving().unwrap_or_else(|| "it failed".into());
+        let why = self.replica.not_serving().unwrap_or_else(|| "it failed".into());
         for waiting in self.queue.close() {
             self.answer(waiting, Err(ProposeError::NotServing { why: Arc::clone(&why) }));
         }
@@ -305,9 +302,10 @@ impl Engine {
     /// Whether one more full batch may start. It only helps while entries wait for the network. If
     /// they wait to be applied, it would just be in the way of later revocations.
     fn has_room_for_further_batch(&self, pump: &Pump) -> bool {
-        let committed = self.raft.metrics().borrow_watched().local_committed.map(|id| id.index());
+        let committed =
+            self.replica.raft().metrics().borrow_watched().local_committed.map(|id| id.index());
         pump.further_at.is_none_or(|at| at <= Instant::now())
-            && committed.unwrap_or_default() <= *self.progress.applied.borrow() + 1
+            && committed.unwrap_or_default() <= self.replica.applied_now() + 1
     }
 
     async fn propose_waiting(self: &Arc<Self>, pump: &mut Pump) {
@@ -321,8 +319,8 @@ impl Engine {
             }
             let now = Instant::now();
             // The voters report as soon as they know this leader, and that wakes the pump.
-            let Some(stamp) = self.stamp(now) else { return };
-            let (batch, shed) = self.queue.take_paced(now, || self.state.is_crowded());
+            let Some(stamp) = self.replica.stamp(now) else { return };
+            let (batch, shed) = self.queue.take_paced(now, || self.replica.state().is_crowded());
             for waiting in shed {
                 self.answer(waiting, Err(ProposeError::Overloaded { retry_after: SHED_PAUSE }));
             }
@@ -348,7 +346,7 @@ impl Engine {
         }
         let entry = Arc::new(CoreEntry {
             stamp,
-            lease_advance: self.stamps.lease_advance(now),
+            lease_advance: self.replica.stamps().lease_advance(now),
             commands: batch.iter().map(|waiting| Arc::clone(&waiting.command)).collect(),
         });
         self.counters.batches.fetch_add(1, Ordering::Relaxed);
@@ -356,13 +354,35 @@ impl Engine {
         self.queue.in_flight.fetch_add(1, Ordering::AcqRel);
         let (number, batch) = self.open_batches.start(batch);
         let completion =
-            Completion { engine: Arc::clone(self), proposed: now, number, batch, answered: false };
+            Completion { writes: Arc::clone(self), proposed: now, number, batch, answered: false };
         let proposal = Proposal { bytes: codec::encode_entry(&entry), entry: Some(entry) };
         let callback = Callback(Box::new(move |result| completion.complete(result)));
         // An error means that openraft has stopped. It has dropped the callback, which has
         // answered.
-        if let Err(error) = self.raft.client_write_ff(proposal, Some(callback)).await {
+        if let Err(error) = self.replica.raft().client_write_ff(proposal, Some(callback)).await {
             tracing::debug!(%error, "nothing can be proposed any more");
         }
+    }
+
+    /// Refuses the commands of a batch for which there is no room, since the disk has filled up
+    /// after they arrived. Returns the others.
+    fn with_room(&self, batch: Vec<Waiting>) -> Vec<Waiting> {
+        if self.space.short_of_space().is_none() {
+            return batch;
+        }
+        let mut left = Vec::with_capacity(batch.len());
+        for waiting in batch {
+            match self.space.refused_for_space(&waiting) {
+                Some(error) => self.answer(waiting, Err(error)),
+                None => left.push(waiting),
+            }
+        }
+        left
+    }
+
+    /// Starts a batch that never ends, as if clients were always writing.
+    #[cfg(test)]
+    pub(crate) fn start_endless_batch(&self) {
+        self.open_batches.start(Vec::new());
     }
 }

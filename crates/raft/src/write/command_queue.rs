@@ -26,9 +26,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::config::millis;
+use crate::time::millis;
 use crate::types::NodeId;
 use crate::types::errors::ProposeError;
+use crate::types::reply_sink::ReplySink;
 use crate::write::apply_speed::ApplySpeed;
 use crate::write::pacing::WorkTicket;
 use lanes::Lanes;
@@ -46,19 +47,6 @@ const COMMAND_BYTES_MAX: usize = 512 * 1024;
 
 /// Approximate memory of a waiting command beside its bytes.
 const WAITING_BYTES: usize = 256;
-
-/// Receives the answers to submitted commands. One shared sink per connection, so that an answer
-/// costs no allocation.
-pub trait ReplySink: Send + Sync {
-    /// Delivers the answer to the command submitted under `tag`. Called exactly once; must not
-    /// block.
-    fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
-
-    /// Identifies the caller, the same on all its connections: callers take turns. 0: unknown.
-    fn caller(&self) -> u64 {
-        0
-    }
-}
 
 /// A command that waits for its answer.
 pub(crate) struct Waiting {

@@ -17,13 +17,14 @@ use jeton_core::{codec, limits};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::config::millis;
 use crate::peer::ForwardLink;
-use crate::peer::handler::{ForwardAnswers, Forwarded, PeerLinks};
+use crate::peer::handler::{ForwardAnswers, Forwarded};
+use crate::time::millis;
 use crate::types::errors::ProposeError;
+use crate::types::reply_sink::ReplySink;
 use crate::types::{Member, NodeId};
-use crate::write::Engine;
-use crate::write::command_queue::{ReplySink, Waiting};
+use crate::write::Writes;
+use crate::write::command_queue::Waiting;
 
 /// A stream that accepts no data for this long is abandoned.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,7 +40,7 @@ pub(crate) struct Link {
 
 /// Commands that were sent and have no answer yet.
 struct PendingForwards {
-    engine: Weak<Engine>,
+    writes: Weak<Writes>,
     waiting: Mutex<HashMap<u64, Waiting>>,
     next: AtomicU64,
     broken: AtomicBool,
@@ -90,9 +91,9 @@ impl Link {
                     let mut sent = self.sent.waiting.lock();
                     (first..first + count).filter_map(|tag| sent.remove(&tag)).collect()
                 };
-                if let Some(engine) = self.sent.engine.upgrade() {
-                    engine.turned_away.store(true, Ordering::Release);
-                    engine.queue.give_back(unsent);
+                if let Some(writes) = self.sent.writes.upgrade() {
+                    writes.turned_away.store(true, Ordering::Release);
+                    writes.queue.give_back(unsent);
                 }
                 false
             }
@@ -117,19 +118,19 @@ impl PendingForwards {
         // In the order of their arrival.
         rest.sort_unstable_by_key(|(tag, _)| *tag);
         let rest: Vec<Waiting> = rest.into_iter().map(|(_, waiting)| waiting).collect();
-        let Some(engine) = self.engine.upgrade() else {
+        let Some(writes) = self.writes.upgrade() else {
             for waiting in rest {
                 waiting.answer(Err(ProposeError::Unknown { why: "stopped" }));
             }
             return;
         };
-        engine.turned_away.store(true, Ordering::Release);
+        writes.turned_away.store(true, Ordering::Release);
         if sent_anything {
-            engine.repeat(rest, "the stream to the leader broke");
+            writes.repeat(rest, "the stream to the leader broke");
         } else {
-            engine.queue.give_back(rest);
+            writes.queue.give_back(rest);
         }
-        engine.queue.more.notify_one();
+        writes.queue.more.notify_one();
     }
 }
 
@@ -137,22 +138,22 @@ impl ForwardAnswers for PendingForwards {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         // Already answered if its deadline has passed.
         let Some(waiting) = self.waiting.lock().remove(&tag) else { return };
-        let Some(engine) = self.engine.upgrade() else { return };
+        let Some(writes) = self.writes.upgrade() else { return };
         match result {
             Err(ProposeError::NotProposed { .. }) => {
-                engine.turned_away.store(true, Ordering::Release);
-                engine.queue.give_back(vec![waiting]);
+                writes.turned_away.store(true, Ordering::Release);
+                writes.queue.give_back(vec![waiting]);
             }
-            Err(ProposeError::Unknown { why }) => engine.repeat(vec![waiting], why),
+            Err(ProposeError::Unknown { why }) => writes.repeat(vec![waiting], why),
             Err(ProposeError::TooLarge { max, .. }) => {
                 let bytes = waiting.bytes;
-                engine.answer(waiting, Err(ProposeError::TooLarge { bytes, max }));
+                writes.answer(waiting, Err(ProposeError::TooLarge { bytes, max }));
             }
             result => {
                 if let Err(ProposeError::Rejected { why }) = &result {
                     tracing::warn!(%why, "the leader rejected a command");
                 }
-                engine.answer(waiting, result);
+                writes.answer(waiting, result);
             }
         }
     }
@@ -162,7 +163,7 @@ impl ForwardAnswers for PendingForwards {
     }
 }
 
-impl Engine {
+impl Writes {
     /// Sends all waiting commands to the leader.
     pub(crate) async fn forward_waiting(
         self: &Arc<Self>,
@@ -170,7 +171,7 @@ impl Engine {
         leader: NodeId,
         member: &Member,
     ) {
-        let mut leadership = self.leadership.subscribe();
+        let mut leadership = self.replica.watch_leadership();
         while !self.turned_away.load(Ordering::Acquire) {
             let batch = self.queue.take(limits::BATCH_COMMANDS_MAX, limits::BATCH_BYTES_MAX);
             if batch.is_empty() {
@@ -193,13 +194,13 @@ impl Engine {
 
     fn open_link(self: &Arc<Self>, leader: NodeId, member: &Member) -> Link {
         let sent = Arc::new(PendingForwards {
-            engine: Arc::downgrade(self),
+            writes: Arc::downgrade(self),
             waiting: Mutex::default(),
             next: AtomicU64::new(0),
             broken: AtomicBool::new(false),
         });
         let answers: Arc<dyn ForwardAnswers> = sent.clone();
-        Link { leader, stream: self.peers.forward(leader, member, answers), sent }
+        Link { leader, stream: self.replica.peers().forward(leader, member, answers), sent }
     }
 
     /// Queues the commands that a follower forwards.
@@ -210,7 +211,7 @@ impl Engine {
         replies: Arc<dyn ReplySink>,
     ) {
         let now = Instant::now();
-        let leads = self.leadership.borrow().leads() && self.not_serving().is_none();
+        let leads = self.replica.leads_and_serves();
         for forwarded in commands {
             if !leads {
                 let retry_after = Duration::ZERO;
@@ -234,7 +235,7 @@ impl Engine {
                     let (command, tag) = (Arc::new(command), forwarded.tag);
                     let mut waiting = Waiting::new(command, deadline, tag, sink, Some(from));
                     waiting.caller = forwarded.caller;
-                    match self.refused_for_space(&waiting) {
+                    match self.space.refused_for_space(&waiting) {
                         Some(error) => self.answer(waiting, Err(error)),
                         None => self.queue.push(waiting, true),
                     }

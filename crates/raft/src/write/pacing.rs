@@ -3,8 +3,8 @@
 //! Work is only known after it was done. So a tenant pays afterwards, with a [`WorkDebt`] that time
 //! pays off, and its costly commands wait while it is in debt. Ordinary commands pass them.
 //! A tenant that has the cluster for itself runs up no debt. Unlike a budget, a pace decides
-//! nothing that replicas must agree on. So work that [took longer](timed_work) than its price says
-//! counts as more.
+//! nothing that replicas must agree on. So work that took longer than its price says counts as
+//! more: see [`crate::time::work`].
 //!
 //! A command counts as costly if it is large, or if the last ones of the same caller and operation
 //! were. A wrong guess costs little: the state machine ends an entry whose budget is spent, and the
@@ -19,14 +19,9 @@ use jeton_core::command::{Command, Operation};
 use jeton_core::ids::TenantId;
 use tokio::time::Instant;
 
+use crate::time::work::WORK_PER_SECOND;
 use crate::write::command_queue::{Waiting, is_urgent};
 
-/// The costly work that a tenant may do in a second: four commands with their whole budget.
-const WORK_PER_SECOND: Work = Work(4 * Work::COMMAND.0);
-/// A tenant's costly work may keep a thread busy for one part of its time in this many.
-const TIME_PARTS: u128 = 6;
-/// The same for [heavy](Work::HEAVY) work: others notice each such wait.
-const HEAVY_TIME_PARTS: u128 = 16;
 /// A tenant that has done nothing may do the work of this much time at once.
 const BURST: Duration = Duration::from_millis(50);
 /// How long the cost of a caller's operation is remembered.
@@ -48,15 +43,6 @@ fn time_for(work: Work) -> Duration {
     let nanos = u128::from(work.0) * 1_000_000_000 / u128::from(WORK_PER_SECOND.0);
     // The budgets of older levels are unlimited.
     Duration::from_nanos_u128(nanos).min(REMEMBERED)
-}
-
-/// What costly work counts as for a pace, if it took this long. Prices can't know whether rows came
-/// from the disk, or how busy the machine is.
-#[must_use]
-pub fn timed_work(counted: Work, took: Duration) -> Work {
-    let parts = if counted > Work::HEAVY { HEAVY_TIME_PARTS } else { TIME_PARTS };
-    let work = took.as_nanos() * parts * u128::from(WORK_PER_SECOND.0) / 1_000_000_000;
-    counted.max(Work(u64::try_from(work).unwrap_or(u64::MAX)))
 }
 
 impl WorkDebt {
@@ -256,6 +242,7 @@ impl Pacer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time::work::timed_work;
 
     #[test]
     fn a_tenant_is_alone_when_no_other_has_sent_anything_for_a_while() {

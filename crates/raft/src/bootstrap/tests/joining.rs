@@ -3,9 +3,8 @@
 use jeton_core::level::Level;
 
 use super::*;
-use crate::bootstrap::{
-    FIRST_MEMBERS_MAX, Invitation, JoinError, Offer, OfferRefused, Purpose, node_id_at, offer_place,
-};
+use crate::bootstrap::{FIRST_MEMBERS_MAX, Invitation, JoinError, node_id_at, offer_place};
+use crate::peer::join_handler::{Offer, OfferRefused, Purpose};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
 

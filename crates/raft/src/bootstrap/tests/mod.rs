@@ -25,15 +25,18 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 
-use super::{BootstrapError, Doorkeeper, Flags, Formed, Lobby, form};
+use super::{BootstrapError, Flags, Formed, Lobby, form};
 use crate::peer::handler::{
-    ClockReport, ClockVerdict, ConfirmedIndex, Forwarded, Identity, Introduction,
-    IntroductionAnswer, Known, NotLeader, PeerHandler, ReadIndexError, Welcome,
+    ClockReport, ClockVerdict, Forwarded, Identity, Introduction, IntroductionAnswer, Known,
+    PeerHandler, ReadIndexError, Welcome,
 };
+use crate::peer::join_handler::Doorkeeper;
 use crate::peer::resolver::Resolver;
 use crate::peer::{PeerServer, TcpConnector};
-use crate::types::{Member, NodeId, Raft, Snapshot, Vote};
-use crate::write::command_queue::ReplySink;
+use crate::store::{Raft, Snapshot};
+use crate::types::leadership::{ConfirmedIndex, NotLeader};
+use crate::types::reply_sink::ReplySink;
+use crate::types::{Member, NodeId, Vote};
 
 /// Timeout of every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -10,49 +10,12 @@
 //! If a stream breaks, its delayed notice is lost. Heartbeats contain the same information.
 
 use std::pin::Pin;
-use std::task::{Context, Waker};
-use std::time::Duration;
+use std::task::Context;
 
-use parking_lot::Mutex;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Sleep, sleep};
 
 use crate::peer::pb;
-
-/// How long a notice may be delayed.
-const HOLD: Duration = Duration::from_millis(2);
-
-/// Whether anything waits for the followers of this node.
-#[derive(Default)]
-pub(crate) struct Waited(Mutex<WaitedNow>);
-
-#[derive(Default)]
-struct WaitedNow {
-    /// Until then no notice is delayed: the awaited entry may not be committed yet.
-    until: Option<Instant>,
-    /// Replication streams that delay a notice.
-    holding: Vec<Waker>,
-}
-
-impl Waited {
-    /// Notes that something waits from now on.
-    pub(crate) fn begin(&self) {
-        let mut now = self.0.lock();
-        now.until = Some(Instant::now() + HOLD);
-        let holding = std::mem::take(&mut now.holding);
-        drop(now);
-        holding.into_iter().for_each(Waker::wake);
-    }
-
-    /// Whether anything waits. If not, `stream` is woken when that changes.
-    fn now(&self, stream: &Waker) -> bool {
-        let mut now = self.0.lock();
-        let waited = now.until.is_some_and(|until| Instant::now() < until);
-        if !waited && !now.holding.iter().any(|held| held.will_wake(stream)) {
-            now.holding.push(stream.clone());
-        }
-        waited
-    }
-}
+use crate::store::follower_waiters::{HOLD, Waited};
 
 /// The notice that one replication stream delays.
 #[derive(Default)]
@@ -95,6 +58,9 @@ mod tests {
     use std::future::poll_fn;
     use std::sync::Arc;
     use std::task::Poll;
+    use std::time::Duration;
+
+    use tokio::time::Instant;
 
     use super::*;
 

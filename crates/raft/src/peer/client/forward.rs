@@ -26,9 +26,9 @@ use tonic::Streaming;
 
 use super::connect::{Lane, PeerCallError};
 use super::{Peers, within};
-use crate::config::millis;
 use crate::peer::handler::{ForwardAnswers, Forwarded};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
+use crate::time::millis;
 use crate::types::NodeId;
 use crate::types::errors::ProposeError;
 

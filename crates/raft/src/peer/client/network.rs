@@ -25,10 +25,11 @@ use crate::peer::convert::{
     vote_response_from_pb,
 };
 use crate::peer::pb;
+use crate::store::Snapshot;
 use crate::store::snapshot::SnapshotFile;
 use crate::types::{
-    AppendRequest, AppendResult, NodeId, Snapshot, TransferRequest, TransferResponse, TypeConfig,
-    Vote, VoteRequest, VoteResponse,
+    AppendRequest, AppendResult, NodeId, TransferRequest, TransferResponse, TypeConfig, Vote,
+    VoteRequest, VoteResponse,
 };
 
 /// Opening a pipeline may need a new connection. openraft's timeout is meant for one request, and

@@ -22,11 +22,12 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use prost::Message;
 use tonic::Streaming;
 
-use super::commit_notice::{HeldNotice, Waited};
+use super::commit_notice::HeldNotice;
 use super::connect::PeerCallError;
 use super::network::unreachable;
 use crate::peer::convert::{append_result_from_pb, append_to_pb};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
+use crate::store::follower_waiters::Waited;
 use crate::types::TypeConfig;
 
 type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;

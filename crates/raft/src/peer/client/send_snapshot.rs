@@ -21,7 +21,8 @@ use crate::peer::convert::{snapshot_begin_to_pb, vote_from_pb};
 use crate::peer::pb;
 use crate::peer::pb::snapshot_request::Step;
 use crate::peer::pb::snapshot_response::Progress;
-use crate::types::{NodeId, Snapshot, Vote};
+use crate::store::Snapshot;
+use crate::types::{NodeId, Vote};
 
 /// A transfer without progress for this long is abandoned.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,6 +14,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
+use crate::host::random::random;
+
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
 /// Timeout for each name server.
@@ -59,7 +61,7 @@ enum Answer {
 }
 
 async fn ask(server: SocketAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
-    let id = getrandom::u32().map_err(io::Error::other)? as u16;
+    let id = u16::from_ne_bytes(random()?);
     let question = question(id, name)?;
     let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

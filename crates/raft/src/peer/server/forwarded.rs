@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::{Status, Streaming};
 
-use crate::config::millis;
 use crate::peer::handler::Forwarded;
 use crate::peer::pb;
+use crate::time::millis;
 use crate::types::errors::{DISK_FULL_PAUSE, ProposeError};
-use crate::write::command_queue::ReplySink;
+use crate::types::reply_sink::ReplySink;
 
 /// Largest number of answers in one message.
 const REPLIES_PER_MESSAGE_MAX: usize = 4096;

@@ -4,9 +4,9 @@
 use futures::StreamExt;
 use futures::stream::BoxStream;
 
+use crate::store::{Raft, Snapshot};
 use crate::types::{
-    AppendRequest, AppendResult, Raft, Snapshot, TransferRequest, TransferResponse, Vote,
-    VoteRequest, VoteResponse,
+    AppendRequest, AppendResult, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse,
 };
 
 /// Consensus has stopped. Contains the reason.

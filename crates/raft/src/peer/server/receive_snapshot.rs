@@ -34,8 +34,9 @@ use crate::peer::handler::PeerHandler;
 use crate::peer::pb;
 use crate::peer::pb::snapshot_request::Step;
 use crate::peer::pb::snapshot_response::Progress;
+use crate::store::Snapshot;
 use crate::store::snapshot::SnapshotFile;
-use crate::types::{Snapshot, Vote};
+use crate::types::Vote;
 
 /// The suffix of incomplete files.
 const PART: &str = ".part";

@@ -3,7 +3,7 @@
 use jeton_core::reply::{Done, Reply};
 
 use super::*;
-use crate::peer::handler::{ForwardAnswers, PeerLinks};
+use crate::peer::handler::ForwardAnswers;
 use crate::peer::{ForwardLink, LinkBroken};
 use crate::types::errors::ProposeError;
 

@@ -7,7 +7,7 @@ use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use super::*;
 use crate::peer::client::connect::PeerCallError;
 use crate::peer::client::forward::LinkBroken;
-use crate::peer::handler::{CallError, ForwardAnswers, PeerLinks};
+use crate::peer::handler::{CallError, ForwardAnswers};
 use crate::types::errors::ProposeError;
 
 /// Makes every call, and returns the error of each.

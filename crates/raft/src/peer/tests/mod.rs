@@ -32,19 +32,20 @@ use tokio_stream::wrappers::TcpListenerStream;
 
 use super::client::connect::TcpConnector;
 use super::handler::{
-    ClockReport, ClockVerdict, ClusterHealth, ConfirmedIndex, Forwarded, Identity, Introduction,
-    IntroductionAnswer, Known, MemberHealth, NotLeader, PeerHandler, ReadIndexError, Welcome,
+    ClockReport, ClockVerdict, ClusterHealth, Forwarded, Identity, Introduction,
+    IntroductionAnswer, Known, MemberHealth, PeerHandler, ReadIndexError, Welcome,
 };
 use super::server::raft_rpc::{AppendRequests, AppendResults, RaftDoor, Stopped};
 use super::{PeerServer, Peers, Running};
-use crate::bootstrap::Doorkeeper;
+use crate::peer::join_handler::Doorkeeper;
 use crate::store::snapshot::SnapshotFile;
+use crate::store::{Raft, Snapshot};
+use crate::types::leadership::{ConfirmedIndex, NotLeader};
+use crate::types::reply_sink::ReplySink;
 use crate::types::trouble::{Trouble, TroubleKind};
 use crate::types::{
-    Entry, LogId, Member, NodeId, Payload, Proposal, Raft, Snapshot, SnapshotMeta, TypeConfig,
-    Vote, log_id,
+    Entry, LogId, Member, NodeId, Payload, Proposal, SnapshotMeta, TypeConfig, Vote, log_id,
 };
-use crate::write::command_queue::ReplySink;
 
 /// Information about a cluster that sets every field.
 fn everything(node: NodeId) -> ClusterHealth {
@@ -356,8 +357,9 @@ fn previous(index: u64) -> Option<LogId> {
 }
 
 /// Members 1 and 2, both voters.
-fn membership() -> crate::types::Membership {
+fn membership() -> crate::types::RaftMembership {
     let nodes = [1, 2].map(|id| (id, Member { peer_addr: format!("n{id}"), ..Member::default() }));
     let voters = BTreeSet::from([1, 2]);
-    crate::types::Membership::new(vec![voters], std::collections::BTreeMap::from(nodes)).unwrap()
+    crate::types::RaftMembership::new(vec![voters], std::collections::BTreeMap::from(nodes))
+        .unwrap()
 }

@@ -13,7 +13,8 @@ use crate::peer::convert::snapshot_begin_to_pb;
 use crate::peer::pb;
 use crate::peer::pb::snapshot_request::Step;
 use crate::peer::pb::snapshot_response::Progress;
-use crate::types::{Snapshot, StoredMembership};
+use crate::store::Snapshot;
+use crate::types::StoredMembership;
 
 const FILE_BYTES: usize = 9 * 1024 * 1024 + 17;
 

@@ -1,7 +1,6 @@
 //! The stream that asks for the vote on disk.
 
 use super::*;
-use crate::peer::handler::PeerLinks;
 
 #[tokio::test]
 async fn each_question_is_answered_with_the_vote_of_that_moment() {

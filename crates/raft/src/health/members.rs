@@ -1,0 +1,168 @@
+//! The health of each member, as this node knows it.
+//!
+//! The leader knows it from the members' reports, and sends it with each answer, so that any node
+//! can report it. If a node receives nothing, because there is no leader or it doesn't answer, it
+//! asks all members itself.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use jeton_core::release;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use crate::health::HealthMonitor;
+use crate::health::status::MemberStatus;
+use crate::peer::handler::{CallError, ClockVerdict, ClusterHealth, MemberHealth};
+use crate::time::millis;
+use crate::types::leadership::{Leadership, NotLeader};
+use crate::types::trouble::Trouble;
+use crate::types::{Member, NodeId};
+
+/// How often a node without information from a leader asks the other members.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+impl HealthMonitor {
+    /// The information that this node, as leader, sends to the others.
+    pub(super) fn cluster_health(&self, leadership: &Leadership) -> ClusterHealth {
+        let now = Instant::now();
+        let members = leadership.members.iter();
+        ClusterHealth {
+            writes_refused: self.space.short_of_space(),
+            members: members.map(|(node, _)| self.see(*node, now)).collect(),
+            troubles: self.replica.liveness().troubles(),
+        }
+    }
+
+    /// What this node, as leader, knows of a member, or any node of itself.
+    fn see(&self, node: NodeId, now: Instant) -> MemberHealth {
+        if node == self.replica.id() {
+            return MemberHealth {
+                node_id: node,
+                lag_entries: Some(0),
+                silent_ms: None,
+                clock_skew_ms: self.replica.stamps().own_skew(),
+                level: Some(self.replica.progress().levels.known.0),
+                disk_full: Some(self.space.short_of_own_space()),
+                release: release::name().to_owned(),
+                report: self
+                    .replica
+                    .liveness()
+                    .last_report(node, |it| it.report.clone())
+                    .unwrap_or_default(),
+            };
+        }
+        let said =
+            self.replica.liveness().last_report(node, |it| (it.release.clone(), it.report.clone()));
+        let (release, report) = said.unwrap_or_default();
+        MemberHealth {
+            node_id: node,
+            lag_entries: self.replica.lag(node),
+            silent_ms: self.replica.liveness().look(node, now).1.map(millis),
+            clock_skew_ms: self.replica.stamps().skew(node),
+            level: self.replica.liveness().last_report(node, |report| report.level.0),
+            disk_full: self.replica.liveness().disk_full(node),
+            release,
+            report,
+        }
+    }
+
+    /// The node whose full disk makes the leader refuse writes, if this node knows of one.
+    pub(super) fn writes_refused(&self, leadership: &Leadership) -> Option<NodeId> {
+        match leadership.leads() {
+            true => self.space.short_of_space(),
+            false => self
+                .replica
+                .liveness()
+                .leader_report()
+                .and_then(|(_, cluster)| cluster.writes_refused),
+        }
+    }
+
+    /// The members: a leader uses its own information, a follower that of its leader.
+    pub(super) fn members(&self, leadership: &Leadership) -> Vec<MemberStatus> {
+        let now = Instant::now();
+        let report = self.replica.liveness().leader_report();
+        let see = |node: NodeId| {
+            if leadership.leads() || node == self.replica.id() {
+                return Some(self.see(node, now));
+            }
+            let (ago, cluster) = report.as_ref()?;
+            let seen = cluster.members.iter().find(|seen| seen.node_id == node)?;
+            let silent_ms = seen.silent_ms.map(|silent| silent.saturating_add(millis(*ago)));
+            Some(MemberHealth { silent_ms, ..seen.clone() })
+        };
+        let members = leadership.members.iter().map(|(id, member)| {
+            let (reachable, health) = match see(*id) {
+                Some(seen) => (Some(seen.silent_ms.is_none()), seen),
+                None => {
+                    let (reachable, silent) = self.replica.liveness().look(*id, now);
+                    let silent_ms = silent.map(millis);
+                    (reachable, MemberHealth { silent_ms, ..MemberHealth::default() })
+                }
+            };
+            let (member, name, voter) =
+                (member.clone(), self.names.of(*id), leadership.is_voter(*id));
+            MemberStatus { id: *id, member, name, voter, reachable, health }
+        });
+        members.collect()
+    }
+
+    /// Troubles that members report of themselves, as far as this node knows. Its own come first.
+    pub(super) fn troubles(&self, leadership: &Leadership) -> Vec<(NodeId, Trouble)> {
+        let others = match leadership.leads() {
+            true => self.replica.liveness().troubles(),
+            false => self
+                .replica
+                .liveness()
+                .leader_report()
+                .map_or_else(Vec::new, |(_, cluster)| cluster.troubles),
+        };
+        let own = self.own_troubles().into_iter().map(|trouble| (self.replica.id(), trouble));
+        own.chain(others.into_iter().filter(|(node, _)| *node != self.replica.id())).collect()
+    }
+
+    /// Maintains the list of members, and asks them directly while no leader sends information.
+    pub(crate) async fn run_liveness(&self) {
+        let mut ticks = interval(ASK_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let leadership = self.replica.leadership();
+            self.replica.liveness().enrol(&leadership.members, Instant::now());
+            let answered =
+                self.replica.liveness().answered_ago().is_some_and(|ago| ago < ASK_EVERY * 2);
+            if !leadership.leads() && !answered && self.replica.liveness().up() > ASK_EVERY {
+                self.ask_members(&leadership).await;
+            }
+        }
+    }
+
+    async fn ask_members(&self, leadership: &Leadership) {
+        let others = leadership.members.iter().filter(|(node, _)| *node != self.replica.id());
+        let named = join_all(others.map(|(node, member)| self.ask_who_leads(*node, member))).await;
+        // The leader may be a member that was added while this node had no contact.
+        let mut named = named.into_iter().flatten();
+        let stranger =
+            named.find(|(node, _)| *node != self.replica.id() && !leadership.has_member(*node));
+        if let Some((leader, member)) = stranger {
+            self.ask_who_leads(leader, &member).await;
+        }
+    }
+
+    /// Asks one node. If that node doesn't lead, it names the leader.
+    async fn ask_who_leads(&self, node: NodeId, member: &Member) -> Option<(NodeId, Member)> {
+        let answer = self.replica.peers().report(node, member, self.own_report()).await;
+        let now = Instant::now();
+        match answer {
+            Ok(ClockVerdict { cluster, .. }) => {
+                self.replica.liveness().note_leader(node, cluster, now);
+                None
+            }
+            Err(CallError::NotLeader(NotLeader { leader })) => {
+                self.replica.liveness().note_contact(node, now);
+                leader
+            }
+            Err(_) => None,
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Checks whether the timers suit the round trips of the network, and logs better ones if not.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::config::Timers;
+
+/// Only this many long round trips in a row count: a busy moment has nothing to do with the timers.
+const ROUND_TRIPS_LOOKED_AT: usize = 5;
+
+/// The latest round trips to the leader.
+#[derive(Default)]
+pub(crate) struct RoundTrips {
+    latest: VecDeque<Duration>,
+    /// Whether the advice was logged. Once is enough, since the timers don't change while a node
+    /// runs.
+    advised: bool,
+}
+
+impl RoundTrips {
+    /// Records a round trip that began at `sent`. Logs which timers to set if they are too short.
+    pub(crate) fn note(&mut self, sent: Instant, timers: &Timers) {
+        if let Some(advice) = self.advise(sent.elapsed(), timers) {
+            tracing::warn!("{advice}");
+        }
+    }
+
+    fn advise(&mut self, took: Duration, timers: &Timers) -> Option<String> {
+        self.latest.push_back(took);
+        if self.latest.len() > ROUND_TRIPS_LOOKED_AT {
+            self.latest.pop_front();
+        }
+        let quickest = *self.latest.iter().min()?;
+        let known = self.latest.len() == ROUND_TRIPS_LOOKED_AT;
+        if self.advised || !known || quickest <= timers.round_trip_max() {
+            return None;
+        }
+        self.advised = true;
+        let what_to_do = if quickest <= Timers::REGIONS.round_trip_max() {
+            "set timing = \"regions\" on all nodes, and no heartbeat_ms".to_owned()
+        } else {
+            let heartbeat = quickest.as_millis() * 2 + 50;
+            format!(
+                "set heartbeat_ms to {heartbeat} on all nodes, election_min_ms to {} and \
+                 election_max_ms to {}",
+                heartbeat * 3,
+                heartbeat * 9 / 2
+            )
+        };
+        Some(format!(
+            "round trips to the leader take {} ms, but the timers allow {} ms: {what_to_do}",
+            quickest.as_millis(),
+            timers.round_trip_max().as_millis()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The advice logged after these round trips, in milliseconds.
+    fn advice(timers: &Timers, millis: &[u64]) -> Vec<String> {
+        let mut trips = RoundTrips::default();
+        let trips = millis.iter().map(|ms| trips.advise(Duration::from_millis(*ms), timers));
+        trips.flatten().collect()
+    }
+
+    #[test]
+    fn timers_that_are_too_short_are_logged_once_and_by_name() {
+        let said = advice(&Timers::LOCAL, &[75; 100]);
+        assert_eq!(said.len(), 1, "{said:?}");
+        assert!(said[0].contains("take 75 ms") && said[0].contains("allow 40 ms"), "{said:?}");
+        assert!(said[0].contains("timing = \"regions\""), "{said:?}");
+        let said = advice(&Timers::REGIONS, &[300; 100]);
+        assert!(said[0].contains("heartbeat_ms to 650"), "{said:?}");
+    }
+
+    #[test]
+    fn a_busy_moment_is_not_distance() {
+        assert!(advice(&Timers::LOCAL, &[900, 800, 900, 700, 1, 900, 900, 900, 900, 2]).is_empty());
+        assert!(advice(&Timers::REGIONS, &[200; 100]).is_empty());
+    }
+}

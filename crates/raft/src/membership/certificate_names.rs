@@ -1,0 +1,99 @@
+//! Keeps the members' names from their certificates in the cluster's state.
+//! [`crate::peer::member_names`] describes how a name is chosen and checked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_core::command::Operation;
+use jeton_core::level::Level;
+use jeton_core::member_name::member_names;
+use jeton_storage::data_dir::DataDir;
+use tokio::time::sleep;
+
+use crate::host::worker;
+use crate::peer::member_names::MemberNames;
+use crate::replica::Replica;
+use crate::types::errors::{StartError, boxed};
+use crate::write::Writes;
+
+/// How often the leader looks up the names and stores missing ones.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Looks up the names, and as leader stores missing ones.
+pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames) {
+    loop {
+        if let Ok(Ok(known)) = replica.with_view(|rows, _| member_names(rows)) {
+            names.learn(known, replica.id());
+        }
+        if let Some(own) = names.own() {
+            names.note(replica.id(), own);
+            store_missing_names(replica, writes, names).await;
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// As leader, stores the names of members that have presented a certificate without one.
+async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberNames) {
+    let leadership = replica.leadership();
+    let knows = replica.progress().levels.in_force() >= Level::OF_IDENTITIES;
+    if !leadership.leads() {
+        // The next leader collects the members' certificates anew.
+        names.forget_presented();
+        return;
+    }
+    if !knows || replica.not_serving().is_some() {
+        return;
+    }
+    for note in names.missing(&leadership.members) {
+        let (node, name) = (note.member, note.name.clone());
+        match writes.propose_own(Operation::NameMember(note)).await {
+            Ok(_) => match name {
+                Some(name) => {
+                    tracing::info!(node, %name, "the name of a member was registered")
+                }
+                None => tracing::info!(node, "the name of a former member is free"),
+            },
+            Err(error) => tracing::debug!(%error, node, "a member's name could not be \
+                                                         registered"),
+        }
+    }
+}
+
+/// Checks whether this node may refuse callers without TLS: only after all members have shown
+/// that they speak it. A node that required TLS before, or is new, may go on.
+pub(crate) async fn check_required_tls(
+    replica: &Replica,
+    names: &MemberNames,
+    dir: &Arc<DataDir>,
+) -> Result<(), StartError> {
+    let required = names.is_required();
+    if let Ok(Ok(known)) = replica.with_view(|rows, _| member_names(rows)) {
+        names.learn(known, replica.id());
+    }
+    if let Err(misnamed) = names.check_own_name() {
+        return Err(StartError::Config(misnamed));
+    }
+    let seen = replica.raft().with_raft_state(|state| state.membership_state.effective().clone());
+    let seen = seen.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
+    let others = seen.membership().nodes().filter(|(node, _)| **node != replica.id());
+    let unnamed = others.into_iter().find(|(node, _)| names.of(**node).is_none());
+    let dir = Arc::clone(dir);
+    let refusal = unnamed.map(|(node, member)| {
+        format!(
+            "peer_tls = \"require\" would cut off node {node} at {}, which has not presented a \
+             certificate of its own yet: start all nodes with \"prefer\", wait until \
+             `jeton cluster status` names all members, and then change to \"require\"",
+            member.peer_addr
+        )
+    });
+    let note = move || {
+        if let Some(refusal) = refusal.filter(|_| required)
+            && !dir.requires_tls().map_err(boxed(StartError::DataDir))?
+        {
+            return Err(StartError::Config(refusal));
+        }
+        dir.require_tls(required).map_err(boxed(StartError::DataDir))
+    };
+    worker::run("jeton-tls", note).await.map_err(boxed(StartError::DataDir))?
+}

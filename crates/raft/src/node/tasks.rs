@@ -1,0 +1,49 @@
+//! The background tasks of a node, and the parts that each of them needs.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::task::JoinHandle;
+
+use super::Parts;
+use crate::leader::{failover, heartbeats};
+use crate::maintenance::{clock_jumps, level_upgrade, lock_expiry, revocation_sweep, sweeps};
+use crate::membership::certificate_names;
+use crate::peer::join_handler::Doorkeeper;
+
+/// The tasks, in the order in which they start. Boxed, they are one kind of task.
+const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 21] = [
+    |it| heartbeats::run(&it.replica).boxed(),
+    |it| failover::run(&it.replica, &it.monitor).boxed(),
+    |it| it.writes.run_pump().boxed(),
+    |it| it.reads.run_reads().boxed(),
+    |it| it.reads.run_refreshing().boxed(),
+    |it| it.writes.run_settling().boxed(),
+    |it| it.monitor.run_reports().boxed(),
+    |it| it.transfer.run_stepping_down().boxed(),
+    |it| sweeps::run(&it.replica, &it.writes).boxed(),
+    |it| revocation_sweep::run(&it.replica, &it.writes).boxed(),
+    |it| lock_expiry::run(&it.replica, &it.writes).boxed(),
+    |it| level_upgrade::run(&it.replica, &it.writes, &it.membership).boxed(),
+    |it| certificate_names::run(&it.replica, &it.writes, &it.names).boxed(),
+    |it| it.whereabouts.run(&*it.resolver).boxed(),
+    |it| it.membership.run_unfinished().boxed(),
+    |it| clock_jumps::run(&it.replica, &it.writes).boxed(),
+    |it| it.compaction.run().boxed(),
+    |it| it.monitor.run_stalls().boxed(),
+    |it| it.monitor.run_strangers(&it.connector, &*it.resolver).boxed(),
+    |it| it.reads.run_proofs().boxed(),
+    |it| it.monitor.run_liveness().boxed(),
+];
+
+/// Starts the task that follows consensus, and then all others.
+pub(super) fn spawn(parts: &Arc<Parts>, door: &Arc<Doorkeeper>) -> Vec<JoinHandle<()>> {
+    let (replica, door) = (Arc::clone(&parts.replica), Arc::clone(door));
+    let following = tokio::spawn(async move { replica.follow_consensus(&door).await });
+    let others = TASKS.into_iter().map(|task| {
+        let parts = Arc::clone(parts);
+        tokio::spawn(async move { task(&parts).await })
+    });
+    std::iter::once(following).chain(others).collect()
+}

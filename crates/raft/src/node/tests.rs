@@ -1,0 +1,161 @@
+//! Tests of a single node that need its inner parts.
+
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use jeton_core::command::{
+    CreateFamily, CreateTenant, KeyMaterial, Operation, Origin, PresentedToken, RequestName,
+    Rotate, TenantSettings,
+};
+use jeton_core::ids::{
+    ClientId, DurationMs, FamilyId, Generation, Kid, RequestId, SecretDigest, SubjectId, TenantId,
+    UnixMs,
+};
+use jeton_core::level::Level;
+use jeton_core::reply::Done;
+use jeton_core::tables::ReadTables;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::read::Confirmed;
+use crate::time::clock::Clock;
+use crate::types::leadership::ConfirmedIndex;
+use crate::write::command_queue::Waiting;
+
+const WAIT: Duration = Duration::from_secs(20);
+
+/// A clock that the test sets by hand.
+struct Hand(AtomicU64);
+
+impl Clock for Hand {
+    fn wall(&self) -> UnixMs {
+        UnixMs(self.0.load(Ordering::Acquire))
+    }
+
+    fn uptime(&self) -> Duration {
+        Duration::from_millis(self.0.load(Ordering::Acquire))
+    }
+}
+
+struct ReplyChannel(mpsc::UnboundedSender<Result<Reply, ProposeError>>);
+
+impl ReplySink for ReplyChannel {
+    fn reply(&self, _tag: u64, result: Result<Reply, ProposeError>) {
+        self.0.send(result).unwrap();
+    }
+}
+
+fn command(request: u8, operation: Operation) -> Command {
+    let request = RequestName { id: RequestId([request; 16]), age: DurationMs(0) };
+    Command { tenant: Some(TenantId::new("acme").unwrap()), request: Some(request), operation }
+}
+
+fn create_family() -> Operation {
+    Operation::CreateFamily(Box::new(CreateFamily {
+        grace: Some(DurationMs::from_secs(1).into()),
+        ..CreateFamily::new(
+            FamilyId([1; 16]),
+            SecretDigest([0; 16]),
+            SubjectId::new("alice").unwrap(),
+            ClientId::new("web").unwrap(),
+        )
+    }))
+}
+
+/// Presents the first token of the family.
+fn rotate() -> Operation {
+    let token = PresentedToken {
+        kid: Kid(1),
+        family: FamilyId([1; 16]),
+        generation: Generation(0),
+        digest: SecretDigest([0; 16]),
+    };
+    Operation::Rotate(Box::new(Rotate {
+        token: token.into(),
+        successor: SecretDigest([1; 16]),
+        seal: bytes::Bytes::from_static(b"sealed"),
+        losers: Default::default(),
+        client: ClientId::new("web").unwrap(),
+        binding: Default::default(),
+        origin: Origin::default(),
+    }))
+}
+
+async fn done(node: &Node, command: Command) -> Reply {
+    let until = Instant::now() + WAIT;
+    let reply = node.propose(command, until).await.unwrap();
+    assert!(reply.outcome.is_ok(), "{reply:?}");
+    reply
+}
+
+/// A single node. Returns the time at which the first token of its family was rotated.
+async fn rotated() -> (tempfile::TempDir, Node, Arc<Hand>, UnixMs) {
+    let dir = tempfile::TempDir::new().unwrap();
+    let listen = "127.0.0.1:0".parse().unwrap();
+    let mut config = NodeConfig::new(dir.path().join("data"), listen);
+    config.sweep_every = Duration::from_millis(10);
+    let clock = Arc::new(Hand(AtomicU64::new(1_700_000_000_000)));
+    // At a level that doesn't know jumps of the clock, no sweep waits after one.
+    let level = Level::OF_LEVELS;
+    let seams = Seams { clock: Arc::clone(&clock) as _, level, ..Seams::default() };
+    let node = Node::start(config, seams).await.unwrap();
+    node.wait_ready(Instant::now() + WAIT).await.unwrap();
+    let settings = TenantSettings::default();
+    let tenant = CreateTenant { settings, key: KeyMaterial([7; 32]) };
+    done(&node, command(1, Operation::CreateTenant(tenant))).await;
+    done(&node, command(2, create_family())).await;
+    let at = done(&node, command(3, rotate())).await.at;
+    (dir, node, clock, at)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn catching_up_with_a_confirmed_read_makes_no_grace_longer() {
+    let (_dir, node, clock, rotated_at) = rotated().await;
+    // Presented half a second too late; then this node lagged for two seconds.
+    let confirmed = rotated_at.plus(DurationMs(1_500));
+    let sent = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
+    clock.0.store(confirmed.plus(DurationMs(2_000)).0, Ordering::Release);
+    let (sender, mut replies) = mpsc::unbounded_channel();
+    let until = Instant::now() + WAIT;
+    let shown = Arc::new(command(4, rotate()));
+    let mut waiting = Waiting::new(shown, until, 0, Arc::new(ReplyChannel(sender)), None);
+    waiting.since = sent;
+    let index = ConfirmedIndex { index: 0, term: 0, stamp: confirmed };
+    node.inner.parts.writes.settle_one(waiting, Confirmed { index, sent });
+    let reply = replies.recv().await.unwrap().unwrap();
+    assert!(matches!(reply.outcome, Err(Refusal::Reused(_))), "{reply:?}");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn time_that_a_caller_was_held_before_is_part_of_the_age() {
+    let (_dir, node, clock, rotated_at) = rotated().await;
+    // Presented within grace, then held for two seconds before it arrived here.
+    clock.0.store(rotated_at.plus(DurationMs(2_500)).0, Ordering::Release);
+    let received = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
+    let (sender, mut replies) = mpsc::unbounded_channel();
+    let until = Instant::now() + WAIT;
+    node.submit(command(4, rotate()), received, until, 0, Arc::new(ReplyChannel(sender)));
+    let reply = replies.recv().await.unwrap().unwrap();
+    assert!(matches!(reply.outcome, Ok(Done::Replayed(_))), "{reply:?}");
+    node.shutdown().await;
+}
+
+/// Number of remembered replies in the rows.
+fn remembered(node: &Node) -> usize {
+    let rows = node.view(|view, _| view.scan(&[0x41], &[0x42], 1_000));
+    rows.unwrap().len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_that_never_ends_does_not_keep_space_from_coming_back() {
+    let (_dir, node, clock, at) = rotated().await;
+    assert!(remembered(&node) > 0);
+    node.inner.parts.writes.start_endless_batch();
+    clock.0.store(at.plus(DurationMs::from_secs(3_600)).0, Ordering::Release);
+    let until = Instant::now() + Duration::from_secs(5);
+    while remembered(&node) > 0 {
+        assert!(Instant::now() < until, "nothing was swept in five hundred periods");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}

@@ -1,0 +1,30 @@
+//! The header of a backup, made from the marker of its base file.
+
+use std::path::Path;
+
+use jeton_core::backup::Header;
+use jeton_core::ids::UnixMs;
+use jeton_storage::state::{Marker, StateError};
+
+use crate::peer::handler::Identity;
+use crate::store::state_machine::MarkerForm;
+
+/// Makes the header for a backup of the base at `path` with this marker.
+pub(crate) fn header(
+    marker: &Marker,
+    path: &Path,
+    of: Identity,
+    made_at: UnixMs,
+    rows: u64,
+) -> Result<Header, StateError> {
+    let form = MarkerForm::decode(&marker.opaque)
+        .map_err(|error| StateError::Damaged { path: path.into(), why: error.to_string() })?;
+    Ok(Header {
+        cluster: of.cluster,
+        node: of.node,
+        meta: form.meta().clone(),
+        made_at,
+        rows,
+        release: jeton_core::release::name().to_owned(),
+    })
+}

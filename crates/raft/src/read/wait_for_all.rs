@@ -1,0 +1,53 @@
+//! Waits until every member has applied a position, for callers that must know that a revocation is
+//! in force on all nodes.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use jeton_core::ids::Position;
+use tokio::time::Instant;
+
+use crate::read::Reads;
+use crate::types::{Member, NodeId};
+
+/// Pause before an unreachable member is asked again.
+const ASK_AGAIN: Duration = Duration::from_millis(100);
+
+impl Reads {
+    /// Waits until every member has applied a position. Returns those that have not reported so in
+    /// time.
+    pub(crate) async fn wait_for_all(
+        &self,
+        position: Position,
+        deadline: Instant,
+    ) -> Vec<(NodeId, Member)> {
+        let members = self.replica.leadership().members;
+        let asked = members.iter().map(|(node, member)| async move {
+            let applied = self.applied_at(*node, member, position, deadline).await;
+            (!applied).then(|| (*node, member.clone()))
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn applied_at(
+        &self,
+        node: NodeId,
+        member: &Member,
+        position: Position,
+        deadline: Instant,
+    ) -> bool {
+        if node == self.replica.id() {
+            return self.has_applied(position, deadline).await;
+        }
+        while Instant::now() < deadline {
+            match self.replica.peers().applied(node, member, position, deadline).await {
+                Ok(applied) => return applied,
+                Err(error) => {
+                    tracing::debug!(node, %error, "a member did not report what it has applied");
+                    tokio::time::sleep(ASK_AGAIN).await;
+                }
+            }
+        }
+        false
+    }
+}

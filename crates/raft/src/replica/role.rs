@@ -1,0 +1,117 @@
+//! This node's role in consensus: follows what openraft reports, and publishes each change.
+
+use std::sync::Arc;
+
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::sync::watch;
+
+use crate::peer::join_handler::Doorkeeper;
+use crate::replica::Replica;
+use crate::types::errors::MembersError;
+use crate::types::leadership::{Leadership, Role};
+use crate::types::node_health::Health;
+use crate::types::{Member, NodeId};
+
+impl Replica {
+    /// The role, the term and the members at this moment.
+    pub(crate) fn leadership(&self) -> Leadership {
+        self.leadership.borrow().clone()
+    }
+
+    pub(crate) fn watch_leadership(&self) -> watch::Receiver<Leadership> {
+        self.leadership.subscribe()
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.leadership.borrow().leads()
+    }
+
+    /// Whether this node leads, and may serve.
+    pub(crate) fn leads_and_serves(&self) -> bool {
+        self.leads() && self.not_serving().is_none()
+    }
+
+    /// The error for an operator who treats this node as the leader.
+    pub(crate) fn not_leader(&self) -> MembersError {
+        let leader = self.leadership().role.not_leader().leader;
+        MembersError::not_leader(leader.map(|(_, member)| member))
+    }
+
+    /// Number of entries that `node` lacks, if this node leads and knows it.
+    pub(crate) fn lag(&self, node: NodeId) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let last = metrics.last_log_index.unwrap_or(0);
+        let matched = metrics.replication.as_ref()?.get(&node)?.as_ref()?.index();
+        Some(last.saturating_sub(matched))
+    }
+
+    /// Publishes the role until consensus stops. The node has then failed, unless it is stopping or
+    /// was removed.
+    pub(crate) async fn follow_consensus(&self, door: &Doorkeeper) {
+        let why = self.follow_metrics(door).await;
+        let why = self.progress.levels.beyond().map_or(why, |beyond| beyond.to_string());
+        if matches!(self.health(), Health::Removed(_)) {
+            // This node has no leader any more to report to.
+            self.leadership.send_modify(|leadership| leadership.role = Role::Nobody);
+        } else {
+            self.note_consensus_stopped(&why);
+        }
+    }
+
+    /// Follows openraft's metrics until it stops. Returns why it stopped.
+    async fn follow_metrics(&self, door: &Doorkeeper) -> String {
+        let (raft, id, peers) = (&self.raft, self.id(), &self.peers);
+        let addresses = peers.addresses();
+        let mut metrics = raft.server_metrics();
+        loop {
+            let now = {
+                let seen = metrics.borrow_watched();
+                peers
+                    .admitted()
+                    .take_over(&seen.membership_config, &seen.committed_membership_config);
+                let membership = seen.membership_config.membership();
+                addresses.log_says(membership.nodes());
+                addresses.moved(id, door.own());
+                let place =
+                    |id, logged: &Member| addresses.of(id).unwrap_or_else(|| logged.clone());
+                let role = match seen.current_leader {
+                    Some(leader) if leader == id && seen.state == ServerState::Leader => {
+                        Role::Leader
+                    }
+                    Some(leader) if leader != id => match membership.get_node(&leader) {
+                        Some(member) => Role::Follower { leader, member: place(leader, member) },
+                        None => Role::Nobody,
+                    },
+                    _ => Role::Nobody,
+                };
+                Leadership {
+                    role,
+                    term: seen.vote.leader_id().term,
+                    configs: Arc::new(membership.get_joint_config().clone()),
+                    members: Arc::new(
+                        membership.nodes().map(|(id, m)| (*id, place(*id, m))).collect(),
+                    ),
+                }
+            };
+            if now.role != Role::Nobody {
+                door.set_formed();
+            }
+            self.leadership.send_if_modified(|old| {
+                let changed = *old != now;
+                if changed {
+                    if (old.role.leader(id), old.term) != (now.role.leader(id), now.term) {
+                        now.log(id);
+                    }
+                    *old = now;
+                }
+                changed
+            });
+            if metrics.changed().await.is_err() {
+                let why = raft.metrics().borrow_watched().running_state.clone();
+                return why.err().map_or_else(|| "stopped".to_owned(), |fatal| fatal.to_string());
+            }
+        }
+    }
+}

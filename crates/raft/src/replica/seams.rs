@@ -1,0 +1,56 @@
+//! The interfaces to the outside world, which tests and the simulation replace.
+
+use std::sync::Arc;
+
+use jeton_core::level::Level;
+use jeton_storage::disk::{Disk, RealDisk};
+use jeton_tls::{Accepted, Port};
+use tokio::sync::mpsc;
+
+use crate::peer::resolver::{Resolver, SystemResolver};
+use crate::peer::{Connector, TcpConnector};
+use crate::store::state_machine::EventSink;
+use crate::time::clock::{Clock, SystemClock};
+
+/// Connections that a simulation accepts.
+pub type Incoming = mpsc::Receiver<std::io::Result<Accepted>>;
+
+/// The interfaces to the outside world, replaced in tests and simulation.
+pub struct Seams {
+    /// The disk.
+    pub disk: Arc<dyn Disk>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// Receives security events, if set.
+    pub events: Option<Arc<dyn EventSink>>,
+    /// A socket that already listens for peers, instead of one bound to `peer_listen`.
+    pub peer_listener: Option<tokio::net::TcpListener>,
+    /// Connections from peers, if they don't come through a socket.
+    pub peer_connections: Option<Incoming>,
+    /// Makes connections to peers, unless they speak TLS.
+    pub connector: Arc<dyn Connector>,
+    /// TLS for both directions between peers, if they speak it.
+    pub tls: Option<Arc<Port>>,
+    /// Resolves the names in `join`.
+    pub resolver: Arc<dyn Resolver>,
+    /// The highest level that this release can read and apply. Tests simulate older and newer
+    /// releases.
+    pub level: Level,
+}
+
+impl Default for Seams {
+    /// The real implementations.
+    fn default() -> Self {
+        Self {
+            disk: Arc::new(RealDisk),
+            clock: Arc::new(SystemClock),
+            events: None,
+            peer_listener: None,
+            peer_connections: None,
+            connector: Arc::new(TcpConnector),
+            tls: None,
+            resolver: Arc::new(SystemResolver),
+            level: Level::KNOWN,
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Whether this node may serve. All changes of its [`Health`] are in this file.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::replica::Replica;
+use crate::time::millis;
+use crate::types::node_health::Health;
+
+impl Replica {
+    pub(crate) fn health(&self) -> Health {
+        self.health.borrow().clone()
+    }
+
+    pub(crate) fn watch_health(&self) -> watch::Receiver<Health> {
+        self.health.subscribe()
+    }
+
+    /// Why this node must not serve; `None` if it may.
+    pub(crate) fn not_serving(&self) -> Option<Arc<str>> {
+        match &*self.health.borrow() {
+            Health::Serving | Health::ClockSkewed { .. } | Health::Stopping => None,
+            Health::Removed(why) | Health::Fenced(why) | Health::Failed(why) => {
+                Some(Arc::clone(why))
+            }
+        }
+    }
+
+    /// Notes that this node stops in an orderly way.
+    pub(crate) fn begin_to_stop(&self) {
+        self.health.send_replace(Health::Stopping);
+    }
+
+    /// Stops serving until this node is restarted or replaced.
+    pub(crate) fn fail(&self, why: impl Into<Arc<str>>) {
+        self.health.send_replace(Health::Failed(why.into()));
+    }
+
+    /// Fails, unless this node is stopping or has failed for another reason.
+    pub(super) fn note_consensus_stopped(&self, why: &str) {
+        self.health.send_if_modified(|health| {
+            let failed = !matches!(health, Health::Stopping | Health::Failed(_));
+            if failed {
+                tracing::error!(%why, "consensus stopped");
+                *health = Health::Failed(why.into());
+            }
+            failed
+        });
+    }
+
+    /// Notes how far this node's clock is from the voters' median. If too far, it may not lead.
+    pub(crate) fn judge_own_clock(&self, skew_ms: i64) {
+        let skewed = skew_ms.unsigned_abs() > millis(self.config.clock_skew_max);
+        self.health.send_if_modified(|health| {
+            let new = match (&*health, skewed) {
+                (Health::Serving | Health::ClockSkewed { .. }, true) => {
+                    Health::ClockSkewed { skew_ms }
+                }
+                (Health::ClockSkewed { .. }, false) => Health::Serving,
+                _ => return false,
+            };
+            let changed = *health != new;
+            *health = new;
+            changed
+        });
+    }
+
+    /// Stops serving, since this node's state may differ from that of the others.
+    pub(crate) fn fence(&self, why: String) {
+        self.health.send_if_modified(|health| {
+            if !matches!(health, Health::Serving | Health::ClockSkewed { .. }) {
+                return false;
+            }
+            tracing::error!(%why, "this node has stopped serving");
+            *health = Health::Fenced(why.into());
+            true
+        });
+    }
+
+    /// Stops consensus, since this node was removed from its cluster.
+    pub(crate) async fn retire(&self, why: String) {
+        let news = self.health.send_if_modified(|health| {
+            let news = !matches!(health, Health::Stopping | Health::Failed(_) | Health::Removed(_));
+            if news {
+                tracing::warn!("{why}");
+                *health = Health::Removed(why.into());
+            }
+            news
+        });
+        if news && let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(%error, "consensus did not stop cleanly");
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Where the answers to submitted commands go.
+
+use std::sync::Arc;
+
+use jeton_core::reply::Reply;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::types::errors::ProposeError;
+
+/// Receives the answers to submitted commands. One shared sink per connection, so that an answer
+/// costs no allocation.
+pub trait ReplySink: Send + Sync {
+    /// Delivers the answer to the command submitted under `tag`. Called exactly once; must not
+    /// block.
+    fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
+
+    /// Identifies the caller, the same on all its connections: callers take turns. 0: unknown.
+    fn caller(&self) -> u64 {
+        0
+    }
+}
+
+/// A sink for the answer to one command.
+pub(crate) struct ReplyWaiter(Mutex<Option<oneshot::Sender<Result<Reply, ProposeError>>>>);
+
+impl ReplyWaiter {
+    /// Returns the sink, and the receiver of its answer.
+    pub(crate) fn new() -> (Arc<Self>, oneshot::Receiver<Result<Reply, ProposeError>>) {
+        let (sender, receiver) = oneshot::channel();
+        (Arc::new(Self(Mutex::new(Some(sender)))), receiver)
+    }
+}
+
+impl ReplySink for ReplyWaiter {
+    fn reply(&self, _tag: u64, result: Result<Reply, ProposeError>) {
+        if let Some(sender) = self.0.lock().take() {
+            // The caller may have given up.
+            let _ = sender.send(result);
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Decides rotations that change nothing by a confirmed read instead of a log entry: replays, and
+//! the equals of a rotation that was just applied.
+
+use std::time::Duration;
+
+use jeton_core::command::{Command, Operation};
+use jeton_core::ids::UnixMs;
+use jeton_core::read::{self, Judged};
+use jeton_core::tables::TablesError;
+use tokio::time::Instant;
+
+use crate::read::Confirmed;
+use crate::types::errors::ProposeError;
+use crate::write::Writes;
+use crate::write::command_queue::Waiting;
+
+/// How often deadlines are checked while rotations wait for a confirmed read.
+const SETTLE_TICK: Duration = Duration::from_millis(50);
+
+impl Writes {
+    /// Queues rotations to be decided by a confirmed read.
+    pub(super) fn settle(&self, rotations: impl IntoIterator<Item = Waiting>) {
+        self.settling.lock().extend(rotations);
+        self.to_settle.notify_one();
+    }
+
+    /// Decides waiting rotations: one confirmed read serves all that came before it was requested.
+    /// Until it is confirmed, each rotation is still answered at its own deadline.
+    pub(crate) async fn run_settling(&self) {
+        loop {
+            self.to_settle.notified().await;
+            let mut rotations = std::mem::take(&mut *self.settling.lock());
+            let Some(latest) = rotations.iter().map(|waiting| waiting.deadline).max() else {
+                continue;
+            };
+            let mut confirmed = std::pin::pin!(self.reads.confirmed_round(latest));
+            let confirmed = loop {
+                tokio::select! {
+                    biased;
+                    confirmed = &mut confirmed => break confirmed,
+                    () = tokio::time::sleep(SETTLE_TICK) => {
+                        self.answer_late(&mut rotations);
+                        let mut behind = std::mem::take(&mut *self.settling.lock());
+                        self.answer_late(&mut behind);
+                        self.settling.lock().extend(behind);
+                    }
+                }
+            };
+            match confirmed {
+                Ok(confirmed) => {
+                    for waiting in rotations {
+                        self.settle_one(waiting, confirmed);
+                    }
+                }
+                Err(error) => {
+                    for waiting in rotations {
+                        self.answer(waiting, Err((&error).into()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Answers the rotations whose deadline has passed. None of them was proposed.
+    fn answer_late(&self, rotations: &mut Vec<Waiting>) {
+        let now = Instant::now();
+        for late in rotations.extract_if(.., |waiting| waiting.deadline <= now) {
+            self.answer(late, Err(ProposeError::DeadlineExceeded { sent: false }));
+        }
+    }
+
+    /// Decides a rotation behind a confirmed round. The time since the round is added to both its
+    /// stamp and the rotation's age. Added only to the age, it would make the token seem to have
+    /// been presented earlier than it was, and grace would last longer by this node's lag.
+    pub(crate) fn settle_one(&self, mut waiting: Waiting, confirmed: Confirmed) {
+        let now = Instant::now();
+        if waiting.deadline <= now {
+            self.answer(waiting, Err(ProposeError::DeadlineExceeded { sent: false }));
+            return;
+        }
+        waiting.age(now);
+        match self.judge(&waiting.command, confirmed.stamp_at(now)) {
+            Ok(Some(Judged::Settled(reply))) => self.answer(waiting, Ok(reply)),
+            // The rotation does change something. It enters the queue alone: its equals were
+            // judged in the same way.
+            Ok(Some(Judged::Enter) | None) => self.queue.push(waiting, false),
+            Err(error) => self.fail_read(waiting, &error),
+        }
+    }
+
+    /// Checks a rotation against the local state; `None` for any other command.
+    pub(super) fn judge(
+        &self,
+        command: &Command,
+        now: UnixMs,
+    ) -> Result<Option<Judged>, TablesError> {
+        let (Operation::Rotate(rotate), Some(tenant), Some(request)) =
+            (&command.operation, &command.tenant, &command.request)
+        else {
+            return Ok(None);
+        };
+        self.replica.with_view(|view, meta| {
+            let known = self.tenants.lock().look(view, tenant)?;
+            let tenant = (tenant, known.as_ref());
+            read::judge_rotation(view, meta, now.max(meta.clock), tenant, request, rotate).map(Some)
+        })?
+    }
+
+    pub(super) fn fail_read(&self, waiting: Waiting, error: &TablesError) {
+        tracing::error!(%error, "the state can't be read");
+        self.replica.fail("its state can't be read");
+        self.answer(
+            waiting,
+            Err(ProposeError::NotServing { why: "its state can't be read".into() }),
+        );
+    }
+}
