@@ -104,24 +104,25 @@ use tokio::time::{sleep, timeout};
 
 use crate::host::random::random;
 use crate::peer::handler::Identity;
-use crate::peer::join_handler::{Doorkeeper, Offer, OfferAnswer, Purpose, Visit};
+use crate::peer::join_handler::{JoinHandler, Offer, OfferAnswer, ProbeAnswer, Purpose};
 use crate::peer::resolver::{self, Resolver};
-use crate::peer::{Connector, DoorCalls};
+use crate::peer::{Connector, JoinClient};
 use crate::types::{Member, NodeId};
 pub use join::{Invitation, JoinError, offer_place};
-pub use start_progress::{InitError, Lobby, Phase, Scene};
+pub use start_progress::StartProgress as Lobby;
+pub use start_progress::{InitError, Phase, StartProgress, StartState}; // MERGE
 
 /// Largest number of first members. The ids up to this number are reserved for them.
 pub const FIRST_MEMBERS_MAX: u64 = 100;
 
 /// How often waiting nodes probe the others.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// Timeout of one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of an offer: the receiver stamps its directory before it answers.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The id of a node for which the entry at `index` was committed. See the module's documentation.
+/// The id of a node for which the entry at `index` was committed. No index is committed twice.
 pub fn node_id_at(index: u64) -> NodeId {
     FIRST_MEMBERS_MAX + index
 }
@@ -152,37 +153,38 @@ pub struct Formed {
     pub first_members: Option<BTreeMap<NodeId, Member>>,
 }
 
-/// Finds this node's place, and waits until it has one. Repeatable after a crash: see the module's
-/// documentation. The doorkeeper must already be answering on the peer port.
+/// Finds this node's place, and waits until it has one. A start after a crash may repeat it.
+/// The handler must already be answering on the peer port.
 ///
 /// # Errors
 /// [`BootstrapError`]: the operator has to fix it.
 pub async fn form(
-    door: &Arc<Doorkeeper>,
+    join_handler: &Arc<JoinHandler>,
     connector: Arc<dyn Connector>,
     resolver: Arc<dyn Resolver>,
-    lobby: &Arc<Lobby>,
+    progress: &Arc<StartProgress>,
 ) -> Result<Formed, BootstrapError> {
     // A member ignores the flags, which may contain old addresses of the others. It must not wait
     // here, not for a moment: nodes that wait are reported as ones whose directory can be emptied.
-    if let Some(identity) = door.identity().filter(|_| door.formed()) {
-        lobby.change(|scene| {
-            (scene.phase, scene.identity) = (Phase::Recovering, Some(identity));
+    if let Some(identity) = join_handler.identity().filter(|_| join_handler.formed()) {
+        progress.change(|state| {
+            (state.phase, state.identity) = (Phase::Recovering, Some(identity));
         });
         return Ok(Formed { identity, first_members: None });
     }
-    let first_members = first_members(&lobby.flags, &door.own().peer_addr)?;
-    let by_name = lobby.flags.by_name();
-    let expect = if by_name { 0 } else { lobby.flags.expect };
-    door.expect(expect, first_members.clone());
-    let (calls, door) = (DoorCalls::new(connector), Arc::clone(door));
-    let plan = Arc::clone(&door).plan().await.map_err(BootstrapError::Plan)?;
-    let (identity, forming) = (door.identity(), plan.as_ref().map(|plan| plan.members.clone()));
-    lobby.change(|scene| {
-        (scene.phase, scene.identity, scene.forming) = (Phase::Waiting, identity, forming);
+    let first_members = first_members(&progress.flags, &join_handler.own().peer_addr)?;
+    let by_name = progress.flags.by_name();
+    let expect = if by_name { 0 } else { progress.flags.expect };
+    join_handler.expect(expect, first_members.clone());
+    let (calls, join_handler) = (JoinClient::new(connector), Arc::clone(join_handler));
+    let plan = Arc::clone(&join_handler).plan().await.map_err(BootstrapError::Plan)?;
+    let (identity, forming) =
+        (join_handler.identity(), plan.as_ref().map(|plan| plan.members.clone()));
+    progress.change(|state| {
+        (state.phase, state.identity, state.forming) = (Phase::Waiting, identity, forming);
     });
-    let lobby = Arc::clone(lobby);
-    Bootstrap { expect, first_members, plan, door, calls, resolver, lobby }.run().await
+    let progress = Arc::clone(progress);
+    Bootstrap { expect, first_members, plan, join_handler, calls, resolver, progress }.run().await
 }
 
 /// Checks the flags for contradictions, before any file is opened.
@@ -240,15 +242,15 @@ struct Bootstrap {
     first_members: Vec<String>,
     /// The plan of an operator's order that has begun.
     plan: Option<InitPlan>,
-    door: Arc<Doorkeeper>,
-    calls: DoorCalls,
+    join_handler: Arc<JoinHandler>,
+    calls: JoinClient,
     resolver: Arc<dyn Resolver>,
-    lobby: Arc<Lobby>,
+    progress: Arc<StartProgress>,
 }
 
 impl Bootstrap {
     async fn run(&self) -> Result<Formed, BootstrapError> {
-        if let Some(identity) = self.door.identity() {
+        if let Some(identity) = self.join_handler.identity() {
             let members = match &self.plan {
                 // `cluster init` began this before a crash.
                 Some(plan) => &plan.members,
@@ -278,30 +280,30 @@ impl Bootstrap {
     }
 
     fn initiates(&self) -> bool {
-        self.expect > 0 && self.first_members.first() == Some(&self.door.own().peer_addr)
+        self.expect > 0 && self.first_members.first() == Some(&self.join_handler.own().peer_addr)
     }
 
     fn others<'a>(&self, list: &'a [String]) -> impl Iterator<Item = &'a String> {
-        let own = self.door.own().peer_addr.clone();
+        let own = self.join_handler.own().peer_addr.clone();
         list.iter().filter(move |address| **address != own)
     }
 
     /// Tries once to carry out the operator's order. `None` if that is not possible now.
     async fn carry_out(&self, members: &[String]) -> Result<Option<Formed>, BootstrapError> {
-        if !self.survey_of(members).await? || !self.lobby.settle(members) {
+        if !self.survey_of(members).await? || !self.progress.settle(members) {
             return Ok(None);
         }
         let cluster = marked(random_cluster()?, members);
         let plan = InitPlan { cluster, members: members.to_vec() };
-        Arc::clone(&self.door).save_plan(plan).await.map_err(BootstrapError::Plan)?;
-        let node = place_of(members, &self.door.own().peer_addr);
+        Arc::clone(&self.join_handler).save_plan(plan).await.map_err(BootstrapError::Plan)?;
+        let node = place_of(members, &self.join_handler.own().peer_addr);
         let identity = self.stamp_own(Identity { cluster, node }).await?;
-        self.lobby.change(|scene| scene.identity = Some(identity));
+        self.progress.change(|state| state.identity = Some(identity));
         if identity.cluster != cluster {
-            self.lobby.overtaken(identity);
+            self.progress.overtaken(identity);
             return Ok(Some(Formed { identity, first_members: None }));
         }
-        self.lobby.change(|scene| scene.forming = Some(members.to_vec()));
+        self.progress.change(|state| state.forming = Some(members.to_vec()));
         self.win_all(identity, members).await.map(Some)
     }
 
@@ -309,16 +311,16 @@ impl Bootstrap {
     /// dropped with everything learned from it: another list may be right.
     async fn survey_of(&self, members: &[String]) -> Result<bool, BootstrapError> {
         let visits = self.probe_all(members).await;
-        self.lobby.asked(members, self.lobby.scene().missing);
+        self.progress.asked(members, self.progress.state().missing);
         for visit in visits.iter().filter_map(|(_, visit)| visit.as_ref()) {
             self.formed_elsewhere(visit)?;
         }
-        let refusal = match self.door.foreign() {
+        let refusal = match self.join_handler.foreign() {
             Some(cluster) => Some(format!("cluster {cluster} exists already")),
             None => visits.iter().find_map(|(address, visit)| occupied(address, visit.as_ref()?)),
         };
         if let Some(words) = refusal {
-            self.lobby.refuse(words);
+            self.progress.refuse(words);
             return Ok(false);
         }
         Ok(visits.iter().all(|(_, visit)| visit.is_some()))
@@ -328,8 +330,10 @@ impl Bootstrap {
     /// if a cluster adds it meanwhile.
     async fn survey(&self) -> Result<Option<Identity>, BootstrapError> {
         loop {
-            let visits = self.look_around(&self.first_members).await?;
-            if visits == self.others(&self.first_members).count() && self.door.foreign().is_none() {
+            let visits = self.probe_others(&self.first_members).await?;
+            if visits == self.others(&self.first_members).count()
+                && self.join_handler.foreign().is_none()
+            {
                 return Ok(None);
             }
             if let Some(identity) = self.stamped_soon().await {
@@ -344,67 +348,67 @@ impl Bootstrap {
             let stamped = tokio::select! {
                 biased;
                 stamped = self.stamped_soon() => stamped,
-                () = self.lobby.next_order() => None,
+                () = self.progress.next_order() => None,
             };
             if let Some(identity) = stamped {
-                self.lobby.overtaken(identity);
+                self.progress.overtaken(identity);
                 return Ok(Formed { identity, first_members: None });
             }
-            match self.lobby.ordered() {
+            match self.progress.ordered() {
                 Some(members) => {
                     if let Some(formed) = self.carry_out(&members).await? {
                         return Ok(formed);
                     }
                     // The nodes may have moved: resolve the names again.
-                    self.lobby.drop_own_order();
+                    self.progress.drop_own_order();
                 }
-                None if self.expect > 0 => drop(self.look_around(&self.first_members).await?),
-                None => self.look_up().await?,
+                None if self.expect > 0 => drop(self.probe_others(&self.first_members).await?),
+                None => self.probe_named_nodes().await?,
             }
         }
     }
 
     async fn stamp_own(&self, identity: Identity) -> Result<Identity, BootstrapError> {
-        let stamped = Arc::clone(&self.door).stamp_own(identity).await;
+        let stamped = Arc::clone(&self.join_handler).stamp_own(identity).await;
         stamped.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
     }
 
     /// Resolves the names in the flags and probes the nodes behind them. When all are there, the
     /// one whose address sorts first begins.
-    async fn look_up(&self) -> Result<(), BootstrapError> {
-        let flags = &self.lobby.flags;
+    async fn probe_named_nodes(&self) -> Result<(), BootstrapError> {
+        let flags = &self.progress.flags;
         let found = resolver::all_behind(self.resolver.as_ref(), &flags.join).await;
-        self.lobby.change(|scene| scene.unresolved = found.failures.into_iter().collect());
+        self.progress.change(|state| state.unresolved = found.failures.into_iter().collect());
         let found: Vec<_> = found.addresses.into_iter().collect();
         let visits = self.probe_all(&found).await;
-        let own = &self.door.own().peer_addr;
+        let own = &self.join_handler.own().peer_addr;
         let mut there = BTreeSet::from([own.clone()]);
         for visit in visits.iter().filter_map(|(_, visit)| visit.as_ref()) {
             self.consider(visit)?;
             there.insert(visit.own.peer_addr.clone());
         }
-        if !flags.by_name() || self.door.foreign().is_some() {
+        if !flags.by_name() || self.join_handler.foreign().is_some() {
             return Ok(());
         }
         if there.len() > flags.expect {
             let there = there.into_iter().collect::<Vec<_>>().join(", ");
-            self.lobby.refuse(format!(
+            self.progress.refuse(format!(
                 "--bootstrap-expect is {}, but --join names more nodes: {there}",
                 flags.expect
             ));
         } else if there.len() == flags.expect && there.first() == Some(own) {
-            self.lobby.order_itself(there.into_iter().collect());
+            self.progress.order_itself(there.into_iter().collect());
         }
         Ok(())
     }
 
     async fn stamped_soon(&self) -> Option<Identity> {
-        timeout(LOOK_INTERVAL, self.door.stamped()).await.ok()
+        timeout(PROBE_EVERY, self.join_handler.stamped()).await.ok()
     }
 
-    /// Probes all others once and returns how many answered. The doorkeeper remembers any cluster
-    /// found.
-    async fn look_around(&self, list: &[String]) -> Result<usize, BootstrapError> {
+    /// Probes all others once and returns how many answered. The join handler remembers any
+    /// cluster found.
+    async fn probe_others(&self, list: &[String]) -> Result<usize, BootstrapError> {
         let mut answered = 0;
         for visit in self.probe_all(list).await.iter().filter_map(|(_, visit)| visit.as_ref()) {
             answered += 1;
@@ -414,7 +418,7 @@ impl Bootstrap {
     }
 
     /// Probes all others at once, and records which don't answer.
-    async fn probe_all<'a>(&self, list: &'a [String]) -> Vec<(&'a String, Option<Visit>)> {
+    async fn probe_all<'a>(&self, list: &'a [String]) -> Vec<(&'a String, Option<ProbeAnswer>)> {
         let probes = self.others(list).map(|address| async move {
             let visit = self.calls.probe(address, PROBE_TIMEOUT).await;
             let visit = visit.inspect_err(
@@ -425,17 +429,18 @@ impl Bootstrap {
         let visits = futures::future::join_all(probes).await;
         let missing = visits.iter().filter(|(_, visit)| visit.is_none());
         let missing = missing.map(|(address, _)| (*address).clone()).collect();
-        self.lobby.change(|scene| scene.missing = missing);
+        self.progress.change(|state| state.missing = missing);
         visits
     }
 
     /// The formed cluster of the probed node, if this node has no place yet. If that cluster has
     /// this node's address among its members, this node has lost its directory.
-    fn formed_elsewhere(&self, visit: &Visit) -> Result<Option<ClusterId>, BootstrapError> {
+    fn formed_elsewhere(&self, visit: &ProbeAnswer) -> Result<Option<ClusterId>, BootstrapError> {
         // An offer may have arrived meanwhile. Then the cluster knows this node for a good reason.
-        let found = visit.identity.filter(|_| visit.formed && self.door.identity().is_none());
+        let found =
+            visit.identity.filter(|_| visit.formed && self.join_handler.identity().is_none());
         let Some(Identity { cluster, .. }) = found else { return Ok(None) };
-        let own = &self.door.own().peer_addr;
+        let own = &self.join_handler.own().peer_addr;
         // A node without a leader may have been removed, and its list of members may be out of
         // date.
         let remembered = visit.known.members.iter().find(|(_, member)| member.peer_addr == *own);
@@ -450,11 +455,11 @@ impl Bootstrap {
 
     /// Handles a formed cluster: an error if it remembers this node, else this node waits to be
     /// added.
-    fn consider(&self, visit: &Visit) -> Result<(), BootstrapError> {
+    fn consider(&self, visit: &ProbeAnswer) -> Result<(), BootstrapError> {
         let Some(cluster) = self.formed_elsewhere(visit)? else { return Ok(()) };
-        let (own, at) = (&self.door.own().peer_addr, &visit.own.peer_addr);
-        self.lobby.change(|scene| scene.foreign = Some((cluster, at.clone())));
-        if self.door.see(cluster, at) {
+        let (own, at) = (&self.join_handler.own().peer_addr, &visit.own.peer_addr);
+        self.progress.change(|state| state.foreign = Some((cluster, at.clone())));
+        if self.join_handler.see(cluster, at) {
             tracing::info!(
                 %cluster,
                 at,
@@ -467,7 +472,7 @@ impl Bootstrap {
 
     /// Steps 3 and 4: offers each first member its place until all have accepted.
     async fn win_all(&self, identity: Identity, list: &[String]) -> Result<Formed, BootstrapError> {
-        let mut members = BTreeMap::from([(identity.node, self.door.own().clone())]);
+        let mut members = BTreeMap::from([(identity.node, self.join_handler.own().clone())]);
         for address in self.others(list) {
             let node = place_of(list, address);
             let place = Identity { cluster: identity.cluster, node };
@@ -478,13 +483,13 @@ impl Bootstrap {
                     // A node that an operator ordered to form a cluster keeps running, so that the
                     // operator can read the reason.
                     Err(error @ BootstrapError::Refused { .. }) if self.ordered() => {
-                        self.lobby.refuse(error.to_string());
+                        self.progress.refuse(error.to_string());
                     }
                     Err(error) => return Err(error),
                 }
-                sleep(LOOK_INTERVAL).await;
+                sleep(PROBE_EVERY).await;
             };
-            self.lobby.change(|scene| scene.missing.retain(|missing| missing != address));
+            self.progress.change(|state| state.missing.retain(|missing| missing != address));
             members.insert(node, member);
         }
         Ok(Formed { identity, first_members: Some(members) })
@@ -492,7 +497,7 @@ impl Bootstrap {
 
     /// Whether this node is carrying out an operator's order.
     fn ordered(&self) -> bool {
-        self.lobby.scene().forming.is_some()
+        self.progress.state().forming.is_some()
     }
 
     /// Offers one node its place, once. `None` if the node can't be reached or must be asked again.
@@ -507,7 +512,7 @@ impl Bootstrap {
             Err(error) => {
                 // The lobby reports which nodes are missing.
                 tracing::debug!(%error, "one of the first members does not answer yet");
-                self.lobby.change(|scene| scene.missing = vec![address.to_owned()]);
+                self.progress.change(|state| state.missing = vec![address.to_owned()]);
                 return Ok(None);
             }
         };
@@ -518,7 +523,7 @@ impl Bootstrap {
         let offer = Offer {
             purpose: Purpose::Bootstrap { expected: list.to_vec() },
             identity: place,
-            caller: self.door.own().peer_addr.clone(),
+            caller: self.join_handler.own().peer_addr.clone(),
             address: address.to_owned(),
             boot_id: visit.boot_id,
         };
@@ -586,7 +591,7 @@ fn first_members(flags: &Flags, own: &str) -> Result<Vec<String>, BootstrapError
 }
 
 /// Why the node at `address` can't be a first member: it has a place, or uses another address.
-fn occupied(address: &str, visit: &Visit) -> Option<String> {
+fn occupied(address: &str, visit: &ProbeAnswer) -> Option<String> {
     let own = &visit.own.peer_addr;
     if own != address {
         return Some(format!("the node at {address} advertises {own}: use that address"));

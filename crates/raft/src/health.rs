@@ -17,7 +17,7 @@ use crate::health::stalls::Stalls;
 use crate::health::status::Status;
 use crate::maintenance::compaction::Compaction;
 use crate::membership::Membership;
-use crate::membership::introductions::Whereabouts;
+use crate::membership::introductions::Introductions;
 use crate::peer::member_names::MemberNames;
 use crate::read::Reads;
 use crate::replica::Replica;
@@ -34,7 +34,7 @@ pub(crate) struct HealthMonitor {
     space: Arc<DiskSpace>,
     compaction: Arc<Compaction>,
     membership: Arc<Membership>,
-    whereabouts: Arc<Whereabouts>,
+    introductions: Arc<Introductions>,
     names: Arc<MemberNames>,
     /// How much of the time the host keeps this node from running.
     stalls: Stalls,
@@ -55,7 +55,7 @@ impl HealthMonitor {
         writes: &Arc<Writes>,
         compaction: &Arc<Compaction>,
         membership: &Arc<Membership>,
-        whereabouts: &Arc<Whereabouts>,
+        introductions: &Arc<Introductions>,
         names: &Arc<MemberNames>,
     ) -> Self {
         Self {
@@ -65,7 +65,7 @@ impl HealthMonitor {
             space: Arc::clone(writes.space()),
             compaction: Arc::clone(compaction),
             membership: Arc::clone(membership),
-            whereabouts: Arc::clone(whereabouts),
+            introductions: Arc::clone(introductions),
             names: Arc::clone(names),
             stalls: Stalls::default(),
             other_clusters: Mutex::default(),

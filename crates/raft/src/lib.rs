@@ -69,7 +69,7 @@ pub use config::{NodeConfig, Timers};
 pub use health::problem::Problem;
 pub use health::status::{MemberStatus, Status};
 pub use maintenance::backup::{Backup, pieces};
-pub use node::peer_handler::AnswersOthers;
+pub use node::peer_handler::RelayHandler;
 pub use node::start::has_place;
 pub use node::{Node, Starting};
 #[doc(hidden)]
@@ -90,5 +90,26 @@ pub use types::trouble::{Trouble, TroubleKind};
 pub use types::{Member, NodeId};
 pub use write::pacing::{RecentTenants, WorkDebt};
 
+pub use node::peer_handler::RelayHandler as AnswersOthers;
 pub use offline::inspect; // MERGE
-pub use peer::resolver; // MERGE
+pub use peer::resolver; // MERGE // MERGE
+
+// MERGE: these functions only keep the old names.
+#[allow(missing_docs)]
+impl Starting {
+    pub fn lobby(&self) -> std::sync::Arc<bootstrap::StartProgress> {
+        self.progress()
+    }
+}
+#[allow(missing_docs)] // MERGE
+impl bootstrap::StartProgress {
+    pub fn scene(&self) -> bootstrap::StartState {
+        self.state()
+    }
+}
+#[allow(missing_docs)] // MERGE
+impl Node {
+    pub fn heir(&self) -> futures::future::BoxFuture<'_, Result<NodeId, MembersError>> {
+        self.transfer_target()
+    }
+}

@@ -13,7 +13,7 @@ use jeton_storage::data_dir::DataDir;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::peer::Connector;
-use crate::peer::join_handler::Doorkeeper;
+use crate::peer::join_handler::JoinHandler;
 use crate::read::Reads;
 use crate::replica::Replica;
 
@@ -35,15 +35,15 @@ impl Membership {
         replica: &Arc<Replica>,
         reads: &Arc<Reads>,
         connector: &Arc<dyn Connector>,
-        door: &Doorkeeper,
+        join_handler: &JoinHandler,
     ) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
             connector: Arc::clone(connector),
             turn: Mutex::default(),
-            wants_vote: door.wants_vote(),
-            dir: Arc::downgrade(door.dir()),
+            wants_vote: join_handler.wants_vote(),
+            dir: Arc::downgrade(join_handler.dir()),
         })
     }
 

@@ -39,7 +39,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::bootstrap::Lobby;
+use crate::bootstrap::StartProgress;
 use crate::config::NodeConfig;
 use crate::health::HealthMonitor;
 use crate::health::status::Status;
@@ -49,8 +49,8 @@ use crate::maintenance::backup::Backup;
 use crate::maintenance::compaction::Compaction;
 use crate::maintenance::{backup, clock_jumps};
 use crate::membership::Membership;
-use crate::membership::introductions::Whereabouts;
-use crate::node::peer_handler::AnswersOthers;
+use crate::membership::introductions::Introductions;
+use crate::node::peer_handler::RelayHandler;
 use crate::peer::Connector;
 use crate::peer::member_names::MemberNames;
 use crate::peer::resolver::Resolver;
@@ -75,7 +75,7 @@ pub struct Node {
 struct Inner {
     parts: Arc<Parts>,
     /// Everything that ends with the node, in this order.
-    life: Mutex<Option<Life>>,
+    resources: Mutex<Option<NodeResources>>,
     runtime: Runtime,
 }
 
@@ -86,7 +86,7 @@ struct Parts {
     reads: Arc<Reads>,
     writes: Arc<Writes>,
     membership: Arc<Membership>,
-    whereabouts: Arc<Whereabouts>,
+    introductions: Arc<Introductions>,
     names: Arc<MemberNames>,
     compaction: Arc<Compaction>,
     monitor: HealthMonitor,
@@ -94,11 +94,11 @@ struct Parts {
     connector: Arc<dyn Connector>,
     resolver: Arc<dyn Resolver>,
     /// Answers the reads that other nodes forward.
-    relay: OnceLock<Arc<dyn AnswersOthers>>,
+    relay: OnceLock<Arc<dyn RelayHandler>>,
 }
 
 /// The tasks and resources of a running node.
-struct Life {
+struct NodeResources {
     tasks: Vec<JoinHandle<()>>,
     /// Sending or dropping it stops the peer server.
     server: oneshot::Sender<()>,
@@ -137,13 +137,13 @@ impl Drop for Runtime {
 
 /// A node that is starting. Dropping it is like a crash, which is safe at every step.
 pub struct Starting {
-    lobby: Arc<Lobby>,
+    progress: Arc<StartProgress>,
     disk: Arc<dyn Disk>,
     task: AbortOnDrop,
     runtime: Runtime,
 }
 
-type StartResult = Result<(Arc<Parts>, Life), StartError>;
+type StartResult = Result<(Arc<Parts>, NodeResources), StartError>;
 
 struct AbortOnDrop(JoinHandle<StartResult>);
 
@@ -156,8 +156,8 @@ impl Drop for AbortOnDrop {
 impl Starting {
     /// What the node waits for, and the way to order it to form a cluster.
     #[must_use]
-    pub fn lobby(&self) -> Arc<Lobby> {
-        Arc::clone(&self.lobby)
+    pub fn progress(&self) -> Arc<StartProgress> {
+        Arc::clone(&self.progress)
     }
 
     /// The disk for files in the data directory with secrets. It encrypts them if the node does.
@@ -174,10 +174,10 @@ impl Starting {
     pub fn started(mut self) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(async move {
             let started = (&mut self.task.0).await;
-            let (parts, life) =
+            let (parts, resources) =
                 started.map_err(|join| StartError::Consensus(join.to_string()))??;
-            let (life, runtime) = (Mutex::new(Some(life)), self.runtime);
-            Ok(Node { inner: Arc::new(Inner { parts, life, runtime }) })
+            let (resources, runtime) = (Mutex::new(Some(resources)), self.runtime);
+            Ok(Node { inner: Arc::new(Inner { parts, resources, runtime }) })
         })
     }
 }
@@ -194,7 +194,7 @@ impl Node {
     }
 
     /// Begins to start a node. Returns when it has its directory and its peer port.
-    /// [`Starting::lobby`] reports what it waits for next.
+    /// [`Starting::progress`] reports what it waits for next.
     ///
     /// # Errors
     /// [`StartError`] if the directory is in use or contains other data.
@@ -206,9 +206,9 @@ impl Node {
             let runtime = Runtime::new(config.runtime_threads).map_err(StartError::Thread)?;
             let begun = runtime.handle.spawn(start::begin(config, seams)).await;
             let begun = begun.map_err(|join| StartError::Consensus(join.to_string()))??;
-            let (lobby, disk) = (begun.lobby(), begun.disk());
+            let (progress, disk) = (begun.progress(), begun.disk());
             let task = runtime.handle.spawn(begun.finish());
-            Ok(Starting { lobby, disk, task: AbortOnDrop(task), runtime })
+            Ok(Starting { progress, disk, task: AbortOnDrop(task), runtime })
         })
     }
 
@@ -365,7 +365,7 @@ impl Node {
     }
 
     /// From now on this node answers reads that other nodes forward. Later calls do nothing.
-    pub fn answer_others(&self, answers: Box<dyn AnswersOthers>) {
+    pub fn answer_others(&self, answers: Box<dyn RelayHandler>) {
         let parts = &self.inner.parts;
         let handler = Arc::clone(parts.relay.get_or_init(|| answers.into()));
         parts.monitor.describe_with(Box::new(move |status| handler.report(status)));
@@ -465,8 +465,8 @@ impl Node {
     ///
     /// # Errors
     /// [`MembersError`].
-    pub fn heir(&self) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        self.on_runtime(timed_out, async move |parts| parts.transfer.heir().await)
+    pub fn transfer_target(&self) -> BoxFuture<'_, Result<NodeId, MembersError>> {
+        self.on_runtime(timed_out, async move |parts| parts.transfer.transfer_target().await)
     }
 
     /// Transfers leadership to a voter, and waits until that voter leads. Only on the leader.
@@ -529,8 +529,8 @@ impl Node {
     /// and makes its state durable. The second call does nothing.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let Some(life) = self.inner.life.lock().take() else { return };
-            self.on_runtime(|_| (), async |parts| stop(&parts, life).await).await;
+            let Some(resources) = self.inner.resources.lock().take() else { return };
+            self.on_runtime(|_| (), async |parts| stop(&parts, resources).await).await;
         })
     }
 
@@ -558,7 +558,7 @@ fn stopping<T>(_: &Parts) -> std::io::Result<T> {
     Err(std::io::Error::other("the node is stopping"))
 }
 
-async fn stop(parts: &Parts, life: Life) {
+async fn stop(parts: &Parts, resources: NodeResources) {
     let Parts { replica, reads, writes, transfer, .. } = parts;
     replica.begin_to_stop();
     writes.drain().await;
@@ -570,8 +570,8 @@ async fn stop(parts: &Parts, life: Life) {
     }
     reads.close();
     // The receiver is gone only if the server has already stopped.
-    let _ = life.server.send(());
-    for task in &life.tasks {
+    let _ = resources.server.send(());
+    for task in &resources.tasks {
         task.abort();
     }
     writes.close();
@@ -580,7 +580,7 @@ async fn stop(parts: &Parts, life: Life) {
         tracing::warn!(%error, "the last checkpoint failed: the next start replays the log");
     }
     let log = replica.log().clone();
-    let (checkpointer, data_dir) = (life.checkpointer, life.data_dir);
+    let (checkpointer, data_dir) = (resources.checkpointer, resources.data_dir);
     let closed = worker::run("jeton-stop", move || {
         drop(checkpointer);
         log.shutdown();
@@ -595,8 +595,8 @@ impl Drop for Inner {
     /// The node was not shut down. That is like a crash, which is safe, but no task may continue in
     /// the background.
     fn drop(&mut self) {
-        if let Some(life) = self.life.lock().take() {
-            for task in &life.tasks {
+        if let Some(resources) = self.resources.lock().take() {
+            for task in &resources.tasks {
                 task.abort();
             }
         }

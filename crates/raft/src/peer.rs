@@ -36,11 +36,11 @@ mod server;
 mod tests;
 
 pub(crate) use addresses::Addresses;
-pub(crate) use client::DoorCalls;
+pub(crate) use client::JoinClient;
 pub use client::Peers;
 pub use client::connect::{Connector, PeerCallError, TcpConnector};
 pub use client::forward::{ForwardLink, LinkBroken};
-pub use server::{PeerServer, Running};
+pub use server::{PeerServer, RunningNode};
 
 /// Types and stubs generated from `proto/jeton/peer/v1/peer.proto`.
 pub(crate) mod pb {

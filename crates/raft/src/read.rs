@@ -26,7 +26,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::read::confirm_leader::Quickness;
+use crate::read::confirm_leader::AnswerTimes;
 use crate::replica::Replica;
 use crate::time::millis;
 use crate::types::errors::ReadError;
@@ -65,7 +65,7 @@ pub struct ReadPoint {
 
 /// A confirmed round.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Confirmed {
+pub(crate) struct ConfirmedRound {
     pub(crate) index: ConfirmedIndex,
     pub(crate) sent: Instant,
 }
@@ -73,23 +73,23 @@ pub(crate) struct Confirmed {
 /// Finds points for reads. It holds the reads that wait for a round, and the latest rounds.
 pub(crate) struct Reads {
     replica: Arc<Replica>,
-    waiting: Mutex<Vec<oneshot::Sender<Confirmed>>>,
+    waiting: Mutex<Vec<oneshot::Sender<ConfirmedRound>>>,
     more: Notify,
     /// When the newest confirmed round was sent.
     confirmed: Mutex<Option<Instant>>,
     /// The newest confirmed round whose index this node has applied.
-    reached: Mutex<Option<Confirmed>>,
+    reached: Mutex<Option<ConfirmedRound>>,
     /// When a client last read with a bound.
     bounded_at: Mutex<Option<Instant>>,
     bounded: Notify,
-    quickness: Quickness,
+    answer_times: AnswerTimes,
     /// This node can't keep up with its leader.
     lags: AtomicBool,
     /// Rounds that confirmed a read index since the start.
     rounds: AtomicU64,
 }
 
-impl Confirmed {
+impl ConfirmedRound {
     /// The round's stamp, carried forward to `now`. At most the duration of the round behind.
     pub(crate) fn stamp_at(&self, now: Instant) -> UnixMs {
         let passed = millis(now.saturating_duration_since(self.sent));
@@ -111,7 +111,7 @@ impl Reads {
             reached: Mutex::default(),
             bounded_at: Mutex::default(),
             bounded: Notify::new(),
-            quickness: Quickness::default(),
+            answer_times: AnswerTimes::default(),
             lags: AtomicBool::default(),
             rounds: AtomicU64::default(),
         })
@@ -128,17 +128,20 @@ impl Reads {
 
     /// Waits for a linearizable point.
     pub(crate) async fn confirmed(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
-        let Confirmed { index, sent } = self.confirmed_round(deadline).await?;
+        let ConfirmedRound { index, sent } = self.confirmed_round(deadline).await?;
         Ok(self.point(index.stamp, Some(sent.elapsed())))
     }
 
     /// Waits for a round that was confirmed after this call, and until this node has applied its
     /// index.
-    pub(crate) async fn confirmed_round(&self, deadline: Instant) -> Result<Confirmed, ReadError> {
+    pub(crate) async fn confirmed_round(
+        &self,
+        deadline: Instant,
+    ) -> Result<ConfirmedRound, ReadError> {
         if Fault::UnconfirmedRead.is_planted() {
             let (index, stamp) = (self.replica.applied_now(), self.replica.machine_clock());
             let index = ConfirmedIndex { index, term: 0, stamp };
-            return Ok(Confirmed { index, sent: Instant::now() });
+            return Ok(ConfirmedRound { index, sent: Instant::now() });
         }
         let confirmed = self.new_round(deadline).await?;
         self.applied(confirmed.index, deadline).await?;
@@ -216,7 +219,7 @@ impl Reads {
         loop {
             ticks.tick().await;
             while under_way.try_join_next().is_some() {}
-            self.judge_lag();
+            self.update_lag();
             let (proven, _) = self.last_proof();
             if proven.is_some_and(|at| at.elapsed() < PROVE_EVERY) {
                 continue;
@@ -274,7 +277,7 @@ impl Reads {
     }
 
     /// Notes that this node has applied the round's index.
-    fn reach(&self, confirmed: Confirmed) {
+    fn reach(&self, confirmed: ConfirmedRound) {
         let mut reached = self.reached.lock();
         if reached.is_none_or(|old| old.sent < confirmed.sent) {
             *reached = Some(confirmed);
@@ -299,7 +302,7 @@ impl Reads {
 
     /// Updates whether this node lags: it has contact to a leader, but for a long time has not
     /// applied everything that the leader had.
-    fn judge_lag(&self) {
+    fn update_lag(&self) {
         let (reached, confirmed) = self.last_proof();
         let patience = self.replica.config().timers.patience();
         let lately = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < patience);

@@ -26,7 +26,7 @@ use crate::config::NodeConfig;
 use crate::peer::Peers;
 use crate::peer::handler::Identity;
 use crate::peer::member_names::MemberNames;
-use crate::replica::digests::DigestBook;
+use crate::replica::digests::ReportedDigests;
 use crate::replica::liveness::Liveness;
 use crate::replica::quorum::Questions;
 use crate::replica::seams::Seams;
@@ -34,9 +34,9 @@ use crate::store::Raft;
 use crate::store::applier::Applier;
 use crate::store::levels::Levels;
 use crate::store::log_store::LogStore;
-use crate::store::open::{ClaimedStores, Stores};
 use crate::store::progress::Progress;
 use crate::store::state_machine::{MarkerForm, StateMachine};
+use crate::store::stores::{ClaimedStores, Stores};
 use crate::time::clock::{Clock, Stamps};
 use crate::types::durations::Stages;
 use crate::types::errors::{Boxed, StartError, boxed};
@@ -62,7 +62,7 @@ pub(crate) struct Replica {
     clock: Arc<dyn Clock>,
     stamps: Stamps,
     questions: Questions,
-    digests: Mutex<DigestBook>,
+    digests: Mutex<ReportedDigests>,
     leadership: watch::Sender<Leadership>,
     health: watch::Sender<Health>,
     liveness: Liveness,

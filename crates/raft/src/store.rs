@@ -5,11 +5,11 @@ pub(crate) mod apply_watch;
 pub(crate) mod follower_waiters;
 pub(crate) mod levels;
 pub(crate) mod log_store;
-pub(crate) mod open;
 pub(crate) mod progress;
 pub(crate) mod skipped_commands;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
+pub(crate) mod stores;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timeline;

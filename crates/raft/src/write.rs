@@ -28,7 +28,7 @@ use crate::types::errors::ProposeError;
 use crate::types::node_health::Health;
 use crate::types::reply_sink::{ReplySink, ReplyWaiter};
 use crate::write::batcher::OpenBatches;
-use crate::write::command_queue::{CommandQueue, Waiting};
+use crate::write::command_queue::{CommandQueue, PendingCommand};
 use crate::write::disk_space::DiskSpace;
 
 /// Timeout of the node's own proposals.
@@ -44,7 +44,7 @@ pub(crate) struct Writes {
     queue: CommandQueue,
     open_batches: OpenBatches,
     /// Rotations that wait for a confirmed read.
-    settling: Mutex<Vec<Waiting>>,
+    settling: Mutex<Vec<PendingCommand>>,
     to_settle: Notify,
     /// The last proposal or forwarded batch was turned away: the leader is not ready, or has
     /// changed.
@@ -115,7 +115,7 @@ impl Writes {
             sink.reply(tag, Err(ProposeError::OlderCluster { why }));
             return;
         }
-        let mut waiting = Waiting::new(Arc::new(command), deadline, tag, sink, None);
+        let mut waiting = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
         waiting.since = received.min(waiting.since);
         let (needed, in_force) = (waiting.level, self.replica.progress().levels.in_force());
         if needed > in_force {
@@ -125,7 +125,7 @@ impl Writes {
         // This node's state may be old, so the check decides only the route. The rate limiter is
         // the exception: from an older state, a rate only ever looks slower.
         let now = self.replica.stamps().estimate().unwrap_or_default();
-        match self.judge(&waiting.command, now) {
+        match self.check_rotation(&waiting.command, now) {
             Ok(None | Some(Judged::Enter)) => match self.space.refused_for_space(&waiting) {
                 Some(error) => self.answer(waiting, Err(error)),
                 None => self.queue.push(waiting, true),
@@ -142,7 +142,7 @@ impl Writes {
     }
 
     /// Answers a command, and releases the equal rotations that waited for it.
-    fn answer(&self, waiting: Waiting, result: Result<Reply, ProposeError>) {
+    fn answer(&self, waiting: PendingCommand, result: Result<Reply, ProposeError>) {
         if let Some(key) = &waiting.group {
             let group = self.queue.group(key);
             if !group.is_empty() {
@@ -163,10 +163,10 @@ impl Writes {
     /// Proposes again the commands that may have been lost with a leader. A command with a request
     /// id takes effect only once. For a command without one, or from another node, the answer is
     /// that its outcome is unknown.
-    fn repeat(&self, lost: Vec<Waiting>, why: &'static str) {
+    fn repeat(&self, lost: Vec<PendingCommand>, why: &'static str) {
         let stopping =
             self.replica.health() == Health::Stopping || self.replica.not_serving().is_some();
-        let repeatable = |waiting: &Waiting| {
+        let repeatable = |waiting: &PendingCommand| {
             !stopping && waiting.origin.is_none() && waiting.command.request.is_some()
         };
         let (mut again, unknown): (Vec<_>, Vec<_>) = lost.into_iter().partition(repeatable);

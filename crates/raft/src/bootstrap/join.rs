@@ -8,8 +8,8 @@ use jeton_core::level::Level;
 
 use super::{OFFER_TIMEOUT, PROBE_TIMEOUT};
 use crate::peer::handler::Identity;
-use crate::peer::join_handler::{Offer, OfferAnswer, Purpose, Visit};
-use crate::peer::{Connector, DoorCalls, PeerCallError};
+use crate::peer::join_handler::{Offer, OfferAnswer, ProbeAnswer, Purpose};
+use crate::peer::{Connector, JoinClient, PeerCallError};
 use crate::types::{Member, NodeId};
 
 /// The leader's information about the cluster to which a node is added.
@@ -80,9 +80,9 @@ pub async fn offer_place(
     address: &str,
     fresh_id: impl AsyncFnOnce() -> Result<NodeId, String>,
 ) -> Result<(NodeId, Member), JoinError> {
-    let calls = DoorCalls::new(connector);
+    let calls = JoinClient::new(connector);
     let visit = calls.probe(address, PROBE_TIMEOUT).await?;
-    let node = match judge(place, address, &visit)? {
+    let node = match check_target(place, address, &visit)? {
         Some(node) => node,
         None => fresh_id().await.map_err(JoinError::NoId)?,
     };
@@ -102,7 +102,11 @@ pub async fn offer_place(
 }
 
 /// Checks whether the node may be added. `Some`: the id from an earlier attempt.
-fn judge(place: &Invitation, address: &str, visit: &Visit) -> Result<Option<NodeId>, JoinError> {
+fn check_target(
+    place: &Invitation,
+    address: &str,
+    visit: &ProbeAnswer,
+) -> Result<Option<NodeId>, JoinError> {
     let address = address.to_owned();
     if visit.own.peer_addr != address {
         let advertised = visit.own.peer_addr.clone();

@@ -29,7 +29,7 @@ pub enum Phase {
 
 /// The state of a node that does not serve yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Scene {
+pub struct StartState {
     /// What the node is doing.
     pub phase: Phase,
     /// The node's id and cluster, if settled.
@@ -68,15 +68,14 @@ pub enum InitError {
     DeadlineExceeded(String),
 }
 
-/// The state and the order, shared by the bootstrap and its callers. See the module's
-/// documentation.
+/// What a starting node waits for, and an operator's order to form a cluster.
 #[derive(Debug)]
-pub struct Lobby {
+pub struct StartProgress {
     own: String,
     pub(super) flags: Flags,
     order: Mutex<Order>,
     ordered: Notify,
-    scene: watch::Sender<Scene>,
+    state: watch::Sender<StartState>,
 }
 
 /// An operator's order.
@@ -102,26 +101,26 @@ impl Order {
     }
 }
 
-impl Lobby {
+impl StartProgress {
     /// For the node at the peer address `own`.
     #[must_use]
     pub fn new(own: String, flags: Flags) -> Arc<Self> {
-        let scene = watch::Sender::new(Scene::default());
-        Arc::new(Self { own, flags, order: Mutex::default(), ordered: Notify::new(), scene })
+        let state = watch::Sender::new(StartState::default());
+        Arc::new(Self { own, flags, order: Mutex::default(), ordered: Notify::new(), state })
     }
 
     /// What the node is doing and what it waits for.
     #[must_use]
-    pub fn scene(&self) -> Scene {
-        self.scene.borrow().clone()
+    pub fn state(&self) -> StartState {
+        self.state.borrow().clone()
     }
 
     /// Why the node does not serve, and what to do.
     #[must_use]
     pub fn why(&self) -> String {
-        let scene = self.scene();
+        let state = self.state();
         let own = &self.own;
-        match (scene.phase, &scene.identity) {
+        match (state.phase, &state.identity) {
             (Phase::Opening, _) => "it opens its data directory".to_owned(),
             (Phase::Recovering | Phase::Started(_), _) => {
                 "it applies what was committed before it stopped".to_owned()
@@ -134,26 +133,26 @@ impl Lobby {
                     None if self.flags.expect > 0 => {
                         format!("it waits for the {} first members", self.flags.expect)
                     }
-                    None if scene.foreign.is_some() => {
+                    None if state.foreign.is_some() => {
                         "it waits to be added to a cluster".to_owned()
                     }
                     None => "it waits for a cluster: add it (jeton cluster add --voter), or \
                              form one (jeton cluster init)"
                         .to_owned(),
                 };
-                let missing = (!scene.missing.is_empty())
-                    .then(|| format!("no answer from {}", scene.missing.join(", ")));
-                let foreign = scene.foreign.map(|(cluster, at)| {
+                let missing = (!state.missing.is_empty())
+                    .then(|| format!("no answer from {}", state.missing.join(", ")));
+                let foreign = state.foreign.map(|(cluster, at)| {
                     format!(
                         "cluster {cluster} at {at} does not know it: jeton cluster add {own} \
                          --voter"
                     )
                 });
-                let unresolved = (!scene.unresolved.is_empty()).then(|| {
-                    let names = scene.unresolved.join(", ");
+                let unresolved = (!state.unresolved.is_empty()).then(|| {
+                    let names = state.unresolved.join(", ");
                     format!("it can't resolve {names}: check --join and the name servers")
                 });
-                let all = [Some(waits), unresolved, missing, foreign, scene.refusal];
+                let all = [Some(waits), unresolved, missing, foreign, state.refusal];
                 all.into_iter().flatten().collect::<Vec<_>>().join("; ")
             }
         }
@@ -176,16 +175,16 @@ impl Lobby {
     ) -> BoxFuture<'a, Result<ClusterId, InitError>> {
         Box::pin(async move {
             let members = self.named(members)?;
-            let mut scenes = self.scene.subscribe();
-            let known = scenes.wait_for(|scene| scene.phase != Phase::Opening);
+            let mut states = self.state.subscribe();
+            let known = states.wait_for(|state| state.phase != Phase::Opening);
             if timeout_at(deadline, known).await.is_err() {
                 return Err(InitError::DeadlineExceeded(self.why()));
             }
             // Read first: a refusal from here on may be that of this order.
-            let before = scenes.borrow_and_update().refusals;
+            let before = states.borrow_and_update().refusals;
             let _waiting = self.order(&members)?;
             loop {
-                let now = scenes.borrow_and_update().clone();
+                let now = states.borrow_and_update().clone();
                 if let (Phase::Started(cluster), Some(forming)) = (now.phase, &now.forming)
                     && *forming == members
                 {
@@ -197,7 +196,7 @@ impl Lobby {
                 if let Some(words) = now.refusal.filter(|_| now.refusals > before) {
                     return Err(InitError::Refused(words));
                 }
-                if timeout_at(deadline, scenes.changed()).await.is_err() {
+                if timeout_at(deadline, states.changed()).await.is_err() {
                     return Err(InitError::DeadlineExceeded(self.why_not_formed(&members)));
                 }
             }
@@ -208,7 +207,7 @@ impl Lobby {
         let words = self.why();
         let order = self.order.lock();
         let (asked, absent) = &order.absent;
-        if asked != members || absent.is_empty() || !self.scene.borrow().missing.is_empty() {
+        if asked != members || absent.is_empty() || !self.state.borrow().missing.is_empty() {
             return words;
         }
         format!("{words}; no answer from {}", absent.join(", "))
@@ -219,7 +218,7 @@ impl Lobby {
         self.order.lock().absent = (members.to_vec(), absent);
     }
 
-    /// The members, checked and sorted; see [`Lobby::init`].
+    /// The members, checked and sorted; see [`StartProgress::init`].
     fn named(&self, members: &[String]) -> Result<Vec<String>, InitError> {
         let named = if members.is_empty() { &self.flags.join } else { members };
         let named = if named.is_empty() { std::slice::from_ref(&self.own) } else { named };
@@ -250,10 +249,10 @@ impl Lobby {
     fn order(&self, members: &[String]) -> Result<OrderGuard<'_>, InitError> {
         let refused = |words: String| Err(InitError::Refused(words));
         let mut order = self.order.lock();
-        let scene = self.scene();
-        let forming = scene.forming.as_deref().or(order.members.as_deref());
-        match (forming, scene.identity) {
-            _ if matches!(scene.phase, Phase::Started(_) | Phase::Recovering) => {}
+        let state = self.state();
+        let forming = state.forming.as_deref().or(order.members.as_deref());
+        match (forming, state.identity) {
+            _ if matches!(state.phase, Phase::Started(_) | Phase::Recovering) => {}
             (Some(forming), _) if forming != members => {
                 return refused(format!(
                     "this node already forms a cluster of {}: repeat the call with the same \
@@ -274,7 +273,7 @@ impl Lobby {
         if order.members.is_none() {
             order.members = Some(members.to_vec());
             // The obstacle of another order is none for this one.
-            self.change(|scene| scene.refusal = None);
+            self.change(|state| state.refusal = None);
         }
         order.waiting += 1;
         drop(order);
@@ -307,28 +306,28 @@ impl Lobby {
             order.members = None;
         }
         drop(order);
-        if self.scene.borrow().refusal.as_ref() != Some(&words) {
+        if self.state.borrow().refusal.as_ref() != Some(&words) {
             tracing::warn!(why = words, "the cluster can't be formed yet");
         }
-        self.change(|scene| {
-            scene.refusal = Some(words);
-            scene.refusals += 1;
+        self.change(|state| {
+            state.refusal = Some(words);
+            state.refusals += 1;
         });
     }
 
     /// The node has accepted another place meanwhile.
-    pub(super) fn overtaken(&self, Identity { cluster, node }: Identity) {
+    pub(super) fn overtaken(&self, place: Identity) {
         if self.order.lock().members.is_some() {
-            self.refuse(taken(cluster, node));
+            self.refuse(taken(place.cluster, place.node));
         }
     }
 
     /// Changes the state, and notifies those that wait for a change.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut Scene)) {
-        self.scene.send_if_modified(|scene| {
-            let before = scene.clone();
-            change(scene);
-            *scene != before
+    pub(crate) fn change(&self, change: impl FnOnce(&mut StartState)) {
+        self.state.send_if_modified(|state| {
+            let before = state.clone();
+            change(state);
+            *state != before
         });
     }
 
@@ -336,7 +335,7 @@ impl Lobby {
     /// It begins as if an operator had ordered it.
     pub(super) fn order_itself(&self, members: Vec<String>) {
         self.order.lock().members = Some(members);
-        self.change(|scene| scene.refusal = None);
+        self.change(|state| state.refusal = None);
         self.ordered.notify_one();
     }
 
@@ -355,7 +354,7 @@ fn taken(cluster: ClusterId, node: u64) -> String {
 }
 
 /// A call that waits for an order.
-struct OrderGuard<'a>(&'a Lobby);
+struct OrderGuard<'a>(&'a StartProgress);
 
 impl Drop for OrderGuard<'_> {
     fn drop(&mut self) {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::health::HealthMonitor;
 use crate::health::status::MemberStatus;
-use crate::peer::handler::{CallError, ClockVerdict, ClusterHealth, MemberHealth};
+use crate::peer::handler::{CallError, ClusterHealth, MemberHealth, ReportAnswer};
 use crate::time::millis;
 use crate::types::leadership::{Leadership, NotLeader};
 use crate::types::trouble::Trouble;
@@ -28,13 +28,13 @@ impl HealthMonitor {
         let members = leadership.members.iter();
         ClusterHealth {
             writes_refused: self.space.short_of_space(),
-            members: members.map(|(node, _)| self.see(*node, now)).collect(),
+            members: members.map(|(node, _)| self.member_health(*node, now)).collect(),
             troubles: self.replica.liveness().troubles(),
         }
     }
 
     /// What this node, as leader, knows of a member, or any node of itself.
-    fn see(&self, node: NodeId, now: Instant) -> MemberHealth {
+    fn member_health(&self, node: NodeId, now: Instant) -> MemberHealth {
         if node == self.replica.id() {
             return MemberHealth {
                 node_id: node,
@@ -57,7 +57,7 @@ impl HealthMonitor {
         MemberHealth {
             node_id: node,
             lag_entries: self.replica.lag(node),
-            silent_ms: self.replica.liveness().look(node, now).1.map(millis),
+            silent_ms: self.replica.liveness().reachability(node, now).1.map(millis),
             clock_skew_ms: self.replica.stamps().skew(node),
             level: self.replica.liveness().last_report(node, |report| report.level.0),
             disk_full: self.replica.liveness().disk_full(node),
@@ -82,9 +82,9 @@ impl HealthMonitor {
     pub(super) fn members(&self, leadership: &Leadership) -> Vec<MemberStatus> {
         let now = Instant::now();
         let report = self.replica.liveness().leader_report();
-        let see = |node: NodeId| {
+        let member_health = |node: NodeId| {
             if leadership.leads() || node == self.replica.id() {
-                return Some(self.see(node, now));
+                return Some(self.member_health(node, now));
             }
             let (ago, cluster) = report.as_ref()?;
             let seen = cluster.members.iter().find(|seen| seen.node_id == node)?;
@@ -92,10 +92,10 @@ impl HealthMonitor {
             Some(MemberHealth { silent_ms, ..seen.clone() })
         };
         let members = leadership.members.iter().map(|(id, member)| {
-            let (reachable, health) = match see(*id) {
+            let (reachable, health) = match member_health(*id) {
                 Some(seen) => (Some(seen.silent_ms.is_none()), seen),
                 None => {
-                    let (reachable, silent) = self.replica.liveness().look(*id, now);
+                    let (reachable, silent) = self.replica.liveness().reachability(*id, now);
                     let silent_ms = silent.map(millis);
                     (reachable, MemberHealth { silent_ms, ..MemberHealth::default() })
                 }
@@ -142,9 +142,9 @@ impl HealthMonitor {
         let named = join_all(others.map(|(node, member)| self.ask_who_leads(*node, member))).await;
         // The leader may be a member that was added while this node had no contact.
         let mut named = named.into_iter().flatten();
-        let stranger =
+        let unknown =
             named.find(|(node, _)| *node != self.replica.id() && !leadership.has_member(*node));
-        if let Some((leader, member)) = stranger {
+        if let Some((leader, member)) = unknown {
             self.ask_who_leads(leader, &member).await;
         }
     }
@@ -154,7 +154,7 @@ impl HealthMonitor {
         let answer = self.replica.peers().report(node, member, self.own_report()).await;
         let now = Instant::now();
         match answer {
-            Ok(ClockVerdict { cluster, .. }) => {
+            Ok(ReportAnswer { cluster, .. }) => {
                 self.replica.liveness().note_leader(node, cluster, now);
                 None
             }

@@ -21,13 +21,13 @@ use jeton_core::ids::ClusterId;
 use tokio::time::sleep;
 
 use crate::health::HealthMonitor;
-use crate::peer::join_handler::Visit;
+use crate::peer::join_handler::ProbeAnswer;
 use crate::peer::resolver::{self, Resolver};
-use crate::peer::{Connector, DoorCalls};
+use crate::peer::{Connector, JoinClient};
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the addresses are probed.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// An older cluster counts until it was missed this many times: one probe may be lost.
 const MISSED_MAX: u32 = 3;
 /// Timeout of a probe.
@@ -35,16 +35,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl HealthMonitor {
     /// Looks for other clusters as long as the node runs.
-    pub(crate) async fn run_strangers(
+    pub(crate) async fn run_cluster_search(
         &self,
         connector: &Arc<dyn Connector>,
         resolver: &dyn Resolver,
     ) {
-        let calls = DoorCalls::new(Arc::clone(connector));
+        let calls = JoinClient::new(Arc::clone(connector));
         let older = |all: &[Trouble]| all.iter().any(|it| it.kind == TroubleKind::OlderCluster);
         let mut missed = 0;
         loop {
-            let met = self.look_for_strangers(&calls, resolver).await;
+            let met = self.probe_join_addresses(&calls, resolver).await;
             missed = if older(&met) { 0 } else { missed + 1 };
             {
                 let mut known = self.other_clusters.lock();
@@ -56,11 +56,15 @@ impl HealthMonitor {
             let all = self.troubles(&self.replica.leadership());
             let older = all.into_iter().find(|(_, it)| it.kind == TroubleKind::OlderCluster);
             self.writes.refuse_logins(older.map(|(_, it)| it.what.into()));
-            sleep(LOOK_EVERY).await;
+            sleep(CHECK_EVERY).await;
         }
     }
 
-    async fn look_for_strangers(&self, calls: &DoorCalls, resolver: &dyn Resolver) -> Vec<Trouble> {
+    async fn probe_join_addresses(
+        &self,
+        calls: &JoinClient,
+        resolver: &dyn Resolver,
+    ) -> Vec<Trouble> {
         let named = resolver::all_behind(resolver, &self.replica.config().join).await.addresses;
         let members = self.replica.peers().addresses().all();
         let visits = named.iter().map(async |address| {
@@ -70,12 +74,12 @@ impl HealthMonitor {
                 // logins.
                 visit.known.begins_at = None;
             }
-            self.judge_stranger(address, &visit)
+            self.other_cluster_trouble(address, &visit)
         });
         join_all(visits).await.into_iter().flatten().collect()
     }
 
-    fn judge_stranger(&self, address: &str, visit: &Visit) -> Option<Trouble> {
+    fn other_cluster_trouble(&self, address: &str, visit: &ProbeAnswer) -> Option<Trouble> {
         let cluster = visit.identity.filter(|_| visit.formed)?.cluster;
         if cluster == self.replica.cluster()
             || self.replica.config().other_clusters.contains(&cluster)

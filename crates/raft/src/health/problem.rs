@@ -261,7 +261,7 @@ impl fmt::Display for Problem {
 }
 
 /// All problems, the most severe first.
-pub(crate) fn judge(status: &Status, config: &NodeConfig) -> Vec<Problem> {
+pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
     let unready = why_not_ready(status, config.timers.patience());
     if let Some(own @ (Problem::Removed | Problem::Failed(_) | Problem::Fenced(_))) = unready {
         // This node's view of the cluster is useless then.

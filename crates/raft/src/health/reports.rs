@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::health::HealthMonitor;
 use crate::health::round_trips::RoundTrips;
-use crate::peer::handler::{ClockReport, ClockVerdict};
+use crate::peer::handler::{HealthReport, ReportAnswer};
 use crate::replica::digests::differs;
 use crate::types::NodeId;
 use crate::types::leadership::Role;
@@ -48,38 +48,38 @@ impl HealthMonitor {
             }
             let reported = match role {
                 Role::Leader => {
-                    self.judge_report(self.own_report());
-                    self.look_for_absent(&mut absent);
+                    self.evaluate_report(self.own_report());
+                    self.log_absent_members(&mut absent);
                     true
                 }
                 Role::Follower { leader, member } => {
                     let sent = Instant::now();
                     let report = self.replica.peers().report(leader, &member, self.own_report());
-                    let verdict = tokio::select! {
+                    let answer = tokio::select! {
                         biased;
                         // A new leader doesn't know the time before a majority has reported, and
                         // the old one may never answer.
                         changed = leadership.changed() => {
                             if changed.is_ok() { continue } else { return }
                         }
-                        verdict = report => verdict,
+                        answer = report => answer,
                     };
-                    match &verdict {
-                        Ok(verdict) => {
-                            if let Some(median) = verdict.median {
-                                self.replica.stamps().learn(median, verdict.clock);
+                    match &answer {
+                        Ok(answer) => {
+                            if let Some(median) = answer.median {
+                                self.replica.stamps().learn(median, answer.clock);
                             }
                             round_trips.note(sent, &self.replica.config().timers);
-                            let cluster = verdict.cluster.clone();
+                            let cluster = answer.cluster.clone();
                             self.replica.liveness().note_leader(leader, cluster, Instant::now());
-                            self.compare_with_majority(verdict);
+                            self.compare_with_majority(answer);
                         }
                         Err(error) => {
                             tracing::debug!(%error, "the leader did not accept this node's report")
                         }
                     }
-                    self.whereabouts.note_report(&verdict);
-                    verdict.is_ok()
+                    self.introductions.note_report(&answer);
+                    answer.is_ok()
                 }
                 Role::Nobody => true,
             };
@@ -96,7 +96,7 @@ impl HealthMonitor {
     }
 
     /// Logs once for each member that it is gone, and once that it is back.
-    fn look_for_absent(&self, absent: &mut AbsentMembers) {
+    fn log_absent_members(&self, absent: &mut AbsentMembers) {
         let now = Instant::now();
         let since = *absent.since.get_or_insert(now);
         let members = self.replica.leadership().members;
@@ -116,7 +116,7 @@ impl HealthMonitor {
     }
 
     /// This node's report to its leader.
-    pub(crate) fn own_report(&self) -> ClockReport {
+    pub(crate) fn own_report(&self) -> HealthReport {
         // Before the digests are locked: a caller that asks for the status must not wait for a
         // clock, nor hold one of these locks while it waits for the other.
         let own = self.status().members.into_iter().find(|member| member.id == self.replica.id());
@@ -126,7 +126,7 @@ impl HealthMonitor {
         let applied = self.replica.applied_now();
         let digests = self.replica.progress().digests.lock();
         let skipped = digests.len().saturating_sub(DIGESTS_SENT);
-        ClockReport {
+        HealthReport {
             node: self.replica.id(),
             wall,
             clock: self.replica.stamps().to_send(),
@@ -135,7 +135,7 @@ impl HealthMonitor {
             level: self.replica.progress().levels.known,
             disk_full: self.space.short_of_own_space(),
             wants_vote: self.membership.wants_vote(),
-            incarnation: Some(self.whereabouts.incarnation()),
+            incarnation: Some(self.introductions.incarnation()),
             certificate: None,
             release: release::name().to_owned(),
             troubles,
@@ -144,13 +144,13 @@ impl HealthMonitor {
     }
 
     /// As leader, evaluates a member's report.
-    pub(crate) fn judge_report(&self, report: ClockReport) -> ClockVerdict {
+    pub(crate) fn evaluate_report(&self, report: HealthReport) -> ReportAnswer {
         let (now, node) = (Instant::now(), report.node);
         let leadership = self.replica.leadership();
         let configs = Arc::clone(&leadership.configs);
         self.replica.stamps().report_all(node, report.wall, report.clock, now);
         if let (Some(incarnation), Some(names)) = (report.incarnation, &report.certificate)
-            && self.whereabouts.believes(node, incarnation)
+            && self.introductions.believes(node, incarnation)
         {
             self.names.note(node, names.clone());
         }
@@ -168,24 +168,24 @@ impl HealthMonitor {
             self.replica.peers().addresses().of(node).map(|member| member.peer_addr);
         let cluster = (node != self.replica.id()).then(|| self.cluster_health(&leadership));
         let clock = self.replica.stamps().to_send();
-        let verdict = ClockVerdict { median, clock, agreed, known_address, cluster };
+        let answer = ReportAnswer { median, clock, agreed, known_address, cluster };
         if let Some(position) = dispute {
             self.replica.fence(format!("no majority agrees on the state at position {position}"));
         }
-        self.compare_with_majority(&verdict);
+        self.compare_with_majority(&answer);
         self.writes.wake_batcher();
-        verdict
+        answer
     }
 
     /// Compares this node's clock and digests with those of the majority.
-    fn compare_with_majority(&self, verdict: &ClockVerdict) {
-        if verdict.median.is_some()
+    fn compare_with_majority(&self, answer: &ReportAnswer) {
+        if answer.median.is_some()
             && let Some(skew_ms) = self.replica.stamps().own_skew()
         {
-            self.replica.judge_own_clock(skew_ms);
+            self.replica.note_clock_skew(skew_ms);
         }
         let ours: Vec<_> = self.replica.progress().digests.lock().iter().copied().collect();
-        if let Some(position) = differs(ours, &verdict.agreed) {
+        if let Some(position) = differs(ours, &answer.agreed) {
             self.replica
                 .fence(format!("its state at position {position} differs from a majority's"));
         }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::config::Timers;
 
 /// Only this many long round trips in a row count: a busy moment has nothing to do with the timers.
-const ROUND_TRIPS_LOOKED_AT: usize = 5;
+const ROUND_TRIPS_COUNTED: usize = 5;
 
 /// The latest round trips to the leader.
 #[derive(Default)]
@@ -29,11 +29,11 @@ impl RoundTrips {
 
     fn advise(&mut self, took: Duration, timers: &Timers) -> Option<String> {
         self.latest.push_back(took);
-        if self.latest.len() > ROUND_TRIPS_LOOKED_AT {
+        if self.latest.len() > ROUND_TRIPS_COUNTED {
             self.latest.pop_front();
         }
         let quickest = *self.latest.iter().min()?;
-        let known = self.latest.len() == ROUND_TRIPS_LOOKED_AT;
+        let known = self.latest.len() == ROUND_TRIPS_COUNTED;
         if self.advised || !known || quickest <= timers.round_trip_max() {
             return None;
         }

@@ -10,7 +10,7 @@ use crate::health::HealthMonitor;
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the node checks whether it is late.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The share of time is measured over about this period.
 const LATELY: Duration = Duration::from_secs(20);
 /// Beyond this share of lost time, the host is reported as a problem.
@@ -34,7 +34,7 @@ impl Stalls {
 
 /// The share of lost time after one more check that was this late.
 fn after(share: f64, late: Duration) -> f64 {
-    let took = LOOK_EVERY + late;
+    let took = CHECK_EVERY + late;
     let weight = 1.0 - (-took.as_secs_f64() / LATELY.as_secs_f64()).exp();
     share + weight * (late.as_secs_f64() / took.as_secs_f64() - share)
 }
@@ -44,7 +44,7 @@ impl HealthMonitor {
     pub(crate) async fn run_stalls(&self) {
         let mut share = 0.0;
         loop {
-            let due = Instant::now() + LOOK_EVERY;
+            let due = Instant::now() + CHECK_EVERY;
             sleep_until(due).await;
             share = after(share, due.elapsed());
             self.stalls.0.store((share * 100.0) as u32, Ordering::Relaxed);

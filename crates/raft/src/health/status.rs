@@ -220,7 +220,7 @@ impl HealthMonitor {
             read_rounds: self.reads.rounds(),
             stages: self.replica.stages().clone(),
         };
-        status.problems = problem::judge(&status, self.replica.config());
+        status.problems = problem::find_problems(&status, self.replica.config());
         let report = self.describe.get().map(|describe| describe(&status));
         let own = status.members.iter_mut().find(|member| member.id == self.replica.id());
         if let (Some(own), Some(report)) = (own, report) {

@@ -72,7 +72,7 @@ impl LeaderTransfer {
     /// correct, and its disk must have room unless this node's is full as well. A stopping node
     /// ignores both: a leader with a broken clock is better than none, since its stamps come from a
     /// majority.
-    pub(crate) async fn heir(&self) -> Result<NodeId, MembersError> {
+    pub(crate) async fn transfer_target(&self) -> Result<NodeId, MembersError> {
         let leadership = self.replica.leadership();
         if !leadership.leads() {
             return Err(self.replica.not_leader());
@@ -91,15 +91,17 @@ impl LeaderTransfer {
         let others =
             voters.intersection(&answering).copied().filter(|node| *node != self.replica.id());
         let lacks = |node: &NodeId| (!has_room(*node), self.replica.lag(*node).unwrap_or(u64::MAX));
-        let heir = others.filter(|node| stopping || fit(*node)).min_by_key(lacks);
-        heir.ok_or(MembersError::NoHeir)
+        let transfer_target = others.filter(|node| stopping || fit(*node)).min_by_key(lacks);
+        transfer_target.ok_or(MembersError::NoHeir)
     }
 
     /// Transfers leadership to a successor, if there is one.
     pub(crate) async fn hand_over(&self) {
-        let Ok(heir) = self.heir().await else { return };
-        if let Err(error) = self.transfer_leader(heir, Instant::now() + TRANSFER_WAIT).await {
-            tracing::warn!(%error, heir, "leadership was not taken over");
+        let Ok(transfer_target) = self.transfer_target().await else { return };
+        if let Err(error) =
+            self.transfer_leader(transfer_target, Instant::now() + TRANSFER_WAIT).await
+        {
+            tracing::warn!(%error, transfer_target, "leadership was not taken over");
         }
     }
 

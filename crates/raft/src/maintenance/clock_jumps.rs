@@ -20,7 +20,7 @@ use crate::types::errors::{MembersError, ProposeError};
 use crate::write::Writes;
 
 /// How often the clocks are checked.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// From this difference on, the hosts' clocks are reported as wrong, in milliseconds.
 const APART_MIN_MS: u64 = 10_000;
 /// The hosts' clocks count as corrected if they went back by at least this.
@@ -43,7 +43,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut logged = LoggedClocks::default();
     let mut corrected_since = None;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_EVERY).await;
         let jump = replica.clock_jump();
         log_clocks(replica, &mut logged, jump);
         let Some((jump, to)) = jump.and_then(|jump| Some((jump, corrected(replica, &jump)?)))

@@ -21,10 +21,10 @@ use tokio::time::Instant;
 use crate::host::worker;
 use crate::replica::Replica;
 use crate::types::node_health::Health;
-use crate::write::disk_space::{DiskSpace, Fullness};
+use crate::write::disk_space::{DiskSpace, FullPeriod};
 
 /// How often the storage is checked.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Largest log that is kept for members that are behind; less if the disk has not twice as much
 /// room for it. A member that needs older entries receives the base instead.
 const LAGGARDS_LOG_BYTES: u64 = 1024 * 1024 * 1024;
@@ -52,14 +52,14 @@ impl Compaction {
 
     /// Watches the storage, builds bases when they are due, and purges the log.
     pub(crate) async fn run(&self) {
-        let mut full = Fullness::default();
+        let mut full = FullPeriod::default();
         let mut log_full = self.space.watch_log_full();
-        self.space.look_at_disk();
+        self.space.measure();
         loop {
             tokio::select! {
                 biased;
                 changed = log_full.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(CHECK_EVERY) => {}
             }
             // Consensus has stopped: nothing is added any more.
             if matches!(self.replica.health(), Health::Removed(_)) {
@@ -75,8 +75,8 @@ impl Compaction {
                 return;
             }
             self.finish_encryption().await;
-            self.space.look_at_disk();
-            self.space.judge_space(&mut full);
+            self.space.measure();
+            self.space.note_fullness(&mut full);
         }
     }
 

@@ -25,7 +25,7 @@ use crate::types::{Member, NodeId};
 use crate::write::Writes;
 
 /// How often the node checks for an entry whose outcome is unknown.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// As leader, raises the level in force when the members allow it.
 pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Membership) {
@@ -59,7 +59,7 @@ async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership
                 if !now.leads() || now.term != term {
                     return;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(CHECK_EVERY).await;
             }
         }
         Err(error) => tracing::debug!(%error, %level, "the level was not raised"),
@@ -76,14 +76,14 @@ fn common(known: &BTreeMap<NodeId, Level>, members: &[(NodeId, Member)]) -> Opti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::handler::ClockReport;
+    use crate::peer::handler::HealthReport;
     use crate::replica::liveness::Liveness;
 
     #[test]
     fn a_level_is_common_when_all_have_said_lately_that_they_know_it() {
         let (liveness, now) = (Liveness::default(), Instant::now());
         let report = |node, level, at| {
-            liveness.note(ClockReport { node, level, ..ClockReport::default() }, at);
+            liveness.note(HealthReport { node, level, ..HealthReport::default() }, at);
         };
         let common = |members: &[NodeId], now| {
             let members: Vec<_> = members.iter().map(|node| (*node, Member::default())).collect();

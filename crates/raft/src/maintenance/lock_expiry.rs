@@ -41,7 +41,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             continue;
         }
         if leading != Some(term) {
-            look_for_leases(replica);
+            find_next_expiry(replica);
             leading = Some(term);
         }
         let left = until_lease_due(replica);
@@ -50,7 +50,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             if writes.propose_own(Operation::ExpireLeases(sweep)).await.is_err() {
                 tokio::time::sleep(FAILED_PAUSE).await;
             }
-            look_for_leases(replica);
+            find_next_expiry(replica);
             continue;
         }
         tokio::select! {
@@ -64,7 +64,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 
 /// Looks up the next end. An entry that reports one meanwhile is not lost, since it can only
 /// make it earlier.
-fn look_for_leases(replica: &Replica) {
+fn find_next_expiry(replica: &Replica) {
     replica.progress().lease_due.store(u64::MAX, Ordering::Release);
     match replica.with_view(|view, _| read::next_lease_due(view)) {
         Ok(Ok(Some(due))) => replica.progress().note_lease_due(due),

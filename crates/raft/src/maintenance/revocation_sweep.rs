@@ -22,25 +22,25 @@ use crate::write::Writes;
 /// the step.
 const BUSY_REST_FACTOR: u32 = 4;
 /// How often a leader checks for a new predicate.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Pause after a failed step.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// As leader, sweeps what predicates match, the oldest predicate of each tenant in turn.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
-    let (mut last, mut looked_at) = (None, None);
+    let (mut last, mut checked_at) = (None, None);
     loop {
         let applied = replica.applied_now();
         let leads = replica.leads_and_serves();
-        if !leads || looked_at == Some(applied) {
-            tokio::time::sleep(LOOK_EVERY).await;
+        if !leads || checked_at == Some(applied) {
+            tokio::time::sleep(CHECK_EVERY).await;
             continue;
         }
         let pause = sweep_step(replica, writes, &mut last).await;
         if pause.is_none() {
-            looked_at = Some(applied);
+            checked_at = Some(applied);
         }
-        tokio::time::sleep(pause.unwrap_or(LOOK_EVERY)).await;
+        tokio::time::sleep(pause.unwrap_or(CHECK_EVERY)).await;
     }
 }
 

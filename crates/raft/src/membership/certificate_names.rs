@@ -17,7 +17,7 @@ use crate::types::errors::{StartError, boxed};
 use crate::write::Writes;
 
 /// How often the leader looks up the names and stores missing ones.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Looks up the names, and as leader stores missing ones.
 pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames) {
@@ -29,7 +29,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames)
             names.note(replica.id(), own);
             store_missing_names(replica, writes, names).await;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_EVERY).await;
     }
 }
 

@@ -31,18 +31,18 @@ use tokio::time::{Instant, sleep};
 
 use crate::host::worker;
 use crate::peer::handler::{
-    CallError, ClockVerdict, Identity, Introduction, IntroductionAnswer, Welcome,
+    CallError, Identity, Introduction, IntroductionAnswer, IntroductionResult, ReportAnswer,
 };
-use crate::peer::join_handler::Doorkeeper;
+use crate::peer::join_handler::JoinHandler;
 use crate::peer::resolver::{self, Resolver};
-use crate::peer::{Connector, DoorCalls};
+use crate::peer::{Connector, JoinClient};
 use crate::read::Reads;
 use crate::replica::Replica;
 use crate::types::leadership::Role;
 use crate::types::{Member, NodeId};
 
 /// How often a node checks whether a leader accepts its reports.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Timeout of an introduction: a leader may have to ask its quorum.
 const INTRODUCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of that question to the quorum.
@@ -55,7 +55,7 @@ const STILL_THERE_TIMEOUT: Duration = Duration::from_millis(300);
 const QUORUM_ELECTIONS: u32 = 3;
 
 /// Introduces this node to the other members, and checks their introductions.
-pub(crate) struct Whereabouts {
+pub(crate) struct Introductions {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     connector: Arc<dyn Connector>,
@@ -69,24 +69,24 @@ pub(crate) struct Whereabouts {
     known_to_leader: AtomicBool,
 }
 
-impl Whereabouts {
+impl Introductions {
     /// For a node whose directory has begun a new life.
     pub(crate) fn new(
         replica: &Arc<Replica>,
         reads: &Arc<Reads>,
         connector: &Arc<dyn Connector>,
-        door: &Doorkeeper,
+        join_handler: &JoinHandler,
         lives: Lives,
     ) -> Arc<Self> {
-        let incarnation = door.dir().stamped().and_then(|stamp| stamp.incarnation);
+        let incarnation = join_handler.dir().stamped().and_then(|stamp| stamp.incarnation);
         Arc::new(Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
             connector: Arc::clone(connector),
-            own: door.own().clone(),
+            own: join_handler.own().clone(),
             incarnation: incarnation.unwrap_or(Incarnation([0; 16])),
             lives: Mutex::new(lives),
-            dir: Arc::downgrade(door.dir()),
+            dir: Arc::downgrade(join_handler.dir()),
             known_to_leader: AtomicBool::new(false),
         })
     }
@@ -155,11 +155,11 @@ impl Whereabouts {
     }
 
     /// Notes the leader's answer to this node's report.
-    pub(crate) fn note_report(&self, verdict: &Result<ClockVerdict, CallError>) {
+    pub(crate) fn note_report(&self, answer: &Result<ReportAnswer, CallError>) {
         let own = &self.own.peer_addr;
-        let is_known = verdict.as_ref().is_ok_and(|verdict| {
+        let is_known = answer.as_ref().is_ok_and(|answer| {
             // A leader of an older release doesn't send the address at which it reaches this node.
-            verdict.known_address.as_ref().is_none_or(|known| known == own)
+            answer.known_address.as_ref().is_none_or(|known| known == own)
         });
         self.known_to_leader.store(is_known, Ordering::Release);
     }
@@ -179,7 +179,7 @@ impl Whereabouts {
 
     /// Introduces this node at its start, and whenever it has lost touch.
     pub(crate) async fn run(&self, resolver: &dyn Resolver) {
-        let calls = DoorCalls::new(Arc::clone(&self.connector));
+        let calls = JoinClient::new(Arc::clone(&self.connector));
         let (mut hints, mut logged) = (BTreeSet::new(), BTreeSet::new());
         let mut leadership = self.replica.watch_leadership();
         // A node that was not added yet knows no members, and no member knows it.
@@ -188,10 +188,10 @@ impl Whereabouts {
         }
         while self.replica.not_serving().is_none() {
             hints = self.introduce(&calls, resolver, hints, &mut logged).await;
-            sleep(LOOK_EVERY).await;
+            sleep(CHECK_EVERY).await;
             while self.is_in_touch() {
                 logged.clear();
-                sleep(LOOK_EVERY).await;
+                sleep(CHECK_EVERY).await;
             }
         }
     }
@@ -200,7 +200,7 @@ impl Whereabouts {
     /// named.
     async fn introduce(
         &self,
-        calls: &DoorCalls,
+        calls: &JoinClient,
         resolver: &dyn Resolver,
         hints: BTreeSet<String>,
         logged: &mut BTreeSet<String>,
@@ -217,7 +217,7 @@ impl Whereabouts {
             match answer {
                 Ok(IntroductionAnswer { answer, members }) => {
                     named.extend(members);
-                    self.handle_welcome(answer, logged).await;
+                    self.handle_result(answer, logged).await;
                 }
                 // The node is down, has moved, or runs a release that doesn't know introductions.
                 Err(error) => tracing::debug!(%error, "no member was found there"),
@@ -226,19 +226,19 @@ impl Whereabouts {
         named
     }
 
-    async fn handle_welcome(&self, welcome: Welcome, logged: &mut BTreeSet<String>) {
+    async fn handle_result(&self, welcome: IntroductionResult, logged: &mut BTreeSet<String>) {
         let why = match welcome {
-            Welcome::Met(who) => match self.meet(&who).await {
+            IntroductionResult::Met(who) => match self.meet(&who).await {
                 Ok(()) => return,
                 Err(why) => format!("{} is not a member: {why}", who.place.peer_addr),
             },
-            Welcome::Removed => return self.retire().await,
-            Welcome::Impostor(why) => {
+            IntroductionResult::Removed => return self.retire().await,
+            IntroductionResult::Impostor(why) => {
                 tracing::error!(why, "another member refuses this node");
                 self.replica.fail(why);
                 return;
             }
-            Welcome::Later(why) => why,
+            IntroductionResult::Later(why) => why,
         };
         if logged.insert(why.clone()) {
             tracing::info!(why, "a member has not answered yet");
@@ -279,24 +279,24 @@ impl Whereabouts {
 
     /// Whether a member still answers at its old address, in the last known life.
     async fn still_there(&self, before: &Member, life: u64) -> bool {
-        let calls = DoorCalls::new(Arc::clone(&self.connector));
+        let calls = JoinClient::new(Arc::clone(&self.connector));
         let visit = calls.probe(&before.peer_addr, STILL_THERE_TIMEOUT).await;
         visit.is_ok_and(|visit| visit.boot_id == life)
     }
 
     /// Answers a node that introduces itself as a member.
     pub(crate) async fn welcome(&self, caller: Introduction) -> IntroductionAnswer {
-        let answer = self.judge_caller(&caller).await;
-        if let Welcome::Impostor(why) = &answer {
+        let answer = self.check_caller(&caller).await;
+        if let IntroductionResult::Impostor(why) = &answer {
             tracing::warn!(at = caller.place.peer_addr, why, "a node was refused");
         }
         IntroductionAnswer { answer, members: self.replica.peers().addresses().all() }
     }
 
-    async fn judge_caller(&self, caller: &Introduction) -> Welcome {
+    async fn check_caller(&self, caller: &Introduction) -> IntroductionResult {
         let (Identity { cluster, node }, own) = (caller.identity, self.introduction());
         if cluster != self.replica.cluster() {
-            return Welcome::Later(format!(
+            return IntroductionResult::Later(format!(
                 "{} belongs to cluster {}, not to {cluster}",
                 own.place.peer_addr,
                 self.replica.cluster()
@@ -304,9 +304,9 @@ impl Whereabouts {
         }
         if node == self.replica.id() {
             return match own.lives.last() == caller.lives.last() {
-                true => Welcome::Met(own),
+                true => IntroductionResult::Met(own),
                 // The other members can find out which of the two is the copy.
-                false => Welcome::Later(format!(
+                false => IntroductionResult::Later(format!(
                     "node {node} runs at {}, too, with a copy of the same data directory: stop one \
                      of them",
                     own.place.peer_addr
@@ -318,15 +318,18 @@ impl Whereabouts {
             let leads = self.replica.leads();
             if leads && self.reads.confirmed(Instant::now() + CONFIRM_TIMEOUT).await.is_ok() {
                 if !self.has_member(node) {
-                    return Welcome::Removed;
+                    return IntroductionResult::Removed;
                 }
             } else {
-                return Welcome::Later(format!("node {} has no member {node}", self.replica.id()));
+                return IntroductionResult::Later(format!(
+                    "node {} has no member {node}",
+                    self.replica.id()
+                ));
             }
         }
         match self.meet(caller).await {
-            Ok(()) => Welcome::Met(own),
-            Err(why) => Welcome::Impostor(why),
+            Ok(()) => IntroductionResult::Met(own),
+            Err(why) => IntroductionResult::Impostor(why),
         }
     }
 

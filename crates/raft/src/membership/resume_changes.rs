@@ -22,18 +22,18 @@ use crate::types::errors::MembersError;
 use crate::types::leadership::Leadership;
 
 /// How often the leader checks for unfinished changes.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Timeout of a step, after which it is tried again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Membership {
     /// As leader, finishes changes. As a new voter, withdraws the request to become one.
-    pub(crate) async fn run_unfinished(&self) {
+    pub(crate) async fn run_resuming(&self) {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(CHECK_EVERY).await;
             let now = self.replica.leadership();
             if self.wants_vote() && self.votes_for_good() {
-                self.forget_wish().await;
+                self.withdraw_vote_request().await;
             }
             if now.leads() && self.replica.not_serving().is_none() {
                 match self.finish(&now).await {
@@ -81,7 +81,7 @@ impl Membership {
     }
 
     /// This node is a voter now. Its directory no longer has to store that it wants to vote.
-    async fn forget_wish(&self) {
+    async fn withdraw_vote_request(&self) {
         self.wants_vote.store(false, Ordering::Release);
         let Some(dir) = self.dir.upgrade() else { return };
         let forgotten = worker::run("jeton-vote", move || dir.want_vote(false)).await;

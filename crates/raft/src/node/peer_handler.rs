@@ -17,11 +17,11 @@ use super::Parts;
 use crate::health::status::Status;
 use crate::host::worker;
 use crate::peer::handler::{
-    ClockReport, ClockVerdict, Forwarded, Introduction, IntroductionAnswer, Known, PeerHandler,
-    ReadIndexError,
+    ClusterView, Forwarded, HealthReport, Introduction, IntroductionAnswer, PeerHandler,
+    ReadIndexError, ReportAnswer,
 };
 use crate::store::state_machine::MarkerForm;
-use crate::store::{Raft, Snapshot, open};
+use crate::store::{Raft, Snapshot, stores};
 use crate::types::errors::ReadError;
 use crate::types::leadership::{ConfirmedIndex, NotLeader};
 use crate::types::node_health::Health;
@@ -29,7 +29,7 @@ use crate::types::reply_sink::ReplySink;
 use crate::types::{NodeId, Vote};
 
 /// Answers reads that other nodes forward, and describes this node to them.
-pub trait AnswersOthers: Send + Sync {
+pub trait RelayHandler: Send + Sync {
     /// What this node reports about itself, encoded. `status` does not contain it yet.
     fn report(&self, status: &Status) -> Bytes;
 
@@ -83,7 +83,7 @@ impl PeerHandler for Parts {
         self.reads.has_applied(position, deadline).await
     }
 
-    fn clock_report(&self, report: ClockReport) -> Result<ClockVerdict, NotLeader> {
+    fn health_report(&self, report: HealthReport) -> Result<ReportAnswer, NotLeader> {
         let leadership = self.replica.leadership();
         if !leadership.leads() {
             return Err(leadership.role.not_leader());
@@ -93,7 +93,7 @@ impl PeerHandler for Parts {
         if !leadership.has_member(report.node) {
             return Err(NotLeader { leader: None });
         }
-        Ok(self.monitor.judge_report(report))
+        Ok(self.monitor.evaluate_report(report))
     }
 
     fn has_room(&self, bytes: usize) -> bool {
@@ -101,7 +101,7 @@ impl PeerHandler for Parts {
     }
 
     fn incoming_dir(&self) -> PathBuf {
-        open::state_dir(self.replica.config())
+        stores::state_dir(self.replica.config())
     }
 
     fn disk(&self) -> Arc<dyn Disk> {
@@ -150,14 +150,14 @@ impl PeerHandler for Parts {
     }
 
     async fn introduced(&self, caller: Introduction) -> IntroductionAnswer {
-        self.whereabouts.welcome(caller).await
+        self.introductions.welcome(caller).await
     }
 
-    fn known(&self) -> Known {
+    fn known(&self) -> ClusterView {
         let leadership = self.replica.leadership();
         let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
         let is_used = matches!(tenants, Ok(Ok(found)) if !found.is_empty());
-        Known {
+        ClusterView {
             members: leadership.members.as_ref().clone(),
             leader: leadership.role.leader(self.replica.id()),
             begins_at: Some(self.replica.progress().base.load(Ordering::Acquire)),

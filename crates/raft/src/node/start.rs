@@ -15,23 +15,23 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Life, Parts, peer_port, tasks};
-use crate::bootstrap::{self, Flags, Formed, Lobby, Phase};
+use super::{NodeResources, Parts, peer_port, tasks};
+use crate::bootstrap::{self, Flags, Formed, Phase, StartProgress};
 use crate::config::{NodeConfig, Timers};
 use crate::health::HealthMonitor;
 use crate::host::random::random;
 use crate::host::worker;
 use crate::leader::transfer::LeaderTransfer;
 use crate::maintenance::compaction::Compaction;
-use crate::membership::introductions::Whereabouts;
+use crate::membership::introductions::Introductions;
 use crate::membership::{Membership, certificate_names};
-use crate::peer::join_handler::Doorkeeper;
+use crate::peer::join_handler::JoinHandler;
 use crate::peer::member_names::MemberNames;
-use crate::peer::{PeerServer, Running};
+use crate::peer::{PeerServer, RunningNode};
 use crate::read::Reads;
 use crate::replica::Replica;
 use crate::replica::seams::{Incoming, Seams};
-use crate::store::{Raft, open};
+use crate::store::{Raft, stores};
 use crate::types::errors::{StartError, boxed};
 use crate::types::{Member, NodeId};
 use crate::write::Writes;
@@ -44,16 +44,16 @@ enum Port {
 }
 
 /// A node that has locked its directory and opened its port, and nothing else.
-pub(crate) struct Begun {
+pub(crate) struct OpenedNode {
     config: NodeConfig,
     seams: Seams,
     dir: Arc<DataDir>,
     port: Port,
-    lobby: Arc<Lobby>,
+    progress: Arc<StartProgress>,
 }
 
 /// Locks the directory and opens the port.
-pub(crate) async fn begin(config: NodeConfig, mut seams: Seams) -> Result<Begun, StartError> {
+pub(crate) async fn begin(config: NodeConfig, mut seams: Seams) -> Result<OpenedNode, StartError> {
     check(&config)?;
     let flags = Flags { expect: config.bootstrap_expect, join: config.join.clone() };
     let (dir, disk) = open_dir(&config, &seams).await?;
@@ -62,18 +62,18 @@ pub(crate) async fn begin(config: NodeConfig, mut seams: Seams) -> Result<Begun,
     if dir.stamped().is_none_or(|stamp| stamp.incarnation.is_none()) {
         bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
     }
-    let lobby = Lobby::new(config.peer_addr.clone(), flags);
+    let progress = StartProgress::new(config.peer_addr.clone(), flags);
     let port = match seams.peer_connections.take() {
         Some(connections) => Port::Simulated(connections),
         None => Port::Tcp(peer_port::listen(&config, &mut seams).await?),
     };
-    Ok(Begun { config, seams, dir, port, lobby })
+    Ok(OpenedNode { config, seams, dir, port, progress })
 }
 
-impl Begun {
+impl OpenedNode {
     /// What the node waits for.
-    pub(crate) fn lobby(&self) -> Arc<Lobby> {
-        Arc::clone(&self.lobby)
+    pub(crate) fn progress(&self) -> Arc<StartProgress> {
+        Arc::clone(&self.progress)
     }
 
     /// The disk for the node's data.
@@ -82,12 +82,12 @@ impl Begun {
     }
 
     /// Starts everything. The caller's runtime becomes the node's.
-    pub(super) async fn finish(self) -> Result<(Arc<Parts>, Life), StartError> {
-        let Self { config, mut seams, dir, port, lobby } = self;
+    pub(super) async fn finish(self) -> Result<(Arc<Parts>, NodeResources), StartError> {
+        let Self { config, mut seams, dir, port, progress } = self;
         // A stamped directory may hold a log. Whether it does decides which offers this node may
         // accept.
         let early = match dir.stamped() {
-            Some(_) => Some(open::open(&config, &seams.disk, &dir).await?),
+            Some(_) => Some(stores::open(&config, &seams.disk, &dir).await?),
             None => None,
         };
         let formed = early.as_ref().is_some_and(|stores| stores.log.state().in_use());
@@ -98,9 +98,9 @@ impl Begun {
             seams.connector = connector;
         }
         let boot_id = random().map(u64::from_ne_bytes).map_err(StartError::Thread)?;
-        let door =
-            Arc::new(Doorkeeper::new(Arc::clone(&dir), own, formed, boot_id).knowing(seams.level));
-        let server = PeerServer::<Parts>::knowing(Arc::clone(&door), Arc::clone(&names));
+        let join_handler =
+            Arc::new(JoinHandler::new(Arc::clone(&dir), own, formed, boot_id).knowing(seams.level));
+        let server = PeerServer::<Parts>::knowing(Arc::clone(&join_handler), Arc::clone(&names));
         let (stop_server, stopped) = oneshot::channel();
         let incoming = match port {
             Port::Tcp(listener) => peer_port::accept(listener, Arc::clone(&names)),
@@ -109,33 +109,33 @@ impl Begun {
         let serving = peer_port::serve(server.clone(), incoming, stopped);
         let formed = {
             let (connector, resolver) = (seams.connector.clone(), seams.resolver.clone());
-            bootstrap::form(&door, connector, resolver, &lobby).await
+            bootstrap::form(&join_handler, connector, resolver, &progress).await
         };
         let Formed { identity, first_members } = formed.map_err(boxed(StartError::Bootstrap))?;
-        lobby.change(|scene| {
-            (scene.phase, scene.identity) = (Phase::Recovering, Some(identity));
+        progress.change(|state| {
+            (state.phase, state.identity) = (Phase::Recovering, Some(identity));
         });
         let stores = match early {
             Some(stores) => stores,
-            None => open::open(&config, &seams.disk, &dir).await?,
+            None => stores::open(&config, &seams.disk, &dir).await?,
         };
         // From here on the node may vote.
         let stores = stores.claim(&config, &dir, identity.cluster).await?;
-        let lives = begin_life(&dir, door.boot_id()).await?;
+        let lives = begin_life(&dir, join_handler.boot_id()).await?;
         // The replay may already fill the disk.
         let log_full = watch_log(&stores.stores.log);
         let (replica, checkpointer) =
             Replica::start(config, &seams, identity, stores, &names).await?;
-        let parts = assemble(replica, log_full, seams, &door, lives, names);
+        let parts = assemble(replica, log_full, seams, &join_handler, lives, names);
         certificate_names::check_required_tls(&parts.replica, &parts.names, &dir).await?;
-        server.run(Running::new(Arc::clone(&parts)));
+        server.run(RunningNode::new(Arc::clone(&parts)));
         if let Some(members) = first_members {
             initialise(parts.replica.raft(), members).await?;
         }
-        let mut tasks = tasks::spawn(&parts, &door);
+        let mut tasks = tasks::spawn(&parts, &join_handler);
         tasks.push(serving);
-        lobby.change(|scene| scene.phase = Phase::Started(identity.cluster));
-        Ok((parts, Life { tasks, server: stop_server, checkpointer, data_dir: dir }))
+        progress.change(|state| state.phase = Phase::Started(identity.cluster));
+        Ok((parts, NodeResources { tasks, server: stop_server, checkpointer, data_dir: dir }))
     }
 }
 
@@ -207,7 +207,7 @@ fn assemble(
     replica: Arc<Replica>,
     log_full: watch::Sender<bool>,
     seams: Seams,
-    door: &Doorkeeper,
+    join_handler: &JoinHandler,
     lives: Lives,
     names: Arc<MemberNames>,
 ) -> Arc<Parts> {
@@ -215,8 +215,8 @@ fn assemble(
     let reads = Reads::new(&replica);
     let space = DiskSpace::new(&replica, log_full);
     let writes = Writes::new(&replica, &reads, &space);
-    let membership = Membership::new(&replica, &reads, &connector, door);
-    let whereabouts = Whereabouts::new(&replica, &reads, &connector, door, lives);
+    let membership = Membership::new(&replica, &reads, &connector, join_handler);
+    let introductions = Introductions::new(&replica, &reads, &connector, join_handler, lives);
     let compaction = Compaction::new(&replica, &space);
     let monitor = HealthMonitor::new(
         &replica,
@@ -224,7 +224,7 @@ fn assemble(
         &writes,
         &compaction,
         &membership,
-        &whereabouts,
+        &introductions,
         &names,
     );
     let transfer = LeaderTransfer::new(&replica, &reads, &space);
@@ -234,7 +234,7 @@ fn assemble(
         reads,
         writes,
         membership,
-        whereabouts,
+        introductions,
         names,
         compaction,
         monitor,

@@ -10,14 +10,14 @@ use super::Parts;
 use crate::leader::{failover, heartbeats};
 use crate::maintenance::{clock_jumps, level_upgrade, lock_expiry, revocation_sweep, sweeps};
 use crate::membership::certificate_names;
-use crate::peer::join_handler::Doorkeeper;
+use crate::peer::join_handler::JoinHandler;
 
 /// The tasks, in the order in which they start. Boxed, they are one kind of task.
 const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 21] = [
     |it| heartbeats::run(&it.replica).boxed(),
     |it| failover::run(&it.replica, &it.monitor).boxed(),
-    |it| it.writes.run_pump().boxed(),
-    |it| it.reads.run_reads().boxed(),
+    |it| it.writes.run_batcher().boxed(),
+    |it| it.reads.run_rounds().boxed(),
     |it| it.reads.run_refreshing().boxed(),
     |it| it.writes.run_settling().boxed(),
     |it| it.monitor.run_reports().boxed(),
@@ -27,20 +27,20 @@ const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 21] = [
     |it| lock_expiry::run(&it.replica, &it.writes).boxed(),
     |it| level_upgrade::run(&it.replica, &it.writes, &it.membership).boxed(),
     |it| certificate_names::run(&it.replica, &it.writes, &it.names).boxed(),
-    |it| it.whereabouts.run(&*it.resolver).boxed(),
-    |it| it.membership.run_unfinished().boxed(),
+    |it| it.introductions.run(&*it.resolver).boxed(),
+    |it| it.membership.run_resuming().boxed(),
     |it| clock_jumps::run(&it.replica, &it.writes).boxed(),
     |it| it.compaction.run().boxed(),
     |it| it.monitor.run_stalls().boxed(),
-    |it| it.monitor.run_strangers(&it.connector, &*it.resolver).boxed(),
+    |it| it.monitor.run_cluster_search(&it.connector, &*it.resolver).boxed(),
     |it| it.reads.run_proofs().boxed(),
     |it| it.monitor.run_liveness().boxed(),
 ];
 
 /// Starts the task that follows consensus, and then all others.
-pub(super) fn spawn(parts: &Arc<Parts>, door: &Arc<Doorkeeper>) -> Vec<JoinHandle<()>> {
-    let (replica, door) = (Arc::clone(&parts.replica), Arc::clone(door));
-    let following = tokio::spawn(async move { replica.follow_consensus(&door).await });
+pub(super) fn spawn(parts: &Arc<Parts>, join_handler: &Arc<JoinHandler>) -> Vec<JoinHandle<()>> {
+    let (replica, join_handler) = (Arc::clone(&parts.replica), Arc::clone(join_handler));
+    let following = tokio::spawn(async move { replica.follow_consensus(&join_handler).await });
     let others = TASKS.into_iter().map(|task| {
         let parts = Arc::clone(parts);
         tokio::spawn(async move { task(&parts).await })

@@ -17,10 +17,10 @@ use jeton_core::tables::ReadTables;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::read::Confirmed;
+use crate::read::ConfirmedRound;
 use crate::time::clock::Clock;
 use crate::types::leadership::ConfirmedIndex;
-use crate::write::command_queue::Waiting;
+use crate::write::command_queue::PendingCommand;
 
 const WAIT: Duration = Duration::from_secs(20);
 
@@ -118,10 +118,10 @@ async fn catching_up_with_a_confirmed_read_makes_no_grace_longer() {
     let (sender, mut replies) = mpsc::unbounded_channel();
     let until = Instant::now() + WAIT;
     let shown = Arc::new(command(4, rotate()));
-    let mut waiting = Waiting::new(shown, until, 0, Arc::new(ReplyChannel(sender)), None);
+    let mut waiting = PendingCommand::new(shown, until, 0, Arc::new(ReplyChannel(sender)), None);
     waiting.since = sent;
     let index = ConfirmedIndex { index: 0, term: 0, stamp: confirmed };
-    node.inner.parts.writes.settle_one(waiting, Confirmed { index, sent });
+    node.inner.parts.writes.settle_one(waiting, ConfirmedRound { index, sent });
     let reply = replies.recv().await.unwrap().unwrap();
     assert!(matches!(reply.outcome, Err(Refusal::Reused(_))), "{reply:?}");
     node.shutdown().await;

@@ -28,7 +28,7 @@ use jeton_storage::state::{BaseReader, Checkpointer, Finding, State, StateError,
 use crate::host::random::random;
 use crate::store::skipped_commands::{SkippedCommands, is_placeholder};
 use crate::store::state_machine::MarkerForm;
-use crate::store::{applier, open};
+use crate::store::{applier, stores};
 pub use crate::types::command_id::{CommandId, CommandSummary};
 use crate::types::encoding::{FormError, decode_log_id, decode_record, decode_vote};
 use crate::types::{Member, NodeId, Payload};
@@ -351,7 +351,7 @@ impl Inspection {
         if let Err(error) = parts.check(log, applied.is_some() || base.is_some()) {
             self.problems.push(ownership(error)?);
         }
-        if let Err(error) = open::meet(&log.state(), applied, base) {
+        if let Err(error) = stores::meet(&log.state(), applied, base) {
             self.problems.push(in_words(&error));
         }
         Ok(())

@@ -24,7 +24,7 @@ use crate::host::worker;
 /// Number of parts that the reader may lag behind.
 const BEHIND_MAX: usize = 64;
 
-/// A backup that is being written into a pipe: see the module's documentation.
+/// A backup that is being written into a pipe, and verified as it passes.
 pub struct Outgoing {
     out: Arc<Out>,
     writer: Writer,

@@ -19,7 +19,7 @@ use jeton_storage::sealed::Cost;
 use jeton_storage::state::write_backup;
 
 use super::*;
-use crate::store::open::meet;
+use crate::store::stores::meet;
 
 const FILE: &str = "/operator/backup";
 const DIR: &str = "/data";
@@ -126,7 +126,7 @@ impl Attempt {
     }
 
     /// The stamp of the directory, as a node's start would read it.
-    fn look(&self) -> Result<Option<Stamp>, DataDirError> {
+    fn read_stamp(&self) -> Result<Option<Stamp>, DataDirError> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         DataDir::open(disk, Path::new(DIR), Expect::default()).map(|dir| dir.stamped())
     }
@@ -170,8 +170,8 @@ enum RestoreState {
 }
 
 /// Checks what the power failure has left, and restores again.
-fn judge(target: Attempt, source: &Source) -> RestoreState {
-    let left = match target.look() {
+fn restore_state(target: Attempt, source: &Source) -> RestoreState {
+    let left = match target.read_stamp() {
         Ok(None) => RestoreState::Nothing,
         Err(DataDirError::HalfRestored { .. }) => {
             let again = target.restore(source).unwrap_err();
@@ -216,7 +216,7 @@ fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
                 restored.unwrap();
                 target.crash(loss);
                 assert_eq!(
-                    judge(target, &source),
+                    restore_state(target, &source),
                     RestoreState::Whole,
                     "the second attempt restores all"
                 );
@@ -225,7 +225,7 @@ fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
             }
             restored.unwrap_err();
             target.crash(loss);
-            let left = judge(target, &source);
+            let left = restore_state(target, &source);
             assert!(left >= last, "{left:?} after {calls} calls, {last:?} before");
             last = left;
             seen.insert(format!("{last:?}"));

@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 
 use crate::types::{Member, NodeId};
 
-/// The members' addresses: see the module's documentation.
+/// The current address of each member, from the log or from the member itself.
 #[derive(Default)]
-pub(crate) struct Addresses(Mutex<BTreeMap<NodeId, Known>>);
+pub(crate) struct Addresses(Mutex<BTreeMap<NodeId, KnownAddress>>);
 
-struct Known {
+struct KnownAddress {
     /// The address in the log; `None` until the log was read.
     logged: Option<Member>,
     now: Member,
@@ -25,10 +25,14 @@ impl Addresses {
         let mut before = std::mem::take(&mut *known);
         for (node, member) in members {
             let now = match before.remove(node) {
-                Some(Known { logged, now }) if logged.as_ref().is_none_or(|it| it == member) => now,
+                Some(KnownAddress { logged, now })
+                    if logged.as_ref().is_none_or(|it| it == member) =>
+                {
+                    now
+                }
                 _ => member.clone(),
             };
-            known.insert(*node, Known { logged: Some(member.clone()), now });
+            known.insert(*node, KnownAddress { logged: Some(member.clone()), now });
         }
     }
 
@@ -38,7 +42,7 @@ impl Addresses {
         match known.get_mut(&node) {
             Some(known) if known.now == *to => return false,
             Some(known) => known.now = to.clone(),
-            None => drop(known.insert(node, Known { logged: None, now: to.clone() })),
+            None => drop(known.insert(node, KnownAddress { logged: None, now: to.clone() })),
         }
         true
     }

@@ -27,25 +27,25 @@ use tonic::{Request, Response, Status};
 use super::addresses::Addresses;
 use super::client::connect::{Connections, Connector, Lane, PeerCallError};
 use super::client::forward::ForwardLink;
-use super::client::log_recipients::Admitted;
+use super::client::log_recipients::LogRecipients;
 use super::client::network::PeerNetwork;
-use super::client::vote_stream::{Held, HeldVotes};
+use super::client::vote_stream::{HeldVote, VoteStreams};
 use super::convert::health::{health_from_pb, trouble_to_pb};
 use super::convert::{
-    Broken, append_result_from_pb, digests_from_pb, digests_to_pb, introduced_from_pb,
-    introduction_to_pb, not_leader_from_pb, offer_to_pb, visit_from_pb, vote_to_pb,
+    BrokenMessage, append_result_from_pb, digests_from_pb, digests_to_pb, introduced_from_pb,
+    introduction_to_pb, not_leader_from_pb, offer_to_pb, probe_answer_from_pb, vote_to_pb,
 };
 use super::handler::{
-    CallError, ClockReport, ClockVerdict, ForwardAnswers, Identity, Introduction,
-    IntroductionAnswer,
+    CallError, ForwardAnswers, HealthReport, Identity, Introduction, IntroductionAnswer,
+    ReportAnswer,
 };
 use super::headers::addressed;
 use super::pb::door_service_client::DoorServiceClient;
 use super::pb::leader_service_client::LeaderServiceClient;
 use super::pb::raft_service_client::RaftServiceClient;
 use super::{MESSAGE_BYTES_MAX, pb};
-use crate::peer::join_handler::{Offer, OfferAnswer, Visit};
-use crate::store::follower_waiters::Waited;
+use crate::peer::join_handler::{Offer, OfferAnswer, ProbeAnswer};
+use crate::store::follower_waiters::FollowerWaiters;
 use crate::time::millis;
 use crate::types::leadership::ConfirmedIndex;
 use crate::types::{Member, NodeId, TypeConfig, Vote};
@@ -58,11 +58,11 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Peers {
     connections: Arc<Connections>,
     addresses: Arc<Addresses>,
-    admitted: Arc<Admitted>,
-    votes: Arc<HeldVotes>,
+    admitted: Arc<LogRecipients>,
+    votes: Arc<VoteStreams>,
     identity: Identity,
     disk: Arc<dyn Disk>,
-    waited: Arc<Waited>,
+    waited: Arc<FollowerWaiters>,
     /// Why each peer did not answer the last request for its vote.
     unasked: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
@@ -78,12 +78,12 @@ impl Peers {
     }
 
     /// As [`Self::new`], with `waited` shared with those that wait for followers to apply.
-    pub(crate) fn waited_by(self, waited: Arc<Waited>) -> Self {
+    pub(crate) fn waited_by(self, waited: Arc<FollowerWaiters>) -> Self {
         Self { waited, ..self }
     }
 
     /// Whether anything waits for followers to apply.
-    pub(crate) fn waited(&self) -> &Arc<Waited> {
+    pub(crate) fn waited(&self) -> &Arc<FollowerWaiters> {
         &self.waited
     }
 
@@ -124,7 +124,7 @@ impl Peers {
     }
 
     /// The nodes that the log may be sent to.
-    pub(crate) fn admitted(&self) -> &Admitted {
+    pub(crate) fn admitted(&self) -> &LogRecipients {
         &self.admitted
     }
 
@@ -134,7 +134,7 @@ impl Peers {
         self.addresses.of(node).map_or_else(|| logged.to_owned(), |member| member.peer_addr)
     }
 
-    pub(super) fn votes(&self) -> &HeldVotes {
+    pub(super) fn votes(&self) -> &VoteStreams {
         &self.votes
     }
 
@@ -189,7 +189,8 @@ impl Peers {
         let message = pb::HeartbeatRequest { append: Some(append) };
         let call = client.heartbeat(self.addressed(message, to));
         let response = within(wait, address, call).await?;
-        let append = response.append.ok_or_else(|| Broken::new("a heartbeat answer without one"));
+        let append =
+            response.append.ok_or_else(|| BrokenMessage::new("a heartbeat answer without one"));
         append.and_then(append_result_from_pb).map_err(|broken| PeerCallError::Broken {
             address: address.to_owned(),
             why: broken.to_string(),
@@ -289,8 +290,8 @@ impl Peers {
     ) -> Result<Option<bool>, CallError> {
         let address = &self.address(node, &member.peer_addr);
         match self.votes.ask(self, node, address, deadline).await.map_err(named(node))? {
-            Held::Vote(held) => Ok(Some(held.is_none_or(|held| *vote >= held))),
-            Held::Unknown => Ok(None),
+            HeldVote::Vote(held) => Ok(Some(held.is_none_or(|held| *vote >= held))),
+            HeldVote::Unknown => Ok(None),
         }
     }
 
@@ -299,8 +300,8 @@ impl Peers {
         &self,
         leader: NodeId,
         member: &Member,
-        report: ClockReport,
-    ) -> Result<ClockVerdict, CallError> {
+        report: HealthReport,
+    ) -> Result<ReportAnswer, CallError> {
         use pb::report_response::Result as Case;
         let address = &self.address(leader, &member.peer_addr);
         let mut client =
@@ -325,7 +326,7 @@ impl Peers {
         let call = client.report(self.addressed(message, leader));
         let response = within(REPORT_TIMEOUT, address, call).await.map_err(named(leader))?;
         match response.result {
-            Some(Case::Accepted(accepted)) => Ok(ClockVerdict {
+            Some(Case::Accepted(accepted)) => Ok(ReportAnswer {
                 median: accepted.median_unix_ms.map(UnixMs),
                 clock: accepted.clock_unix_ms.map(UnixMs),
                 agreed: digests_from_pb(accepted.agreed)
@@ -369,11 +370,11 @@ impl Peers {
 
 /// The calls that need no cluster: for bootstrap and for adding a node.
 #[derive(Clone)]
-pub(crate) struct DoorCalls {
+pub(crate) struct JoinClient {
     connections: Arc<Connections>,
 }
 
-impl DoorCalls {
+impl JoinClient {
     pub(crate) fn new(connector: Arc<dyn Connector>) -> Self {
         Self { connections: Arc::new(Connections::new(connector)) }
     }
@@ -387,10 +388,10 @@ impl DoorCalls {
         &self,
         address: &str,
         wait: Duration,
-    ) -> Result<Visit, PeerCallError> {
+    ) -> Result<ProbeAnswer, PeerCallError> {
         let mut client = self.client(address)?;
         let response = within(wait, address, client.probe(pb::ProbeRequest {})).await?;
-        visit_from_pb(response).map_err(|broken| PeerCallError::Broken {
+        probe_answer_from_pb(response).map_err(|broken| PeerCallError::Broken {
             address: address.to_owned(),
             why: broken.to_string(),
         })

@@ -12,9 +12,9 @@ use jeton_core::reply::StateDigest;
 use jeton_storage::data_dir::Incarnation;
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 
-use super::handler::{Identity, Introduction, IntroductionAnswer, Known, Welcome};
+use super::handler::{ClusterView, Identity, Introduction, IntroductionAnswer, IntroductionResult};
 use super::pb;
-use crate::peer::join_handler::{Offer, Purpose, Visit};
+use crate::peer::join_handler::{Offer, ProbeAnswer, Purpose};
 use crate::types::encoding::{
     decode_membership, decode_payload, encode_membership, encode_payload,
 };
@@ -27,18 +27,18 @@ use crate::types::{
 /// A message that can't be decoded. Its stream ends with it.
 #[derive(Debug, thiserror::Error)]
 #[error("a peer sent a broken message: {what}")]
-pub(crate) struct Broken {
+pub(crate) struct BrokenMessage {
     what: String,
 }
 
-impl Broken {
+impl BrokenMessage {
     pub(crate) fn new(what: impl fmt::Display) -> Self {
         Self { what: what.to_string() }
     }
 }
 
-impl From<Broken> for tonic::Status {
-    fn from(broken: Broken) -> Self {
+impl From<BrokenMessage> for tonic::Status {
+    fn from(broken: BrokenMessage) -> Self {
         Self::invalid_argument(broken.to_string())
     }
 }
@@ -48,8 +48,8 @@ pub(crate) fn vote_to_pb(vote: &Vote) -> pb::Vote {
     pb::Vote { term: leader.term, node_id: leader.node_id, committed: vote.is_committed() }
 }
 
-pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, Broken> {
-    let vote = vote.ok_or_else(|| Broken::new("it has no vote"))?;
+pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, BrokenMessage> {
+    let vote = vote.ok_or_else(|| BrokenMessage::new("it has no vote"))?;
     Ok(types::vote(vote.term, vote.node_id, vote.committed))
 }
 
@@ -67,10 +67,11 @@ fn entry_to_pb(entry: &Entry) -> pb::LogEntry {
     pb::LogEntry { log_id: Some(log_id_to_pb(&entry.log_id)), kind: u32::from(kind), payload }
 }
 
-fn entry_from_pb(entry: pb::LogEntry) -> Result<Entry, Broken> {
-    let id = entry.log_id.ok_or_else(|| Broken::new("an entry has no log id"))?;
-    let kind = u8::try_from(entry.kind).map_err(|_| Broken::new("an entry of no known kind"))?;
-    let payload = decode_payload(kind, entry.payload).map_err(Broken::new)?;
+fn entry_from_pb(entry: pb::LogEntry) -> Result<Entry, BrokenMessage> {
+    let id = entry.log_id.ok_or_else(|| BrokenMessage::new("an entry has no log id"))?;
+    let kind =
+        u8::try_from(entry.kind).map_err(|_| BrokenMessage::new("an entry of no known kind"))?;
+    let payload = decode_payload(kind, entry.payload).map_err(BrokenMessage::new)?;
     Ok(Entry { log_id: log_id_from_pb(id), payload })
 }
 
@@ -84,7 +85,7 @@ pub(crate) fn append_to_pb(request: &AppendRequest) -> pb::AppendRequest {
 }
 
 /// Checks that the entries follow each other: a gap would be a hole in the receiver's log.
-pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Result<AppendRequest, Broken> {
+pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Result<AppendRequest, BrokenMessage> {
     let previous = request.previous.map(log_id_from_pb);
     let first = previous.as_ref().map_or(0, |id| id.index.saturating_add(1));
     let mut entries = Vec::with_capacity(request.entries.len());
@@ -92,7 +93,7 @@ pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Result<AppendRequest
         let entry = entry_from_pb(entry)?;
         if entry.log_id.index != next {
             let found = entry.log_id.index;
-            return Err(Broken::new(format!("entry {found} is where {next} should be")));
+            return Err(BrokenMessage::new(format!("entry {found} is where {next} should be")));
         }
         entries.push(entry);
     }
@@ -114,13 +115,20 @@ pub(crate) fn append_result_to_pb(result: &AppendResult) -> pb::AppendResponse {
     pb::AppendResponse { result: Some(case) }
 }
 
-pub(crate) fn append_result_from_pb(response: pb::AppendResponse) -> Result<AppendResult, Broken> {
+pub(crate) fn append_result_from_pb(
+    response: pb::AppendResponse,
+) -> Result<AppendResult, BrokenMessage> {
     use pb::append_response::Result as Case;
-    Ok(match response.result.ok_or_else(|| Broken::new("an append answer without a result"))? {
-        Case::Matched(matched) => Ok(matched.last.map(log_id_from_pb)),
-        Case::Conflict(id) => Err(StreamAppendError::Conflict(log_id_from_pb(id))),
-        Case::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_pb(Some(vote))?)),
-    })
+    Ok(
+        match response
+            .result
+            .ok_or_else(|| BrokenMessage::new("an append answer without a result"))?
+        {
+            Case::Matched(matched) => Ok(matched.last.map(log_id_from_pb)),
+            Case::Conflict(id) => Err(StreamAppendError::Conflict(log_id_from_pb(id))),
+            Case::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_pb(Some(vote))?)),
+        },
+    )
 }
 
 pub(crate) fn vote_request_to_pb(request: &VoteRequest) -> pb::VoteRequest {
@@ -131,7 +139,7 @@ pub(crate) fn vote_request_to_pb(request: &VoteRequest) -> pb::VoteRequest {
     }
 }
 
-pub(crate) fn vote_request_from_pb(request: pb::VoteRequest) -> Result<VoteRequest, Broken> {
+pub(crate) fn vote_request_from_pb(request: pb::VoteRequest) -> Result<VoteRequest, BrokenMessage> {
     Ok(VoteRequest {
         vote: vote_from_pb(request.vote)?,
         last_log_id: request.last.map(log_id_from_pb),
@@ -147,7 +155,9 @@ pub(crate) fn vote_response_to_pb(response: &VoteResponse) -> pb::VoteResponse {
     }
 }
 
-pub(crate) fn vote_response_from_pb(response: pb::VoteResponse) -> Result<VoteResponse, Broken> {
+pub(crate) fn vote_response_from_pb(
+    response: pb::VoteResponse,
+) -> Result<VoteResponse, BrokenMessage> {
     Ok(VoteResponse {
         vote: vote_from_pb(response.vote)?,
         vote_granted: response.granted,
@@ -165,7 +175,7 @@ pub(crate) fn transfer_to_pb(request: &TransferRequest) -> pb::TransferLeaderReq
 
 pub(crate) fn transfer_from_pb(
     request: pb::TransferLeaderRequest,
-) -> Result<TransferRequest, Broken> {
+) -> Result<TransferRequest, BrokenMessage> {
     let from = vote_from_pb(request.from_leader)?;
     Ok(TransferRequest::new(from, request.to_node_id, request.last.map(log_id_from_pb)))
 }
@@ -192,19 +202,24 @@ pub(crate) fn transfer_result_to_pb(result: &TransferResponse) -> pb::TransferLe
 
 pub(crate) fn transfer_result_from_pb(
     response: pb::TransferLeaderResponse,
-) -> Result<TransferResponse, Broken> {
+) -> Result<TransferResponse, BrokenMessage> {
     use pb::transfer_leader_response::Result as Case;
-    Ok(match response.result.ok_or_else(|| Broken::new("a transfer answer without a result"))? {
-        Case::Accepted(_) => Ok(()),
-        Case::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
-            expected: vote_from_pb(changed.expected)?,
-            actual: vote_from_pb(changed.actual)?,
-        }),
-        Case::LogNotFlushed(behind) => Err(TransferLeaderError::LogNotFlushed {
-            expected: behind.expected.map(log_id_from_pb),
-            actual: behind.actual.map(log_id_from_pb),
-        }),
-    })
+    Ok(
+        match response
+            .result
+            .ok_or_else(|| BrokenMessage::new("a transfer answer without a result"))?
+        {
+            Case::Accepted(_) => Ok(()),
+            Case::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
+                expected: vote_from_pb(changed.expected)?,
+                actual: vote_from_pb(changed.actual)?,
+            }),
+            Case::LogNotFlushed(behind) => Err(TransferLeaderError::LogNotFlushed {
+                expected: behind.expected.map(log_id_from_pb),
+                actual: behind.actual.map(log_id_from_pb),
+            }),
+        },
+    )
 }
 
 pub(crate) fn snapshot_begin_to_pb(
@@ -228,9 +243,10 @@ pub(crate) fn snapshot_begin_to_pb(
 
 pub(crate) fn snapshot_begin_from_pb(
     begin: pb::SnapshotBegin,
-) -> Result<(Vote, SnapshotMeta, String, u64), Broken> {
-    let stored = begin.membership.ok_or_else(|| Broken::new("a snapshot without membership"))?;
-    let membership = decode_membership(&stored.membership).map_err(Broken::new)?;
+) -> Result<(Vote, SnapshotMeta, String, u64), BrokenMessage> {
+    let stored =
+        begin.membership.ok_or_else(|| BrokenMessage::new("a snapshot without membership"))?;
+    let membership = decode_membership(&stored.membership).map_err(BrokenMessage::new)?;
     let meta = SnapshotMeta {
         last_log_id: begin.last.map(log_id_from_pb),
         last_membership: StoredMembership::new(stored.log_id.map(log_id_from_pb), membership),
@@ -268,22 +284,22 @@ pub(crate) fn digests_to_pb(digests: &[(Position, StateDigest)]) -> Vec<pb::Stat
 
 pub(crate) fn digests_from_pb(
     digests: Vec<pb::StateDigest>,
-) -> Result<Vec<(Position, StateDigest)>, Broken> {
+) -> Result<Vec<(Position, StateDigest)>, BrokenMessage> {
     let from_pb = |sent: pb::StateDigest| {
         let bytes = <[u8; 16]>::try_from(sent.digest.as_ref())
-            .map_err(|_| Broken::new("a digest that isn't 16 bytes long"))?;
+            .map_err(|_| BrokenMessage::new("a digest that isn't 16 bytes long"))?;
         Ok((Position(sent.position), StateDigest(u128::from_be_bytes(bytes))))
     };
     digests.into_iter().map(from_pb).collect()
 }
 
-fn identity_from_pb(cluster: &[u8], node: NodeId) -> Result<Identity, Broken> {
-    let cluster = ClusterId::from_slice(cluster).map_err(Broken::new)?;
+fn identity_from_pb(cluster: &[u8], node: NodeId) -> Result<Identity, BrokenMessage> {
+    let cluster = ClusterId::from_slice(cluster).map_err(BrokenMessage::new)?;
     Ok(Identity { cluster, node })
 }
 
-pub(crate) fn visit_to_pb(visit: &Visit) -> pb::ProbeResponse {
-    let Known { members, leader, begins_at, serves } = &visit.known;
+pub(crate) fn probe_answer_to_pb(visit: &ProbeAnswer) -> pb::ProbeResponse {
+    let ClusterView { members, leader, begins_at, serves } = &visit.known;
     let cluster = visit.identity.map(|identity| Bytes::copy_from_slice(&identity.cluster.0));
     pb::ProbeResponse {
         cluster_id: cluster.unwrap_or_default(),
@@ -300,18 +316,18 @@ pub(crate) fn visit_to_pb(visit: &Visit) -> pb::ProbeResponse {
     }
 }
 
-pub(crate) fn visit_from_pb(probe: pb::ProbeResponse) -> Result<Visit, Broken> {
+pub(crate) fn probe_answer_from_pb(probe: pb::ProbeResponse) -> Result<ProbeAnswer, BrokenMessage> {
     let identity = match probe.cluster_id.is_empty() {
         true => None,
         false => Some(identity_from_pb(&probe.cluster_id, probe.node_id)?),
     };
-    Ok(Visit {
+    Ok(ProbeAnswer {
         identity,
         formed: probe.formed,
         own: Member { peer_addr: probe.address, client_addr: probe.client_address },
         boot_id: probe.boot_id,
         level: Level(probe.level),
-        known: Known {
+        known: ClusterView {
             members: probe.members.into_iter().map(member_from_pb).collect(),
             leader: Some(probe.leader_node_id).filter(|leader| *leader != 0),
             begins_at: probe.begins_at,
@@ -339,16 +355,16 @@ pub(crate) fn offer_to_pb(offer: &Offer) -> pb::OfferRequest {
     }
 }
 
-pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> Result<Offer, Broken> {
+pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> Result<Offer, BrokenMessage> {
     let purpose = match offer.purpose() {
         pb::offer_request::Purpose::Bootstrap => Purpose::Bootstrap { expected: offer.expected },
         pb::offer_request::Purpose::Join => Purpose::Join { voter: offer.voter },
         pb::offer_request::Purpose::Unspecified => {
-            return Err(Broken::new("an offer without a purpose"));
+            return Err(BrokenMessage::new("an offer without a purpose"));
         }
     };
     if offer.node_id == 0 {
-        return Err(Broken::new("an offer without a node id"));
+        return Err(BrokenMessage::new("an offer without a node id"));
     }
     Ok(Offer {
         purpose,
@@ -370,10 +386,12 @@ pub(crate) fn introduction_to_pb(who: &Introduction) -> pb::Introduction {
     }
 }
 
-pub(crate) fn introduction_from_pb(who: Option<pb::Introduction>) -> Result<Introduction, Broken> {
-    let who = who.ok_or_else(|| Broken::new("an introduction without a name"))?;
+pub(crate) fn introduction_from_pb(
+    who: Option<pb::Introduction>,
+) -> Result<Introduction, BrokenMessage> {
+    let who = who.ok_or_else(|| BrokenMessage::new("an introduction without a name"))?;
     let incarnation = <[u8; 16]>::try_from(who.incarnation.as_ref())
-        .map_err(|_| Broken::new("an incarnation that isn't 16 bytes long"))?;
+        .map_err(|_| BrokenMessage::new("an incarnation that isn't 16 bytes long"))?;
     Ok(Introduction {
         identity: identity_from_pb(&who.cluster_id, who.node_id)?,
         incarnation: Incarnation(incarnation),
@@ -385,24 +403,24 @@ pub(crate) fn introduction_from_pb(who: Option<pb::Introduction>) -> Result<Intr
 pub(crate) fn introduced_to_pb(introduced: &IntroductionAnswer) -> pb::IntroduceResponse {
     use pb::introduce_response::Result as Case;
     let result = match &introduced.answer {
-        Welcome::Met(who) => Case::Met(introduction_to_pb(who)),
-        Welcome::Removed => Case::Removed(true),
-        Welcome::Impostor(why) => Case::Impostor(why.clone()),
-        Welcome::Later(why) => Case::Later(why.clone()),
+        IntroductionResult::Met(who) => Case::Met(introduction_to_pb(who)),
+        IntroductionResult::Removed => Case::Removed(true),
+        IntroductionResult::Impostor(why) => Case::Impostor(why.clone()),
+        IntroductionResult::Later(why) => Case::Later(why.clone()),
     };
     pb::IntroduceResponse { result: Some(result), members: introduced.members.clone() }
 }
 
 pub(crate) fn introduced_from_pb(
     answer: pb::IntroduceResponse,
-) -> Result<IntroductionAnswer, Broken> {
+) -> Result<IntroductionAnswer, BrokenMessage> {
     use pb::introduce_response::Result as Case;
     let welcome = match answer.result {
-        Some(Case::Met(who)) => Welcome::Met(introduction_from_pb(Some(who))?),
-        Some(Case::Removed(_)) => Welcome::Removed,
-        Some(Case::Impostor(why)) => Welcome::Impostor(why),
-        Some(Case::Later(why)) => Welcome::Later(why),
-        None => return Err(Broken::new("an introduction was answered without a result")),
+        Some(Case::Met(who)) => IntroductionResult::Met(introduction_from_pb(Some(who))?),
+        Some(Case::Removed(_)) => IntroductionResult::Removed,
+        Some(Case::Impostor(why)) => IntroductionResult::Impostor(why),
+        Some(Case::Later(why)) => IntroductionResult::Later(why),
+        None => return Err(BrokenMessage::new("an introduction was answered without a result")),
     };
     Ok(IntroductionAnswer { answer: welcome, members: answer.members })
 }

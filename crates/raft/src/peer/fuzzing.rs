@@ -27,7 +27,7 @@ pub fn peer_message(bytes: &[u8]) -> bool {
         4 => is(bytes, convert::vote_response_from_pb),
         5 => is(bytes, convert::transfer_from_pb),
         6 => is(bytes, convert::transfer_result_from_pb),
-        7 => is(bytes, convert::visit_from_pb),
+        7 => is(bytes, convert::probe_answer_from_pb),
         8 => is(bytes, convert::offer_from_pb),
         9 => is(bytes, convert::introduced_from_pb),
         10 => is(bytes, |it: pb::IntroduceRequest| convert::introduction_from_pb(it.caller)),

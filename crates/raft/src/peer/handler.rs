@@ -60,7 +60,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn has_room(&self, bytes: usize) -> bool;
 
     /// Takes a member's clock and digests, and returns the leader's evaluation.
-    fn clock_report(&self, report: ClockReport) -> Result<ClockVerdict, NotLeader>;
+    fn health_report(&self, report: HealthReport) -> Result<ReportAnswer, NotLeader>;
 
     /// The directory for snapshots that are being received. It is the state's directory, so that
     /// installing one takes no more room. Its files survive restarts, so that a transfer can be
@@ -79,7 +79,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     async fn synced(&self, index: u64) -> Result<(), String>;
 
     /// All members, including learners, and the leader if known: the answer to a probe.
-    fn known(&self) -> Known;
+    fn known(&self) -> ClusterView;
 
     /// Takes a member's introduction: its identity and address.
     async fn introduced(&self, caller: Introduction) -> IntroductionAnswer;
@@ -102,14 +102,14 @@ pub struct Introduction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IntroductionAnswer {
     /// The result.
-    pub answer: Welcome,
+    pub answer: IntroductionResult,
     /// Peer addresses of all members that the answering node knows.
     pub members: Vec<String>,
 }
 
 /// The result of an introduction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Welcome {
+pub enum IntroductionResult {
     /// The caller is accepted. Contains the introduction of the answering node.
     Met(Introduction),
     /// The caller is no longer a member.
@@ -131,7 +131,7 @@ pub struct Identity {
 
 /// A node's information about its cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Known {
+pub struct ClusterView {
     /// All members, including learners.
     pub members: Vec<(NodeId, Member)>,
     /// The leader.
@@ -159,7 +159,7 @@ pub enum ReadIndexError {
 
 /// Every member sends this to the leader once a second, and at once when the leader changes.
 #[derive(Debug, Clone, Default)]
-pub struct ClockReport {
+pub struct HealthReport {
     /// The member that reports.
     pub node: NodeId,
     /// The member's wall clock when it sent the report.
@@ -184,13 +184,13 @@ pub struct ClockReport {
     pub release: String,
     /// Troubles that only the member itself can see.
     pub troubles: Vec<Trouble>,
-    /// What it reports about itself to operators: see [`crate::AnswersOthers::report`].
+    /// What it reports about itself to operators: see [`crate::RelayHandler::report`].
     pub report: Bytes,
 }
 
 /// The leader's answer to a report.
 #[derive(Debug, Clone)]
-pub struct ClockVerdict {
+pub struct ReportAnswer {
     /// Median of the voters' clocks, if a majority has reported lately.
     pub median: Option<UnixMs>,
     /// The cluster's clock, if it is certain. `None` from an older release.

@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::host::worker;
-use crate::peer::handler::{Identity, Known};
+use crate::peer::handler::{ClusterView, Identity};
 use crate::types::{Member, NodeId};
 
 /// A node's answer to a probe.
 #[derive(Debug, Clone)]
-pub struct Visit {
+pub struct ProbeAnswer {
     /// `None`: the directory belongs to no cluster yet.
     pub identity: Option<Identity>,
     /// Whether the node has a log or a vote: then its cluster was formed.
@@ -27,7 +27,7 @@ pub struct Visit {
     /// The addresses that the node advertises.
     pub own: Member,
     /// What the node knows of its cluster.
-    pub known: Known,
+    pub known: ClusterView,
     /// Random, new at each start of the process.
     pub boot_id: u64,
     /// The highest level that the node's release knows.
@@ -120,10 +120,10 @@ impl OfferRefused {
     }
 }
 
-type KnownNow = Arc<dyn Fn() -> Known + Send + Sync>;
+type ViewSource = Arc<dyn Fn() -> ClusterView + Send + Sync>;
 
-/// Decides offers for one node, and answers probes: see the module's documentation.
-pub struct Doorkeeper {
+/// Decides offers for one node, and answers probes.
+pub struct JoinHandler {
     own: Member,
     boot_id: u64,
     level: Level,
@@ -137,11 +137,11 @@ pub struct Doorkeeper {
     /// `None` until the flags are known.
     expected: Mutex<Option<(usize, Vec<String>)>>,
     foreign: Mutex<Option<(ClusterId, String)>>,
-    known: Mutex<Option<KnownNow>>,
+    known: Mutex<Option<ViewSource>>,
     stamped: watch::Sender<Option<Identity>>,
 }
 
-impl Doorkeeper {
+impl JoinHandler {
     /// `formed`: the node has a log or a vote. `boot_id`: random.
     pub fn new(dir: Arc<DataDir>, own: Member, formed: bool, boot_id: u64) -> Self {
         // Opening the directory reports if it can't be read.
@@ -202,7 +202,7 @@ impl Doorkeeper {
     }
 
     /// The node runs: from now on probes are answered with what it knows of its cluster.
-    pub(crate) fn opened(&self, known: KnownNow) {
+    pub(crate) fn opened(&self, known: ViewSource) {
         *self.known.lock() = Some(known);
     }
 
@@ -241,10 +241,10 @@ impl Doorkeeper {
 
     /// Answers a probe. A node that has received a list of members from a leader counts as formed,
     /// even if it has just been stamped.
-    pub(crate) fn visit(&self) -> Visit {
+    pub(crate) fn visit(&self) -> ProbeAnswer {
         let known = self.known.lock().clone();
         let known = known.map(|known| known()).unwrap_or_default();
-        Visit {
+        ProbeAnswer {
             identity: self.identity(),
             formed: self.formed() || !known.members.is_empty(),
             own: self.own.clone(),
@@ -265,7 +265,7 @@ impl Doorkeeper {
         self.check_receiver(offer)?;
         match self.identity() {
             Some(found) if found == offer.identity && !self.visit().formed => {
-                return self.note_wish(offer).map_err(OfferRefused::Stamp);
+                return self.note_vote_request(offer).map_err(OfferRefused::Stamp);
             }
             Some(found) if found == offer.identity => return Err(OfferRefused::Member(found)),
             Some(found) => return Err(OfferRefused::Taken(found)),
@@ -275,10 +275,12 @@ impl Doorkeeper {
             self.check_bootstrap(offer, expected)?;
         }
         // Before the stamp: once stamped, the node starts.
-        self.note_wish(offer).and_then(|()| self.stamp(offer.identity)).map_err(OfferRefused::Stamp)
+        self.note_vote_request(offer)
+            .and_then(|()| self.stamp(offer.identity))
+            .map_err(OfferRefused::Stamp)
     }
 
-    fn note_wish(&self, offer: &Offer) -> Result<(), DataDirError> {
+    fn note_vote_request(&self, offer: &Offer) -> Result<(), DataDirError> {
         let wanted = offer.purpose == Purpose::Join { voter: true };
         self.dir.want_vote(wanted)?;
         self.wants_vote.store(wanted, Ordering::Release);

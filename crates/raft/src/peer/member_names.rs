@@ -27,14 +27,14 @@ use tracing::warn;
 use crate::peer::{Addresses, Connector};
 use crate::types::{Member, NodeId};
 
-type Known = BTreeMap<NodeId, Arc<str>>;
+type StoredNames = BTreeMap<NodeId, Arc<str>>;
 
-/// The names of all members: see the module's documentation.
+/// The members' names in their certificates, by which callers are checked.
 #[derive(Default)]
 pub(crate) struct MemberNames {
     port: Option<Arc<Port>>,
     /// The names that the cluster has stored.
-    known: RwLock<Known>,
+    known: RwLock<StoredNames>,
     /// Names in the certificates of members that have reported to this node as leader.
     shown: Mutex<BTreeMap<NodeId, Names>>,
     /// Members without a free name that were already logged.
@@ -77,15 +77,15 @@ impl MemberNames {
     pub(crate) fn check(&self, node: NodeId, shown: Option<&Shown>) -> Result<(), String> {
         // A caller that needs a certificate but has none was refused before.
         let certificate = shown.and_then(Shown::certificate);
-        certificate.map_or(Ok(()), |certificate| self.judge(node, &certificate.names))
+        certificate.map_or(Ok(()), |certificate| self.check_names(node, &certificate.names))
     }
 
-    fn judge(&self, node: NodeId, names: &Names) -> Result<(), String> {
+    fn check_names(&self, node: NodeId, names: &Names) -> Result<(), String> {
         if !self.is_required() {
             return Ok(());
         }
         let place = |node| self.addresses.get().and_then(|all| all.logged(node));
-        judge(&self.known.read(), place, node, names)
+        check_identity(&self.known.read(), place, node, names)
     }
 
     /// Whether callers need a certificate.
@@ -114,7 +114,7 @@ impl MemberNames {
     }
 
     /// Takes over the names that the cluster has stored.
-    pub(crate) fn learn(&self, known: Known, own: NodeId) {
+    pub(crate) fn learn(&self, known: StoredNames, own: NodeId) {
         if let Some(port) = &self.port {
             let own = known.get(&own).filter(|_| self.is_required());
             port.keep_name(own.map(|name| &**name));
@@ -127,7 +127,7 @@ impl MemberNames {
     pub(crate) fn missing(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
         let (all, shown) = (self.known.read().clone(), self.shown.lock());
         let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
-        let (mut known, gone): (Known, Known) =
+        let (mut known, gone): (StoredNames, StoredNames) =
             all.into_iter().partition(|(node, _)| is_member(node));
         let mut notes = Vec::new();
         for (node, member) in members {
@@ -166,7 +166,7 @@ fn host(member: &Member) -> &str {
 }
 
 /// The name for a member with this certificate, if a free one is left.
-fn choose(known: &Known, names: &Names, member: &Member) -> Option<Arc<str>> {
+fn choose(known: &StoredNames, names: &Names, member: &Member) -> Option<Arc<str>> {
     let host = host(member);
     let is_free = |name: &str| known.values().all(|taken| &**taken != name);
     let is_name = host.parse::<std::net::IpAddr>().is_err();
@@ -175,8 +175,8 @@ fn choose(known: &Known, names: &Names, member: &Member) -> Option<Arc<str>> {
 }
 
 /// Checks whether a certificate with these names identifies a member.
-fn judge(
-    known: &Known,
+fn check_identity(
+    known: &StoredNames,
     place: impl Fn(NodeId) -> Option<Member>,
     node: NodeId,
     names: &Names,
@@ -217,7 +217,7 @@ fn judge(
 impl Answerer for MemberNames {
     fn admit(&self, member: Option<NodeId>, names: &Names) -> Result<(), String> {
         // Any other node has yet to identify itself.
-        member.map_or(Ok(()), |member| self.judge(member, names))
+        member.map_or(Ok(()), |member| self.check_names(member, names))
     }
 }
 
@@ -248,33 +248,34 @@ mod tests {
         let name = |name: &str| Some(name.to_owned());
         let first = noted(&all, &members);
         assert_eq!(first, [(1, name("a.example")), (2, name("b.example")), (3, name("c.example"))]);
-        *all.known.write() = Known::from([(1, "a.example".into()), (9, "b.example".into())]);
+        *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "b.example".into())]);
         let then = noted(&all, &members);
         assert_eq!(then[0], (9, None), "a former member loses its name to who has its certificate");
         assert_eq!(then[1..], [(2, name("b.example")), (3, name("c.example"))]);
         all.note(1, names(&["d.example"]));
-        *all.known.write() = Known::from([(1, "a.example".into()), (9, "x.example".into())]);
+        *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "x.example".into())]);
         assert_eq!(noted(&all, &members[..1]), [(1, name("d.example"))], "it has another name now");
     }
 
     #[test]
     fn nobody_passes_for_another() {
         let names_of = [(1, "a.example"), (2, "b.example"), (4, "gone.example")];
-        let known = Known::from(names_of.map(|(node, name)| (node, name.into())));
+        let known = StoredNames::from(names_of.map(|(node, name)| (node, name.into())));
         let place = |host| move |node| (node <= 3).then(|| at(host));
-        let judge_at = |host, node, names: &Names| judge(&known, place(host), node, names);
-        let judge = |_: &Known, node, names: &Names| judge_at("10.0.0.3:7402", node, names);
-        assert!(judge(&known, 1, &names(&["a.example"])).is_ok());
-        assert!(judge(&known, 1, &names(&["*.example"])).is_ok());
-        assert!(judge(&known, 1, &names(&["b.example"])).is_err());
-        assert!(judge(&known, 1, &names(&[])).is_err());
-        assert!(judge(&known, 3, &names(&["c.example"])).is_ok(), "it is new");
-        assert!(judge(&known, 3, &names(&["b.example"])).is_err());
+        let judge_at = |host, node, names: &Names| check_identity(&known, place(host), node, names);
+        let check_identity =
+            |_: &StoredNames, node, names: &Names| judge_at("10.0.0.3:7402", node, names);
+        assert!(check_identity(&known, 1, &names(&["a.example"])).is_ok());
+        assert!(check_identity(&known, 1, &names(&["*.example"])).is_ok());
+        assert!(check_identity(&known, 1, &names(&["b.example"])).is_err());
+        assert!(check_identity(&known, 1, &names(&[])).is_err());
+        assert!(check_identity(&known, 3, &names(&["c.example"])).is_ok(), "it is new");
+        assert!(check_identity(&known, 3, &names(&["b.example"])).is_err());
         let gone = names(&["gone.example", "all.example"]);
         assert!(judge_at("gone.example:7402", 3, &gone).is_ok(), "it replaces node 4");
         assert!(judge_at("c.example:7402", 3, &gone).is_err(), "node 4 is elsewhere");
         for removed in [&["gone.example"][..], &["gone.example", "all.example"], &["*.example"]] {
-            assert!(judge(&known, 5, &names(removed)).is_err(), "node 4 is no new one");
+            assert!(check_identity(&known, 5, &names(removed)).is_err(), "node 4 is no new one");
         }
     }
 }

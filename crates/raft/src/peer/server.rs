@@ -31,20 +31,20 @@ use tonic::{Request, Response, Status, Streaming};
 use super::client::connect::{PING_INTERVAL, PING_TIMEOUT};
 use super::convert::health::{health_to_pb, trouble_from_pb};
 use super::convert::{
-    Broken, append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb, introduced_to_pb,
-    introduction_from_pb, not_leader_to_pb, offer_from_pb, transfer_from_pb, transfer_result_to_pb,
-    visit_to_pb, vote_request_from_pb, vote_response_to_pb, vote_to_pb,
+    BrokenMessage, append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb,
+    introduced_to_pb, introduction_from_pb, not_leader_to_pb, offer_from_pb, probe_answer_to_pb,
+    transfer_from_pb, transfer_result_to_pb, vote_request_from_pb, vote_response_to_pb, vote_to_pb,
 };
-use super::handler::{ClockReport, PeerHandler, ReadIndexError};
+use super::handler::{HealthReport, PeerHandler, ReadIndexError};
 use super::pb::door_service_server::DoorService;
 use super::pb::leader_service_server::LeaderService;
 use super::pb::raft_service_server::RaftService;
 use super::server::forwarded::ForwardedStream;
-use super::server::raft_rpc::{RaftDoor, Stopped};
+use super::server::raft_rpc::{ConsensusStopped, RaftRpc};
 use super::server::receive_snapshot::receive;
 use super::server::routes::Routes;
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, headers, pb};
-use crate::peer::join_handler::Doorkeeper;
+use crate::peer::join_handler::JoinHandler;
 use crate::peer::member_names::MemberNames;
 use crate::types::NodeId;
 
@@ -55,22 +55,22 @@ const PROGRESS_QUEUE: usize = 4;
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// A running node behind the server.
-pub struct Running<H> {
+pub struct RunningNode<H> {
     handler: Arc<H>,
-    raft: Arc<dyn RaftDoor>,
+    raft: Arc<dyn RaftRpc>,
     /// Locked while a base file arrives. The value: whether the last one was refused, which was
     /// then logged.
     receiving: Arc<tokio::sync::Mutex<bool>>,
 }
 
-impl<H: PeerHandler> Running<H> {
+impl<H: PeerHandler> RunningNode<H> {
     /// Serves peers with this node.
     pub fn new(handler: Arc<H>) -> Self {
         let raft = Arc::new(handler.raft().clone());
         Self::with_raft(handler, raft)
     }
 
-    pub(super) fn with_raft(handler: Arc<H>, raft: Arc<dyn RaftDoor>) -> Self {
+    pub(super) fn with_raft(handler: Arc<H>, raft: Arc<dyn RaftRpc>) -> Self {
         Self { handler, raft, receiving: Arc::default() }
     }
 }
@@ -81,8 +81,8 @@ pub struct PeerServer<H> {
 }
 
 struct Shared<H> {
-    door: Arc<Doorkeeper>,
-    running: OnceLock<Running<H>>,
+    join_handler: Arc<JoinHandler>,
+    running: OnceLock<RunningNode<H>>,
     names: Arc<MemberNames>,
     stopping: watch::Sender<bool>,
 }
@@ -96,20 +96,20 @@ impl<H> Clone for PeerServer<H> {
 impl<H: PeerHandler> PeerServer<H> {
     /// A server that answers only probes and offers, until [`PeerServer::run`].
     #[must_use]
-    pub fn new(door: Arc<Doorkeeper>) -> Self {
-        Self::knowing(door, Arc::default())
+    pub fn new(join_handler: Arc<JoinHandler>) -> Self {
+        Self::knowing(join_handler, Arc::default())
     }
 
     /// As [`Self::new`], with the certificate names that identify members.
-    pub(crate) fn knowing(door: Arc<Doorkeeper>, names: Arc<MemberNames>) -> Self {
+    pub(crate) fn knowing(join_handler: Arc<JoinHandler>, names: Arc<MemberNames>) -> Self {
         let (running, stopping) = (OnceLock::new(), watch::Sender::new(false));
-        Self { shared: Arc::new(Shared { door, running, names, stopping }) }
+        Self { shared: Arc::new(Shared { join_handler, running, names, stopping }) }
     }
 
     /// From now on the server answers calls to the node. Later calls do nothing.
-    pub fn run(&self, node: Running<H>) {
+    pub fn run(&self, node: RunningNode<H>) {
         let handler = node.handler.clone();
-        self.shared.door.opened(Arc::new(move || handler.known()));
+        self.shared.join_handler.opened(Arc::new(move || handler.known()));
         let _ = self.shared.running.set(node);
     }
 
@@ -142,7 +142,7 @@ impl<H: PeerHandler> PeerServer<H> {
     }
 
     /// Returns the node and the sender, if the call was meant for this node.
-    fn admit<T>(&self, request: &Request<T>) -> Result<(&Running<H>, NodeId), Status> {
+    fn admit<T>(&self, request: &Request<T>) -> Result<(&RunningNode<H>, NodeId), Status> {
         let running = self.shared.running.get();
         let running = running.ok_or_else(|| Status::unavailable("the node is starting"))?;
         let (cluster, node) = running.handler.identity();
@@ -177,7 +177,7 @@ fn end_probation<T>(request: &Request<T>) {
     }
 }
 
-fn unavailable(stopped: Stopped) -> Status {
+fn unavailable(stopped: ConsensusStopped) -> Status {
     Status::unavailable(stopped.to_string())
 }
 
@@ -242,7 +242,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     ) -> Result<Response<pb::HeartbeatResponse>, Status> {
         let (node, _) = self.admit(&request)?;
         let append = request.into_inner().append;
-        let append = append.ok_or_else(|| Broken::new("a heartbeat without its append"))?;
+        let append = append.ok_or_else(|| BrokenMessage::new("a heartbeat without its append"))?;
         let request = append_from_pb(append)?;
         let mut answers = node.raft.append(stream::iter([request]).boxed());
         match answers.next().await {
@@ -270,7 +270,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     ) -> Result<Response<pb::PreVoteResponse>, Status> {
         let (node, _) = self.admit(&request)?;
         let vote = request.into_inner().vote;
-        let vote = vote.ok_or_else(|| Broken::new("a pre-vote without its vote"))?;
+        let vote = vote.ok_or_else(|| BrokenMessage::new("a pre-vote without its vote"))?;
         let request = vote_request_from_pb(vote)?;
         let response = node.raft.pre_vote(request).await.map_err(unavailable)?;
         let vote = Some(vote_response_to_pb(&response));
@@ -384,7 +384,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         let (node, from) = self.admit(&request)?;
         let certificate = shown(&request).and_then(Shown::certificate).map(|it| it.names.clone());
         let report = request.into_inner();
-        let report = ClockReport {
+        let report = HealthReport {
             node: from,
             wall: UnixMs(report.wall_unix_ms),
             clock: report.clock_unix_ms.map(UnixMs),
@@ -399,13 +399,13 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
             troubles: report.troubles.into_iter().filter_map(trouble_from_pb).collect(),
             report: report.report,
         };
-        let result = match node.handler.clock_report(report) {
-            Ok(verdict) => Case::Accepted(pb::ReportAccepted {
-                median_unix_ms: verdict.median.map(|median| median.0),
-                clock_unix_ms: verdict.clock.map(|clock| clock.0),
-                agreed: digests_to_pb(&verdict.agreed),
-                known_address: verdict.known_address.unwrap_or_default(),
-                cluster: verdict.cluster.as_ref().map(health_to_pb),
+        let result = match node.handler.health_report(report) {
+            Ok(answer) => Case::Accepted(pb::ReportAccepted {
+                median_unix_ms: answer.median.map(|median| median.0),
+                clock_unix_ms: answer.clock.map(|clock| clock.0),
+                agreed: digests_to_pb(&answer.agreed),
+                known_address: answer.known_address.unwrap_or_default(),
+                cluster: answer.cluster.as_ref().map(health_to_pb),
             }),
             Err(not) => Case::NotLeader(not_leader_to_pb(&not)),
         };
@@ -420,7 +420,7 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
         request: Request<pb::ProbeRequest>,
     ) -> Result<Response<pb::ProbeResponse>, Status> {
         end_probation(&request);
-        Ok(Response::new(visit_to_pb(&self.shared.door.visit())))
+        Ok(Response::new(probe_answer_to_pb(&self.shared.join_handler.visit())))
     }
 
     async fn introduce(
@@ -445,7 +445,7 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
         use pb::offer_response::Result as Case;
         end_probation(&request);
         let offer = offer_from_pb(request.into_inner())?;
-        let result = match self.shared.door.clone().offer(offer).await {
+        let result = match self.shared.join_handler.clone().offer(offer).await {
             Ok(()) => Case::Accepted(true),
             Err(undecided) if undecided.passes() => Case::Later(undecided.to_string()),
             Err(refused) => Case::Refused(refused.to_string()),

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::read::Reads;
-use crate::replica::quorum::Leading;
+use crate::replica::quorum::LeaderState;
 use crate::types::{Member, NodeId, Vote};
 
 /// Pause before a member is asked again after a failed request.
@@ -31,9 +31,9 @@ const SLOWEST: Duration = Duration::from_secs(1);
 
 /// Recent answer times of the members.
 #[derive(Default)]
-pub(crate) struct Quickness(Mutex<BTreeMap<NodeId, Duration>>);
+pub(crate) struct AnswerTimes(Mutex<BTreeMap<NodeId, Duration>>);
 
-impl Quickness {
+impl AnswerTimes {
     /// A member that was never asked counts as the quickest, so that its time becomes known.
     fn of(&self, node: NodeId) -> Duration {
         self.0.lock().get(&node).copied().unwrap_or_default()
@@ -58,7 +58,7 @@ impl Quickness {
 impl Reads {
     /// Returns the index at which to read, and the term. `None` if this node doesn't lead, or no
     /// majority confirms it before the deadline.
-    pub(super) async fn confirm_leader(&self, until: Instant) -> Option<Leading> {
+    pub(super) async fn confirm_leader(&self, until: Instant) -> Option<LeaderState> {
         let leading = match self.replica.leading_at_rest() {
             Some(leading) => leading,
             None => self.replica.leading().await?,
@@ -79,14 +79,14 @@ impl Reads {
 
     /// Whether a majority has no newer vote. `None`: no majority has confirmed that. `Some(false)`:
     /// a member's release can't answer the question.
-    async fn is_upheld(&self, leading: &Leading, until: Instant) -> Option<bool> {
+    async fn is_upheld(&self, leading: &LeaderState, until: Instant) -> Option<bool> {
         let mut upholding = BTreeSet::from([self.replica.id()]);
         if leading.is_quorum(&upholding) {
             return Some(true);
         }
         let (first, mut later) = self.whom_to_ask(leading);
         let asked = Instant::now();
-        let slowest = first.iter().map(|(node, _)| self.quickness.of(*node)).max();
+        let slowest = first.iter().map(|(node, _)| self.answer_times.of(*node)).max();
         let patience = sleep_until(asked + slowest.unwrap_or_default() * 2 + GRACE);
         tokio::pin!(patience);
         let mut silent: BTreeSet<NodeId> = first.iter().map(|(node, _)| *node).collect();
@@ -99,7 +99,7 @@ impl Reads {
                 biased;
                 said = answers.next() => said,
                 () = &mut patience, if !later.is_empty() => {
-                    silent.iter().for_each(|node| self.quickness.silent(*node, asked.elapsed()));
+                    silent.iter().for_each(|node| self.answer_times.silent(*node, asked.elapsed()));
                     answers.extend(later.drain(..).map(ask));
                     continue;
                 }
@@ -126,12 +126,12 @@ impl Reads {
     /// The other voters in two groups: as few of the quickest as make a majority with this node,
     /// and the rest.
     #[allow(clippy::type_complexity)]
-    fn whom_to_ask(&self, leading: &Leading) -> (Vec<(NodeId, Member)>, Vec<(NodeId, Member)>) {
+    fn whom_to_ask(&self, leading: &LeaderState) -> (Vec<(NodeId, Member)>, Vec<(NodeId, Member)>) {
         let members = leading.membership.membership().nodes();
         let voters =
             members.filter(|(node, _)| **node != self.replica.id() && leading.is_voter(**node));
         let mut others: Vec<_> = voters.map(|(node, member)| (*node, member.clone())).collect();
-        others.sort_by_key(|(node, _)| self.quickness.of(*node));
+        others.sort_by_key(|(node, _)| self.answer_times.of(*node));
         let mut would = BTreeSet::from([self.replica.id()]);
         let needed = others.iter().take_while(|(node, _)| {
             let lacking = !leading.is_quorum(&would);
@@ -150,7 +150,7 @@ impl Reads {
             let sent = Instant::now();
             match self.replica.peers().upholds(node, &member, vote, until).await {
                 Ok(upholds) => {
-                    self.quickness.answered(node, sent.elapsed());
+                    self.answer_times.answered(node, sent.elapsed());
                     return upholds;
                 }
                 Err(error) => {

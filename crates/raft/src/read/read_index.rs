@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::read::{Confirmed, Reads};
+use crate::read::{ConfirmedRound, Reads};
 use crate::types::errors::ReadError;
 use crate::types::leadership::{ConfirmedIndex, Role};
 use crate::types::node_health::Health;
@@ -30,7 +30,7 @@ const LONG_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Reads {
     /// Waits for a round that was confirmed after this call.
-    pub(super) async fn new_round(&self, deadline: Instant) -> Result<Confirmed, ReadError> {
+    pub(super) async fn new_round(&self, deadline: Instant) -> Result<ConfirmedRound, ReadError> {
         match self.confirmed_alone() {
             Some(confirmed) => Ok(confirmed),
             None => self.round(deadline).await,
@@ -38,7 +38,7 @@ impl Reads {
     }
 
     /// The only voter needs no round, unless its log holds entries that it has not applied.
-    fn confirmed_alone(&self) -> Option<Confirmed> {
+    fn confirmed_alone(&self) -> Option<ConfirmedRound> {
         let sent = Instant::now();
         let leading = self.replica.leading_at_rest()?;
         if !leading.is_quorum(&BTreeSet::from([self.replica.id()])) {
@@ -47,11 +47,11 @@ impl Reads {
         let (index, term) = (leading.index, leading.term());
         let index = ConfirmedIndex { index, term, stamp: self.replica.stamp(sent)? };
         self.confirm(sent);
-        Some(Confirmed { index, sent })
+        Some(ConfirmedRound { index, sent })
     }
 
     /// Waits for a read index confirmed after this call.
-    pub(crate) async fn round(&self, deadline: Instant) -> Result<Confirmed, ReadError> {
+    pub(crate) async fn round(&self, deadline: Instant) -> Result<ConfirmedRound, ReadError> {
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().push(sender);
         self.more.notify_one();
@@ -63,7 +63,7 @@ impl Reads {
     }
 
     /// Issues rounds for as long as the node runs.
-    pub(crate) async fn run_reads(&self) {
+    pub(crate) async fn run_rounds(&self) {
         // Not as separate tasks: each might have to wake another thread.
         let mut rounds = FuturesUnordered::new();
         loop {
@@ -79,14 +79,14 @@ impl Reads {
         }
     }
 
-    async fn run_round(&self, mut waiting: Vec<oneshot::Sender<Confirmed>>) {
+    async fn run_round(&self, mut waiting: Vec<oneshot::Sender<ConfirmedRound>>) {
         let began = Instant::now();
         loop {
             let sent = Instant::now();
             let until = sent + ROUND_TIMEOUT.max(self.replica.config().timers.election_max);
             let asked = tokio::time::timeout_at(until, self.ask_once(sent, until)).await;
             if let Ok(Some(index)) = asked {
-                let confirmed = Confirmed { index, sent };
+                let confirmed = ConfirmedRound { index, sent };
                 self.rounds.fetch_add(1, Ordering::Relaxed);
                 self.replica.stages().read.add(began.elapsed());
                 self.confirm(sent);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jeton_core::ids::Position;
 use jeton_core::reply::StateDigest;
 
-use crate::peer::handler::ClockReport;
+use crate::peer::handler::HealthReport;
 use crate::replica::Replica;
 use crate::types::NodeId;
 use crate::types::leadership::is_majority;
@@ -19,11 +19,11 @@ const POSITIONS_MAX: usize = 16;
 
 /// The voters' reported digests.
 #[derive(Debug, Default)]
-pub(crate) struct DigestBook {
+pub(crate) struct ReportedDigests {
     said: BTreeMap<Position, BTreeMap<NodeId, StateDigest>>,
 }
 
-impl DigestBook {
+impl ReportedDigests {
     pub(crate) fn note(&mut self, node: NodeId, digests: &[(Position, StateDigest)]) {
         for (position, digest) in digests {
             self.said.entry(*position).or_default().insert(node, *digest);
@@ -62,7 +62,7 @@ impl Replica {
     /// Notes a member's digests. Returns those that a majority shares, and a disputed position.
     pub(crate) fn note_digests(
         &self,
-        report: &ClockReport,
+        report: &HealthReport,
         configs: &[BTreeSet<NodeId>],
     ) -> (Vec<(Position, StateDigest)>, Option<Position>) {
         let mut book = self.digests.lock();
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_minority_is_found_out_and_a_majority_is_not() {
-        let mut book = DigestBook::default();
+        let mut book = ReportedDigests::default();
         book.note(1, &[(Position(10), A)]);
         assert!(book.agreed(&three()).is_empty(), "one voter is no majority");
         book.note(2, &[(Position(10), A)]);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn three_opinions_are_a_dispute() {
-        let mut book = DigestBook::default();
+        let mut book = ReportedDigests::default();
         book.note(1, &[(Position(10), A)]);
         book.note(2, &[(Position(10), B)]);
         assert_eq!(book.dispute(&three()), None, "the third may still decide it");
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_learner_has_no_say() {
-        let mut book = DigestBook::default();
+        let mut book = ReportedDigests::default();
         book.note(1, &[(Position(10), A)]);
         book.note(9, &[(Position(10), A)]);
         assert!(book.agreed(&three()).is_empty());

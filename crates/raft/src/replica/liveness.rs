@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::peer::handler::{ClockReport, ClusterHealth};
+use crate::peer::handler::{ClusterHealth, HealthReport};
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
 
@@ -19,7 +19,7 @@ use crate::types::{Member, NodeId};
 /// is valid for as long.
 const FRESH: Duration = Duration::from_secs(3);
 
-/// See the module's documentation.
+/// The last signs of life and the last reports of the members.
 pub(crate) struct Liveness {
     /// When this node started.
     began: Instant,
@@ -31,7 +31,7 @@ struct Inner {
     /// Last sign of life of each member, seen by this node or reported by a leader.
     last_seen: BTreeMap<NodeId, Instant>,
     /// Last report of each member to this node, and its time.
-    said: BTreeMap<NodeId, (Instant, ClockReport)>,
+    said: BTreeMap<NodeId, (Instant, HealthReport)>,
     /// Since when each node has been a member, as far as this node knows.
     known: BTreeMap<NodeId, Instant>,
     /// When a leader answered last. A leader of an older release sends no information.
@@ -58,31 +58,31 @@ impl Liveness {
     }
 
     /// Notes a member's report to this node as leader.
-    pub(crate) fn note(&self, report: ClockReport, now: Instant) {
+    pub(crate) fn note(&self, report: HealthReport, now: Instant) {
         let mut inner = self.inner.lock();
         inner.last_seen.insert(report.node, now);
         inner.said.insert(report.node, (now, report));
     }
 
-    /// Applies `look` to the last report of a member.
+    /// Applies `select` to the last report of a member.
     pub(crate) fn last_report<T>(
         &self,
         node: NodeId,
-        look: impl Fn(&ClockReport) -> T,
+        select: impl Fn(&HealthReport) -> T,
     ) -> Option<T> {
-        self.inner.lock().said.get(&node).map(|(_, report)| look(report))
+        self.inner.lock().said.get(&node).map(|(_, report)| select(report))
     }
 
-    /// Applies `look` to all recent reports: older ones may be out of date.
+    /// Applies `select` to all recent reports: older ones may be out of date.
     pub(crate) fn recent_reports<T>(
         &self,
         now: Instant,
-        look: impl Fn(&ClockReport) -> T,
+        select: impl Fn(&HealthReport) -> T,
     ) -> BTreeMap<NodeId, T> {
         let inner = self.inner.lock();
         let lately = |at: &Instant| now.saturating_duration_since(*at) < FRESH;
         let reports = inner.said.iter().filter(|(_, (at, _))| lately(at));
-        reports.map(|(node, (_, report))| (*node, look(report))).collect()
+        reports.map(|(node, (_, report))| (*node, select(report))).collect()
     }
 
     /// Whether a member's disk is full, according to a recent report.
@@ -138,7 +138,11 @@ impl Liveness {
 
     /// Whether a member is reachable, if this node can know it. Second, for how long it has been
     /// silent.
-    pub(crate) fn look(&self, node: NodeId, now: Instant) -> (Option<bool>, Option<Duration>) {
+    pub(crate) fn reachability(
+        &self,
+        node: NodeId,
+        now: Instant,
+    ) -> (Option<bool>, Option<Duration>) {
         let inner = self.inner.lock();
         let last_seen = inner.last_seen.get(&node);
         let since = last_seen.or_else(|| inner.known.get(&node));
@@ -165,10 +169,14 @@ mod tests {
         liveness.enrol(&[(1, Member::default()), (2, Member::default())], began);
         let later = began + FRESH * 9;
         liveness.note_leader(1, None, later);
-        assert_eq!(liveness.look(1, later), (Some(true), None));
-        assert_eq!(liveness.look(2, later), (None, None), "the leader is of an older release");
+        assert_eq!(liveness.reachability(1, later), (Some(true), None));
+        assert_eq!(
+            liveness.reachability(2, later),
+            (None, None),
+            "the leader is of an older release"
+        );
         // Once that leader is silent, too, the member counts as unreachable.
         let end = later + FRESH;
-        assert_eq!(liveness.look(2, end), (Some(false), Some(FRESH * 10)));
+        assert_eq!(liveness.reachability(2, end), (Some(false), Some(FRESH * 10)));
     }
 }

@@ -44,7 +44,7 @@ impl Questions {
 }
 
 /// The leadership of this node when it begins to ask.
-pub(crate) struct Leading {
+pub(crate) struct LeaderState {
     pub(crate) vote: Vote,
     pub(crate) membership: Arc<StoredMembership>,
     /// A node that has applied this index knows everything acknowledged before.
@@ -53,7 +53,7 @@ pub(crate) struct Leading {
     pub(crate) elected: Option<Duration>,
 }
 
-impl Leading {
+impl LeaderState {
     fn of(state: &RaftState<TypeConfig>) -> Option<Self> {
         if state.server_state != ServerState::Leader {
             return None;
@@ -92,7 +92,7 @@ impl Leading {
 impl Replica {
     /// The state of this leadership, without waking the thread of consensus. `None` unless this
     /// node leads and has applied its whole log. So the membership is the applied one, too.
-    pub(crate) fn leading_at_rest(&self) -> Option<Leading> {
+    pub(crate) fn leading_at_rest(&self) -> Option<LeaderState> {
         let vote = self.log_store.held_vote()?;
         let leads = {
             let leadership = self.leadership.borrow();
@@ -105,12 +105,12 @@ impl Replica {
         let last = self.log.state().last?;
         let index = self.applied_now();
         let membership = Arc::clone(&self.progress.membership.lock());
-        (index >= last).then_some(Leading { vote, membership, index, elected: None })
+        (index >= last).then_some(LeaderState { vote, membership, index, elected: None })
     }
 
     /// The state of this leadership; `None` if this node does not lead.
-    pub(crate) async fn leading(&self) -> Option<Leading> {
-        self.raft.with_raft_state(Leading::of).await.ok()?
+    pub(crate) async fn leading(&self) -> Option<LeaderState> {
+        self.raft.with_raft_state(LeaderState::of).await.ok()?
     }
 
     /// Whether a majority of these voters has acknowledged this leader within that time.
@@ -122,7 +122,7 @@ impl Replica {
 
     /// Whether a majority has followed this leader recently, so that its promises may still be
     /// valid.
-    pub(crate) fn has_lease(&self, leading: &Leading) -> bool {
+    pub(crate) fn has_lease(&self, leading: &LeaderState) -> bool {
         let lasting = self.config.timers.election_max;
         self.has_quorum(leading.voters(), lasting)
             || leading.elected.is_some_and(|elected| elected < lasting)
@@ -151,7 +151,7 @@ impl Replica {
     /// Returns the `asked` members that follow this leader, this node included.
     pub(crate) async fn followers(
         &self,
-        leading: &Leading,
+        leading: &LeaderState,
         asked: impl Fn(NodeId) -> bool,
         until: Instant,
         enough: impl Fn(&BTreeSet<NodeId>) -> bool,

@@ -6,7 +6,7 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 
-use crate::peer::join_handler::Doorkeeper;
+use crate::peer::join_handler::JoinHandler;
 use crate::replica::Replica;
 use crate::types::errors::MembersError;
 use crate::types::leadership::{Leadership, Role};
@@ -49,8 +49,8 @@ impl Replica {
 
     /// Publishes the role until consensus stops. The node has then failed, unless it is stopping or
     /// was removed.
-    pub(crate) async fn follow_consensus(&self, door: &Doorkeeper) {
-        let why = self.follow_metrics(door).await;
+    pub(crate) async fn follow_consensus(&self, join_handler: &JoinHandler) {
+        let why = self.follow_metrics(join_handler).await;
         let why = self.progress.levels.beyond().map_or(why, |beyond| beyond.to_string());
         if matches!(self.health(), Health::Removed(_)) {
             // This node has no leader any more to report to.
@@ -61,7 +61,7 @@ impl Replica {
     }
 
     /// Follows openraft's metrics until it stops. Returns why it stopped.
-    async fn follow_metrics(&self, door: &Doorkeeper) -> String {
+    async fn follow_metrics(&self, join_handler: &JoinHandler) -> String {
         let (raft, id, peers) = (&self.raft, self.id(), &self.peers);
         let addresses = peers.addresses();
         let mut metrics = raft.server_metrics();
@@ -73,7 +73,7 @@ impl Replica {
                     .take_over(&seen.membership_config, &seen.committed_membership_config);
                 let membership = seen.membership_config.membership();
                 addresses.log_says(membership.nodes());
-                addresses.moved(id, door.own());
+                addresses.moved(id, join_handler.own());
                 let place =
                     |id, logged: &Member| addresses.of(id).unwrap_or_else(|| logged.clone());
                 let role = match seen.current_leader {
@@ -96,7 +96,7 @@ impl Replica {
                 }
             };
             if now.role != Role::Nobody {
-                door.set_formed();
+                join_handler.set_formed();
             }
             self.leadership.send_if_modified(|old| {
                 let changed = *old != now;

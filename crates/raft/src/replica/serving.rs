@@ -50,7 +50,7 @@ impl Replica {
     }
 
     /// Notes how far this node's clock is from the voters' median. If too far, it may not lead.
-    pub(crate) fn judge_own_clock(&self, skew_ms: i64) {
+    pub(crate) fn note_clock_skew(&self, skew_ms: i64) {
         let skewed = skew_ms.unsigned_abs() > millis(self.config.clock_skew_max);
         self.health.send_if_modified(|health| {
             let new = match (&*health, skewed) {

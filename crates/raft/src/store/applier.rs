@@ -46,7 +46,7 @@ pub(crate) enum Job {
     Applied(oneshot::Sender<io::Result<(Option<LogId>, StoredMembership)>>),
 }
 
-/// See the module. `reported` is the last entry in the log before this start.
+/// Applies committed entries to the state machine, and publishes their rows and replies.
 pub(crate) struct Applier {
     machine: Machine,
     applied: Option<LogId>,

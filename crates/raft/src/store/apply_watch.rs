@@ -37,7 +37,7 @@ use crate::types::command_id::{CommandId, CommandSummary};
 const APPLYING: &str = "APPLYING";
 
 /// How often the thread looks at the current command.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The same in a replay: a command can fill the memory within a tenth of a second.
 const REPLAY_LOOK_EVERY: Duration = Duration::from_millis(5);
 /// A command is named if the process grows by this much while it runs.
@@ -74,7 +74,7 @@ impl ApplyWatch {
     ) -> io::Result<Arc<Self>> {
         let watch = Arc::new(Self::new(dir, cluster, replay_upto));
         let watched = Arc::downgrade(&watch);
-        worker::start("jeton-watch", move || look_until_dropped(&watched))?;
+        worker::start("jeton-watch", move || watch_until_dropped(&watched))?;
         Ok(watch)
     }
 
@@ -133,7 +133,7 @@ impl ApplyWatch {
         note.write((note.is_of_all || !command.operation.is_short()).then_some(at));
         if note.earlier == Some(at) && !is_placeholder(command) {
             drop(entry);
-            self.name_running((id, place), format_args!("the previous start ended while it ran"));
+            self.name_running(id, place, format_args!("the previous start ended while it ran"));
         }
     }
 
@@ -143,7 +143,7 @@ impl ApplyWatch {
     }
 
     /// Logs a command, unless its entry has been applied meanwhile.
-    fn name_running(&self, (id, place): (LogId, usize), why: fmt::Arguments<'_>) {
+    fn name_running(&self, id: LogId, place: usize, why: fmt::Arguments<'_>) {
         if let Some(entry) = self.entry.lock().as_mut().filter(|entry| entry.id == id) {
             entry.is_named = true;
             self.name(id, &entry.core, place, why);
@@ -235,7 +235,7 @@ impl CommandCost {
     }
 }
 
-fn look_until_dropped(watch: &Weak<ApplyWatch>) {
+fn watch_until_dropped(watch: &Weak<ApplyWatch>) {
     let (mut cost, mut pause) = (None::<CommandCost>, Duration::ZERO);
     while let Some(watch) = watch.upgrade() {
         match (watch.running(), &mut cost) {
@@ -243,7 +243,7 @@ fn look_until_dropped(watch: &Weak<ApplyWatch>) {
                 if let Some(mib) = cost.add(pause, resident_mib()) {
                     let ms = cost.time.as_millis();
                     let why = format_args!("it has taken {ms} ms and {mib} MiB of memory so far");
-                    watch.name_running(command, why);
+                    watch.name_running(command.0, command.1, why);
                 }
             }
             (running, _) => {
@@ -254,7 +254,7 @@ fn look_until_dropped(watch: &Weak<ApplyWatch>) {
             }
         }
         let is_replaying = watch.is_replaying.load(Ordering::Relaxed);
-        pause = if is_replaying { REPLAY_LOOK_EVERY } else { LOOK_EVERY };
+        pause = if is_replaying { REPLAY_LOOK_EVERY } else { CHECK_EVERY };
         drop(watch);
         std::thread::sleep(pause);
     }

@@ -12,17 +12,17 @@ pub(crate) const HOLD: Duration = Duration::from_millis(2);
 
 /// Whether anything waits for the followers of this node.
 #[derive(Default)]
-pub(crate) struct Waited(Mutex<WaitedNow>);
+pub(crate) struct FollowerWaiters(Mutex<WaitersNow>);
 
 #[derive(Default)]
-struct WaitedNow {
+struct WaitersNow {
     /// Until then no notice is delayed: the awaited entry may not be committed yet.
     until: Option<Instant>,
     /// Replication streams that delay a notice.
     holding: Vec<Waker>,
 }
 
-impl Waited {
+impl FollowerWaiters {
     /// Notes that something waits from now on.
     pub(crate) fn begin(&self) {
         let mut now = self.0.lock();

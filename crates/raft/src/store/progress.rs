@@ -9,7 +9,7 @@ use jeton_core::reply::StateDigest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::store::follower_waiters::Waited;
+use crate::store::follower_waiters::FollowerWaiters;
 use crate::store::levels::Levels;
 use crate::store::timeline::Timeline;
 use crate::types::StoredMembership;
@@ -44,7 +44,7 @@ pub(crate) struct Progress {
     /// The members as of the last applied entry.
     pub(crate) membership: Mutex<Arc<StoredMembership>>,
     /// Whether anything waits for followers of this node to apply.
-    pub(crate) waited: Arc<Waited>,
+    pub(crate) waited: Arc<FollowerWaiters>,
     /// When entries were written and applied, if the node keeps that.
     pub(crate) timeline: Option<Arc<Timeline>>,
 }

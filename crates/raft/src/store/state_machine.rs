@@ -171,8 +171,8 @@ pub(crate) fn parts(id: &LogId) -> (u64, u64, u64) {
     (id.committed_leader_id().term, id.committed_leader_id().node_id, id.index())
 }
 
-fn from_parts((term, node, index): (u64, u64, u64)) -> LogId {
-    log_id(term, node, index)
+fn from_parts(parts: (u64, u64, u64)) -> LogId {
+    log_id(parts.0, parts.1, parts.2)
 }
 
 /// Returns once the log is durable up to an index.

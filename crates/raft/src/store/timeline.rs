@@ -19,7 +19,7 @@ pub struct EntryTimes {
     pub applied: Option<(Instant, Instant)>,
 }
 
-/// See the module.
+/// When the newest entries were written and applied, by index.
 #[derive(Default)]
 pub(crate) struct Timeline(Mutex<BTreeMap<u64, EntryTimes>>);
 

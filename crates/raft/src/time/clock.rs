@@ -119,7 +119,11 @@ impl Inner {
     }
 
     /// Median of the voters' clocks; `None` without fresh reports of a majority of each config.
-    fn look(&mut self, configs: &[BTreeSet<NodeId>], uptime: Duration) -> Option<UnixMs> {
+    fn median_of_fresh(
+        &mut self,
+        configs: &[BTreeSet<NodeId>],
+        uptime: Duration,
+    ) -> Option<UnixMs> {
         let is_fresh = |node: &NodeId| self.fresh(*node, uptime).is_some();
         if configs.is_empty() || !configs.iter().all(|config| is_majority(config, is_fresh)) {
             return None;
@@ -206,7 +210,7 @@ impl Stamps {
 
     /// Median of the voters' clocks; `None` without fresh reports of a majority of each config.
     pub(crate) fn median(&self, configs: &[BTreeSet<NodeId>]) -> Option<UnixMs> {
-        self.inner.lock().look(configs, self.clock.uptime())
+        self.inner.lock().median_of_fresh(configs, self.clock.uptime())
     }
 
     /// The stamp for an entry or a confirmed read index that the leader makes now. `seen` is the
@@ -225,7 +229,7 @@ impl Stamps {
         let mut inner = self.inner.lock();
         let waited = |begun| now.saturating_duration_since(begun) >= REPORTS_WAIT;
         let waited = inner.begun.is_some_and(waited);
-        let walls = inner.look(configs, uptime);
+        let walls = inner.median_of_fresh(configs, uptime);
         if let Some(walls) = walls {
             let cluster = inner.cluster.or_else(|| inner.begin(configs, seen, uptime, waited));
             inner.cluster = cluster.map(|cluster| cluster.looking(walls, uptime));

@@ -15,7 +15,7 @@ use jeton_core::ids::{DurationMs, UnixMs};
 use crate::time::millis;
 
 /// Interval of the corrections. With a shorter one, a hundredth would be lost in rounding.
-const LOOK_EVERY: DurationMs = DurationMs::from_secs(1);
+const CHECK_EVERY: DurationMs = DurationMs::from_secs(1);
 /// A correction changes the speed of the clock by at most one part in this many.
 const APPROACH: u64 = 100;
 /// If more time than this passed between two corrections, the node was suspended, or its clock
@@ -75,7 +75,7 @@ impl ClusterClock {
     /// Returns the clock, corrected by the wall clocks if a correction is due.
     pub(crate) fn looking(mut self, walls: UnixMs, uptime: Duration) -> Self {
         let passed = self.passed(uptime);
-        if passed < LOOK_EVERY {
+        if passed < CHECK_EVERY {
             return self;
         }
         let passed_for_all = match passed > UNSEEN_MAX {

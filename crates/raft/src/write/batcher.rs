@@ -1,4 +1,4 @@
-//! The pump: takes waiting commands from the queue. As leader it proposes them in batches, as
+//! The batcher takes waiting commands from the queue. As leader it proposes them in batches, as
 //! follower it forwards them.
 //!
 //! Only the leader forms batches. A batch starts when fewer than two are in flight, or when a full
@@ -36,7 +36,7 @@ use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
 use crate::types::{Applied, Callback, Proposal, TypeConfig};
 use crate::write::Writes;
-use crate::write::command_queue::{BATCHES_MIN, Waiting};
+use crate::write::command_queue::{BATCHES_MIN, PendingCommand};
 use crate::write::forwarding::Link;
 use crate::write::pacing::WorkTicket;
 
@@ -60,7 +60,7 @@ pub(crate) struct OpenBatches {
 }
 
 struct Batch {
-    waiting: Mutex<Vec<Option<Waiting>>>,
+    waiting: Mutex<Vec<Option<PendingCommand>>>,
     tickets: Vec<WorkTicket>,
     earliest: Instant,
 }
@@ -70,7 +70,7 @@ impl OpenBatches {
         self.open.lock().is_empty()
     }
 
-    fn start(&self, waiting: Vec<Waiting>) -> (u64, Arc<Batch>) {
+    fn start(&self, waiting: Vec<PendingCommand>) -> (u64, Arc<Batch>) {
         let earliest = waiting.iter().map(|it| it.deadline).min();
         let batch = Arc::new(Batch {
             earliest: earliest.unwrap_or_else(Instant::now),
@@ -82,7 +82,7 @@ impl OpenBatches {
         (number, batch)
     }
 
-    fn expired(&self, now: Instant) -> Vec<Waiting> {
+    fn expired(&self, now: Instant) -> Vec<PendingCommand> {
         let is_late = |batch: &&Arc<Batch>| batch.earliest <= now;
         let late: Vec<_> = self.open.lock().values().filter(is_late).cloned().collect();
         let mut out = Vec::new();
@@ -153,7 +153,7 @@ impl Completion {
         }
     }
 
-    fn rest(&self) -> Vec<Waiting> {
+    fn rest(&self) -> Vec<PendingCommand> {
         std::mem::take(&mut *self.batch.waiting.lock()).into_iter().flatten().collect()
     }
 
@@ -176,9 +176,9 @@ impl Drop for Completion {
     }
 }
 
-/// The pump's own state.
+/// The batcher's own state.
 #[derive(Default)]
-struct Pump {
+struct BatcherState {
     /// The term that this node leads in.
     leading: Option<u64>,
     /// No further batch starts earlier.
@@ -188,7 +188,7 @@ struct Pump {
     draining: Vec<(Instant, Link)>,
 }
 
-impl Pump {
+impl BatcherState {
     fn links(&self) -> impl Iterator<Item = &Link> {
         self.link.iter().chain(self.draining.iter().map(|(_, link)| link))
     }
@@ -205,15 +205,15 @@ impl Pump {
 }
 
 impl Writes {
-    /// Runs the pump until the node stops.
-    pub(crate) async fn run_pump(self: &Arc<Self>) {
+    /// Runs the batcher until the node stops.
+    pub(crate) async fn run_batcher(self: &Arc<Self>) {
         let mut leadership = self.replica.watch_leadership();
         let mut health = self.replica.watch_health();
-        let mut pump = Pump::default();
+        let mut batcher = BatcherState::default();
         loop {
-            self.answer_expired(&pump);
+            self.answer_expired(&batcher);
             let now = leadership.borrow_and_update().clone();
-            self.step(&mut pump, &now).await;
+            self.step(&mut batcher, &now).await;
             if matches!(*health.borrow_and_update(), Health::Failed(_) | Health::Removed(_)) {
                 self.refuse_waiting();
             }
@@ -221,41 +221,41 @@ impl Writes {
                 tokio::time::sleep(TURNED_AWAY_PAUSE).await;
                 continue;
             }
-            let (idle, next_look) = (self.is_idle(&pump), self.next_look(&pump));
+            let (idle, next_check) = (self.is_idle(&batcher), self.next_check(&batcher));
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
                 () = self.queue.more.notified() => {}
-                () = tokio::time::sleep_until(next_look), if !idle => {}
+                () = tokio::time::sleep_until(next_check), if !idle => {}
                 changed = health.changed() => if changed.is_err() { return },
             }
         }
     }
 
-    async fn step(self: &Arc<Self>, pump: &mut Pump, leadership: &Leadership) {
-        pump.give_up_former_leaders(self.replica.config().timers.heartbeat);
-        if !leadership.leads() && pump.leading.take().is_some() {
+    async fn step(self: &Arc<Self>, batcher: &mut BatcherState, leadership: &Leadership) {
+        batcher.give_up_former_leaders(self.replica.config().timers.heartbeat);
+        if !leadership.leads() && batcher.leading.take().is_some() {
             self.replica.stamps().change_of_leader(None);
         }
         match &leadership.role {
             Role::Leader => {
-                pump.retire_link();
-                if pump.leading != Some(leadership.term) {
+                batcher.retire_link();
+                if batcher.leading != Some(leadership.term) {
                     self.replica.stamps().change_of_leader(Some(Instant::now()));
                     self.replica.forget_digests();
-                    pump.leading = Some(leadership.term);
+                    batcher.leading = Some(leadership.term);
                 }
-                self.propose_waiting(pump).await;
+                self.propose_waiting(batcher).await;
             }
             Role::Follower { leader, member } => {
                 self.turn_away_foreign();
-                if pump.link.as_ref().is_some_and(|link| !link.serves(*leader)) {
-                    pump.retire_link();
+                if batcher.link.as_ref().is_some_and(|link| !link.serves(*leader)) {
+                    batcher.retire_link();
                 }
-                self.forward_waiting(&mut pump.link, *leader, member).await;
+                self.forward_waiting(&mut batcher.link, *leader, member).await;
             }
             Role::Nobody => {
-                pump.retire_link();
+                batcher.retire_link();
                 self.turn_away_foreign();
             }
         }
@@ -275,50 +275,50 @@ impl Writes {
         }
     }
 
-    fn is_idle(&self, pump: &Pump) -> bool {
+    fn is_idle(&self, batcher: &BatcherState) -> bool {
         self.queue.waiting().0 == 0
             && self.open_batches.is_empty()
-            && pump.links().all(Link::is_idle)
+            && batcher.links().all(Link::is_idle)
     }
 
     /// When to look again if nothing happens: as soon as a full batch may start, or after a tick.
-    fn next_look(&self, pump: &Pump) -> Instant {
+    fn next_check(&self, batcher: &BatcherState) -> Instant {
         let now = Instant::now();
-        let further = pump.further_at.filter(|at| *at > now && self.queue.waiting().1);
+        let further = batcher.further_at.filter(|at| *at > now && self.queue.waiting().1);
         further.map_or(now + TICK, |at| at.min(now + TICK))
     }
 
-    fn answer_expired(&self, pump: &Pump) {
+    fn answer_expired(&self, batcher: &BatcherState) {
         let now = Instant::now();
         for waiting in self.queue.expired(now) {
             self.answer(waiting, Err(ProposeError::DeadlineExceeded { sent: false }));
         }
         let sent = self.open_batches.expired(now).into_iter();
-        for waiting in sent.chain(pump.links().flat_map(|link| link.expired(now))) {
+        for waiting in sent.chain(batcher.links().flat_map(|link| link.expired(now))) {
             self.answer(waiting, Err(ProposeError::DeadlineExceeded { sent: true }));
         }
     }
 
     /// Whether one more full batch may start. It only helps while entries wait for the network. If
     /// they wait to be applied, it would just be in the way of later revocations.
-    fn has_room_for_further_batch(&self, pump: &Pump) -> bool {
+    fn has_room_for_further_batch(&self, batcher: &BatcherState) -> bool {
         let committed =
             self.replica.raft().metrics().borrow_watched().local_committed.map(|id| id.index());
-        pump.further_at.is_none_or(|at| at <= Instant::now())
+        batcher.further_at.is_none_or(|at| at <= Instant::now())
             && committed.unwrap_or_default() <= self.replica.applied_now() + 1
     }
 
-    async fn propose_waiting(self: &Arc<Self>, pump: &mut Pump) {
+    async fn propose_waiting(self: &Arc<Self>, batcher: &mut BatcherState) {
         loop {
             let (waiting, full) = self.queue.waiting();
             let in_flight = self.queue.in_flight.load(Ordering::Acquire);
             let starts = in_flight < BATCHES_MIN
-                || (full && in_flight < BATCHES_MAX && self.has_room_for_further_batch(pump));
+                || (full && in_flight < BATCHES_MAX && self.has_room_for_further_batch(batcher));
             if waiting == 0 || !starts || self.turned_away.load(Ordering::Acquire) {
                 return;
             }
             let now = Instant::now();
-            // The voters report as soon as they know this leader, and that wakes the pump.
+            // The voters report as soon as they know this leader, and that wakes the batcher.
             let Some(stamp) = self.replica.stamp(now) else { return };
             let (batch, shed) = self.queue.take_paced(now, || self.replica.state().is_crowded());
             for waiting in shed {
@@ -330,13 +330,17 @@ impl Writes {
             let batch = self.with_room(batch);
             if !batch.is_empty() {
                 let applying = self.queue.speed.time_for(batch.len());
-                pump.further_at = Some(now + applying.max(BATCHES_APART));
+                batcher.further_at = Some(now + applying.max(BATCHES_APART));
                 self.launch(batch, stamp).await;
             }
         }
     }
 
-    async fn launch(self: &Arc<Self>, mut batch: Vec<Waiting>, stamp: jeton_core::ids::UnixMs) {
+    async fn launch(
+        self: &Arc<Self>,
+        mut batch: Vec<PendingCommand>,
+        stamp: jeton_core::ids::UnixMs,
+    ) {
         // Read after the last command has arrived, however long this thread was paused before.
         // Otherwise a lease could begin before it was requested, and end before its holder's
         // deadline.
@@ -366,7 +370,7 @@ impl Writes {
 
     /// Refuses the commands of a batch for which there is no room, since the disk has filled up
     /// after they arrived. Returns the others.
-    fn with_room(&self, batch: Vec<Waiting>) -> Vec<Waiting> {
+    fn with_room(&self, batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
         if self.space.short_of_space().is_none() {
             return batch;
         }

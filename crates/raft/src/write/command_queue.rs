@@ -49,7 +49,7 @@ const COMMAND_BYTES_MAX: usize = 512 * 1024;
 const WAITING_BYTES: usize = 256;
 
 /// A command that waits for its answer.
-pub(crate) struct Waiting {
+pub(crate) struct PendingCommand {
     pub(crate) command: Arc<Command>,
     pub(crate) bytes: usize,
     /// The level that must be in force before the command may be proposed.
@@ -71,7 +71,7 @@ pub(crate) struct Waiting {
     pub(crate) prepaid: Work,
 }
 
-impl Waiting {
+impl PendingCommand {
     pub(crate) fn new(
         command: Arc<Command>,
         deadline: Instant,
@@ -163,7 +163,7 @@ impl RotationKey {
     }
 }
 
-fn bytes_of(group: &[Waiting]) -> usize {
+fn bytes_of(group: &[PendingCommand]) -> usize {
     group.iter().map(|waiting| waiting.bytes).sum()
 }
 
@@ -188,7 +188,7 @@ pub(crate) fn is_urgent(command: &Command) -> bool {
 #[derive(Default)]
 struct Queue {
     lanes: Lanes,
-    groups: HashMap<RotationKey, Vec<Waiting>>,
+    groups: HashMap<RotationKey, Vec<PendingCommand>>,
     /// Number of commands in groups, and their bytes.
     grouped: usize,
     grouped_bytes: usize,
@@ -219,7 +219,7 @@ impl CommandQueue {
 
     /// Queues a command, or answers it at once if it is refused. `collapse`: let it wait for an
     /// equal rotation.
-    pub(crate) fn push(&self, mut waiting: Waiting, collapse: bool) {
+    pub(crate) fn push(&self, mut waiting: PendingCommand, collapse: bool) {
         let mut wake = false;
         let key = if collapse { RotationKey::of(&waiting.command) } else { None };
         let refused = {
@@ -240,7 +240,7 @@ impl CommandQueue {
                         waiting.group = Some(key);
                     }
                     queue.put_back(waiting);
-                    // Read under the lock: a batch that completes meanwhile wakes the pump itself.
+                    // Read under the lock: a batch that completes meanwhile wakes the batcher itself.
                     wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN || queue.is_full();
                     None
                 }
@@ -254,7 +254,7 @@ impl CommandQueue {
     }
 
     /// Returns commands that were not proposed to the front of the queue.
-    pub(crate) fn give_back(&self, batch: Vec<Waiting>) {
+    pub(crate) fn give_back(&self, batch: Vec<PendingCommand>) {
         let mut queue = self.queue.lock();
         for waiting in batch.into_iter().rev() {
             queue.put_front(waiting);
@@ -265,7 +265,7 @@ impl CommandQueue {
 
     /// Takes the next commands to forward: at most `commands_max` and about `bytes_max` bytes, at
     /// least one.
-    pub(crate) fn take(&self, commands_max: usize, bytes_max: usize) -> Vec<Waiting> {
+    pub(crate) fn take(&self, commands_max: usize, bytes_max: usize) -> Vec<PendingCommand> {
         self.queue.lock().lanes.take(commands_max, bytes_max)
     }
 
@@ -276,7 +276,7 @@ impl CommandQueue {
         &self,
         now: Instant,
         is_crowded: impl FnOnce() -> bool,
-    ) -> (Vec<Waiting>, Vec<Waiting>) {
+    ) -> (Vec<PendingCommand>, Vec<PendingCommand>) {
         self.queue.lock().lanes.take_paced(now, &self.speed, is_crowded)
     }
 
@@ -298,7 +298,7 @@ impl CommandQueue {
 
     /// Takes out the equal rotations that waited for one that now has an answer, or will never get
     /// one.
-    pub(crate) fn group(&self, key: &RotationKey) -> Vec<Waiting> {
+    pub(crate) fn group(&self, key: &RotationKey) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         let group = queue.groups.remove(key).unwrap_or_default();
         queue.grouped -= group.len();
@@ -307,7 +307,7 @@ impl CommandQueue {
     }
 
     /// Takes out everything whose deadline has passed, also in groups.
-    pub(crate) fn expired(&self, now: Instant) -> Vec<Waiting> {
+    pub(crate) fn expired(&self, now: Instant) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         if queue.earliest.is_none_or(|earliest| earliest > now) {
             return Vec::new();
@@ -333,7 +333,7 @@ impl CommandQueue {
 
     /// Takes out the commands that other nodes forwarded here: this node has to answer that it
     /// doesn't lead.
-    pub(crate) fn foreign(&self) -> Vec<Waiting> {
+    pub(crate) fn foreign(&self) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         let mut out = Vec::new();
         queue.drain_where(|waiting| waiting.origin.is_some(), &mut out);
@@ -341,11 +341,12 @@ impl CommandQueue {
     }
 
     /// Closes the queue to new commands, and returns all that wait.
-    pub(crate) fn close(&self) -> Vec<Waiting> {
+    pub(crate) fn close(&self) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         queue.closed = true;
         // Groups first, so that no group waits for a successor to its first rotation.
-        let mut out: Vec<Waiting> = queue.groups.drain().flat_map(|(_, group)| group).collect();
+        let mut out: Vec<PendingCommand> =
+            queue.groups.drain().flat_map(|(_, group)| group).collect();
         (queue.grouped, queue.grouped_bytes) = (0, 0);
         queue.drain_where(|_| true, &mut out);
         out
@@ -353,7 +354,11 @@ impl CommandQueue {
 }
 
 impl Queue {
-    fn admit(&self, waiting: &Waiting, equals: Option<&RotationKey>) -> Result<(), ProposeError> {
+    fn admit(
+        &self,
+        waiting: &PendingCommand,
+        equals: Option<&RotationKey>,
+    ) -> Result<(), ProposeError> {
         if self.closed {
             return Err(ProposeError::Shutdown);
         }
@@ -385,17 +390,21 @@ impl Queue {
         self.earliest = Some(self.earliest.map_or(deadline, |earliest| earliest.min(deadline)));
     }
 
-    fn put_back(&mut self, waiting: Waiting) {
+    fn put_back(&mut self, waiting: PendingCommand) {
         self.note_deadline(waiting.deadline);
         self.lanes.push_back(waiting);
     }
 
-    fn put_front(&mut self, waiting: Waiting) {
+    fn put_front(&mut self, waiting: PendingCommand) {
         self.note_deadline(waiting.deadline);
         self.lanes.push_front(waiting);
     }
 
-    fn drain_where(&mut self, goes: impl Fn(&Waiting) -> bool, out: &mut Vec<Waiting>) {
+    fn drain_where(
+        &mut self,
+        goes: impl Fn(&PendingCommand) -> bool,
+        out: &mut Vec<PendingCommand>,
+    ) {
         let mut kept = Vec::with_capacity(self.lanes.len);
         let mut leaderless = Vec::new();
         for mut waiting in self.lanes.take(usize::MAX, usize::MAX) {
@@ -468,14 +477,14 @@ mod tests {
         named(tenant(of), Operation::Rotate(Box::new(rotate)))
     }
 
-    fn waiting(command: Command, tag: u64, after: Duration) -> Waiting {
+    fn waiting(command: Command, tag: u64, after: Duration) -> PendingCommand {
         let sink: Arc<dyn ReplySink> = Arc::new(Answers::default());
-        Waiting::new(Arc::new(command), Instant::now() + after, tag, sink, None)
+        PendingCommand::new(Arc::new(command), Instant::now() + after, tag, sink, None)
     }
 
     const LONG: Duration = Duration::from_secs(60);
 
-    fn tags(batch: &[Waiting]) -> Vec<u64> {
+    fn tags(batch: &[PendingCommand]) -> Vec<u64> {
         batch.iter().map(|waiting| waiting.tag).collect()
     }
 
@@ -559,8 +568,11 @@ mod tests {
     async fn after_a_heavy_command_a_low_estimate_does_not_start_a_second_batch() {
         let queue = after_costly_rotation("quiet");
         queue.take(3, usize::MAX);
-        let large =
-            |tag| Waiting { bytes: 8_192, caller: 2, ..waiting(rotation("loud", 0), tag, LONG) };
+        let large = |tag| PendingCommand {
+            bytes: 8_192,
+            caller: 2,
+            ..waiting(rotation("loud", 0), tag, LONG)
+        };
         let next = async |tag| {
             queue.push(large(tag), false);
             tokio::time::advance(Duration::from_millis(400)).await;
@@ -616,7 +628,7 @@ mod tests {
     }
 
     /// A rotation of the tenant "a", submitted by `caller`.
-    fn asked_by(caller: u64, tag: u64, sink: &Arc<Answers>) -> Waiting {
+    fn asked_by(caller: u64, tag: u64, sink: &Arc<Answers>) -> PendingCommand {
         let mut asked = waiting(rotation("a", 0), tag, LONG);
         (asked.caller, asked.sink) = (caller, sink.clone());
         asked

@@ -24,7 +24,7 @@ use crate::types::NodeId;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::is_majority;
 use crate::types::trouble::{Trouble, TroubleKind};
-use crate::write::command_queue::{Waiting, is_urgent};
+use crate::write::command_queue::{PendingCommand, is_urgent};
 
 /// If a disk is full for this long, purging does not help.
 const FULL_FOR_GOOD: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ const SEGMENTS_LEFT: u64 = 4;
 
 /// Since when this node's disk has been full, and when that was last logged.
 #[derive(Default)]
-pub(crate) struct Fullness {
+pub(crate) struct FullPeriod {
     since: Option<Instant>,
     logged_at: Option<Instant>,
     /// That the disk is full was logged, but not yet that it no longer is.
@@ -88,7 +88,7 @@ impl DiskSpace {
     /// for it on a majority's disks. Revocations may use the rest of the log's last segment. Their
     /// sweeps may not: all that they mark would stay in the memory of nodes that can't write
     /// checkpoints, and full memory stops applying.
-    pub(super) fn refused_for_space(&self, waiting: &Waiting) -> Option<ProposeError> {
+    pub(super) fn refused_for_space(&self, waiting: &PendingCommand) -> Option<ProposeError> {
         let node = self.short_of_space().filter(|_| self.replica.leads())?;
         let refused = !is_urgent(&waiting.command) || !self.replica.log().has_room(waiting.bytes);
         refused.then_some(ProposeError::DiskFull { node })
@@ -109,14 +109,14 @@ impl DiskSpace {
     }
 
     /// Measures the free space.
-    pub(crate) fn look_at_disk(&self) {
+    pub(crate) fn measure(&self) {
         // Unknown free space counts as enough.
         let free = self.replica.disk().free(&self.replica.config().data_dir).unwrap_or(u64::MAX);
         self.free.store(free, Ordering::Relaxed);
     }
 
     /// Logs when the disk stays full, and when it has room again.
-    pub(crate) fn judge_space(&self, full: &mut Fullness) {
+    pub(crate) fn note_fullness(&self, full: &mut FullPeriod) {
         if !self.replica.log().full() && !self.replica.state().disk_full() {
             full.since = None;
         } else if full.since.get_or_insert_with(Instant::now).elapsed() < FULL_FOR_GOOD {

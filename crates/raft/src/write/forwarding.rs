@@ -24,7 +24,7 @@ use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
 use crate::types::{Member, NodeId};
 use crate::write::Writes;
-use crate::write::command_queue::Waiting;
+use crate::write::command_queue::PendingCommand;
 
 /// A stream that accepts no data for this long is abandoned.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ pub(crate) struct Link {
 /// Commands that were sent and have no answer yet.
 struct PendingForwards {
     writes: Weak<Writes>,
-    waiting: Mutex<HashMap<u64, Waiting>>,
+    waiting: Mutex<HashMap<u64, PendingCommand>>,
     next: AtomicU64,
     broken: AtomicBool,
 }
@@ -57,13 +57,13 @@ impl Link {
     }
 
     /// Takes out the commands whose deadline has passed.
-    pub(crate) fn expired(&self, now: Instant) -> Vec<Waiting> {
+    pub(crate) fn expired(&self, now: Instant) -> Vec<PendingCommand> {
         let mut waiting = self.sent.waiting.lock();
         waiting.extract_if(|_, waiting| waiting.deadline <= now).map(|(_, late)| late).collect()
     }
 
     /// Sends a batch; `false` if the stream can't be used any more.
-    async fn send(&self, batch: Vec<Waiting>) -> bool {
+    async fn send(&self, batch: Vec<PendingCommand>) -> bool {
         let now = Instant::now();
         let count = batch.len() as u64;
         let first = self.sent.next.fetch_add(count, Ordering::Relaxed);
@@ -87,7 +87,7 @@ impl Link {
             Ok(Err(_)) => {
                 // Nothing of this batch was sent. If the stream was abandoned meanwhile, its
                 // callers already have their answers.
-                let unsent: Vec<Waiting> = {
+                let unsent: Vec<PendingCommand> = {
                     let mut sent = self.sent.waiting.lock();
                     (first..first + count).filter_map(|tag| sent.remove(&tag)).collect()
                 };
@@ -114,10 +114,10 @@ impl PendingForwards {
         if self.broken.swap(true, Ordering::AcqRel) {
             return;
         }
-        let mut rest: Vec<(u64, Waiting)> = self.waiting.lock().drain().collect();
+        let mut rest: Vec<(u64, PendingCommand)> = self.waiting.lock().drain().collect();
         // In the order of their arrival.
         rest.sort_unstable_by_key(|(tag, _)| *tag);
-        let rest: Vec<Waiting> = rest.into_iter().map(|(_, waiting)| waiting).collect();
+        let rest: Vec<PendingCommand> = rest.into_iter().map(|(_, waiting)| waiting).collect();
         let Some(writes) = self.writes.upgrade() else {
             for waiting in rest {
                 waiting.answer(Err(ProposeError::Unknown { why: "stopped" }));
@@ -233,7 +233,7 @@ impl Writes {
                     let deadline = now + Duration::from_millis(forwarded.timeout_ms);
                     let sink = Arc::clone(&replies);
                     let (command, tag) = (Arc::new(command), forwarded.tag);
-                    let mut waiting = Waiting::new(command, deadline, tag, sink, Some(from));
+                    let mut waiting = PendingCommand::new(command, deadline, tag, sink, Some(from));
                     waiting.caller = forwarded.caller;
                     match self.space.refused_for_space(&waiting) {
                         Some(error) => self.answer(waiting, Err(error)),

@@ -20,7 +20,7 @@ use jeton_core::ids::TenantId;
 use tokio::time::Instant;
 
 use crate::time::work::WORK_PER_SECOND;
-use crate::write::command_queue::{Waiting, is_urgent};
+use crate::write::command_queue::{PendingCommand, is_urgent};
 
 /// A tenant that has done nothing may do the work of this much time at once.
 const BURST: Duration = Duration::from_millis(50);
@@ -112,7 +112,7 @@ pub(crate) struct WorkTicket {
 }
 
 impl WorkTicket {
-    pub(crate) fn of(waiting: &Waiting) -> Self {
+    pub(crate) fn of(waiting: &PendingCommand) -> Self {
         let command = Arc::clone(&waiting.command);
         Self { command, caller: waiting.caller, prepaid: waiting.prepaid }
     }
@@ -125,7 +125,7 @@ impl WorkTicket {
 
 /// A debtor with a recent [heavy](Work::HEAVY) command. An estimate can miss the next one,
 /// so its costly commands are in one batch at a time: others never wait for two in a row.
-struct Heavy {
+struct HeavyDebtor {
     at: Instant,
     /// When its batch was taken, until that is applied.
     in_flight: Option<Instant>,
@@ -136,7 +136,7 @@ struct Heavy {
 #[derive(Default)]
 pub(crate) struct Pacer {
     debts: BTreeMap<Debtor, WorkDebt>,
-    heavy: BTreeMap<Debtor, Heavy>,
+    heavy: BTreeMap<Debtor, HeavyDebtor>,
     costs: BTreeMap<Habit, (Work, Instant)>,
     tidied_at: Option<Instant>,
     pub(crate) tenants: RecentTenants,
@@ -162,7 +162,7 @@ fn habit(command: &Command, caller: u64) -> Option<Habit> {
 
 impl Pacer {
     /// Notes whose command has arrived.
-    pub(crate) fn note_tenant(&mut self, waiting: &Waiting) {
+    pub(crate) fn note_tenant(&mut self, waiting: &PendingCommand) {
         if let Some(tenant) = &waiting.command.tenant {
             self.tenants.note(tenant, waiting.since);
         }
@@ -180,7 +180,7 @@ impl Pacer {
     }
 
     /// The work that a command will probably do, if that makes it costly.
-    pub(crate) fn estimate(&self, waiting: &Waiting) -> Option<Work> {
+    pub(crate) fn estimate(&self, waiting: &PendingCommand) -> Option<Work> {
         let mut work = Work::written(waiting.bytes);
         if !self.costs.is_empty()
             && let Some((known, _)) = self.costs.get(&habit(&waiting.command, waiting.caller)?)
@@ -191,7 +191,7 @@ impl Pacer {
     }
 
     /// Whether a costly command must wait, because its tenant is in debt or may be.
-    pub(crate) fn holds_back(&self, waiting: &Waiting, now: Instant) -> bool {
+    pub(crate) fn holds_back(&self, waiting: &PendingCommand, now: Instant) -> bool {
         let Some(debtor) = debtor(&waiting.command) else { return false };
         let in_flight = self.heavy.get(&debtor).and_then(|heavy| heavy.in_flight);
         in_flight.is_some_and(|taken| taken < now && now < taken + SETTLED_WITHIN)
@@ -199,7 +199,7 @@ impl Pacer {
     }
 
     /// Adds the estimate of a command that is about to be proposed to its tenant's debt.
-    pub(crate) fn prepay(&mut self, waiting: &mut Waiting, now: Instant) {
+    pub(crate) fn prepay(&mut self, waiting: &mut PendingCommand, now: Instant) {
         waiting.prepaid = self.estimate(waiting).unwrap_or_default();
         if let Some(debt) = self.debt_of(&waiting.command, now) {
             debt.add(waiting.prepaid, now);
@@ -218,7 +218,7 @@ impl Pacer {
         }
         if let Some(debtor) = debtor(command) {
             if work > Some(Work::HEAVY) && self.is_shared(now) {
-                self.heavy.insert(debtor, Heavy { at: now, in_flight: None });
+                self.heavy.insert(debtor, HeavyDebtor { at: now, in_flight: None });
             } else if let Some(heavy) = self.heavy.get_mut(&debtor) {
                 heavy.in_flight = None;
             }

@@ -9,17 +9,17 @@ use jeton_core::read::{self, Judged};
 use jeton_core::tables::TablesError;
 use tokio::time::Instant;
 
-use crate::read::Confirmed;
+use crate::read::ConfirmedRound;
 use crate::types::errors::ProposeError;
 use crate::write::Writes;
-use crate::write::command_queue::Waiting;
+use crate::write::command_queue::PendingCommand;
 
 /// How often deadlines are checked while rotations wait for a confirmed read.
 const SETTLE_TICK: Duration = Duration::from_millis(50);
 
 impl Writes {
     /// Queues rotations to be decided by a confirmed read.
-    pub(super) fn settle(&self, rotations: impl IntoIterator<Item = Waiting>) {
+    pub(super) fn settle(&self, rotations: impl IntoIterator<Item = PendingCommand>) {
         self.settling.lock().extend(rotations);
         self.to_settle.notify_one();
     }
@@ -62,7 +62,7 @@ impl Writes {
     }
 
     /// Answers the rotations whose deadline has passed. None of them was proposed.
-    fn answer_late(&self, rotations: &mut Vec<Waiting>) {
+    fn answer_late(&self, rotations: &mut Vec<PendingCommand>) {
         let now = Instant::now();
         for late in rotations.extract_if(.., |waiting| waiting.deadline <= now) {
             self.answer(late, Err(ProposeError::DeadlineExceeded { sent: false }));
@@ -72,14 +72,14 @@ impl Writes {
     /// Decides a rotation behind a confirmed round. The time since the round is added to both its
     /// stamp and the rotation's age. Added only to the age, it would make the token seem to have
     /// been presented earlier than it was, and grace would last longer by this node's lag.
-    pub(crate) fn settle_one(&self, mut waiting: Waiting, confirmed: Confirmed) {
+    pub(crate) fn settle_one(&self, mut waiting: PendingCommand, confirmed: ConfirmedRound) {
         let now = Instant::now();
         if waiting.deadline <= now {
             self.answer(waiting, Err(ProposeError::DeadlineExceeded { sent: false }));
             return;
         }
         waiting.age(now);
-        match self.judge(&waiting.command, confirmed.stamp_at(now)) {
+        match self.check_rotation(&waiting.command, confirmed.stamp_at(now)) {
             Ok(Some(Judged::Settled(reply))) => self.answer(waiting, Ok(reply)),
             // The rotation does change something. It enters the queue alone: its equals were
             // judged in the same way.
@@ -89,7 +89,7 @@ impl Writes {
     }
 
     /// Checks a rotation against the local state; `None` for any other command.
-    pub(super) fn judge(
+    pub(super) fn check_rotation(
         &self,
         command: &Command,
         now: UnixMs,
@@ -106,7 +106,7 @@ impl Writes {
         })?
     }
 
-    pub(super) fn fail_read(&self, waiting: Waiting, error: &TablesError) {
+    pub(super) fn fail_read(&self, waiting: PendingCommand, error: &TablesError) {
         tracing::error!(%error, "the state can't be read");
         self.replica.fail("its state can't be read");
         self.answer(

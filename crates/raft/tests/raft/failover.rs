@@ -66,10 +66,10 @@ async fn a_shutdown_hands_leadership_over_first() {
 async fn leadership_goes_where_it_is_sent() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let heir = &cluster.nodes[(leader + 1) % 3];
-    cluster.nodes[leader].transfer_leader(heir.id(), deadline()).await.unwrap();
-    let family = family(heir).await;
-    assert_eq!(heir.status().leader, Some(heir.id()));
+    let transfer_target = &cluster.nodes[(leader + 1) % 3];
+    cluster.nodes[leader].transfer_leader(transfer_target.id(), deadline()).await.unwrap();
+    let family = family(transfer_target).await;
+    assert_eq!(transfer_target.status().leader, Some(transfer_target.id()));
     let view = read(&cluster.nodes[leader], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(0));
     cluster.stop().await;

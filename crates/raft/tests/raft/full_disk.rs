@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use jeton_core::command::{Command, Operation, PutRecord, PutWhen, RecordRoots, RevokeFamily};
 use jeton_core::ids::{DurationMs, KeyDigest, Position, RecordKind};
 use jeton_raft::{
-    AnswersOthers, Consistency, Health, MembersError, Node, NodeConfig, NodeId, ProposeError,
-    Seams, Status,
+    Consistency, Health, MembersError, Node, NodeConfig, NodeId, ProposeError, RelayHandler, Seams,
+    Status,
 };
 use jeton_storage::disk::MemDisk;
 use tokio::time::Instant;
@@ -250,7 +250,7 @@ async fn a_base_that_comes_while_leaders_change_stops_nobody() {
     let mut changes = 0;
     for turn in 0..3 {
         let leader = small.leader().await;
-        let (away, heir) = ((leader + 1) % 3, (leader + 2) % 3);
+        let (away, transfer_target) = ((leader + 1) % 3, (leader + 2) % 3);
         small.nodes[away].shutdown().await;
         let lacks = small.nodes[away].status().last_log;
         let until = deadline();
@@ -259,13 +259,13 @@ async fn a_base_that_comes_while_leaders_change_stops_nobody() {
             pause(until).await;
         }
         small.restart(away).await;
-        let to = small.nodes[heir].id();
+        let to = small.nodes[transfer_target].id();
         // It may be busy, or not have all: then this turn has no change.
         let moved = small.nodes[leader].transfer_leader(to, deadline()).await;
         changes += u32::from(moved.is_ok());
-        let mut last = write(&small.nodes[heir], turn).await;
+        let mut last = write(&small.nodes[transfer_target], turn).await;
         for nth in 0..20 {
-            last = write(&small.nodes[heir], nth).await;
+            last = write(&small.nodes[transfer_target], nth).await;
         }
         for node in &small.nodes {
             node.read_point(Consistency::AtLeast(last), deadline()).await.unwrap();
@@ -279,7 +279,7 @@ async fn a_base_that_comes_while_leaders_change_stops_nobody() {
 /// Answers reads with themselves.
 struct Echo;
 
-impl AnswersOthers for Echo {
+impl RelayHandler for Echo {
     fn report(&self, status: &Status) -> Bytes {
         Bytes::from(format!("node {}", status.node))
     }

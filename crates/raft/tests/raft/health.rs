@@ -130,20 +130,20 @@ async fn nobody_is_unready_for_an_ordinary_failover() {
 async fn a_removed_node_knows_it_also_if_it_was_down_and_the_leader_is_new() {
     let mut cluster = Cluster::start(4).await;
     let leader = cluster.leader().await;
-    let [first, second, heir] = [1, 2, 3].map(|next| (leader + next) % 4);
+    let [first, second, transfer_target] = [1, 2, 3].map(|next| (leader + next) % 4);
     let id = |at: usize| cluster.nodes[at].id();
-    let [first_id, second_id, heir_id] = [first, second, heir].map(id);
+    let [first_id, second_id, heir_id] = [first, second, transfer_target].map(id);
     cluster.nodes[leader].remove(first_id, deadline()).await.unwrap();
     until_unready(&cluster.nodes[first], "removed").await;
     cluster.nodes[second].shutdown().await;
     cluster.nodes[leader].transfer_leader(heir_id, deadline()).await.unwrap();
     let until = deadline();
-    while cluster.nodes[heir].remove(second_id, deadline()).await.is_err() {
+    while cluster.nodes[transfer_target].remove(second_id, deadline()).await.is_err() {
         pause(until).await;
     }
     cluster.restart(second).await;
     until_unready(&cluster.nodes[second], "removed").await;
-    assert_eq!(unready(&cluster.nodes[heir]), None);
+    assert_eq!(unready(&cluster.nodes[transfer_target]), None);
     cluster.stop().await;
 }
 

@@ -106,9 +106,9 @@ async fn failovers_and_a_clock_that_is_ahead_never_make_lease_time_faster_than_t
             cluster.restart(leader).await;
             cluster.restart(gone).await;
         } else {
-            let heir = cluster.nodes[(leader + 1) % 3].id();
+            let transfer_target = cluster.nodes[(leader + 1) % 3].id();
             // The one whose clock is wrong gives leadership back at once.
-            let _ = cluster.nodes[leader].transfer_leader(heir, deadline()).await;
+            let _ = cluster.nodes[leader].transfer_leader(transfer_target, deadline()).await;
         }
         let remaining = left(&cluster.nodes[(leader + 1) % 3]).await;
         let counted = HOUR.0 - remaining.0;

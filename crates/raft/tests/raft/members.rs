@@ -132,7 +132,7 @@ async fn leadership_is_not_given_to_a_node_that_does_not_answer() {
     assert_eq!(refused, Err(MembersError::Silent(dead.id())));
     insist(leader, family.rotate().0).await;
     assert_eq!(leader.status().term, term, "it led all the time");
-    assert_eq!(leader.heir().await, Ok(cluster.nodes[(at + 2) % 3].id()));
+    assert_eq!(leader.transfer_target().await, Ok(cluster.nodes[(at + 2) % 3].id()));
     cluster.stop().await;
 }
 

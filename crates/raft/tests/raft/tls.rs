@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jeton_core::ids::{ClusterId, Position};
 use jeton_pki::{Authority, Purpose};
-use jeton_raft::peer::handler::{Identity, PeerLinks};
+use jeton_raft::peer::handler::Identity;
 use jeton_raft::peer::{Connector, Peers, TcpConnector};
 use jeton_raft::{Member, Node, NodeId, StartError};
 use jeton_storage::disk::MemDisk;

@@ -172,7 +172,7 @@ async fn flags_that_differ_are_named_on_both_sides() {
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let _two = second.form(flags(&addresses));
-    until("the second node knows its flags", || second.door.expects().is_some()).await;
+    until("the second node knows its flags", || second.join_handler.expects().is_some()).await;
     let error = failed(first.form(flags(&addresses[..2]))).await;
     let words = error.to_string();
     assert!(words.contains("use the same flags") && words.contains(&addresses[2]), "{words}");
@@ -202,7 +202,7 @@ async fn flags_that_contradict_themselves_are_refused_before_anything_happens() 
         let error = failed(node.form(flags)).await;
         assert!(error.to_string().contains(words), "{words}: {error}");
     }
-    assert_eq!(node.door.identity(), None);
+    assert_eq!(node.join_handler.identity(), None);
 }
 
 /// The initiator's log is gone though its cluster runs: it must not initialise a second time.
@@ -265,7 +265,7 @@ async fn a_node_that_has_only_just_started_is_asked_again() {
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let one = first.form(flags(&addresses));
-    until("the initiator offers", || first.door.identity().is_some()).await;
+    until("the initiator offers", || first.join_handler.identity().is_some()).await;
     let two = second.form(flags(&addresses));
     assert!(formed(one).await.first_members.is_some());
     assert_eq!(formed(two).await.identity.node, 2);

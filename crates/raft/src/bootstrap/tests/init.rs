@@ -8,20 +8,20 @@ use crate::bootstrap::{InitError, Phase};
 type Forming = JoinHandle<Result<Formed, BootstrapError>>;
 
 /// A node that forms no cluster on its own, and does not even know the others.
-async fn waiting(address: &str, disk: &MemDisk) -> (Node, Arc<Lobby>, Forming) {
+async fn waiting(address: &str, disk: &MemDisk) -> (Node, Arc<StartProgress>, Forming) {
     let node = Node::start(address, disk, false).await;
-    let (lobby, forming) = node.form_with_lobby(Flags::default());
-    (node, lobby, forming)
+    let (progress, forming) = node.form_with_lobby(Flags::default());
+    (node, progress, forming)
 }
 
 /// Sends the order, in the background.
 fn order(
-    lobby: &Arc<Lobby>,
+    progress: &Arc<StartProgress>,
     members: &[String],
     patience: Duration,
 ) -> JoinHandle<Result<ClusterId, InitError>> {
-    let (lobby, members) = (lobby.clone(), members.to_vec());
-    tokio::spawn(async move { lobby.init(&members, Instant::now() + patience).await })
+    let (progress, members) = (progress.clone(), members.to_vec());
+    tokio::spawn(async move { progress.init(&members, Instant::now() + patience).await })
 }
 
 async fn refused(call: JoinHandle<Result<ClusterId, InitError>>) -> String {
@@ -38,9 +38,9 @@ async fn the_node_with_the_order_forms_the_cluster_and_each_has_its_place() {
         let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
         let (mut nodes, mut lobbies, mut all) = (Vec::new(), Vec::new(), Vec::new());
         for (address, disk) in addresses.iter().zip(&disks) {
-            let (node, lobby, forming) = waiting(address, disk).await;
+            let (node, progress, forming) = waiting(address, disk).await;
             nodes.push(node);
-            lobbies.push(lobby);
+            lobbies.push(progress);
             all.push(forming);
         }
         let call = order(&lobbies[ordered], &addresses, PATIENCE);
@@ -57,7 +57,7 @@ async fn the_node_with_the_order_forms_the_cluster_and_each_has_its_place() {
         }
         assert_eq!(clusters.len(), 1);
         let cluster = *clusters.first().unwrap();
-        lobbies[ordered].change(|scene| scene.phase = Phase::Started(cluster));
+        lobbies[ordered].change(|state| state.phase = Phase::Started(cluster));
         assert_eq!(timeout(PATIENCE, call).await.unwrap().unwrap().unwrap(), cluster);
     }
 }
@@ -66,16 +66,16 @@ async fn the_node_with_the_order_forms_the_cluster_and_each_has_its_place() {
 async fn nothing_is_written_while_a_member_is_missing_and_the_order_is_off_after_its_deadline() {
     let addresses = addresses(2).await;
     let disk = MemDisk::new();
-    let (node, lobby, forming) = waiting(&addresses[0], &disk).await;
-    let call = order(&lobby, &addresses, Duration::from_secs(3));
+    let (node, progress, forming) = waiting(&addresses[0], &disk).await;
+    let call = order(&progress, &addresses, Duration::from_secs(3));
     let Err(InitError::DeadlineExceeded(words)) = timeout(PATIENCE, call).await.unwrap().unwrap()
     else {
         panic!("it went on without a member")
     };
     assert!(words.contains(&format!("no answer from {}", addresses[1])), "{words}");
-    assert_eq!(lobby.ordered(), None);
+    assert_eq!(progress.ordered(), None);
     // A new order with other members is accepted as if there had been none before.
-    let alone = order(&lobby, &addresses[..1], PATIENCE);
+    let alone = order(&progress, &addresses[..1], PATIENCE);
     assert_eq!(formed(forming).await.first_members.unwrap().len(), 1);
     alone.abort();
     node.crash(None).await;
@@ -85,7 +85,7 @@ async fn nothing_is_written_while_a_member_is_missing_and_the_order_is_off_after
 #[tokio::test]
 async fn lists_that_are_none_are_refused_with_words() {
     let addresses = addresses(2).await;
-    let (_node, lobby, _forming) = waiting(&addresses[0], &MemDisk::new()).await;
+    let (_node, progress, _forming) = waiting(&addresses[0], &MemDisk::new()).await;
     let many: Vec<String> = (0..101).map(|port| format!("127.0.0.1:{port}")).collect();
     for (list, words) in [
         (&addresses[1..], "is not among the members"),
@@ -93,19 +93,19 @@ async fn lists_that_are_none_are_refused_with_words() {
         (&["nowhere".to_owned()][..], "not host:port"),
         (&["::1:7402".to_owned()][..], "write [::1]:7402"),
     ] {
-        let result = lobby.init(list, Instant::now() + PATIENCE).await;
+        let result = progress.init(list, Instant::now() + PATIENCE).await;
         let Err(InitError::Members(found)) = result else { panic!("{result:?}") };
         assert!(found.contains(words), "{found}");
     }
-    assert_eq!(lobby.ordered(), None);
+    assert_eq!(progress.ordered(), None);
 }
 
 #[tokio::test]
 async fn a_node_that_forms_its_cluster_by_itself_takes_no_orders() {
     let addresses = addresses(2).await;
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
-    let (lobby, _forming) = node.form_with_lobby(flags(&addresses));
-    let words = refused(order(&lobby, &addresses, PATIENCE)).await;
+    let (progress, _forming) = node.form_with_lobby(flags(&addresses));
+    let words = refused(order(&progress, &addresses, PATIENCE)).await;
     assert!(words.contains("--bootstrap-expect 2"), "{words}");
 }
 
@@ -118,10 +118,10 @@ async fn a_crash_at_any_call_to_the_disk_leaves_an_order_that_goes_on_or_never_w
         let addresses = addresses(2).await;
         let disks = [MemDisk::new(), MemDisk::new()];
         disks.iter().for_each(|disk| drop(open(disk)));
-        let (first, lobby, one) = waiting(&addresses[0], &disks[0]).await;
+        let (first, progress, one) = waiting(&addresses[0], &disks[0]).await;
         let (second, _, two) = waiting(&addresses[1], &disks[1]).await;
         disks[0].stop_after(calls);
-        let call = order(&lobby, &addresses, PATIENCE);
+        let call = order(&progress, &addresses, PATIENCE);
         // Either formed, or unable to write.
         let _ = timeout(PATIENCE, one).await.unwrap().unwrap();
         call.abort();
@@ -131,19 +131,19 @@ async fn a_crash_at_any_call_to_the_disk_leaves_an_order_that_goes_on_or_never_w
         disks.iter().for_each(|disk| disk.crash(Loss::Unsynced));
         let before = stamp_of(&disks[0]);
 
-        let (first, lobby, one) = waiting(&addresses[0], &disks[0]).await;
+        let (first, progress, one) = waiting(&addresses[0], &disks[0]).await;
         let (second, _, two) = waiting(&addresses[1], &disks[1]).await;
         let call = match before {
             Some(_) => {
                 went_on += 1;
-                until("it goes on", || lobby.scene().forming.is_some()).await;
-                let words = refused(order(&lobby, &addresses[..1], PATIENCE)).await;
+                until("it goes on", || progress.state().forming.is_some()).await;
+                let words = refused(order(&progress, &addresses[..1], PATIENCE)).await;
                 assert!(words.contains("with the same members"), "{words}");
                 None
             }
             None => {
                 ordered_again += 1;
-                Some(order(&lobby, &addresses, PATIENCE))
+                Some(order(&progress, &addresses, PATIENCE))
             }
         };
         let (one, two) = (formed(one).await, formed(two).await);
@@ -169,7 +169,7 @@ async fn two_orders_at_once_stop_each_other_or_one_wins_and_they_never_fork() {
         let (two, second, mut forming_second) = waiting(&addresses[1], &disks[1]).await;
         let (three, _, third) = waiting(&addresses[2], &disks[2]).await;
         let calls = [order(&first, &addresses, PATIENCE), order(&second, &addresses, PATIENCE)];
-        let said = |lobby: &Arc<Lobby>| lobby.scene().refusal;
+        let said = |progress: &Arc<StartProgress>| progress.state().refusal;
         // One of them wins, or both have reported why they don't.
         let deadline = Instant::now() + PATIENCE;
         while !(forming_first.is_finished() || forming_second.is_finished())
@@ -200,8 +200,8 @@ async fn a_member_of_another_cluster_is_named_and_nothing_is_written() {
     let other = Identity { cluster: ClusterId([5; 16]), node: 7 };
     let second = Node::start(&addresses[1], &stamped(other), false).await;
     let disk = MemDisk::new();
-    let (node, lobby, forming) = waiting(&addresses[0], &disk).await;
-    let words = refused(order(&lobby, &addresses, PATIENCE)).await;
+    let (node, progress, forming) = waiting(&addresses[0], &disk).await;
+    let words = refused(order(&progress, &addresses, PATIENCE)).await;
     assert!(words.contains(&addresses[1]) && words.contains("node 7"), "{words}");
     node.crash(Some(forming)).await;
     assert_eq!(stamp_of(&disk), None);
@@ -214,28 +214,28 @@ async fn a_list_with_a_wrong_node_in_it_does_not_spoil_the_right_one() {
     let other = Identity { cluster: ClusterId([5; 16]), node: 7 };
     let foreign = Node::start(&addresses[2], &stamped(other), true).await;
     let (first_disk, second_disk) = (MemDisk::new(), MemDisk::new());
-    let (_first, lobby, forming) = waiting(&addresses[0], &first_disk).await;
+    let (_first, progress, forming) = waiting(&addresses[0], &first_disk).await;
     let (_second, _, joining) = waiting(&addresses[1], &second_disk).await;
     let wrong = [addresses[0].clone(), addresses[2].clone()];
-    let words = refused(order(&lobby, &wrong, PATIENCE)).await;
+    let words = refused(order(&progress, &wrong, PATIENCE)).await;
     assert!(words.contains(&addresses[2]) && words.contains("node 7"), "{words}");
-    assert_eq!(lobby.scene().identity, None);
+    assert_eq!(progress.state().identity, None);
 
-    let right = order(&lobby, &addresses[..2], PATIENCE);
+    let right = order(&progress, &addresses[..2], PATIENCE);
     assert_eq!(formed(forming).await.first_members.expect("it forms the cluster").len(), 2);
     assert_eq!(formed(joining).await.identity.node, 2);
-    assert_eq!(lobby.scene().refusal, None);
+    assert_eq!(progress.state().refusal, None);
     right.abort();
     drop(foreign);
 }
 
 #[tokio::test]
 async fn a_call_that_finds_the_node_recovering_does_not_say_that_it_formed_the_cluster() {
-    let lobby = Lobby::new("a:1".to_owned(), Flags::default());
-    lobby.change(|scene| scene.phase = Phase::Recovering);
-    let call = order(&lobby, &[], PATIENCE);
-    until("it waits", || lobby.ordered().is_some()).await;
-    lobby.change(|scene| scene.phase = Phase::Started(ClusterId([5; 16])));
+    let progress = StartProgress::new("a:1".to_owned(), Flags::default());
+    progress.change(|state| state.phase = Phase::Recovering);
+    let call = order(&progress, &[], PATIENCE);
+    until("it waits", || progress.ordered().is_some()).await;
+    progress.change(|state| state.phase = Phase::Started(ClusterId([5; 16])));
     let answer = timeout(PATIENCE, call).await.unwrap().unwrap();
     assert!(matches!(answer, Err(InitError::Started)), "{answer:?}");
 }

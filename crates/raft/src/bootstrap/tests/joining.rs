@@ -68,8 +68,8 @@ async fn a_node_that_finds_a_cluster_which_does_not_know_it_waits_to_be_added() 
     let _third = formed_member(&addresses[2], &members).await;
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let forming = node.form(flags(&addresses));
-    until("the cluster was seen", || node.door.foreign() == Some(CLUSTER)).await;
-    assert_eq!(node.door.identity(), None);
+    until("the cluster was seen", || node.join_handler.foreign() == Some(CLUSTER)).await;
+    assert_eq!(node.join_handler.identity(), None);
 
     let (id, added) = offer(&place(&members), &addresses[0], 57).await.unwrap();
     assert_eq!((id, added), (FIRST_MEMBERS_MAX + 57, member(&addresses[0])));
@@ -90,7 +90,7 @@ async fn an_addition_that_was_interrupted_can_be_repeated() {
     members.push((first, addresses[1].clone()));
     let error = offer(&place(&members), &addresses[1], 59).await.unwrap_err();
     assert!(matches!(error, JoinError::AlreadyMember { node, .. } if node == first), "{error}");
-    assert_eq!(node.door.identity(), Some(Identity { cluster: CLUSTER, node: first }));
+    assert_eq!(node.join_handler.identity(), Some(Identity { cluster: CLUSTER, node: first }));
 }
 
 #[tokio::test]
@@ -149,11 +149,11 @@ async fn an_offer_to_a_process_that_is_gone_is_refused() {
     let addresses = addresses(2).await;
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let _forming = node.form(flags(&addresses));
-    until("the node knows its flags", || node.door.expects().is_some()).await;
-    let delayed = bootstrap_offer(&addresses, 2, node.door.visit().boot_id + 1_000_000);
-    let refused = node.door.clone().offer(delayed).await.unwrap_err();
+    until("the node knows its flags", || node.join_handler.expects().is_some()).await;
+    let delayed = bootstrap_offer(&addresses, 2, node.join_handler.visit().boot_id + 1_000_000);
+    let refused = node.join_handler.clone().offer(delayed).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::Restarted), "{refused}");
-    assert_eq!(node.door.identity(), None);
+    assert_eq!(node.join_handler.identity(), None);
 }
 
 #[tokio::test]
@@ -161,19 +161,19 @@ async fn an_offer_from_anyone_but_the_first_address_or_for_another_place_is_refu
     let addresses = addresses(2).await;
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let _forming = node.form(flags(&addresses));
-    until("the node knows its flags", || node.door.expects().is_some()).await;
-    let boot_id = node.door.visit().boot_id;
+    until("the node knows its flags", || node.join_handler.expects().is_some()).await;
+    let boot_id = node.join_handler.visit().boot_id;
     let good = bootstrap_offer(&addresses, 2, boot_id);
     let stranger = Offer { caller: addresses[1].clone(), ..good.clone() };
-    let refused = node.door.clone().offer(stranger).await.unwrap_err();
+    let refused = node.join_handler.clone().offer(stranger).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::NotInitiator(_)), "{refused}");
     let misplaced = bootstrap_offer(&addresses, 3, boot_id);
-    let refused = node.door.clone().offer(misplaced).await.unwrap_err();
+    let refused = node.join_handler.clone().offer(misplaced).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::WrongPlace(3)), "{refused}");
-    node.door.see(ClusterId([6; 16]), "elsewhere");
-    let refused = node.door.clone().offer(good).await.unwrap_err();
+    node.join_handler.see(ClusterId([6; 16]), "elsewhere");
+    let refused = node.join_handler.clone().offer(good).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::ClusterExists { .. }), "{refused}");
-    assert_eq!(node.door.identity(), None);
+    assert_eq!(node.join_handler.identity(), None);
 }
 
 /// An accepted offer is durable: a node whose disk can't write accepts none.
@@ -186,7 +186,7 @@ async fn an_offer_that_can_not_be_made_durable_is_refused() {
     disk.fail_syncs(true);
     let error = offer(&place(&members), &addresses[1], 60).await.unwrap_err();
     assert!(matches!(error, JoinError::Refused { .. }), "{error}");
-    assert_eq!(node.door.identity(), None);
+    assert_eq!(node.join_handler.identity(), None);
     // The offer is repeated once the disk works again.
     disk.fail_syncs(false);
     let (id, _) = offer(&place(&members), &addresses[1], 61).await.unwrap();
@@ -202,17 +202,17 @@ async fn a_cluster_without_a_leader_is_waited_for() {
     let members = vec![(1, addresses[0].clone()), (2, addresses[1].clone())];
     let disk = stamped(Identity { cluster: CLUSTER, node: 2 });
     let second = Node::start(&addresses[1], &disk, true).await;
-    let leaderless = Known {
+    let leaderless = ClusterView {
         members: members.iter().map(|(id, address)| (*id, member(address))).collect(),
         leader: None,
-        ..Known::default()
+        ..ClusterView::default()
     };
-    second.door.opened(Arc::new(move || leaderless.clone()));
+    second.join_handler.opened(Arc::new(move || leaderless.clone()));
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let forming = node.form(flags(&addresses));
-    until("the cluster was seen", || node.door.foreign() == Some(CLUSTER)).await;
+    until("the cluster was seen", || node.join_handler.foreign() == Some(CLUSTER)).await;
     assert!(!forming.is_finished());
-    assert_eq!(node.door.identity(), None);
+    assert_eq!(node.join_handler.identity(), None);
     // A member that knows a leader is trusted.
     second.run(&members);
     assert!(matches!(failed(forming).await, BootstrapError::Remembered { node: 1, .. }));

@@ -25,12 +25,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 
-use super::{BootstrapError, Flags, Formed, Lobby, form};
+use super::{BootstrapError, Flags, Formed, StartProgress, form};
 use crate::peer::handler::{
-    ClockReport, ClockVerdict, Forwarded, Identity, Introduction, IntroductionAnswer, Known,
-    PeerHandler, ReadIndexError, Welcome,
+    ClusterView, Forwarded, HealthReport, Identity, Introduction, IntroductionAnswer,
+    IntroductionResult, PeerHandler, ReadIndexError, ReportAnswer,
 };
-use crate::peer::join_handler::Doorkeeper;
+use crate::peer::join_handler::JoinHandler;
 use crate::peer::resolver::Resolver;
 use crate::peer::{PeerServer, TcpConnector};
 use crate::store::{Raft, Snapshot};
@@ -41,7 +41,7 @@ use crate::types::{Member, NodeId, Vote};
 /// Timeout of every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A node that never runs, since only the doorkeeper is tested.
+/// A node that never runs, since only the join handler is tested.
 struct Nobody;
 
 #[tonic::async_trait]
@@ -65,7 +65,7 @@ impl PeerHandler for Nobody {
     async fn applied(&self, _: Position, _: Instant) -> bool {
         false
     }
-    fn clock_report(&self, _: ClockReport) -> Result<ClockVerdict, NotLeader> {
+    fn health_report(&self, _: HealthReport) -> Result<ReportAnswer, NotLeader> {
         Err(NotLeader { leader: None })
     }
     fn has_room(&self, _bytes: usize) -> bool {
@@ -84,13 +84,13 @@ impl PeerHandler for Nobody {
     async fn synced(&self, _: u64) -> Result<(), String> {
         Ok(())
     }
-    fn known(&self) -> Known {
-        Known::default()
+    fn known(&self) -> ClusterView {
+        ClusterView::default()
     }
 
     async fn introduced(&self, _: Introduction) -> IntroductionAnswer {
         IntroductionAnswer {
-            answer: Welcome::Later("it knows nobody".to_owned()),
+            answer: IntroductionResult::Later("it knows nobody".to_owned()),
             members: Vec::new(),
         }
     }
@@ -134,7 +134,7 @@ fn stamp_of(disk: &MemDisk) -> Option<Identity> {
 
 /// A node that only answers probes and offers.
 struct Node {
-    door: Arc<Doorkeeper>,
+    join_handler: Arc<JoinHandler>,
     server: JoinHandle<()>,
     stop: Option<oneshot::Sender<()>>,
     names: Arc<Names>,
@@ -174,15 +174,15 @@ impl Node {
         static BOOTS: AtomicU64 = AtomicU64::new(1);
         let boot_id = BOOTS.fetch_add(1, Ordering::Relaxed);
         let listener = TcpListener::bind(address).await.unwrap();
-        let door = Doorkeeper::new(Arc::new(open(disk)), member(address), formed, boot_id);
-        let door = Arc::new(door);
-        let server = PeerServer::<Nobody>::new(door.clone());
+        let join_handler = JoinHandler::new(Arc::new(open(disk)), member(address), formed, boot_id);
+        let join_handler = Arc::new(join_handler);
+        let server = PeerServer::<Nobody>::new(join_handler.clone());
         let (stop, stopped) = oneshot::channel::<()>();
         let server = tokio::spawn(async move {
             let stopped = async { drop(stopped.await) };
             server.serve(TcpListenerStream::new(listener), stopped).await.unwrap();
         });
-        Self { door, server, stop: Some(stop), names: Arc::default() }
+        Self { join_handler, server, stop: Some(stop), names: Arc::default() }
     }
 
     /// Lets the node find its place, in the background.
@@ -194,21 +194,22 @@ impl Node {
     fn form_with_lobby(
         &self,
         flags: Flags,
-    ) -> (Arc<Lobby>, JoinHandle<Result<Formed, BootstrapError>>) {
-        let door = self.door.clone();
-        let lobby = Lobby::new(door.own().peer_addr.clone(), flags);
-        let shared = lobby.clone();
+    ) -> (Arc<StartProgress>, JoinHandle<Result<Formed, BootstrapError>>) {
+        let join_handler = self.join_handler.clone();
+        let progress = StartProgress::new(join_handler.own().peer_addr.clone(), flags);
+        let shared = progress.clone();
         let (connector, resolver) = (Arc::new(TcpConnector), self.names.clone());
-        let forming = tokio::spawn(async move { form(&door, connector, resolver, &shared).await });
-        (lobby, forming)
+        let forming =
+            tokio::spawn(async move { form(&join_handler, connector, resolver, &shared).await });
+        (progress, forming)
     }
 
     /// Makes the node a member of a running cluster with these members.
     fn run(&self, members: &[(NodeId, String)]) {
         let members = members.iter().map(|(id, address)| (*id, member(address))).collect();
-        let known = Known { members, leader: Some(1), ..Known::default() };
-        self.door.set_formed();
-        self.door.opened(Arc::new(move || known.clone()));
+        let known = ClusterView { members, leader: Some(1), ..ClusterView::default() };
+        self.join_handler.set_formed();
+        self.join_handler.opened(Arc::new(move || known.clone()));
     }
 
     /// Ends the process. The disk stays as after a kill.
@@ -221,7 +222,7 @@ impl Node {
         timeout(PATIENCE, self.server).await.unwrap().unwrap();
         // An offer that is still being decided keeps the directory locked for a moment.
         let deadline = Instant::now() + PATIENCE;
-        while Arc::strong_count(&self.door) > 1 {
+        while Arc::strong_count(&self.join_handler) > 1 {
             assert!(Instant::now() < deadline, "the door is still held");
             tokio::task::yield_now().await;
         }

@@ -46,9 +46,9 @@ async fn a_name_that_stands_for_more_nodes_than_expected_is_reported() {
     for address in &addresses {
         nodes.push(knowing(address, &names).await);
     }
-    let (lobby, forming) = nodes[0].form_with_lobby(flags_of("jeton:0"));
-    until("it says why", || lobby.scene().refusal.is_some()).await;
-    let words = lobby.why();
+    let (progress, forming) = nodes[0].form_with_lobby(flags_of("jeton:0"));
+    until("it says why", || progress.state().refusal.is_some()).await;
+    let words = progress.why();
     assert!(words.contains("--bootstrap-expect is 3") && words.contains(&addresses[3]), "{words}");
-    assert!(!forming.is_finished() && nodes[0].door.identity().is_none());
+    assert!(!forming.is_finished() && nodes[0].join_handler.identity().is_none());
 }

@@ -15,7 +15,7 @@ use std::task::Context;
 use tokio::time::{Sleep, sleep};
 
 use crate::peer::pb;
-use crate::store::follower_waiters::{HOLD, Waited};
+use crate::store::follower_waiters::{FollowerWaiters, HOLD};
 
 /// The notice that one replication stream delays.
 #[derive(Default)]
@@ -41,7 +41,7 @@ impl HeldNotice {
     /// Takes the notice if it is due.
     pub(crate) fn due(
         &mut self,
-        waited: &Waited,
+        waited: &FollowerWaiters,
         cx: &mut Context<'_>,
     ) -> Option<pb::AppendRequest> {
         let late = self.leaves.as_mut().is_some_and(|at| at.as_mut().poll(cx).is_ready());
@@ -64,14 +64,14 @@ mod tests {
 
     use super::*;
 
-    async fn sent(held: &mut HeldNotice, waited: &Waited) -> pb::AppendRequest {
+    async fn sent(held: &mut HeldNotice, waited: &FollowerWaiters) -> pb::AppendRequest {
         poll_fn(|cx| held.due(waited, cx).map_or(Poll::Pending, Poll::Ready)).await
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_notice_leaves_after_a_moment_and_at_once_if_a_request_waits() {
         let (mut held, waited, began) =
-            (HeldNotice::default(), Arc::new(Waited::default()), Instant::now());
+            (HeldNotice::default(), Arc::new(FollowerWaiters::default()), Instant::now());
         held.hold(pb::AppendRequest::default());
         sent(&mut held, &waited).await;
         assert!(began.elapsed() >= HOLD);

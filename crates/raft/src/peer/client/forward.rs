@@ -45,17 +45,17 @@ pub struct LinkBroken;
 /// The sending end of a stream to the leader. Dropping it closes the stream, but commands already
 /// sent are still answered.
 pub struct ForwardLink {
-    requests: mpsc::Sender<Held>,
-    gate: Arc<Gate>,
+    requests: mpsc::Sender<HeldCommands>,
+    gate: Arc<SendGate>,
 }
 
 /// Commands that wait for the transport, and since when.
-struct Held {
+struct HeldCommands {
     since: Instant,
     commands: Vec<Forwarded>,
 }
 
-impl Held {
+impl HeldCommands {
     /// Makes the message, and adds the waiting time to its commands.
     fn leave(mut self, now: Instant) -> pb::ForwardRequest {
         let waited = millis(now.saturating_duration_since(self.since));
@@ -84,20 +84,20 @@ impl ForwardLink {
         if *self.gate.closed.borrow() {
             return Err(LinkBroken);
         }
-        permit.send(Held { since, commands });
+        permit.send(HeldCommands { since, commands });
         Ok(())
     }
 }
 
-/// Decides whether a command may have been sent: see the module's documentation.
-struct Gate {
+/// Decides whether a command may have been sent: no message passes once the gate is closed.
+struct SendGate {
     /// Locked while a message passes, and while the gate is closed. `true`: some message has
     /// passed.
     pass: Mutex<bool>,
     closed: watch::Sender<bool>,
 }
 
-impl Gate {
+impl SendGate {
     /// Closes the gate permanently. Returns whether any message has passed.
     fn close(&self) -> bool {
         let passed = self.pass.lock();
@@ -107,12 +107,12 @@ impl Gate {
 }
 
 /// The messages on their way to the transport.
-struct Outgoing {
-    queue: mpsc::Receiver<Held>,
-    gate: Arc<Gate>,
+struct OutgoingMessages {
+    queue: mpsc::Receiver<HeldCommands>,
+    gate: Arc<SendGate>,
 }
 
-impl Stream for Outgoing {
+impl Stream for OutgoingMessages {
     type Item = pb::ForwardRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -134,8 +134,8 @@ pub(crate) fn open(
     answers: Arc<dyn ForwardAnswers>,
 ) -> ForwardLink {
     let (requests, queue) = mpsc::channel(QUEUE_MESSAGES);
-    let gate = Arc::new(Gate { pass: Mutex::new(false), closed: watch::Sender::new(false) });
-    let outgoing = Outgoing { queue, gate: gate.clone() };
+    let gate = Arc::new(SendGate { pass: Mutex::new(false), closed: watch::Sender::new(false) });
+    let outgoing = OutgoingMessages { queue, gate: gate.clone() };
     let task_gate = gate.clone();
     tokio::spawn(async move {
         if let Err(error) = converse(&peers, leader, &address, outgoing, answers.as_ref()).await {
@@ -151,7 +151,7 @@ async fn converse(
     peers: &Peers,
     leader: NodeId,
     address: &str,
-    outgoing: Outgoing,
+    outgoing: OutgoingMessages,
     answers: &dyn ForwardAnswers,
 ) -> Result<(), PeerCallError> {
     let mut client = peers.leader_client(leader, address, Lane::Log)?;
@@ -206,9 +206,10 @@ mod tests {
     #[tokio::test]
     async fn what_waits_for_the_stream_grows_older() {
         let (requests, queue) = mpsc::channel(1);
-        let gate = Arc::new(Gate { pass: Mutex::new(false), closed: watch::Sender::new(false) });
+        let gate =
+            Arc::new(SendGate { pass: Mutex::new(false), closed: watch::Sender::new(false) });
         let link = ForwardLink { requests, gate: Arc::clone(&gate) };
-        let mut outgoing = Outgoing { queue, gate };
+        let mut outgoing = OutgoingMessages { queue, gate };
         let command = |tag| Forwarded {
             tag,
             command: Default::default(),

@@ -15,14 +15,14 @@ use tokio::time::timeout;
 use super::connect::PeerCallError;
 use crate::types::{NodeId, StoredMembership};
 
-/// Nodes that the log may be sent to: see the module's documentation.
+/// The nodes that the log may be sent to: those whose addition is committed.
 #[derive(Default)]
-pub(crate) struct Admitted {
+pub(crate) struct LogRecipients {
     /// `None` until the members are known.
     nodes: watch::Sender<Option<BTreeSet<NodeId>>>,
 }
 
-impl Admitted {
+impl LogRecipients {
     /// Takes over the members. `newest` may not be committed yet.
     pub(crate) fn take_over(&self, newest: &StoredMembership, committed: &StoredMembership) {
         // A voter was a learner before, or is one of the first members.

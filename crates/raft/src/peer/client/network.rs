@@ -21,7 +21,7 @@ use super::connect::{Lane, PeerCallError};
 use super::replicate::{PIPELINE_REQUESTS, Pipeline, check_size};
 use super::{Peers, send_snapshot, within};
 use crate::peer::convert::{
-    Broken, append_to_pb, transfer_result_from_pb, transfer_to_pb, vote_request_to_pb,
+    BrokenMessage, append_to_pb, transfer_result_from_pb, transfer_to_pb, vote_request_to_pb,
     vote_response_from_pb,
 };
 use crate::peer::pb;
@@ -38,11 +38,11 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this many answer times, a connection that doesn't open the pipeline is replaced, once.
 const SILENT_ANSWERS: u32 = 3;
 
-type Answer<T> = Result<T, RPCError<TypeConfig>>;
-type Asked = Result<VoteResponse, PeerCallError>;
-type AppendAnswers<'s> = BoxStream<'s, Answer<AppendResult>>;
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+type VoteResult = Result<VoteResponse, PeerCallError>;
+type AppendAnswers<'s> = BoxStream<'s, RpcResult<AppendResult>>;
 
-/// The connection of openraft to one peer: see the module's documentation.
+/// The connection of openraft to one peer, over one lane.
 pub struct PeerNetwork {
     peers: Peers,
     target: NodeId,
@@ -65,7 +65,7 @@ impl PeerNetwork {
         self.peers.address(self.target, &self.logged)
     }
 
-    fn broken(&self, broken: &Broken) -> PeerCallError {
+    fn broken(&self, broken: &BrokenMessage) -> PeerCallError {
         PeerCallError::Broken { address: self.address(), why: broken.to_string() }
     }
 
@@ -82,7 +82,7 @@ impl PeerNetwork {
         answer
     }
 
-    async fn ask_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> Asked {
+    async fn ask_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
         let message = vote_request_to_pb(rpc);
@@ -91,17 +91,17 @@ impl PeerNetwork {
         vote_response_from_pb(response).map_err(|broken| self.broken(&broken))
     }
 
-    async fn ask_pre_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> Asked {
+    async fn ask_pre_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
         let message = pb::PreVoteRequest { vote: Some(vote_request_to_pb(rpc)) };
         let call = client.pre_vote(self.peers.addressed(message, self.target));
         let vote = self.answer(address, within(option.hard_ttl(), address, call)).await?.vote;
-        let vote = vote.ok_or_else(|| Broken::new("a pre-vote answer without one"));
+        let vote = vote.ok_or_else(|| BrokenMessage::new("a pre-vote answer without one"));
         vote.and_then(vote_response_from_pb).map_err(|broken| self.broken(&broken))
     }
 
-    async fn open_pipeline<S>(&mut self, input: S, answer: Duration) -> Answer<Pipeline<S>> {
+    async fn open_pipeline<S>(&mut self, input: S, answer: Duration) -> RpcResult<Pipeline<S>> {
         let address = &self.address();
         self.peers.admitted().wait(self.target, address, OPEN_TIMEOUT).await?;
         let mut client = self.peers.raft_client(self.target, address, self.lane)?;
@@ -140,7 +140,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: AppendRequest,
         option: RPCOption,
-    ) -> Answer<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let sent = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         let (address, request) = (&self.address(), append_to_pb(&rpc));
         check_size(address, &request)?;
@@ -157,7 +157,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Answer<AppendAnswers<'s>>>
+    ) -> BoxFuture<'s, RpcResult<AppendAnswers<'s>>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
@@ -178,13 +178,13 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         })
     }
 
-    async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Answer<VoteResponse> {
+    async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
         let vote = self.ask_vote(&rpc, &option).await;
         self.peers.note_vote(self.target, &vote);
         Ok(vote?)
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Answer<VoteResponse> {
+    async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
         let vote = self.ask_pre_vote(&rpc, &option).await;
         self.peers.note_vote(self.target, &vote);
         Ok(vote?)
@@ -218,7 +218,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         req: TransferRequest,
         option: RPCOption,
-    ) -> Answer<TransferResponse> {
+    ) -> RpcResult<TransferResponse> {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
         let call = client.transfer_leader(self.peers.addressed(transfer_to_pb(&req), self.target));

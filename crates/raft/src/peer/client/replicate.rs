@@ -27,15 +27,15 @@ use super::connect::PeerCallError;
 use super::network::unreachable;
 use crate::peer::convert::{append_result_from_pb, append_to_pb};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
-use crate::store::follower_waiters::Waited;
+use crate::store::follower_waiters::FollowerWaiters;
 use crate::types::TypeConfig;
 
-type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendAnswer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Requests that wait for the transport, in addition to those in its window.
 pub(crate) const PIPELINE_REQUESTS: usize = 2;
 
-/// The append pipeline to one peer: see the module's documentation.
+/// The append pipeline to one peer. It sends requests without waiting for earlier answers.
 pub(crate) struct Pipeline<S> {
     address: String,
     /// `None` once openraft has no more requests.
@@ -49,7 +49,7 @@ pub(crate) struct Pipeline<S> {
     /// answer.
     begun: bool,
     notice: HeldNotice,
-    waited: Arc<Waited>,
+    waited: Arc<FollowerWaiters>,
 }
 
 impl<S> Pipeline<S> {
@@ -58,7 +58,7 @@ impl<S> Pipeline<S> {
         input: S,
         requests: mpsc::Sender<pb::AppendRequest>,
         answers: Streaming<pb::AppendResponse>,
-        waited: Arc<Waited>,
+        waited: Arc<FollowerWaiters>,
     ) -> Self {
         let (input, requests) = (Some(input), Some(requests));
         let (over, begun, notice) = (false, false, HeldNotice::default());
@@ -110,7 +110,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
         Ok(())
     }
 
-    fn end(&mut self, error: &PeerCallError) -> Poll<Option<Answer>> {
+    fn end(&mut self, error: &PeerCallError) -> Poll<Option<AppendAnswer>> {
         self.over = true;
         self.input = None;
         self.requests = None;
@@ -131,9 +131,9 @@ pub(crate) fn check_size(address: &str, request: &pb::AppendRequest) -> Result<(
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipeline<S> {
-    type Item = Answer;
+    type Item = AppendAnswer;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Answer>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<AppendAnswer>> {
         let this = &mut *self;
         if this.over {
             return Poll::Ready(None);

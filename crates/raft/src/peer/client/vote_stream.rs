@@ -34,7 +34,7 @@ const OLDER_FOR: Duration = Duration::from_secs(5);
 type Asker = oneshot::Sender<Option<Vote>>;
 
 /// The connection to a member.
-enum Line {
+enum VoteStream {
     Open {
         questions: mpsc::UnboundedSender<Asker>,
         waiting: Arc<Mutex<VecDeque<Asker>>>,
@@ -45,18 +45,18 @@ enum Line {
 
 /// The streams to all members.
 #[derive(Default)]
-pub(crate) struct HeldVotes(Mutex<BTreeMap<NodeId, Line>>);
+pub(crate) struct VoteStreams(Mutex<BTreeMap<NodeId, VoteStream>>);
 
 /// A member's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Held {
+pub(crate) enum HeldVote {
     /// The vote that the member has on disk, if any.
     Vote(Option<Vote>),
     /// The member's release doesn't know the question.
     Unknown,
 }
 
-impl HeldVotes {
+impl VoteStreams {
     /// Asks a member for its current vote.
     pub(crate) async fn ask(
         &self,
@@ -64,14 +64,16 @@ impl HeldVotes {
         node: NodeId,
         address: &str,
         deadline: Instant,
-    ) -> Result<Held, PeerCallError> {
-        let Some(questions) = self.line(peers, node, address)? else { return Ok(Held::Unknown) };
+    ) -> Result<HeldVote, PeerCallError> {
+        let Some(questions) = self.line(peers, node, address)? else {
+            return Ok(HeldVote::Unknown);
+        };
         let (asker, answer) = oneshot::channel();
         // If the stream has just broken, waiting for the answer fails.
         let _ = questions.send(asker);
         match timeout_at(deadline, answer).await {
-            Ok(Ok(vote)) => Ok(Held::Vote(vote)),
-            Ok(Err(_)) if self.is_older(node) => Ok(Held::Unknown),
+            Ok(Ok(vote)) => Ok(HeldVote::Vote(vote)),
+            Ok(Err(_)) if self.is_older(node) => Ok(HeldVote::Unknown),
             Ok(Err(_)) => Err(unreachable(address, "the stream to it broke")),
             Err(_) => Err(unreachable(address, "no answer in time")),
         }
@@ -87,18 +89,18 @@ impl HeldVotes {
     ) -> Result<Option<mpsc::UnboundedSender<Asker>>, PeerCallError> {
         let mut lines = self.0.lock();
         match lines.get(&node) {
-            Some(Line::Open { questions, waiting }) if !questions.is_closed() => {
+            Some(VoteStream::Open { questions, waiting }) if !questions.is_closed() => {
                 return match waiting.lock().len() < WAITING_MAX {
                     true => Ok(Some(questions.clone())),
                     false => Err(unreachable(address, "it does not answer")),
                 };
             }
-            Some(Line::Older(found)) if found.elapsed() < OLDER_FOR => return Ok(None),
+            Some(VoteStream::Older(found)) if found.elapsed() < OLDER_FOR => return Ok(None),
             _ => {}
         }
         let (questions, queue) = mpsc::unbounded_channel();
         let waiting = Arc::new(Mutex::new(VecDeque::new()));
-        let line = Line::Open { questions: questions.clone(), waiting: Arc::clone(&waiting) };
+        let line = VoteStream::Open { questions: questions.clone(), waiting: Arc::clone(&waiting) };
         lines.insert(node, line);
         let (peers, address) = (peers.clone(), address.to_owned());
         tokio::spawn(async move {
@@ -118,8 +120,8 @@ impl HeldVotes {
     fn end(&self, node: NodeId, ended: &Arc<Mutex<VecDeque<Asker>>>, older: bool) {
         let mut lines = self.0.lock();
         if older {
-            lines.insert(node, Line::Older(Instant::now()));
-        } else if let Some(Line::Open { waiting, .. }) = lines.get(&node)
+            lines.insert(node, VoteStream::Older(Instant::now()));
+        } else if let Some(VoteStream::Open { waiting, .. }) = lines.get(&node)
             && Arc::ptr_eq(waiting, ended)
         {
             lines.remove(&node);
@@ -127,7 +129,7 @@ impl HeldVotes {
     }
 
     fn is_older(&self, node: NodeId) -> bool {
-        matches!(self.0.lock().get(&node), Some(Line::Older(_)))
+        matches!(self.0.lock().get(&node), Some(VoteStream::Older(_)))
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) async fn look_up(servers: &[SocketAddr], name: &str) -> io::Result<Ve
 }
 
 /// The content of a name server's answer.
-enum Answer {
+enum DnsAnswer {
     Found(Vec<(String, u16)>),
     /// The answer was truncated.
     Cut,
@@ -74,9 +74,9 @@ async fn ask(server: SocketAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
     loop {
         let length = socket.recv(&mut answer).await?;
         match read(id, &answer[..length])? {
-            Answer::Found(found) => return Ok(found),
-            Answer::Cut => break,
-            Answer::Foreign => {}
+            DnsAnswer::Found(found) => return Ok(found),
+            DnsAnswer::Cut => break,
+            DnsAnswer::Foreign => {}
         }
     }
     let mut stream = TcpStream::connect(server).await?;
@@ -85,8 +85,8 @@ async fn ask(server: SocketAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
     let mut answer = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut answer).await?;
     match read(id, &answer)? {
-        Answer::Found(found) => Ok(found),
-        Answer::Cut | Answer::Foreign => Err(io::ErrorKind::InvalidData.into()),
+        DnsAnswer::Found(found) => Ok(found),
+        DnsAnswer::Cut | DnsAnswer::Foreign => Err(io::ErrorKind::InvalidData.into()),
     }
 }
 
@@ -98,13 +98,13 @@ fn question(id: u16, name: &str) -> io::Result<Vec<u8>> {
     packet.build_bytes_vec().map_err(io::Error::other)
 }
 
-fn read(id: u16, answer: &[u8]) -> io::Result<Answer> {
+fn read(id: u16, answer: &[u8]) -> io::Result<DnsAnswer> {
     let packet = Packet::parse(answer).map_err(io::Error::other)?;
     if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
-        return Ok(Answer::Foreign);
+        return Ok(DnsAnswer::Foreign);
     }
     if packet.has_flags(PacketFlag::TRUNCATION) {
-        return Ok(Answer::Cut);
+        return Ok(DnsAnswer::Cut);
     }
     if packet.rcode() != RCODE::NoError {
         return Err(io::Error::other(format!("the name server answered {:?}", packet.rcode())));
@@ -113,7 +113,7 @@ fn read(id: u16, answer: &[u8]) -> io::Result<Answer> {
         RData::SRV(service) => Some((service.target.to_string(), service.port)),
         _ => None,
     });
-    Ok(Answer::Found(services.collect()))
+    Ok(DnsAnswer::Found(services.collect()))
 }
 
 #[cfg(test)]

@@ -102,7 +102,7 @@ fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedR
     pb::ForwardedReply { tag, outcome: Some(outcome), disk_full_node, command_bytes_max }
 }
 
-type Take = Box<dyn FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send>;
+type TakeCommands = Box<dyn FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send>;
 
 /// Reads requests and writes answers: the body of the leader's response.
 pub(crate) struct ForwardedStream {
@@ -110,7 +110,7 @@ pub(crate) struct ForwardedStream {
     requests: Option<Streaming<pb::ForwardRequest>>,
     /// The status with which the stream ends, once all commands are answered.
     fault: Option<Status>,
-    take: Take,
+    take: TakeCommands,
     replies: Arc<Replies>,
     over: bool,
 }

@@ -12,51 +12,57 @@ use crate::types::{
 /// Consensus has stopped. Contains the reason.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("consensus has stopped on this node: {0}")]
-pub(crate) struct Stopped(pub(crate) String);
+pub(crate) struct ConsensusStopped(pub(crate) String);
 
 /// Requests of one append stream, in order.
 pub(crate) type AppendRequests = BoxStream<'static, AppendRequest>;
 /// One answer for each request, in order.
-pub(crate) type AppendResults = BoxStream<'static, Result<AppendResult, Stopped>>;
+pub(crate) type AppendResults = BoxStream<'static, Result<AppendResult, ConsensusStopped>>;
 
 /// The calls of peers to consensus.
 #[tonic::async_trait]
-pub(crate) trait RaftDoor: Send + Sync + 'static {
+pub(crate) trait RaftRpc: Send + Sync + 'static {
     fn append(&self, requests: AppendRequests) -> AppendResults;
 
-    async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, Stopped>;
+    async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, ConsensusStopped>;
 
-    async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, Stopped>;
+    async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, ConsensusStopped>;
 
-    async fn transfer_leader(&self, request: TransferRequest) -> Result<TransferResponse, Stopped>;
+    async fn transfer_leader(
+        &self,
+        request: TransferRequest,
+    ) -> Result<TransferResponse, ConsensusStopped>;
 
     /// Installs a verified base file. Returns this node's vote once the file is durable.
-    async fn install(&self, vote: Vote, file: Snapshot) -> Result<Vote, Stopped>;
+    async fn install(&self, vote: Vote, file: Snapshot) -> Result<Vote, ConsensusStopped>;
 }
 
 #[tonic::async_trait]
-impl RaftDoor for Raft {
+impl RaftRpc for Raft {
     fn append(&self, requests: AppendRequests) -> AppendResults {
         self.stream_append(requests).map(|result| result.map_err(stopped)).boxed()
     }
 
-    async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, Stopped> {
+    async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, ConsensusStopped> {
         Raft::vote(self, request).await.map_err(stopped)
     }
 
-    async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, Stopped> {
+    async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, ConsensusStopped> {
         Raft::pre_vote(self, request).await.map_err(stopped)
     }
 
-    async fn transfer_leader(&self, request: TransferRequest) -> Result<TransferResponse, Stopped> {
+    async fn transfer_leader(
+        &self,
+        request: TransferRequest,
+    ) -> Result<TransferResponse, ConsensusStopped> {
         self.handle_transfer_leader(request).await.map_err(stopped)
     }
 
-    async fn install(&self, vote: Vote, file: Snapshot) -> Result<Vote, Stopped> {
+    async fn install(&self, vote: Vote, file: Snapshot) -> Result<Vote, ConsensusStopped> {
         Ok(self.install_full_snapshot(vote, file).await.map_err(stopped)?.vote)
     }
 }
 
-fn stopped(error: impl std::fmt::Display) -> Stopped {
-    Stopped(error.to_string())
+fn stopped(error: impl std::fmt::Display) -> ConsensusStopped {
+    ConsensusStopped(error.to_string())
 }

@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, timeout};
 use tonic::{Status, Streaming};
 
-use super::raft_rpc::RaftDoor;
+use super::raft_rpc::RaftRpc;
 use crate::host::worker;
 use crate::peer::client::send_snapshot::STALL_TIMEOUT;
 use crate::peer::convert::{snapshot_begin_from_pb, vote_to_pb};
@@ -55,18 +55,18 @@ struct Sender {
 
 impl Sender {
     /// Waits for the sender's next message.
-    async fn next(&mut self) -> Result<Step, Fault> {
+    async fn next(&mut self) -> Result<Step, ReceiveError> {
         let request = timeout(STALL_TIMEOUT, self.requests.next()).await;
         let request = request.map_err(|_| broken("the sender sent nothing for too long"))?;
         let request = request.ok_or_else(|| broken("the transfer was interrupted"))?;
-        let request = request.map_err(Fault::Broken)?;
+        let request = request.map_err(ReceiveError::Broken)?;
         request.step.ok_or_else(|| broken("a transfer message without a step"))
     }
 
     /// Reports this node's progress to the sender.
-    async fn report(&self, progress: Progress) -> Result<(), Fault> {
+    async fn report(&self, progress: Progress) -> Result<(), ReceiveError> {
         let sent = self.answers.send(Ok(say(progress))).await;
-        sent.map_err(|_| Fault::Broken(Status::cancelled("the sender has disconnected")))
+        sent.map_err(|_| ReceiveError::Broken(Status::cancelled("the sender has disconnected")))
     }
 
     /// Runs `work`, and reports once a second to the sender that it is still running.
@@ -88,7 +88,7 @@ impl Sender {
 /// contains whether the last file was refused, and is set for this one.
 pub(crate) async fn receive<H: PeerHandler>(
     handler: Arc<H>,
-    raft: Arc<dyn RaftDoor>,
+    raft: Arc<dyn RaftRpc>,
     requests: Streaming<pb::SnapshotRequest>,
     answers: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
     refused: &mut bool,
@@ -100,27 +100,27 @@ pub(crate) async fn receive<H: PeerHandler>(
             *refused = false;
             Ok(say(Progress::Done(vote_to_pb(&vote))))
         }
-        Err(Fault::Refused(why)) => {
+        Err(ReceiveError::Refused(why)) => {
             // The sender tries again twice a second: log only the first refusal.
             if !std::mem::replace(refused, true) {
                 tracing::warn!(why, "a base file was refused");
             }
             Ok(say(Progress::Refused(why)))
         }
-        Err(Fault::Broken(status)) => Err(status),
+        Err(ReceiveError::Broken(status)) => Err(status),
     };
     // Fails only if the sender is gone.
     let _ = sender.answers.send(last).await;
 }
 
-enum Fault {
+enum ReceiveError {
     /// The peer's message or connection was broken.
     Broken(Status),
     /// This node does not want the file, or can't keep it.
     Refused(String),
 }
 
-impl From<io::Error> for Fault {
+impl From<io::Error> for ReceiveError {
     fn from(error: io::Error) -> Self {
         Self::Refused(format!("the received file can't be written: {error}"))
     }
@@ -132,15 +132,15 @@ fn say(progress: Progress) -> pb::SnapshotResponse {
 
 async fn transfer<H: PeerHandler>(
     handler: &H,
-    raft: &dyn RaftDoor,
+    raft: &dyn RaftRpc,
     sender: &mut Sender,
-) -> Result<Vote, Fault> {
+) -> Result<Vote, ReceiveError> {
     let Step::Begin(begin) = sender.next().await? else {
         return Err(broken("a transfer without a beginning"));
     };
     let (vote, meta, file_id, bytes_total) =
-        snapshot_begin_from_pb(begin).map_err(|b| Fault::Broken(b.into()))?;
-    let mut part = Part::open(handler, &file_id, bytes_total).await?;
+        snapshot_begin_from_pb(begin).map_err(|b| ReceiveError::Broken(b.into()))?;
+    let mut part = PartialFile::open(handler, &file_id, bytes_total).await?;
     let (disk, path) = (handler.disk(), part.path.clone());
     let received = async {
         let collected = part.collect(sender).await;
@@ -151,11 +151,11 @@ async fn transfer<H: PeerHandler>(
         // The sync of a large file takes a while, too.
         let install = async {
             let received = Snapshot { meta, snapshot: part.complete().await? };
-            handler.verify_snapshot(&received).await.map_err(Fault::Refused)?;
+            handler.verify_snapshot(&received).await.map_err(ReceiveError::Refused)?;
             let index = received.meta.last_log_id.map_or(0, |last| last.index());
             let installed = raft.install(vote, received).await;
-            let vote = installed.map_err(|stopped| Fault::Refused(stopped.to_string()))?;
-            handler.synced(index).await.map_err(Fault::Refused)?;
+            let vote = installed.map_err(|stopped| ReceiveError::Refused(stopped.to_string()))?;
+            handler.synced(index).await.map_err(ReceiveError::Refused)?;
             Ok(vote)
         };
         sender.wait_for(install).await
@@ -163,7 +163,7 @@ async fn transfer<H: PeerHandler>(
     let result = received.await;
     // An installed file was renamed, and a refused or outdated one is useless. An interrupted
     // transfer may resume.
-    if !matches!(result, Err(Fault::Broken(_))) {
+    if !matches!(result, Err(ReceiveError::Broken(_))) {
         let removed = worker::run("base-remove", move || remove(disk.as_ref(), &path)).await;
         if let Err(error) = removed.and_then(|result| result) {
             tracing::warn!(%error, "a received base file can't be removed");
@@ -172,12 +172,12 @@ async fn transfer<H: PeerHandler>(
     result
 }
 
-fn broken(why: &str) -> Fault {
-    Fault::Broken(Status::invalid_argument(why.to_owned()))
+fn broken(why: &str) -> ReceiveError {
+    ReceiveError::Broken(Status::invalid_argument(why.to_owned()))
 }
 
 /// An incomplete base file.
-struct Part {
+struct PartialFile {
     file: Arc<dyn DiskFile>,
     path: PathBuf,
     written: u64,
@@ -185,12 +185,12 @@ struct Part {
     bytes_total: u64,
 }
 
-impl Part {
+impl PartialFile {
     async fn open<H: PeerHandler>(
         handler: &H,
         file_id: &str,
         bytes_total: u64,
-    ) -> Result<Self, Fault> {
+    ) -> Result<Self, ReceiveError> {
         let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
         if file_id.is_empty() || file_id.len() > 200 || !file_id.chars().all(plain) {
             return Err(broken("a base file of no valid name"));
@@ -225,7 +225,7 @@ impl Part {
     }
 
     /// Receives chunks up to the end. Reports progress, however slowly they arrive.
-    async fn collect(&mut self, sender: &mut Sender) -> Result<(), Fault> {
+    async fn collect(&mut self, sender: &mut Sender) -> Result<(), ReceiveError> {
         sender.report(Progress::ReceivedBytes(self.written)).await?;
         let mut reported = Instant::now();
         loop {
@@ -245,7 +245,7 @@ impl Part {
         }
     }
 
-    fn take(&mut self, chunk: pb::SnapshotChunk) -> Result<(), Fault> {
+    fn take(&mut self, chunk: pb::SnapshotChunk) -> Result<(), ReceiveError> {
         let here = self.received();
         if chunk.offset != here {
             return Err(broken("a chunk that does not follow the one before"));
@@ -257,7 +257,7 @@ impl Part {
         Ok(())
     }
 
-    async fn write(&mut self) -> Result<(), Fault> {
+    async fn write(&mut self) -> Result<(), ReceiveError> {
         let bytes: Bytes = self.buffer.split().freeze();
         let (file, at, len) = (self.file.clone(), self.written, bytes.len() as u64);
         worker::run("base-write", move || file.write_at(&bytes, at)).await??;
@@ -265,7 +265,7 @@ impl Part {
         Ok(())
     }
 
-    async fn complete(self) -> Result<SnapshotFile, Fault> {
+    async fn complete(self) -> Result<SnapshotFile, ReceiveError> {
         if self.written != self.bytes_total {
             return Err(broken("the transfer ended before all bytes had arrived"));
         }

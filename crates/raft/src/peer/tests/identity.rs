@@ -32,9 +32,9 @@ async fn call_everything(peers: &Peers, target: NodeId, member: &Member) -> Vec<
     errors
 }
 
-fn report(wall: u64) -> ClockReport {
+fn report(wall: u64) -> HealthReport {
     let digests = vec![(Position(8), StateDigest(9))];
-    ClockReport {
+    HealthReport {
         node: CLIENT,
         wall: UnixMs(wall),
         clock: Some(UnixMs(9)),
@@ -93,7 +93,7 @@ async fn a_node_that_does_not_run_yet_says_so_and_answers_later() {
     for (call, error) in call_everything(&peers(), SERVER, &served.member()).await {
         assert!(error.contains("the node is starting"), "{call}: {error}");
     }
-    served.server.run(Running::with_raft(served.handler.clone(), served.raft.clone()));
+    served.server.run(RunningNode::with_raft(served.handler.clone(), served.raft.clone()));
     let deadline = Instant::now() + PATIENCE;
     peers().read_index(SERVER, &served.member(), deadline).await.unwrap();
 }
@@ -111,14 +111,14 @@ async fn read_index_and_reports_come_back_as_they_were_answered() {
         assert_eq!(answered, answer);
     }
 
-    let verdict = peers.report(SERVER, &member, report(5)).await.unwrap();
-    assert_eq!((verdict.median, verdict.clock), (Some(UnixMs(5)), Some(UnixMs(9))));
-    assert_eq!(verdict.known_address.as_deref(), Some("first:1"));
+    let answer = peers.report(SERVER, &member, report(5)).await.unwrap();
+    assert_eq!((answer.median, answer.clock), (Some(UnixMs(5)), Some(UnixMs(9))));
+    assert_eq!(answer.known_address.as_deref(), Some("first:1"));
     // The node's number comes from the connection, not from the report.
     let agreed =
         vec![(Position(8), StateDigest(9)), (Position(6), StateDigest(u128::from(CLIENT)))];
-    assert_eq!(verdict.agreed, agreed);
-    assert_eq!(verdict.cluster, Some(everything(CLIENT)));
+    assert_eq!(answer.agreed, agreed);
+    assert_eq!(answer.cluster, Some(everything(CLIENT)));
 
     let error = peers.report(SERVER, &member, report(0)).await.unwrap_err();
     let CallError::NotLeader(not) = error else { panic!("{error:?}") };
@@ -131,7 +131,7 @@ async fn read_index_and_reports_come_back_as_they_were_answered() {
 
 #[tokio::test]
 async fn an_address_that_can_not_exist_is_named() {
-    let door = crate::peer::DoorCalls::new(Arc::new(TcpConnector));
+    let door = crate::peer::JoinClient::new(Arc::new(TcpConnector));
     let error = door.probe("no address", PATIENCE).await.unwrap_err();
     assert!(matches!(&error, PeerCallError::Address { address } if address == "no address"));
 }

@@ -32,12 +32,13 @@ use tokio_stream::wrappers::TcpListenerStream;
 
 use super::client::connect::TcpConnector;
 use super::handler::{
-    ClockReport, ClockVerdict, ClusterHealth, Forwarded, Identity, Introduction,
-    IntroductionAnswer, Known, MemberHealth, PeerHandler, ReadIndexError, Welcome,
+    ClusterHealth, ClusterView, Forwarded, HealthReport, Identity, Introduction,
+    IntroductionAnswer, IntroductionResult, MemberHealth, PeerHandler, ReadIndexError,
+    ReportAnswer,
 };
-use super::server::raft_rpc::{AppendRequests, AppendResults, RaftDoor, Stopped};
-use super::{PeerServer, Peers, Running};
-use crate::peer::join_handler::Doorkeeper;
+use super::server::raft_rpc::{AppendRequests, AppendResults, ConsensusStopped, RaftRpc};
+use super::{PeerServer, Peers, RunningNode};
+use crate::peer::join_handler::JoinHandler;
 use crate::store::snapshot::SnapshotFile;
 use crate::store::{Raft, Snapshot};
 use crate::types::leadership::{ConfirmedIndex, NotLeader};
@@ -85,7 +86,7 @@ struct Fake {
     disk: MemDisk,
     batches: mpsc::UnboundedSender<Batch>,
     /// The result of the verification.
-    verdict: Mutex<Result<(), String>>,
+    answer: Mutex<Result<(), String>>,
     /// Bytes of entries that its log has room for.
     room: AtomicUsize,
     /// The vote on its disk.
@@ -136,7 +137,7 @@ impl PeerHandler for Fake {
         false
     }
 
-    fn clock_report(&self, report: ClockReport) -> Result<ClockVerdict, NotLeader> {
+    fn health_report(&self, report: HealthReport) -> Result<ReportAnswer, NotLeader> {
         if report.wall == UnixMs(0) {
             let member = Member { peer_addr: "third:1".into(), client_addr: "third:2".into() };
             return Err(NotLeader { leader: Some((3, member)) });
@@ -148,7 +149,7 @@ impl PeerHandler for Fake {
         cluster.members[0].report = report.report;
         let cluster = Some(cluster);
         let (median, clock) = (Some(report.wall), report.clock);
-        Ok(ClockVerdict { median, clock, agreed, known_address, cluster })
+        Ok(ReportAnswer { median, clock, agreed, known_address, cluster })
     }
 
     fn has_room(&self, bytes: usize) -> bool {
@@ -166,7 +167,7 @@ impl PeerHandler for Fake {
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String> {
         let file = &received.snapshot;
         assert_eq!(self.disk.content(&file.path).map(|c| c.len() as u64), Some(file.bytes));
-        self.verdict.lock().clone()
+        self.answer.lock().clone()
     }
 
     async fn synced(&self, index: u64) -> Result<(), String> {
@@ -174,13 +175,13 @@ impl PeerHandler for Fake {
         synced.wait_for(|synced| *synced >= index).await.map(drop).map_err(|it| it.to_string())
     }
 
-    fn known(&self) -> Known {
-        Known::default()
+    fn known(&self) -> ClusterView {
+        ClusterView::default()
     }
 
     async fn introduced(&self, _: Introduction) -> IntroductionAnswer {
         IntroductionAnswer {
-            answer: Welcome::Later("it knows nobody".to_owned()),
+            answer: IntroductionResult::Later("it knows nobody".to_owned()),
             members: Vec::new(),
         }
     }
@@ -198,7 +199,7 @@ struct FakeRaft {
 }
 
 #[tonic::async_trait]
-impl RaftDoor for FakeRaft {
+impl RaftRpc for FakeRaft {
     fn append(&self, requests: AppendRequests) -> AppendResults {
         let (appended, hold) = (self.appended.clone(), self.hold_until);
         // A separate task takes the requests, as in openraft.
@@ -225,21 +226,21 @@ impl RaftDoor for FakeRaft {
     async fn vote(
         &self,
         request: VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>, Stopped> {
+    ) -> Result<VoteResponse<TypeConfig>, ConsensusStopped> {
         Ok(VoteResponse::new(request.vote, request.last_log_id, !request.leadership_transfer))
     }
 
     async fn pre_vote(
         &self,
         request: VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>, Stopped> {
+    ) -> Result<VoteResponse<TypeConfig>, ConsensusStopped> {
         Ok(VoteResponse::new(request.vote, None, false))
     }
 
     async fn transfer_leader(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, Stopped> {
+    ) -> Result<TransferLeaderResponse<TypeConfig>, ConsensusStopped> {
         assert_eq!(*request.to_node_id(), SERVER);
         Ok(Err(openraft::raft::TransferLeaderError::LogNotFlushed {
             expected: request.last_log_id().copied(),
@@ -247,10 +248,11 @@ impl RaftDoor for FakeRaft {
         }))
     }
 
-    async fn install(&self, vote: Vote, file: Snapshot) -> Result<Vote, Stopped> {
+    async fn install(&self, vote: Vote, file: Snapshot) -> Result<Vote, ConsensusStopped> {
         let Snapshot { meta, snapshot: file } = file;
-        let disk = self.disk.as_ref().ok_or_else(|| Stopped("no disk".to_owned()))?;
-        let content = disk.content(&file.path).ok_or_else(|| Stopped("no file".to_owned()))?;
+        let disk = self.disk.as_ref().ok_or_else(|| ConsensusStopped("no disk".to_owned()))?;
+        let content =
+            disk.content(&file.path).ok_or_else(|| ConsensusStopped("no file".to_owned()))?;
         self.installed.lock().push((meta, content));
         Ok(vote)
     }
@@ -271,7 +273,7 @@ impl Served {
     /// A server whose node is running.
     async fn running(hold_until: usize) -> Self {
         let served = Self::starting(hold_until).await;
-        let running = Running::with_raft(served.handler.clone(), served.raft.clone());
+        let running = RunningNode::with_raft(served.handler.clone(), served.raft.clone());
         served.server.run(running);
         served
     }
@@ -284,7 +286,7 @@ impl Served {
         disk.create_dir_all(&incoming()).unwrap();
         let dir = DataDir::open(Arc::new(MemDisk::new()), Path::new("/node"), Expect::default());
         let own = Member { peer_addr: address.clone(), client_addr: String::new() };
-        let door = Arc::new(Doorkeeper::new(Arc::new(dir.unwrap()), own, false, 1));
+        let door = Arc::new(JoinHandler::new(Arc::new(dir.unwrap()), own, false, 1));
         let server = PeerServer::new(door);
         let (stop, stopped) = oneshot::channel::<()>();
         let serving = server.clone();
@@ -293,11 +295,11 @@ impl Served {
             serving.serve(TcpListenerStream::new(listener), stopped).await.unwrap();
         });
         let (sender, batches) = mpsc::unbounded_channel();
-        let verdict = Mutex::new(Ok(()));
+        let answer = Mutex::new(Ok(()));
         let room = AtomicUsize::new(usize::MAX);
         let (disk_of_it, vote) = (disk.clone(), Mutex::new(None));
         let synced = watch::Sender::new(u64::MAX);
-        let fake = Fake { disk: disk_of_it, batches: sender, verdict, room, vote, synced };
+        let fake = Fake { disk: disk_of_it, batches: sender, answer, room, vote, synced };
         let handler = Arc::new(fake);
         let raft = Arc::new(FakeRaft { hold_until, disk: Some(disk), ..FakeRaft::default() });
         Self { address, server, handler, raft, batches, stop: Some(stop), task }

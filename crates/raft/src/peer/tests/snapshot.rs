@@ -199,14 +199,14 @@ async fn a_file_that_fails_its_verification_is_thrown_away_and_never_installed()
     let served = Served::running(0).await;
     let disk = MemDisk::new();
     let (snapshot, content) = base(&disk);
-    *served.handler.verdict.lock() = Err("the digest differs".to_owned());
+    *served.handler.answer.lock() = Err("the digest differs".to_owned());
     let error = send(&served, &disk, &snapshot).await.unwrap_err();
     assert!(matches!(error, StreamingError::Unreachable(_)), "openraft must back off");
     assert!(error.to_string().contains("the digest differs"), "{error}");
     assert!(served.raft.installed.lock().is_empty());
     assert!(served.handler.disk.list(&incoming()).unwrap().is_empty());
     // So the next transfer starts over.
-    *served.handler.verdict.lock() = Ok(());
+    *served.handler.answer.lock() = Ok(());
     send(&served, &disk, &snapshot).await.unwrap();
     assert!(served.raft.installed.lock().first().unwrap().1 == content);
 }

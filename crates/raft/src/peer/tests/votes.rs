@@ -30,7 +30,7 @@ async fn a_question_that_was_given_up_takes_nobody_elses_answer() {
     let served = Served::starting(0).await;
     let (peers, member, own) = (peers(), served.member(), leader_vote());
     let ask = |deadline| peers.upholds(SERVER, &member, &own, deadline);
-    served.server.run(Running::with_raft(served.handler.clone(), served.raft.clone()));
+    served.server.run(RunningNode::with_raft(served.handler.clone(), served.raft.clone()));
     for turn in 0..50 {
         let newer = turn % 2 == 0;
         *served.handler.vote.lock() = Some(Vote::new(if newer { 4 } else { 2 }, SERVER));

@@ -14,7 +14,7 @@ use jeton_core::ids::TenantId;
 use jeton_core::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
 use tokio::time::Instant;
 
-use super::{Waiting, is_urgent};
+use super::{PendingCommand, is_urgent};
 use crate::types::NodeId;
 use crate::write::apply_speed::ApplySpeed;
 use crate::write::pacing::Pacer;
@@ -24,7 +24,7 @@ const COSTLY_PLACES: usize = BATCH_COMMANDS_MAX / 8;
 
 /// Whether a costly command that still has to wait is refused: after three quarters of its time, so
 /// that its caller learns that it was not executed. Revocations wait until their deadline.
-fn is_late(waiting: &Waiting, now: Instant) -> bool {
+fn is_late(waiting: &PendingCommand, now: Instant) -> bool {
     let time = waiting.deadline.saturating_duration_since(waiting.since);
     !is_urgent(&waiting.command) && waiting.since + time / 4 * 3 <= now
 }
@@ -48,7 +48,7 @@ struct LaneKey {
 
 #[derive(Default)]
 struct Lane {
-    commands: VecDeque<Waiting>,
+    commands: VecDeque<PendingCommand>,
     bytes: usize,
 }
 
@@ -67,25 +67,25 @@ pub(super) struct Lanes {
 
 /// Commands that were taken, and their bytes.
 #[derive(Default)]
-struct Taken {
-    commands: Vec<Waiting>,
+struct TakenCommands {
+    commands: Vec<PendingCommand>,
     bytes: usize,
 }
 
-impl Taken {
-    fn push(&mut self, waiting: Waiting) {
+impl TakenCommands {
+    fn push(&mut self, waiting: PendingCommand) {
         self.bytes += waiting.bytes;
         self.commands.push(waiting);
     }
 
-    fn has_room(&self, next: &Waiting, commands_max: usize, bytes_max: usize) -> bool {
+    fn has_room(&self, next: &PendingCommand, commands_max: usize, bytes_max: usize) -> bool {
         self.commands.is_empty()
             || self.commands.len() < commands_max && self.bytes + next.bytes <= bytes_max
     }
 }
 
 impl Lanes {
-    fn key_of(&self, waiting: &Waiting) -> LaneKey {
+    fn key_of(&self, waiting: &PendingCommand) -> LaneKey {
         let is_urgent = is_urgent(&waiting.command);
         let class = match self.pacer.estimate(waiting) {
             Some(_) => Class::Costly,
@@ -97,7 +97,7 @@ impl Lanes {
     }
 
     /// Counts a command, and returns the lane to put it in.
-    fn enter(&mut self, waiting: &mut Waiting) -> &mut VecDeque<Waiting> {
+    fn enter(&mut self, waiting: &mut PendingCommand) -> &mut VecDeque<PendingCommand> {
         waiting.prepaid = Work::NONE;
         self.pacer.note_tenant(waiting);
         let lane = self.lanes.entry(self.key_of(waiting)).or_insert_with_key(|key| {
@@ -110,18 +110,18 @@ impl Lanes {
         &mut lane.commands
     }
 
-    pub(super) fn push_back(&mut self, mut waiting: Waiting) {
+    pub(super) fn push_back(&mut self, mut waiting: PendingCommand) {
         self.enter(&mut waiting).push_back(waiting);
     }
 
-    pub(super) fn push_front(&mut self, mut waiting: Waiting) {
+    pub(super) fn push_front(&mut self, mut waiting: PendingCommand) {
         self.enter(&mut waiting).push_front(waiting);
     }
 
     /// Whether the command's lane holds less than an equal share of these commands and bytes.
     pub(super) fn has_less_than_share(
         &self,
-        waiting: &Waiting,
+        waiting: &PendingCommand,
         commands: usize,
         bytes: usize,
     ) -> bool {
@@ -133,7 +133,7 @@ impl Lanes {
     }
 
     /// The command of a class whose turn it is.
-    fn next(&self, class: Class) -> Option<&Waiting> {
+    fn next(&self, class: Class) -> Option<&PendingCommand> {
         self.lanes.get(self.turns[class as usize].front()?)?.commands.front()
     }
 
@@ -141,8 +141,8 @@ impl Lanes {
     fn pop_if(
         &mut self,
         class: Class,
-        is_wanted: impl FnOnce(&Waiting) -> bool,
-    ) -> Option<Waiting> {
+        is_wanted: impl FnOnce(&PendingCommand) -> bool,
+    ) -> Option<PendingCommand> {
         let turns = &mut self.turns[class as usize];
         let lane = self.lanes.get_mut(turns.front()?)?;
         let waiting = lane.commands.pop_front_if(|next| is_wanted(next))?;
@@ -159,8 +159,8 @@ impl Lanes {
     }
 
     /// Takes commands in their order, whatever they cost.
-    pub(super) fn take(&mut self, commands_max: usize, bytes_max: usize) -> Vec<Waiting> {
-        let mut taken = Taken::default();
+    pub(super) fn take(&mut self, commands_max: usize, bytes_max: usize) -> Vec<PendingCommand> {
+        let mut taken = TakenCommands::default();
         for class in [Class::Urgent, Class::Ordinary, Class::Costly] {
             while let Some(waiting) =
                 self.pop_if(class, |next| taken.has_room(next, commands_max, bytes_max))
@@ -177,9 +177,9 @@ impl Lanes {
         now: Instant,
         speed: &ApplySpeed,
         is_crowded: impl FnOnce() -> bool,
-    ) -> (Vec<Waiting>, Vec<Waiting>) {
+    ) -> (Vec<PendingCommand>, Vec<PendingCommand>) {
         let commands = Vec::with_capacity(self.len.min(BATCH_COMMANDS_MAX));
-        let mut batch = Taken { commands, bytes: 0 };
+        let mut batch = TakenCommands { commands, bytes: 0 };
         let has_costly = !self.turns[Class::Costly as usize].is_empty();
         let mut places = BATCH_COMMANDS_MAX - if has_costly { COSTLY_PLACES } else { 0 };
         let mut urgent_places = places;
@@ -209,7 +209,12 @@ impl Lanes {
 
     /// Adds costly commands to a batch, until they make a step's work or all their tenants are in
     /// debt. Returns those that have waited too long.
-    fn add_costly(&mut self, batch: &mut Taken, now: Instant, is_crowded: bool) -> Vec<Waiting> {
+    fn add_costly(
+        &mut self,
+        batch: &mut TakenCommands,
+        now: Instant,
+        is_crowded: bool,
+    ) -> Vec<PendingCommand> {
         let (mut shed, mut work, mut skipped) = (Vec::new(), Work::NONE, 0);
         let turns = Class::Costly as usize;
         while let Some(next) = self.next(Class::Costly) {
@@ -231,7 +236,7 @@ impl Lanes {
             }
             // The first one has room however many bytes the others have.
             let bytes_max = if work == Work::NONE { usize::MAX } else { BATCH_BYTES_MAX };
-            let fits = |next: &Waiting| batch.has_room(next, BATCH_COMMANDS_MAX, bytes_max);
+            let fits = |next: &PendingCommand| batch.has_room(next, BATCH_COMMANDS_MAX, bytes_max);
             let Some(mut waiting) = self.pop_if(Class::Costly, fits) else { break };
             self.pacer.prepay(&mut waiting, now);
             work += waiting.prepaid.max(Work::rows(1));
