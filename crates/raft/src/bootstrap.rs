@@ -85,7 +85,7 @@
 //! | `add_learner(id)` | a learner | the leader returns its id |
 //!
 //! If the leader crashes in the last step, the addition may be lost. The node has received nothing
-//! by then, so it is still what the third step left: see `peer/admitted.rs`.
+//! by then, so it is still what the third step left: see `peer/client/log_recipients.rs`.
 
 mod join;
 mod start_progress;
@@ -109,8 +109,9 @@ use crate::peer::resolver::{self, Resolver};
 use crate::peer::{Connector, JoinClient};
 use crate::types::{Member, NodeId};
 pub use join::{Invitation, JoinError, offer_place};
-pub use start_progress::StartProgress as Lobby;
-pub use start_progress::{InitError, Phase, StartProgress, StartState}; // MERGE
+pub use start_progress::{InitError, Phase, StartProgress, StartState};
+
+pub use start_progress::StartProgress as Lobby; // MERGE
 
 /// Largest number of first members. The ids up to this number are reserved for them.
 pub const FIRST_MEMBERS_MAX: u64 = 100;
@@ -510,7 +511,7 @@ impl Bootstrap {
         let visit = match self.calls.probe(address, PROBE_TIMEOUT).await {
             Ok(visit) => visit,
             Err(error) => {
-                // The lobby reports which nodes are missing.
+                // The progress reports which nodes are missing.
                 tracing::debug!(%error, "one of the first members does not answer yet");
                 self.progress.change(|state| state.missing = vec![address.to_owned()]);
                 return Ok(None);

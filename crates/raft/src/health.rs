@@ -13,8 +13,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::health::stalls::Stalls;
-use crate::health::status::Status;
 use crate::maintenance::compaction::Compaction;
 use crate::membership::Membership;
 use crate::membership::introductions::Introductions;
@@ -24,6 +22,8 @@ use crate::replica::Replica;
 use crate::types::trouble::Trouble;
 use crate::write::Writes;
 use crate::write::disk_space::DiskSpace;
+use stalls::Stalls;
+use status::Status;
 
 /// Collects what the other parts know about this node and its cluster, and exchanges it with the
 /// other members.

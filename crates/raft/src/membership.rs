@@ -16,6 +16,7 @@ use crate::peer::Connector;
 use crate::peer::join_handler::JoinHandler;
 use crate::read::Reads;
 use crate::replica::Replica;
+use crate::types::NodeId;
 
 /// Changes the members of the cluster, one change at a time.
 pub(crate) struct Membership {
@@ -50,6 +51,11 @@ impl Membership {
     /// Prevents changes while the guard exists. `None`: a change is under way.
     pub(crate) fn try_turn(&self) -> Option<MutexGuard<'_, ()>> {
         self.turn.try_lock().ok()
+    }
+
+    /// Whether a learner has reported that it is to vote.
+    fn asks_to_vote(&self, node: NodeId) -> bool {
+        self.replica.liveness().last_report(node, |report| report.wants_vote) == Some(true)
     }
 
     /// Whether this node is a learner that is to vote.

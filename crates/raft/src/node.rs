@@ -45,25 +45,23 @@ use crate::health::HealthMonitor;
 use crate::health::status::Status;
 use crate::host::worker;
 use crate::leader::transfer::LeaderTransfer;
-use crate::maintenance::backup::Backup;
+use crate::maintenance::backup::{self, Backup};
+use crate::maintenance::clock_jumps;
 use crate::maintenance::compaction::Compaction;
-use crate::maintenance::{backup, clock_jumps};
 use crate::membership::Membership;
 use crate::membership::introductions::Introductions;
-use crate::node::peer_handler::RelayHandler;
-use crate::peer::Connector;
 use crate::peer::member_names::MemberNames;
-use crate::peer::resolver::Resolver;
 use crate::read::{Consistency, ReadPoint, Reads, relay};
 use crate::replica::Replica;
 use crate::replica::seams::Seams;
 use crate::store::timeline::EntryTimes;
-use crate::types::errors::{MembersError, ProposeError, ReadError, StartError};
+use crate::types::errors::{MembersError, MembersResult, ProposeError, ReadError, StartError};
 use crate::types::node_health::Health;
 use crate::types::reply_sink::ReplySink;
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
 use crate::write::Writes;
+use peer_handler::RelayHandler;
 
 /// A running node. Clones refer to the same node. It runs until [`Node::shutdown`], or until the
 /// last clone is dropped.
@@ -91,8 +89,6 @@ struct Parts {
     compaction: Arc<Compaction>,
     monitor: HealthMonitor,
     transfer: LeaderTransfer,
-    connector: Arc<dyn Connector>,
-    resolver: Arc<dyn Resolver>,
     /// Answers the reads that other nodes forward.
     relay: OnceLock<Arc<dyn RelayHandler>>,
 }
@@ -204,10 +200,10 @@ impl Node {
     ) -> BoxFuture<'static, Result<Starting, StartError>> {
         Box::pin(async move {
             let runtime = Runtime::new(config.runtime_threads).map_err(StartError::Thread)?;
-            let begun = runtime.handle.spawn(start::begin(config, seams)).await;
-            let begun = begun.map_err(|join| StartError::Consensus(join.to_string()))??;
-            let (progress, disk) = (begun.progress(), begun.disk());
-            let task = runtime.handle.spawn(begun.finish());
+            let opened = runtime.handle.spawn(start::begin(config, seams)).await;
+            let opened = opened.map_err(|join| StartError::Consensus(join.to_string()))??;
+            let (progress, disk) = (Arc::clone(&opened.progress), Arc::clone(&opened.seams.disk));
+            let task = runtime.handle.spawn(opened.finish());
             Ok(Starting { progress, disk, task: AbortOnDrop(task), runtime })
         })
     }
@@ -402,7 +398,7 @@ impl Node {
     ) -> BoxFuture<'_, Vec<(NodeId, Member)>> {
         // A stopping node asks no member.
         let all = |parts: &Parts| parts.replica.leadership().members.as_ref().clone();
-        self.on_runtime(all, async move |parts| parts.reads.wait_for_all(position, deadline).await)
+        self.on_runtime(all, async move |it| it.reads.wait_for_all(position, deadline).await)
     }
 
     /// Invites the empty node at `member.peer_addr`, and adds it as a learner. Returns its number.
@@ -414,9 +410,9 @@ impl Node {
         &self,
         member: Member,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        self.on_runtime(timed_out, async move |parts| {
-            parts.membership.invite(member, false, deadline).await
+    ) -> BoxFuture<'_, MembersResult<NodeId>> {
+        self.on_runtime(timed_out, async move |it| {
+            it.membership.invite(member, false, deadline).await
         })
     }
 
@@ -429,9 +425,9 @@ impl Node {
         &self,
         member: Member,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        self.on_runtime(timed_out, async move |parts| {
-            parts.membership.invite(member, true, deadline).await
+    ) -> BoxFuture<'_, MembersResult<NodeId>> {
+        self.on_runtime(timed_out, async move |it| {
+            it.membership.invite(member, true, deadline).await
         })
     }
 
@@ -439,34 +435,24 @@ impl Node {
     ///
     /// # Errors
     /// [`MembersError`].
-    pub fn promote(
-        &self,
-        node: NodeId,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<(), MembersError>> {
-        self.on_runtime(timed_out, async move |parts| {
-            parts.membership.promote(node, deadline).await
-        })
+    pub fn promote(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
+        self.on_runtime(timed_out, async move |it| it.membership.promote(node, deadline).await)
     }
 
     /// Removes a member permanently. Only on the leader.
     ///
     /// # Errors
     /// [`MembersError`].
-    pub fn remove(
-        &self,
-        node: NodeId,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<(), MembersError>> {
-        self.on_runtime(timed_out, async move |parts| parts.membership.remove(node, deadline).await)
+    pub fn remove(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
+        self.on_runtime(timed_out, async move |it| it.membership.remove(node, deadline).await)
     }
 
     /// Returns the best voter to hand leadership to. Only on the leader.
     ///
     /// # Errors
     /// [`MembersError`].
-    pub fn transfer_target(&self) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        self.on_runtime(timed_out, async move |parts| parts.transfer.transfer_target().await)
+    pub fn transfer_target(&self) -> BoxFuture<'_, MembersResult<NodeId>> {
+        self.on_runtime(timed_out, async move |it| it.transfer.transfer_target().await)
     }
 
     /// Transfers leadership to a voter, and waits until that voter leads. Only on the leader.
@@ -477,10 +463,8 @@ impl Node {
         &self,
         to: NodeId,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<(), MembersError>> {
-        self.on_runtime(timed_out, async move |parts| {
-            parts.transfer.transfer_leader(to, deadline).await
-        })
+    ) -> BoxFuture<'_, MembersResult<()>> {
+        self.on_runtime(timed_out, async move |it| it.transfer.transfer_leader(to, deadline).await)
     }
 
     /// Reverts the last jump of the cluster's clock, if the hosts' clocks were wrong then. Returns
@@ -488,10 +472,7 @@ impl Node {
     ///
     /// # Errors
     /// [`MembersError`].
-    pub fn set_clock_back(
-        &self,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<DurationMs, MembersError>> {
+    pub fn set_clock_back(&self, deadline: Instant) -> BoxFuture<'_, MembersResult<DurationMs>> {
         let work = self.on_runtime(timed_out, async |parts| {
             clock_jumps::set_clock_back(&parts.replica, &parts.writes).await
         });
@@ -503,9 +484,7 @@ impl Node {
     /// # Errors
     /// Those of the disk.
     pub fn checkpoint(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        self.on_runtime(stopping, async |parts| {
-            parts.replica.machine().checkpoint().await.map(drop)
-        })
+        self.on_runtime(stopping, async |it| it.replica.machine().checkpoint().await.map(drop))
     }
 
     /// Writes a checkpoint and a base file, and purges the log behind it.
@@ -513,7 +492,7 @@ impl Node {
     /// # Errors
     /// Those of the disk.
     pub fn rebase(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        self.on_runtime(stopping, async |parts| parts.compaction.rebase().await)
+        self.on_runtime(stopping, async |it| it.compaction.rebase().await)
     }
 
     /// Makes a backup of the state that this node has applied. `encrypt`: with this node's key, if
@@ -550,7 +529,7 @@ impl Node {
     }
 }
 
-fn timed_out<T>(_: &Parts) -> Result<T, MembersError> {
+fn timed_out<T>(_: &Parts) -> MembersResult<T> {
     Err(MembersError::DeadlineExceeded)
 }
 

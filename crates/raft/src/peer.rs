@@ -2,14 +2,13 @@
 //! protocol's protobuf types.
 //!
 //! ```text
-//!   client.rs    Peers: one set of connections per peer, openraft's network factory, calls
-//!   network.rs     openraft's calls to one peer          replicate.rs  the append pipeline
-//!   forward.rs     commands on their way to the leader   transfer.rs   a base file on its way
-//!   held_votes.rs  which vote each member has on disk
-//!   connect.rs     connections by lane, behind the Connector seam
-//!   addresses.rs   where each member is now            admitted.rs   who receives the log
-//!   server.rs    the other end; raft_door.rs, receive.rs, forwarded.rs do its three streams
-//!   handler.rs   the seam to the node                    convert.rs, health.rs   types ↔ protobuf
+//!   client.rs        Peers: the calls of a node, and openraft's network factory
+//!   client/          one file for each stream or policy of the calling side
+//!   server.rs        the other end; server/ has one file for each of its streams
+//!   handler.rs       the calls of the server to its node, and the messages as plain types
+//!   join_handler.rs  answers probes and offers, also before the node runs
+//!   convert.rs       plain types ↔ protobuf
+//!   addresses.rs, resolver.rs, member_names.rs   where each member is, and its certificate's name
 //! ```
 //!
 //! **Lanes.** Each peer has three connections: log (replication, forwarded commands, read index),

@@ -26,11 +26,11 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::read::confirm_leader::AnswerTimes;
 use crate::replica::Replica;
 use crate::time::millis;
 use crate::types::errors::ReadError;
 use crate::types::leadership::ConfirmedIndex;
+use confirm_leader::AnswerTimes;
 
 /// Interval of automatic rounds while clients read with a bound on the age.
 const REFRESH_EVERY: Duration = Duration::from_millis(200);
@@ -94,10 +94,6 @@ impl ConfirmedRound {
     pub(crate) fn stamp_at(&self, now: Instant) -> UnixMs {
         let passed = millis(now.saturating_duration_since(self.sent));
         self.index.stamp.plus(DurationMs(passed))
-    }
-
-    pub(crate) fn index(&self) -> ConfirmedIndex {
-        self.index
     }
 }
 
@@ -251,11 +247,8 @@ impl Reads {
 
     fn point(&self, stamp: UnixMs, age: Option<Duration>) -> ReadPoint {
         let position = self.replica.progress().position.load(Ordering::Acquire);
-        ReadPoint {
-            position: Position(position),
-            now: stamp.max(self.replica.machine_clock()),
-            age,
-        }
+        let now = stamp.max(self.replica.machine_clock());
+        ReadPoint { position: Position(position), now, age }
     }
 
     /// Waits until this node has applied a position. `false`: not before the deadline.

@@ -26,10 +26,6 @@ use crate::config::NodeConfig;
 use crate::peer::Peers;
 use crate::peer::handler::Identity;
 use crate::peer::member_names::MemberNames;
-use crate::replica::digests::ReportedDigests;
-use crate::replica::liveness::Liveness;
-use crate::replica::quorum::Questions;
-use crate::replica::seams::Seams;
 use crate::store::Raft;
 use crate::store::applier::Applier;
 use crate::store::levels::Levels;
@@ -43,6 +39,10 @@ use crate::types::errors::{Boxed, StartError, boxed};
 use crate::types::leadership::Leadership;
 use crate::types::node_health::Health;
 use crate::types::{NodeId, Vote};
+use digests::ReportedDigests;
+use liveness::Liveness;
+use quorum::Questions;
+use seams::Seams;
 
 /// The running consensus of one node, and the base of all other parts.
 ///
@@ -104,7 +104,7 @@ impl Replica {
                 .map_err(boxed(StartError::State))?;
         let peers = Peers::new(seams.connector.clone(), identity, Arc::clone(&seams.disk))
             .waited_by(Arc::clone(&progress.waited));
-        names.locate(peers.shared_addresses());
+        names.locate(Arc::clone(peers.addresses()));
         let raft_config = config.openraft(identity.cluster.to_string());
         let raft_config =
             raft_config.validate().map_err(|error| StartError::Config(error.to_string()))?;

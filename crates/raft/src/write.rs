@@ -27,9 +27,9 @@ use crate::replica::Replica;
 use crate::types::errors::ProposeError;
 use crate::types::node_health::Health;
 use crate::types::reply_sink::{ReplySink, ReplyWaiter};
-use crate::write::batcher::OpenBatches;
-use crate::write::command_queue::{CommandQueue, PendingCommand};
-use crate::write::disk_space::DiskSpace;
+use batcher::OpenBatches;
+use command_queue::{CommandQueue, PendingCommand};
+use disk_space::DiskSpace;
 
 /// Timeout of the node's own proposals.
 const OWN_DEADLINE: Duration = Duration::from_secs(5);
@@ -53,23 +53,10 @@ pub(crate) struct Writes {
     logins_refused: Mutex<Option<Arc<str>>>,
     /// Cache of the tenants that rotations look up.
     tenants: Mutex<Tenants>,
-    counters: Counters,
-}
-
-/// What this node has done with commands since its start.
-#[derive(Default)]
-struct Counters {
+    /// Since the start: batches proposed here, their commands, and rotations answered together.
     batches: AtomicU64,
     commands: AtomicU64,
     collapsed: AtomicU64,
-}
-
-/// The numbers that [`Writes`] contributes to the status, which describes them.
-pub(crate) struct WriteCounts {
-    pub(crate) waiting: usize,
-    pub(crate) batches: u64,
-    pub(crate) commands: u64,
-    pub(crate) collapsed: u64,
 }
 
 impl Writes {
@@ -89,7 +76,9 @@ impl Writes {
             turned_away: AtomicBool::new(false),
             logins_refused: Mutex::default(),
             tenants: Mutex::default(),
-            counters: Counters::default(),
+            batches: 0.into(),
+            commands: 0.into(),
+            collapsed: 0.into(),
         })
     }
 
@@ -126,10 +115,7 @@ impl Writes {
         // the exception: from an older state, a rate only ever looks slower.
         let now = self.replica.stamps().estimate().unwrap_or_default();
         match self.check_rotation(&waiting.command, now) {
-            Ok(None | Some(Judged::Enter)) => match self.space.refused_for_space(&waiting) {
-                Some(error) => self.answer(waiting, Err(error)),
-                None => self.queue.push(waiting, true),
-            },
+            Ok(None | Some(Judged::Enter)) => self.enqueue(waiting),
             Ok(Some(Judged::Settled(reply))) => {
                 if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) {
                     self.answer(waiting, Ok(reply));
@@ -147,7 +133,7 @@ impl Writes {
             let group = self.queue.group(key);
             if !group.is_empty() {
                 if result.is_ok() {
-                    self.counters.collapsed.fetch_add(group.len() as u64, Ordering::Relaxed);
+                    self.collapsed.fetch_add(group.len() as u64, Ordering::Relaxed);
                     self.settle(group);
                 } else {
                     // None of the group was proposed, whatever the outcome of the first.
@@ -160,6 +146,24 @@ impl Writes {
         waiting.answer(result);
     }
 
+    fn answer_all(&self, commands: impl IntoIterator<Item = PendingCommand>, error: ProposeError) {
+        commands.into_iter().for_each(|waiting| self.answer(waiting, Err(error.clone())));
+    }
+
+    /// Queues commands again that the leader, or openraft, has turned away.
+    fn turn_back(&self, commands: Vec<PendingCommand>) {
+        self.turned_away.store(true, Ordering::Release);
+        self.queue.give_back(commands);
+    }
+
+    /// Queues a command, unless a full disk has no room for it.
+    fn enqueue(&self, waiting: PendingCommand) {
+        match self.space.refused_for_space(&waiting) {
+            Some(error) => self.answer(waiting, Err(error)),
+            None => self.queue.push(waiting, true),
+        }
+    }
+
     /// Proposes again the commands that may have been lost with a leader. A command with a request
     /// id takes effect only once. For a command without one, or from another node, the answer is
     /// that its outcome is unknown.
@@ -170,9 +174,7 @@ impl Writes {
             !stopping && waiting.origin.is_none() && waiting.command.request.is_some()
         };
         let (mut again, unknown): (Vec<_>, Vec<_>) = lost.into_iter().partition(repeatable);
-        for waiting in unknown {
-            self.answer(waiting, Err(ProposeError::Unknown { why }));
-        }
+        self.answer_all(unknown, ProposeError::Unknown { why });
         for waiting in &mut again {
             waiting.in_doubt = true;
         }
@@ -216,20 +218,19 @@ impl Writes {
         self.queue.has_other_tenant(tenant)
     }
 
-    pub(crate) fn counts(&self) -> WriteCounts {
-        WriteCounts {
-            waiting: self.queue.waiting().0,
-            batches: self.counters.batches.load(Ordering::Relaxed),
-            commands: self.counters.commands.load(Ordering::Relaxed),
-            collapsed: self.counters.collapsed.load(Ordering::Relaxed),
-        }
+    /// Number of commands in the queue.
+    pub(crate) fn queued(&self) -> usize {
+        self.queue.waiting().0
+    }
+
+    /// Since the start: batches proposed here, their commands, and rotations answered together.
+    pub(crate) fn counts(&self) -> [u64; 3] {
+        [&self.batches, &self.commands, &self.collapsed].map(|it| it.load(Ordering::Relaxed))
     }
 
     /// Refuses the queued and all later commands, and waits for those that were proposed.
     pub(crate) async fn drain(&self) {
-        for waiting in self.queue.close() {
-            self.answer(waiting, Err(ProposeError::Shutdown));
-        }
+        self.answer_all(self.queue.close(), ProposeError::Shutdown);
         let until = Instant::now() + DRAIN_WAIT;
         while !self.open_batches.is_empty() && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -240,9 +241,7 @@ impl Writes {
     /// meanwhile, and the rotations that wait for a read.
     pub(crate) fn close(&self) {
         let left = std::mem::take(&mut *self.settling.lock());
-        for waiting in self.queue.close().into_iter().chain(left) {
-            self.answer(waiting, Err(ProposeError::Shutdown));
-        }
+        self.answer_all(self.queue.close().into_iter().chain(left), ProposeError::Shutdown);
     }
 }
 

@@ -10,8 +10,8 @@ use futures::future::join_all;
 use jeton_core::release;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::health::HealthMonitor;
-use crate::health::status::MemberStatus;
+use super::HealthMonitor;
+use super::status::MemberStatus;
 use crate::peer::handler::{CallError, ClusterHealth, MemberHealth, ReportAnswer};
 use crate::time::millis;
 use crate::types::leadership::{Leadership, NotLeader};
@@ -35,6 +35,7 @@ impl HealthMonitor {
 
     /// What this node, as leader, knows of a member, or any node of itself.
     fn member_health(&self, node: NodeId, now: Instant) -> MemberHealth {
+        let liveness = self.replica.liveness();
         if node == self.replica.id() {
             return MemberHealth {
                 node_id: node,
@@ -44,23 +45,18 @@ impl HealthMonitor {
                 level: Some(self.replica.progress().levels.known.0),
                 disk_full: Some(self.space.short_of_own_space()),
                 release: release::name().to_owned(),
-                report: self
-                    .replica
-                    .liveness()
-                    .last_report(node, |it| it.report.clone())
-                    .unwrap_or_default(),
+                report: liveness.last_report(node, |it| it.report.clone()).unwrap_or_default(),
             };
         }
-        let said =
-            self.replica.liveness().last_report(node, |it| (it.release.clone(), it.report.clone()));
+        let said = liveness.last_report(node, |it| (it.release.clone(), it.report.clone()));
         let (release, report) = said.unwrap_or_default();
         MemberHealth {
             node_id: node,
             lag_entries: self.replica.lag(node),
-            silent_ms: self.replica.liveness().reachability(node, now).1.map(millis),
+            silent_ms: liveness.reachability(node, now).1.map(millis),
             clock_skew_ms: self.replica.stamps().skew(node),
-            level: self.replica.liveness().last_report(node, |report| report.level.0),
-            disk_full: self.replica.liveness().disk_full(node),
+            level: liveness.last_report(node, |report| report.level.0),
+            disk_full: liveness.disk_full(node),
             release,
             report,
         }
@@ -68,13 +64,10 @@ impl HealthMonitor {
 
     /// The node whose full disk makes the leader refuse writes, if this node knows of one.
     pub(super) fn writes_refused(&self, leadership: &Leadership) -> Option<NodeId> {
+        let liveness = self.replica.liveness();
         match leadership.leads() {
             true => self.space.short_of_space(),
-            false => self
-                .replica
-                .liveness()
-                .leader_report()
-                .and_then(|(_, cluster)| cluster.writes_refused),
+            false => liveness.leader_report().and_then(|(_, cluster)| cluster.writes_refused),
         }
     }
 
@@ -109,13 +102,12 @@ impl HealthMonitor {
 
     /// Troubles that members report of themselves, as far as this node knows. Its own come first.
     pub(super) fn troubles(&self, leadership: &Leadership) -> Vec<(NodeId, Trouble)> {
+        let liveness = self.replica.liveness();
         let others = match leadership.leads() {
-            true => self.replica.liveness().troubles(),
-            false => self
-                .replica
-                .liveness()
-                .leader_report()
-                .map_or_else(Vec::new, |(_, cluster)| cluster.troubles),
+            true => liveness.troubles(),
+            false => {
+                liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.troubles)
+            }
         };
         let own = self.own_troubles().into_iter().map(|trouble| (self.replica.id(), trouble));
         own.chain(others.into_iter().filter(|(node, _)| *node != self.replica.id())).collect()
@@ -123,15 +115,15 @@ impl HealthMonitor {
 
     /// Maintains the list of members, and asks them directly while no leader sends information.
     pub(crate) async fn run_liveness(&self) {
+        let liveness = self.replica.liveness();
         let mut ticks = interval(ASK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let leadership = self.replica.leadership();
-            self.replica.liveness().enrol(&leadership.members, Instant::now());
-            let answered =
-                self.replica.liveness().answered_ago().is_some_and(|ago| ago < ASK_EVERY * 2);
-            if !leadership.leads() && !answered && self.replica.liveness().up() > ASK_EVERY {
+            liveness.enrol(&leadership.members, Instant::now());
+            let answered = liveness.answered_ago().is_some_and(|ago| ago < ASK_EVERY * 2);
+            if !leadership.leads() && !answered && liveness.up() > ASK_EVERY {
                 self.ask_members(&leadership).await;
             }
         }

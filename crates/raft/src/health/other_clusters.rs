@@ -12,7 +12,6 @@
 //! No cluster yields to one without a majority or without tenants, nor to one that only names this
 //! cluster. Clusters that can't reach each other can't find out.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -20,10 +19,9 @@ use futures::future::join_all;
 use jeton_core::ids::ClusterId;
 use tokio::time::sleep;
 
-use crate::health::HealthMonitor;
+use super::HealthMonitor;
+use crate::peer::JoinClient;
 use crate::peer::join_handler::ProbeAnswer;
-use crate::peer::resolver::{self, Resolver};
-use crate::peer::{Connector, JoinClient};
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the addresses are probed.
@@ -35,16 +33,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl HealthMonitor {
     /// Looks for other clusters as long as the node runs.
-    pub(crate) async fn run_cluster_search(
-        &self,
-        connector: &Arc<dyn Connector>,
-        resolver: &dyn Resolver,
-    ) {
-        let calls = JoinClient::new(Arc::clone(connector));
+    pub(crate) async fn run_cluster_search(&self) {
+        let calls = self.introductions.new_client();
         let older = |all: &[Trouble]| all.iter().any(|it| it.kind == TroubleKind::OlderCluster);
         let mut missed = 0;
         loop {
-            let met = self.probe_join_addresses(&calls, resolver).await;
+            let met = self.probe_join_addresses(&calls).await;
             missed = if older(&met) { 0 } else { missed + 1 };
             {
                 let mut known = self.other_clusters.lock();
@@ -60,12 +54,8 @@ impl HealthMonitor {
         }
     }
 
-    async fn probe_join_addresses(
-        &self,
-        calls: &JoinClient,
-        resolver: &dyn Resolver,
-    ) -> Vec<Trouble> {
-        let named = resolver::all_behind(resolver, &self.replica.config().join).await.addresses;
+    async fn probe_join_addresses(&self, calls: &JoinClient) -> Vec<Trouble> {
+        let named = self.introductions.join_addresses().await;
         let members = self.replica.peers().addresses().all();
         let visits = named.iter().map(async |address| {
             let mut visit = calls.probe(address, PROBE_TIMEOUT).await.ok()?;

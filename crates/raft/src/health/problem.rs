@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use jeton_core::ids::DurationMs;
 
+use super::status::Status;
 use crate::config::NodeConfig;
-use crate::health::status::Status;
 use crate::time::millis;
 use crate::types::NodeId;
 use crate::types::node_health::Health;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use jeton_core::release;
 use tokio::time::Instant;
 
-use crate::health::HealthMonitor;
-use crate::health::round_trips::RoundTrips;
+use super::HealthMonitor;
+use super::round_trips::RoundTrips;
 use crate::peer::handler::{HealthReport, ReportAnswer};
 use crate::replica::digests::differs;
 use crate::types::NodeId;
@@ -156,10 +156,8 @@ impl HealthMonitor {
         }
         let (agreed, dispute) = self.replica.note_digests(&report, &configs);
         self.replica.liveness().note(report, now);
-        self.space.note_reports(
-            &self.replica.liveness().recent_reports(now, |report| report.disk_full),
-            &configs,
-        );
+        let full = self.replica.liveness().recent_reports(now, |report| report.disk_full);
+        self.space.note_reports(&full, &configs);
         self.replica.progress().levels.reported.notify_one();
         // The cluster's clock has to advance also while there are no writes and reads.
         self.replica.stamp(now);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::health::HealthMonitor;
+use super::HealthMonitor;
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the node checks whether it is late.

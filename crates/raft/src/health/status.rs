@@ -10,8 +10,8 @@ use jeton_core::reply::StateDigest;
 use jeton_storage::log::LogStats;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::health::HealthMonitor;
-use crate::health::problem::{self, Problem};
+use super::HealthMonitor;
+use super::problem::{self, Problem};
 use crate::peer::handler::MemberHealth;
 use crate::types::durations::Stages;
 use crate::types::node_health::Health;
@@ -173,7 +173,7 @@ impl HealthMonitor {
         let (proven, confirmed) = self.reads.last_proof();
         let keys = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
         let changing = keys.filter(|change| !change.is_complete());
-        let counts = self.writes.counts();
+        let [batches, commands, collapsed] = self.writes.counts();
         let (bases, base_time) = self.compaction.bases_built();
         let mut status = Status {
             cluster: self.replica.cluster(),
@@ -210,11 +210,11 @@ impl HealthMonitor {
             overlay_bytes: self.replica.state().overlay_bytes(),
             checkpoint: self.replica.state().checkpointed(),
             base,
-            waiting: counts.waiting,
-            batches: counts.batches,
-            commands: counts.commands,
+            waiting: self.writes.queued(),
+            batches,
+            commands,
             commands_applied: self.replica.progress().commands.load(Ordering::Relaxed),
-            collapsed: counts.collapsed,
+            collapsed,
             bases,
             base_time,
             read_rounds: self.reads.rounds(),

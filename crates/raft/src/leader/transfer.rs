@@ -12,7 +12,7 @@ use crate::read::Reads;
 use crate::replica::Replica;
 use crate::time::millis;
 use crate::types::NodeId;
-use crate::types::errors::MembersError;
+use crate::types::errors::{MembersError, MembersResult};
 use crate::types::node_health::Health;
 use crate::write::disk_space::DiskSpace;
 
@@ -36,12 +36,9 @@ impl LeaderTransfer {
         &self,
         node: NodeId,
         deadline: Instant,
-    ) -> Result<(), MembersError> {
+    ) -> MembersResult<()> {
         let mut leadership = self.replica.watch_leadership();
-        let now = leadership.borrow_and_update().clone();
-        if !now.leads() {
-            return Err(self.replica.not_leader());
-        }
+        let now = self.replica.require_leader()?;
         if node == self.replica.id() {
             return Ok(());
         }
@@ -72,15 +69,11 @@ impl LeaderTransfer {
     /// correct, and its disk must have room unless this node's is full as well. A stopping node
     /// ignores both: a leader with a broken clock is better than none, since its stamps come from a
     /// majority.
-    pub(crate) async fn transfer_target(&self) -> Result<NodeId, MembersError> {
-        let leadership = self.replica.leadership();
-        if !leadership.leads() {
-            return Err(self.replica.not_leader());
-        }
-        let voters = leadership.voters();
+    pub(crate) async fn transfer_target(&self) -> MembersResult<NodeId> {
+        let voters = self.replica.require_leader()?.voters();
         let patience = self.replica.config().timers.heartbeat * 2;
         let answering = self.replica.answering(patience, |them| them.is_superset(&voters)).await;
-        let skew_max = millis(self.replica.config().clock_skew_max);
+        let (own, skew_max) = (self.replica.id(), millis(self.replica.config().clock_skew_max));
         let stopping = self.replica.health() == Health::Stopping;
         let has_room = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
         let fit = |node: NodeId| {
@@ -88,20 +81,16 @@ impl LeaderTransfer {
             skew.is_some_and(|ms| ms.unsigned_abs() <= skew_max)
                 && (has_room(node) || !self.space.is_full())
         };
-        let others =
-            voters.intersection(&answering).copied().filter(|node| *node != self.replica.id());
+        let others = voters.intersection(&answering).copied().filter(|node| *node != own);
         let lacks = |node: &NodeId| (!has_room(*node), self.replica.lag(*node).unwrap_or(u64::MAX));
-        let transfer_target = others.filter(|node| stopping || fit(*node)).min_by_key(lacks);
-        transfer_target.ok_or(MembersError::NoHeir)
+        others.filter(|node| stopping || fit(*node)).min_by_key(lacks).ok_or(MembersError::NoHeir)
     }
 
     /// Transfers leadership to a successor, if there is one.
     pub(crate) async fn hand_over(&self) {
-        let Ok(transfer_target) = self.transfer_target().await else { return };
-        if let Err(error) =
-            self.transfer_leader(transfer_target, Instant::now() + TRANSFER_WAIT).await
-        {
-            tracing::warn!(%error, transfer_target, "leadership was not taken over");
+        let Ok(target) = self.transfer_target().await else { return };
+        if let Err(error) = self.transfer_leader(target, Instant::now() + TRANSFER_WAIT).await {
+            tracing::warn!(%error, heir = target, "leadership was not taken over");
         }
     }
 
@@ -110,6 +99,7 @@ impl LeaderTransfer {
     pub(crate) async fn run_stepping_down(&self) {
         let mut leadership = self.replica.watch_leadership();
         let mut health = self.replica.watch_health();
+        let patience = self.replica.config().timers.patience();
         // The latest term that this node leads in, and since when.
         let mut led = (0, Instant::now());
         loop {
@@ -126,10 +116,7 @@ impl LeaderTransfer {
             let unfit = match *health.borrow_and_update() {
                 Health::Fenced(_) => true,
                 Health::ClockSkewed { .. } => leads_for >= REPORT_EVERY,
-                _ => {
-                    leads_for >= self.replica.config().timers.patience()
-                        && self.reads.serves_no_more()
-                }
+                _ => leads_for >= patience && self.reads.serves_no_more(),
             };
             if leads && (unfit || self.space.is_full()) {
                 self.hand_over().await;

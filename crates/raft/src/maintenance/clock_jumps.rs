@@ -1,8 +1,8 @@
 //! Wrong clocks: what every node logs about them, and how the leader reverts a jump of the
 //! cluster's clock.
 //!
-//! The clock jumps only if no node was running (see [`crate::time::cluster_clock`]). If the hosts' clocks
-//! were wrong then, and are corrected before anything is removed, the jump is reverted
+//! The clock jumps only if no node was running (see [`crate::time::cluster_clock`]). If the hosts'
+//! clocks were wrong then, and are corrected before anything is removed, the jump is reverted
 //! automatically. An operator can revert it while they are still wrong. The leader's stamps go back
 //! first. So every entry after the one that sets the machine's clock back has a new stamp. If that
 //! entry is lost, stamps continue from the applied ones, as if nothing had been requested.
@@ -16,7 +16,7 @@ use jeton_core::reply::Done;
 use tokio::time::Instant;
 
 use crate::replica::Replica;
-use crate::types::errors::{MembersError, ProposeError};
+use crate::types::errors::{MembersError, MembersResult, ProposeError};
 use crate::write::Writes;
 
 /// How often the clocks are checked.
@@ -106,10 +106,8 @@ fn corrected(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
 pub(crate) async fn set_clock_back(
     replica: &Replica,
     writes: &Writes,
-) -> Result<DurationMs, MembersError> {
-    if !replica.leads() {
-        return Err(replica.not_leader());
-    }
+) -> MembersResult<DurationMs> {
+    replica.require_leader()?;
     // The clock may have jumped without any entry that shows it yet.
     writes.propose_own(Operation::DigestAt).await.map_err(MembersError::refused)?;
     let jump = replica.with_view(|view, _| Jump::last(view)).and_then(|jump| jump);
@@ -133,7 +131,7 @@ async fn take_jump_back(
     replica: &Replica,
     writes: &Writes,
     to: UnixMs,
-) -> Result<DurationMs, MembersError> {
+) -> MembersResult<DurationMs> {
     if !replica.stamps().set_back(to) {
         return Err(MembersError::InProgress);
     }

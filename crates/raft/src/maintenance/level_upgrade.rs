@@ -5,8 +5,9 @@
 //! voters and learners, if each has reported within the last three seconds.
 //!
 //! No member that knows less may be invited between this check and the entry. So invitations and
-//! raising exclude each other ([`Membership::try_turn`]). If a member is set back to an older release in
-//! that moment, it stops, since it can't apply the entry. That protects the others from it.
+//! raising exclude each other ([`Membership::try_turn`]). If a member is set back to an older
+//! release in that moment, it stops, since it can't apply the entry. That protects the others from
+//! it.
 //!
 //! Nothing here is durable: the level in force is a row of the state, and members report their
 //! levels every second.

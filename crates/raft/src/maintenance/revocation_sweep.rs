@@ -14,7 +14,7 @@ use jeton_core::ids::TenantId;
 use jeton_core::read::{self, DueSweep};
 use tokio::time::Instant;
 
-use crate::maintenance::sweeps::has_spent_budget;
+use super::sweeps::has_spent_budget;
 use crate::replica::Replica;
 use crate::write::Writes;
 

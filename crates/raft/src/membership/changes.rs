@@ -18,9 +18,9 @@ use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::time::{Instant, timeout_at};
 
+use super::Membership;
 use crate::bootstrap::{Invitation, JoinError, node_id_at, offer_place};
-use crate::membership::Membership;
-use crate::types::errors::MembersError;
+use crate::types::errors::{MembersError, MembersResult};
 use crate::types::leadership::Leadership;
 use crate::types::{Member, NodeId, TypeConfig};
 
@@ -63,13 +63,10 @@ impl Membership {
     async fn turn_to_change(
         &self,
         deadline: Instant,
-    ) -> Result<(tokio::sync::MutexGuard<'_, ()>, Leadership), MembersError> {
+    ) -> MembersResult<(tokio::sync::MutexGuard<'_, ()>, Leadership)> {
         let turn = timeout_at(deadline, self.turn.lock()).await?;
         let mut leadership = self.replica.watch_leadership();
-        let now = leadership.borrow_and_update().clone();
-        if !now.leads() {
-            return Err(self.replica.not_leader());
-        }
+        let now = self.replica.require_leader()?;
         if !now.is_changing() {
             return Ok((turn, now));
         }
@@ -88,7 +85,7 @@ impl Membership {
         member: Member,
         voter: bool,
         deadline: Instant,
-    ) -> Result<NodeId, MembersError> {
+    ) -> MembersResult<NodeId> {
         let levels = &self.replica.progress().levels;
         let (_turn, leadership) = self.turn_to_change(deadline).await?;
         // An earlier leader may have raised the level in an entry that is not applied here yet.
@@ -105,9 +102,7 @@ impl Membership {
         let offered = timeout_at(deadline, offered).await?;
         let (node, own) = match offered {
             Err(JoinError::AlreadyMember { node, .. }) => {
-                let wants_vote =
-                    self.replica.liveness().last_report(node, |report| report.wants_vote);
-                if voter && wants_vote != Some(true) {
+                if voter && !self.asks_to_vote(node) {
                     self.promote_in_turn(&leadership, node, deadline).await?;
                 }
                 return Ok(node);
@@ -118,7 +113,9 @@ impl Membership {
         let client_addr =
             if own.client_addr.is_empty() { member.client_addr } else { own.client_addr };
         let member = Member { peer_addr: member.peer_addr, client_addr };
-        self.add_learner(node, member, deadline).await?;
+        self.replica.require_leader()?;
+        let added = self.replica.raft().add_learner(node, member, false);
+        timeout_at(deadline, added).await?.map_err(|error| self.refused(error))?;
         // Callers that count the members after this must also count the new one.
         let mut leadership = self.replica.watch_leadership();
         let known = leadership.wait_for(|now| now.has_member(node));
@@ -127,39 +124,19 @@ impl Membership {
         Ok(node)
     }
 
-    /// Adds a learner: it receives all entries, and has no vote.
-    pub(crate) async fn add_learner(
-        &self,
-        node: NodeId,
-        member: Member,
-        deadline: Instant,
-    ) -> Result<(), MembersError> {
-        if !self.replica.leads() {
-            return Err(self.replica.not_leader());
-        }
-        let added =
-            timeout_at(deadline, self.replica.raft().add_learner(node, member, false)).await?;
-        added.map_err(|error| self.refused(error))?;
-        Ok(())
-    }
-
     /// Makes a learner a voter, if it has caught up.
-    pub(crate) async fn promote(
-        &self,
-        node: NodeId,
-        deadline: Instant,
-    ) -> Result<(), MembersError> {
+    pub(crate) async fn promote(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
         let (_turn, leadership) = self.turn_to_change(deadline).await?;
         self.promote_in_turn(&leadership, node, deadline).await
     }
 
     /// As [`Self::promote`], for a caller that already has its turn.
-    pub(crate) async fn promote_in_turn(
+    pub(super) async fn promote_in_turn(
         &self,
         now: &Leadership,
         node: NodeId,
         deadline: Instant,
-    ) -> Result<(), MembersError> {
+    ) -> MembersResult<()> {
         if !now.has_member(node) {
             return Err(MembersError::Unknown(node));
         }
@@ -177,7 +154,7 @@ impl Membership {
     }
 
     /// Removes a member, voter or learner. Its data directory can't be used again.
-    pub(crate) async fn remove(&self, node: NodeId, deadline: Instant) -> Result<(), MembersError> {
+    pub(crate) async fn remove(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
         let (_turn, leadership) = self.turn_to_change(deadline).await?;
         let Some((_, member)) = leadership.members.iter().find(|(id, _)| *id == node) else {
             return Err(MembersError::Unknown(node));
@@ -195,19 +172,18 @@ impl Membership {
     }
 
     /// Takes the second step of a change of voters whose first step was completed.
-    pub(crate) async fn finish_change(&self, deadline: Instant) -> Result<(), MembersError> {
+    pub(super) async fn finish_change(&self, deadline: Instant) -> MembersResult<()> {
         // An empty change: openraft then moves on to the later of the two sets.
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await
     }
 
-    pub(crate) async fn change(
+    pub(super) async fn change(
         &self,
         change: ChangeMembers<NodeId, Member>,
         deadline: Instant,
-    ) -> Result<(), MembersError> {
-        let changed =
-            timeout_at(deadline, self.replica.raft().change_membership(change, false)).await?;
-        match changed.map_err(|error| self.refused(error)) {
+    ) -> MembersResult<()> {
+        let changed = self.replica.raft().change_membership(change, false);
+        match timeout_at(deadline, changed).await?.map_err(|error| self.refused(error)) {
             Ok(_) => Ok(()),
             // A change takes two entries, and the error doesn't say for which of them this node was
             // not the leader.

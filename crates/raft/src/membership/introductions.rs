@@ -8,11 +8,11 @@
 //! the log ([`crate::membership::resume_changes`]).
 //!
 //! A name and a number can be copied. So each side also sends the incarnation of its directory,
-//! which distinguishes it from a stranger. It also sends the directory's lives, which distinguish
-//! it from an old copy ([`jeton_storage::lives`]). A node accepts the first directory that it meets
-//! for a member, and later only the same one. One case remains: a copy made in the latest life. If
-//! the original still answers at its address, the copy is refused. If not, no node can distinguish
-//! them.
+//! which distinguishes it from another directory. It also sends the directory's lives, which
+//! distinguish it from an old copy ([`jeton_storage::lives`]). A node accepts the first directory
+//! that it meets for a member, and later only the same one. One case remains: a copy made in the
+//! latest life. If the original still answers at its address, the copy is refused. If not, no node
+//! can distinguish them.
 //!
 //! A removed member learns of its removal here, from a leader that a quorum has just confirmed.
 //!
@@ -38,6 +38,7 @@ use crate::peer::resolver::{self, Resolver};
 use crate::peer::{Connector, JoinClient};
 use crate::read::Reads;
 use crate::replica::Replica;
+use crate::replica::seams::Seams;
 use crate::types::leadership::Role;
 use crate::types::{Member, NodeId};
 
@@ -59,6 +60,7 @@ pub(crate) struct Introductions {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     connector: Arc<dyn Connector>,
+    resolver: Arc<dyn Resolver>,
     own: Member,
     /// The incarnation of this node's directory.
     incarnation: Incarnation,
@@ -74,7 +76,7 @@ impl Introductions {
     pub(crate) fn new(
         replica: &Arc<Replica>,
         reads: &Arc<Reads>,
-        connector: &Arc<dyn Connector>,
+        seams: &Seams,
         join_handler: &JoinHandler,
         lives: Lives,
     ) -> Arc<Self> {
@@ -82,7 +84,8 @@ impl Introductions {
         Arc::new(Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
-            connector: Arc::clone(connector),
+            connector: Arc::clone(&seams.connector),
+            resolver: Arc::clone(&seams.resolver),
             own: join_handler.own().clone(),
             incarnation: incarnation.unwrap_or(Incarnation([0; 16])),
             lives: Mutex::new(lives),
@@ -93,6 +96,16 @@ impl Introductions {
 
     pub(crate) fn incarnation(&self) -> Incarnation {
         self.incarnation
+    }
+
+    /// A client with connections of its own, for nodes that may not be members.
+    pub(crate) fn new_client(&self) -> JoinClient {
+        JoinClient::new(Arc::clone(&self.connector))
+    }
+
+    /// The addresses that the entries of `--join` resolve to now.
+    pub(crate) async fn join_addresses(&self) -> BTreeSet<String> {
+        resolver::all_behind(&*self.resolver, &self.replica.config().join).await.addresses
     }
 
     /// Whether a member can have this directory: the first one met for this member counts.
@@ -178,8 +191,8 @@ impl Introductions {
     }
 
     /// Introduces this node at its start, and whenever it has lost touch.
-    pub(crate) async fn run(&self, resolver: &dyn Resolver) {
-        let calls = JoinClient::new(Arc::clone(&self.connector));
+    pub(crate) async fn run(&self) {
+        let calls = self.new_client();
         let (mut hints, mut logged) = (BTreeSet::new(), BTreeSet::new());
         let mut leadership = self.replica.watch_leadership();
         // A node that was not added yet knows no members, and no member knows it.
@@ -187,7 +200,7 @@ impl Introductions {
             return;
         }
         while self.replica.not_serving().is_none() {
-            hints = self.introduce(&calls, resolver, hints, &mut logged).await;
+            hints = self.introduce(&calls, hints, &mut logged).await;
             sleep(CHECK_EVERY).await;
             while self.is_in_touch() {
                 logged.clear();
@@ -201,14 +214,12 @@ impl Introductions {
     async fn introduce(
         &self,
         calls: &JoinClient,
-        resolver: &dyn Resolver,
         hints: BTreeSet<String>,
         logged: &mut BTreeSet<String>,
     ) -> BTreeSet<String> {
         let mut addresses = hints;
         addresses.extend(self.replica.peers().addresses().all());
-        let named = resolver::all_behind(resolver, &self.replica.config().join).await;
-        addresses.extend(named.addresses);
+        addresses.extend(self.join_addresses().await);
         addresses.remove(&self.own.peer_addr);
         let own = self.introduction();
         let visits = addresses.iter().map(|at| calls.introduce(at, &own, INTRODUCE_TIMEOUT));
@@ -279,8 +290,7 @@ impl Introductions {
 
     /// Whether a member still answers at its old address, in the last known life.
     async fn still_there(&self, before: &Member, life: u64) -> bool {
-        let calls = JoinClient::new(Arc::clone(&self.connector));
-        let visit = calls.probe(&before.peer_addr, STILL_THERE_TIMEOUT).await;
+        let visit = self.new_client().probe(&before.peer_addr, STILL_THERE_TIMEOUT).await;
         visit.is_ok_and(|visit| visit.boot_id == life)
     }
 
@@ -295,12 +305,10 @@ impl Introductions {
 
     async fn check_caller(&self, caller: &Introduction) -> IntroductionResult {
         let (Identity { cluster, node }, own) = (caller.identity, self.introduction());
-        if cluster != self.replica.cluster() {
-            return IntroductionResult::Later(format!(
-                "{} belongs to cluster {}, not to {cluster}",
-                own.place.peer_addr,
-                self.replica.cluster()
-            ));
+        if cluster != own.identity.cluster {
+            let (at, ours) = (own.place.peer_addr, own.identity.cluster);
+            let why = format!("{at} belongs to cluster {ours}, not to {cluster}");
+            return IntroductionResult::Later(why);
         }
         if node == self.replica.id() {
             return match own.lives.last() == caller.lives.last() {
@@ -321,10 +329,8 @@ impl Introductions {
                     return IntroductionResult::Removed;
                 }
             } else {
-                return IntroductionResult::Later(format!(
-                    "node {} has no member {node}",
-                    self.replica.id()
-                ));
+                let why = format!("node {} has no member {node}", self.replica.id());
+                return IntroductionResult::Later(why);
             }
         }
         match self.meet(caller).await {
@@ -344,12 +350,11 @@ impl Introductions {
 
     /// This node was removed from its cluster: it reports so, and calls the other members no more.
     async fn retire(&self) {
+        let Identity { cluster, node } = self.replica.identity();
         let why = format!(
-            "node {} was removed from cluster {}: stop it. To use this machine again, empty the \
-             data directory, start the node, and add it as a new member (jeton cluster add {} \
-             --voter)",
-            self.replica.id(),
-            self.replica.cluster(),
+            "node {node} was removed from cluster {cluster}: stop it. To use this machine again, \
+             empty the data directory, start the node, and add it as a new member (jeton cluster \
+             add {} --voter)",
             self.own.peer_addr
         );
         self.replica.retire(why).await;

@@ -16,9 +16,9 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
+use super::Membership;
 use crate::host::worker;
-use crate::membership::Membership;
-use crate::types::errors::MembersError;
+use crate::types::errors::{MembersError, MembersResult};
 use crate::types::leadership::Leadership;
 
 /// How often the leader checks for unfinished changes.
@@ -45,7 +45,7 @@ impl Membership {
         }
     }
 
-    async fn finish(&self, now: &Leadership) -> Result<(), MembersError> {
+    async fn finish(&self, now: &Leadership) -> MembersResult<()> {
         // Another task is changing members, and finishes earlier changes itself.
         let Some(_turn) = self.try_turn() else { return Ok(()) };
         let deadline = Instant::now() + STEP_TIMEOUT;
@@ -63,9 +63,8 @@ impl Membership {
             return self.change(ChangeMembers::SetNodes(strayed), deadline).await;
         }
         let mut learners = now.members.iter().filter(|(node, _)| !now.is_voter(*node));
-        let wants_vote =
-            |node| self.replica.liveness().last_report(node, |report| report.wants_vote);
-        if let Some((node, _)) = learners.find(|(node, _)| wants_vote(*node) == Some(true)) {
+
+        if let Some((node, _)) = learners.find(|(node, _)| self.asks_to_vote(*node)) {
             self.promote_in_turn(now, *node, deadline).await?;
             tracing::info!(node, "a learner has caught up, and is a voter now");
         }

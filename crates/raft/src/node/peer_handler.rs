@@ -66,7 +66,7 @@ impl PeerHandler for Parts {
         match self.reads.round(deadline).await {
             Ok(confirmed) => {
                 self.replica.progress().waited.begin();
-                Ok(confirmed.index())
+                Ok(confirmed.index)
             }
             Err(ReadError::Shutdown) => Err(ReadIndexError::Stopping),
             Err(_) => Err(ReadIndexError::NoQuorum),

@@ -41,7 +41,7 @@ pub(super) async fn listen(
 }
 
 /// Accepts connections. Each is on probation until it shows a node's certificate or makes a call
-/// that this node accepts, so strangers can't take the files that the node needs.
+/// that this node accepts, so unknown callers can't take the files that the node needs.
 pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Accepting {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     let room = (files / 32).clamp(4, UNIDENTIFIED_MAX) as usize;

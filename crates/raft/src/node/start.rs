@@ -9,7 +9,6 @@ use jeton_storage::data_dir::{DataDir, DataDirError, Expect};
 use jeton_storage::disk::Disk;
 use jeton_storage::encryption;
 use jeton_storage::lives::Lives;
-use jeton_storage::log::RaftLog;
 use openraft::errors::{InitializeError, RaftError};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -35,7 +34,7 @@ use crate::store::{Raft, stores};
 use crate::types::errors::{StartError, boxed};
 use crate::types::{Member, NodeId};
 use crate::write::Writes;
-use crate::write::disk_space::DiskSpace;
+use crate::write::disk_space::{self, DiskSpace};
 
 /// Where connections from peers come from.
 enum Port {
@@ -44,16 +43,16 @@ enum Port {
 }
 
 /// A node that has locked its directory and opened its port, and nothing else.
-pub(crate) struct OpenedNode {
+pub(super) struct OpenedNode {
     config: NodeConfig,
-    seams: Seams,
+    pub(super) seams: Seams,
     dir: Arc<DataDir>,
     port: Port,
-    progress: Arc<StartProgress>,
+    pub(super) progress: Arc<StartProgress>,
 }
 
 /// Locks the directory and opens the port.
-pub(crate) async fn begin(config: NodeConfig, mut seams: Seams) -> Result<OpenedNode, StartError> {
+pub(super) async fn begin(config: NodeConfig, mut seams: Seams) -> Result<OpenedNode, StartError> {
     check(&config)?;
     let flags = Flags { expect: config.bootstrap_expect, join: config.join.clone() };
     let (dir, disk) = open_dir(&config, &seams).await?;
@@ -71,16 +70,6 @@ pub(crate) async fn begin(config: NodeConfig, mut seams: Seams) -> Result<Opened
 }
 
 impl OpenedNode {
-    /// What the node waits for.
-    pub(crate) fn progress(&self) -> Arc<StartProgress> {
-        Arc::clone(&self.progress)
-    }
-
-    /// The disk for the node's data.
-    pub(crate) fn disk(&self) -> Arc<dyn Disk> {
-        Arc::clone(&self.seams.disk)
-    }
-
     /// Starts everything. The caller's runtime becomes the node's.
     pub(super) async fn finish(self) -> Result<(Arc<Parts>, NodeResources), StartError> {
         let Self { config, mut seams, dir, port, progress } = self;
@@ -123,10 +112,10 @@ impl OpenedNode {
         let stores = stores.claim(&config, &dir, identity.cluster).await?;
         let lives = begin_life(&dir, join_handler.boot_id()).await?;
         // The replay may already fill the disk.
-        let log_full = watch_log(&stores.stores.log);
+        let log_full = disk_space::watch_log(&stores.stores.log);
         let (replica, checkpointer) =
             Replica::start(config, &seams, identity, stores, &names).await?;
-        let parts = assemble(replica, log_full, seams, &join_handler, lives, names);
+        let parts = assemble(replica, log_full, &seams, &join_handler, lives, names);
         certificate_names::check_required_tls(&parts.replica, &parts.names, &dir).await?;
         server.run(RunningNode::new(Arc::clone(&parts)));
         if let Some(members) = first_members {
@@ -192,31 +181,20 @@ async fn begin_life(dir: &Arc<DataDir>, life: u64) -> Result<Lives, StartError> 
     worker::run("jeton-life", begin).await.map_err(StartError::Thread)?
 }
 
-/// Returns a channel on which the log reports whether it has run out of room.
-fn watch_log(log: &RaftLog) -> watch::Sender<bool> {
-    let log_full = watch::Sender::new(false);
-    let sender = log_full.clone();
-    log.on_full_disk(Box::new(move |full| {
-        sender.send_replace(full);
-    }));
-    log_full
-}
-
 /// Builds the other parts on top of the replica.
 fn assemble(
     replica: Arc<Replica>,
     log_full: watch::Sender<bool>,
-    seams: Seams,
+    seams: &Seams,
     join_handler: &JoinHandler,
     lives: Lives,
     names: Arc<MemberNames>,
 ) -> Arc<Parts> {
-    let Seams { connector, resolver, .. } = seams;
     let reads = Reads::new(&replica);
     let space = DiskSpace::new(&replica, log_full);
     let writes = Writes::new(&replica, &reads, &space);
-    let membership = Membership::new(&replica, &reads, &connector, join_handler);
-    let introductions = Introductions::new(&replica, &reads, &connector, join_handler, lives);
+    let membership = Membership::new(&replica, &reads, &seams.connector, join_handler);
+    let introductions = Introductions::new(&replica, &reads, seams, join_handler, lives);
     let compaction = Compaction::new(&replica, &space);
     let monitor = HealthMonitor::new(
         &replica,
@@ -239,8 +217,6 @@ fn assemble(
         compaction,
         monitor,
         transfer,
-        connector,
-        resolver,
         relay,
     })
 }

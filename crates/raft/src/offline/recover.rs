@@ -33,9 +33,9 @@ use jeton_core::{backup, rows};
 use jeton_storage::state::{Marker, write_backup};
 
 use super::file::Source;
+use super::header::header;
+use super::inspect::Inspection;
 use super::{OfflineError, Restore, Restored, Target, restore_on};
-use crate::offline::header::header;
-use crate::offline::inspect::Inspection;
 use crate::peer::handler::Identity;
 use crate::time::clock::{Clock, SystemClock};
 use crate::types::NodeId;

@@ -1,6 +1,6 @@
 //! The current address of each member. The log contains the address at its last change. A member
-//! that has moved since has reported its new address itself ([`crate::membership::introductions`]). The later of
-//! the two counts.
+//! that has moved since has reported its new address itself ([`crate::membership::introductions`]).
+//! The later of the two counts.
 
 use std::collections::BTreeMap;
 

@@ -25,33 +25,38 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::addresses::Addresses;
-use super::client::connect::{Connections, Connector, Lane, PeerCallError};
-use super::client::forward::ForwardLink;
-use super::client::log_recipients::LogRecipients;
-use super::client::network::PeerNetwork;
-use super::client::vote_stream::{HeldVote, VoteStreams};
 use super::convert::health::{health_from_pb, trouble_to_pb};
 use super::convert::{
-    BrokenMessage, append_result_from_pb, digests_from_pb, digests_to_pb, introduced_from_pb,
-    introduction_to_pb, not_leader_from_pb, offer_to_pb, probe_answer_from_pb, vote_to_pb,
+    append_result_from_pb, digests_from_pb, digests_to_pb, introduced_from_pb, introduction_to_pb,
+    not_leader_from_pb, offer_to_pb, probe_answer_from_pb, required, vote_to_pb,
 };
 use super::handler::{
     CallError, ForwardAnswers, HealthReport, Identity, Introduction, IntroductionAnswer,
     ReportAnswer,
 };
 use super::headers::addressed;
+use super::join_handler::{Offer, OfferAnswer, ProbeAnswer};
 use super::pb::door_service_client::DoorServiceClient;
 use super::pb::leader_service_client::LeaderServiceClient;
 use super::pb::raft_service_client::RaftServiceClient;
 use super::{MESSAGE_BYTES_MAX, pb};
-use crate::peer::join_handler::{Offer, OfferAnswer, ProbeAnswer};
 use crate::store::follower_waiters::FollowerWaiters;
 use crate::time::millis;
 use crate::types::leadership::ConfirmedIndex;
 use crate::types::{Member, NodeId, TypeConfig, Vote};
+use connect::{Connections, Connector, Lane, PeerCallError};
+use forward::ForwardLink;
+use log_recipients::LogRecipients;
+use network::PeerNetwork;
+use vote_stream::{HeldVote, VoteStreams};
 
 /// A report that takes longer is useless for comparing clocks.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The result of a call to a member, whose error names the member.
+type CallResult<T> = Result<T, CallError>;
+/// The result of a call to an address.
+type PeerResult<T> = Result<T, PeerCallError>;
 
 /// A node's connections to all of its peers. Cheap to clone: connections are shared.
 #[derive(Clone)]
@@ -113,13 +118,8 @@ impl Peers {
         }
     }
 
-    /// The members' addresses, shared.
-    pub(crate) fn shared_addresses(&self) -> Arc<Addresses> {
-        Arc::clone(&self.addresses)
-    }
-
     /// The members' addresses.
-    pub(crate) fn addresses(&self) -> &Addresses {
+    pub(crate) fn addresses(&self) -> &Arc<Addresses> {
         &self.addresses
     }
 
@@ -157,7 +157,7 @@ impl Peers {
         to: NodeId,
         address: &str,
         lane: Lane,
-    ) -> Result<RaftServiceClient<Channel>, PeerCallError> {
+    ) -> PeerResult<RaftServiceClient<Channel>> {
         let channel = self.connections.channel(address, Some(to), lane)?;
         Ok(RaftServiceClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -169,7 +169,7 @@ impl Peers {
         to: NodeId,
         address: &str,
         lane: Lane,
-    ) -> Result<LeaderServiceClient<Channel>, PeerCallError> {
+    ) -> PeerResult<LeaderServiceClient<Channel>> {
         let channel = self.connections.channel(address, Some(to), lane)?;
         Ok(LeaderServiceClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -183,18 +183,14 @@ impl Peers {
         address: &str,
         append: pb::AppendRequest,
         wait: Duration,
-    ) -> Result<StreamAppendResult<TypeConfig>, PeerCallError> {
+    ) -> PeerResult<StreamAppendResult<TypeConfig>> {
         self.admitted.wait(to, address, wait).await?;
         let mut client = self.raft_client(to, address, Lane::Liveness)?;
         let message = pb::HeartbeatRequest { append: Some(append) };
         let call = client.heartbeat(self.addressed(message, to));
         let response = within(wait, address, call).await?;
-        let append =
-            response.append.ok_or_else(|| BrokenMessage::new("a heartbeat answer without one"));
-        append.and_then(append_result_from_pb).map_err(|broken| PeerCallError::Broken {
-            address: address.to_owned(),
-            why: broken.to_string(),
-        })
+        let append = required(response.append, "a heartbeat answer without one");
+        append.and_then(append_result_from_pb).map_err(|why| PeerCallError::broken(address, why))
     }
 
     fn network(&self, target: NodeId, member: &Member, lane: Lane) -> PeerNetwork {
@@ -218,22 +214,23 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     }
 }
 
-/// A node's calls to its peers, beside openraft's own. Connections are made when first used.
+/// A node's calls to its peers, beside openraft's own. `to` is the peer's number, and `at` has its
+/// addresses. Connections are made when first used.
 impl Peers {
     /// Requests a confirmed read index from the leader.
     pub async fn read_index(
         &self,
-        leader: NodeId,
-        member: &Member,
-        deadline: Instant,
-    ) -> Result<ConfirmedIndex, CallError> {
+        to: NodeId,
+        at: &Member,
+        until: Instant,
+    ) -> CallResult<ConfirmedIndex> {
         use pb::read_index_response::Result as Case;
-        let address = &self.address(leader, &member.peer_addr);
-        let left = deadline.saturating_duration_since(Instant::now());
-        let mut client = self.leader_client(leader, address, Lane::Log).map_err(named(leader))?;
+        let address = &self.address(to, &at.peer_addr);
+        let left = until.saturating_duration_since(Instant::now());
+        let mut client = self.leader_client(to, address, Lane::Log).map_err(named(to))?;
         let message = pb::ReadIndexRequest { timeout_ms: millis(left) };
-        let call = client.read_index(self.addressed(message, leader));
-        let response = within(left, address, call).await.map_err(named(leader))?;
+        let call = client.read_index(self.addressed(message, to));
+        let response = within(left, address, call).await.map_err(named(to))?;
         match response.result {
             Some(Case::Confirmed(confirmed)) => Ok(ConfirmedIndex {
                 index: confirmed.index,
@@ -241,41 +238,41 @@ impl Peers {
                 stamp: UnixMs(confirmed.stamp_unix_ms),
             }),
             Some(Case::NotLeader(not)) => Err(not_leader_from_pb(not).into()),
-            Some(Case::NoQuorum(_)) => Err(refused(leader, "no quorum confirmed it in time")),
-            Some(Case::Stopping(_)) => Err(refused(leader, "it is stopping")),
-            None => Err(refused(leader, "a read index answer without a result")),
+            Some(Case::NoQuorum(_)) => Err(refused(to, "no quorum confirmed it in time")),
+            Some(Case::Stopping(_)) => Err(refused(to, "it is stopping")),
+            None => Err(refused(to, "a read index answer without a result")),
         }
     }
 
     /// Sends a client's read to the leader. An empty answer: the leader can't answer it.
     pub async fn read(
         &self,
-        leader: NodeId,
-        member: &Member,
+        to: NodeId,
+        at: &Member,
         operation: Bytes,
-        deadline: Instant,
-    ) -> Result<Bytes, CallError> {
-        let address = &self.address(leader, &member.peer_addr);
-        let left = deadline.saturating_duration_since(Instant::now());
-        let mut client = self.leader_client(leader, address, Lane::Log).map_err(named(leader))?;
+        until: Instant,
+    ) -> CallResult<Bytes> {
+        let address = &self.address(to, &at.peer_addr);
+        let left = until.saturating_duration_since(Instant::now());
+        let mut client = self.leader_client(to, address, Lane::Log).map_err(named(to))?;
         let message = pb::ReadRequest { operation, timeout_ms: millis(left) };
-        let call = client.read(self.addressed(message, leader));
-        Ok(within(left, address, call).await.map_err(named(leader))?.result)
+        let call = client.read(self.addressed(message, to));
+        Ok(within(left, address, call).await.map_err(named(to))?.result)
     }
 
     /// Asks a member whether it follows the leader of this vote.
     /// The question is a heartbeat, since every release answers those.
     pub async fn follows(
         &self,
-        node: NodeId,
-        member: &Member,
+        to: NodeId,
+        at: &Member,
         vote: &Vote,
-        deadline: Instant,
-    ) -> Result<bool, CallError> {
-        let address = &self.address(node, &member.peer_addr);
+        until: Instant,
+    ) -> CallResult<bool> {
+        let address = &self.address(to, &at.peer_addr);
         let append = pb::AppendRequest { vote: Some(vote_to_pb(vote)), ..Default::default() };
-        let left = deadline.saturating_duration_since(Instant::now());
-        let answer = self.heartbeat(node, address, append, left).await.map_err(named(node))?;
+        let left = until.saturating_duration_since(Instant::now());
+        let answer = self.heartbeat(to, address, append, left).await.map_err(named(to))?;
         Ok(!matches!(answer, Err(StreamAppendError::HigherVote(_))))
     }
 
@@ -283,13 +280,13 @@ impl Peers {
     /// answer that.
     pub async fn upholds(
         &self,
-        node: NodeId,
-        member: &Member,
+        to: NodeId,
+        at: &Member,
         vote: &Vote,
-        deadline: Instant,
-    ) -> Result<Option<bool>, CallError> {
-        let address = &self.address(node, &member.peer_addr);
-        match self.votes.ask(self, node, address, deadline).await.map_err(named(node))? {
+        until: Instant,
+    ) -> CallResult<Option<bool>> {
+        let address = &self.address(to, &at.peer_addr);
+        match self.votes.ask(self, to, address, until).await.map_err(named(to))? {
             HeldVote::Vote(held) => Ok(Some(held.is_none_or(|held| *vote >= held))),
             HeldVote::Unknown => Ok(None),
         }
@@ -298,14 +295,13 @@ impl Peers {
     /// Sends this member's report to the leader.
     pub async fn report(
         &self,
-        leader: NodeId,
-        member: &Member,
+        to: NodeId,
+        at: &Member,
         report: HealthReport,
-    ) -> Result<ReportAnswer, CallError> {
+    ) -> CallResult<ReportAnswer> {
         use pb::report_response::Result as Case;
-        let address = &self.address(leader, &member.peer_addr);
-        let mut client =
-            self.leader_client(leader, address, Lane::Liveness).map_err(named(leader))?;
+        let address = &self.address(to, &at.peer_addr);
+        let mut client = self.leader_client(to, address, Lane::Liveness).map_err(named(to))?;
         let message = pb::ReportRequest {
             wall_unix_ms: report.wall.0,
             applied_index: report.applied,
@@ -323,48 +319,48 @@ impl Peers {
             release: report.release,
             report: report.report,
         };
-        let call = client.report(self.addressed(message, leader));
-        let response = within(REPORT_TIMEOUT, address, call).await.map_err(named(leader))?;
+        let call = client.report(self.addressed(message, to));
+        let response = within(REPORT_TIMEOUT, address, call).await.map_err(named(to))?;
         match response.result {
             Some(Case::Accepted(accepted)) => Ok(ReportAnswer {
                 median: accepted.median_unix_ms.map(UnixMs),
                 clock: accepted.clock_unix_ms.map(UnixMs),
                 agreed: digests_from_pb(accepted.agreed)
-                    .map_err(|broken| refused(leader, &broken.to_string()))?,
+                    .map_err(|broken| refused(to, &broken.to_string()))?,
                 known_address: Some(accepted.known_address).filter(|at| !at.is_empty()),
                 cluster: accepted.cluster.map(health_from_pb),
             }),
             Some(Case::NotLeader(not)) => Err(not_leader_from_pb(not).into()),
-            None => Err(refused(leader, "a report answer without a result")),
+            None => Err(refused(to, "a report answer without a result")),
         }
     }
 
     /// Asks a member whether it has applied a position, and waits for that until the deadline.
     pub async fn applied(
         &self,
-        node: NodeId,
-        member: &Member,
+        to: NodeId,
+        at: &Member,
         position: Position,
-        deadline: Instant,
-    ) -> Result<bool, CallError> {
+        until: Instant,
+    ) -> CallResult<bool> {
         self.waited.begin();
-        let address = &self.address(node, &member.peer_addr);
-        let left = deadline.saturating_duration_since(Instant::now());
-        let mut client = self.leader_client(node, address, Lane::Liveness).map_err(named(node))?;
+        let address = &self.address(to, &at.peer_addr);
+        let left = until.saturating_duration_since(Instant::now());
+        let mut client = self.leader_client(to, address, Lane::Liveness).map_err(named(to))?;
         let message = pb::AppliedRequest { position: position.0, timeout_ms: millis(left) };
-        let call = client.applied(self.addressed(message, node));
-        Ok(within(left, address, call).await.map_err(named(node))?.applied)
+        let call = client.applied(self.addressed(message, to));
+        Ok(within(left, address, call).await.map_err(named(to))?.applied)
     }
 
     /// Opens the ordered stream of forwarded commands to the leader. Returns at once. If no
     /// connection can be made, it is reported through [`ForwardAnswers::broken`].
     pub fn forward(
         &self,
-        leader: NodeId,
-        member: &Member,
+        to: NodeId,
+        at: &Member,
         answers: Arc<dyn ForwardAnswers>,
     ) -> ForwardLink {
-        forward::open(self.clone(), leader, self.address(leader, &member.peer_addr), answers)
+        forward::open(self.clone(), to, self.address(to, &at.peer_addr), answers)
     }
 }
 
@@ -379,22 +375,15 @@ impl JoinClient {
         Self { connections: Arc::new(Connections::new(connector)) }
     }
 
-    fn client(&self, address: &str) -> Result<DoorServiceClient<Channel>, PeerCallError> {
+    fn client(&self, address: &str) -> PeerResult<DoorServiceClient<Channel>> {
         Ok(DoorServiceClient::new(self.connections.channel(address, None, Lane::Liveness)?))
     }
 
     /// Asks a node for its identity.
-    pub(crate) async fn probe(
-        &self,
-        address: &str,
-        wait: Duration,
-    ) -> Result<ProbeAnswer, PeerCallError> {
+    pub(crate) async fn probe(&self, address: &str, wait: Duration) -> PeerResult<ProbeAnswer> {
         let mut client = self.client(address)?;
         let response = within(wait, address, client.probe(pb::ProbeRequest {})).await?;
-        probe_answer_from_pb(response).map_err(|broken| PeerCallError::Broken {
-            address: address.to_owned(),
-            why: broken.to_string(),
-        })
+        probe_answer_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
     }
 
     /// Sends the caller's identity and address to the node at an address.
@@ -403,22 +392,15 @@ impl JoinClient {
         address: &str,
         caller: &Introduction,
         wait: Duration,
-    ) -> Result<IntroductionAnswer, PeerCallError> {
+    ) -> PeerResult<IntroductionAnswer> {
         let mut client = self.client(address)?;
         let message = pb::IntroduceRequest { caller: Some(introduction_to_pb(caller)) };
         let response = within(wait, address, client.introduce(message)).await?;
-        introduced_from_pb(response).map_err(|broken| PeerCallError::Broken {
-            address: address.to_owned(),
-            why: broken.to_string(),
-        })
+        introduced_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
     }
 
     /// Offers a node its place in a cluster.
-    pub(crate) async fn offer(
-        &self,
-        offer: &Offer,
-        wait: Duration,
-    ) -> Result<OfferAnswer, PeerCallError> {
+    pub(crate) async fn offer(&self, offer: &Offer, wait: Duration) -> PeerResult<OfferAnswer> {
         use pb::offer_response::Result as Case;
         let address = &offer.address;
         let mut client = self.client(address)?;
@@ -427,10 +409,7 @@ impl JoinClient {
             Some(Case::Accepted(_)) => Ok(OfferAnswer::Accepted),
             Some(Case::Refused(why)) => Ok(OfferAnswer::Refused(why)),
             Some(Case::Later(why)) => Ok(OfferAnswer::Later(why)),
-            None => Err(PeerCallError::Broken {
-                address: address.clone(),
-                why: "an offer was answered without a result".to_owned(),
-            }),
+            None => Err(PeerCallError::broken(address, "an offer was answered without a result")),
         }
     }
 }
@@ -440,7 +419,7 @@ pub(super) async fn within<T>(
     wait: Duration,
     address: &str,
     call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, PeerCallError> {
+) -> PeerResult<T> {
     match timeout(wait, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(PeerCallError::from_status(address, &status)),

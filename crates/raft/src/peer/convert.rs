@@ -13,8 +13,8 @@ use jeton_storage::data_dir::Incarnation;
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 
 use super::handler::{ClusterView, Identity, Introduction, IntroductionAnswer, IntroductionResult};
+use super::join_handler::{Offer, ProbeAnswer, Purpose};
 use super::pb;
-use crate::peer::join_handler::{Offer, ProbeAnswer, Purpose};
 use crate::types::encoding::{
     decode_membership, decode_payload, encode_membership, encode_payload,
 };
@@ -43,13 +43,21 @@ impl From<BrokenMessage> for tonic::Status {
     }
 }
 
+/// The result of reading a peer's message.
+pub(crate) type Decoded<T> = Result<T, BrokenMessage>;
+
+/// Returns a field that the message must have. `missing` describes the message without it.
+pub(crate) fn required<T>(field: Option<T>, missing: &str) -> Decoded<T> {
+    field.ok_or_else(|| BrokenMessage::new(missing))
+}
+
 pub(crate) fn vote_to_pb(vote: &Vote) -> pb::Vote {
     let leader = vote.leader_id();
     pb::Vote { term: leader.term, node_id: leader.node_id, committed: vote.is_committed() }
 }
 
-pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, BrokenMessage> {
-    let vote = vote.ok_or_else(|| BrokenMessage::new("it has no vote"))?;
+pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Decoded<Vote> {
+    let vote = required(vote, "it has no vote")?;
     Ok(types::vote(vote.term, vote.node_id, vote.committed))
 }
 
@@ -67,8 +75,8 @@ fn entry_to_pb(entry: &Entry) -> pb::LogEntry {
     pb::LogEntry { log_id: Some(log_id_to_pb(&entry.log_id)), kind: u32::from(kind), payload }
 }
 
-fn entry_from_pb(entry: pb::LogEntry) -> Result<Entry, BrokenMessage> {
-    let id = entry.log_id.ok_or_else(|| BrokenMessage::new("an entry has no log id"))?;
+fn entry_from_pb(entry: pb::LogEntry) -> Decoded<Entry> {
+    let id = required(entry.log_id, "an entry has no log id")?;
     let kind =
         u8::try_from(entry.kind).map_err(|_| BrokenMessage::new("an entry of no known kind"))?;
     let payload = decode_payload(kind, entry.payload).map_err(BrokenMessage::new)?;
@@ -85,7 +93,7 @@ pub(crate) fn append_to_pb(request: &AppendRequest) -> pb::AppendRequest {
 }
 
 /// Checks that the entries follow each other: a gap would be a hole in the receiver's log.
-pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Result<AppendRequest, BrokenMessage> {
+pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Decoded<AppendRequest> {
     let previous = request.previous.map(log_id_from_pb);
     let first = previous.as_ref().map_or(0, |id| id.index.saturating_add(1));
     let mut entries = Vec::with_capacity(request.entries.len());
@@ -115,20 +123,13 @@ pub(crate) fn append_result_to_pb(result: &AppendResult) -> pb::AppendResponse {
     pb::AppendResponse { result: Some(case) }
 }
 
-pub(crate) fn append_result_from_pb(
-    response: pb::AppendResponse,
-) -> Result<AppendResult, BrokenMessage> {
+pub(crate) fn append_result_from_pb(response: pb::AppendResponse) -> Decoded<AppendResult> {
     use pb::append_response::Result as Case;
-    Ok(
-        match response
-            .result
-            .ok_or_else(|| BrokenMessage::new("an append answer without a result"))?
-        {
-            Case::Matched(matched) => Ok(matched.last.map(log_id_from_pb)),
-            Case::Conflict(id) => Err(StreamAppendError::Conflict(log_id_from_pb(id))),
-            Case::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_pb(Some(vote))?)),
-        },
-    )
+    Ok(match required(response.result, "an append answer without a result")? {
+        Case::Matched(matched) => Ok(matched.last.map(log_id_from_pb)),
+        Case::Conflict(id) => Err(StreamAppendError::Conflict(log_id_from_pb(id))),
+        Case::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_pb(Some(vote))?)),
+    })
 }
 
 pub(crate) fn vote_request_to_pb(request: &VoteRequest) -> pb::VoteRequest {
@@ -139,7 +140,7 @@ pub(crate) fn vote_request_to_pb(request: &VoteRequest) -> pb::VoteRequest {
     }
 }
 
-pub(crate) fn vote_request_from_pb(request: pb::VoteRequest) -> Result<VoteRequest, BrokenMessage> {
+pub(crate) fn vote_request_from_pb(request: pb::VoteRequest) -> Decoded<VoteRequest> {
     Ok(VoteRequest {
         vote: vote_from_pb(request.vote)?,
         last_log_id: request.last.map(log_id_from_pb),
@@ -155,9 +156,7 @@ pub(crate) fn vote_response_to_pb(response: &VoteResponse) -> pb::VoteResponse {
     }
 }
 
-pub(crate) fn vote_response_from_pb(
-    response: pb::VoteResponse,
-) -> Result<VoteResponse, BrokenMessage> {
+pub(crate) fn vote_response_from_pb(response: pb::VoteResponse) -> Decoded<VoteResponse> {
     Ok(VoteResponse {
         vote: vote_from_pb(response.vote)?,
         vote_granted: response.granted,
@@ -173,9 +172,7 @@ pub(crate) fn transfer_to_pb(request: &TransferRequest) -> pb::TransferLeaderReq
     }
 }
 
-pub(crate) fn transfer_from_pb(
-    request: pb::TransferLeaderRequest,
-) -> Result<TransferRequest, BrokenMessage> {
+pub(crate) fn transfer_from_pb(request: pb::TransferLeaderRequest) -> Decoded<TransferRequest> {
     let from = vote_from_pb(request.from_leader)?;
     Ok(TransferRequest::new(from, request.to_node_id, request.last.map(log_id_from_pb)))
 }
@@ -202,24 +199,19 @@ pub(crate) fn transfer_result_to_pb(result: &TransferResponse) -> pb::TransferLe
 
 pub(crate) fn transfer_result_from_pb(
     response: pb::TransferLeaderResponse,
-) -> Result<TransferResponse, BrokenMessage> {
+) -> Decoded<TransferResponse> {
     use pb::transfer_leader_response::Result as Case;
-    Ok(
-        match response
-            .result
-            .ok_or_else(|| BrokenMessage::new("a transfer answer without a result"))?
-        {
-            Case::Accepted(_) => Ok(()),
-            Case::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
-                expected: vote_from_pb(changed.expected)?,
-                actual: vote_from_pb(changed.actual)?,
-            }),
-            Case::LogNotFlushed(behind) => Err(TransferLeaderError::LogNotFlushed {
-                expected: behind.expected.map(log_id_from_pb),
-                actual: behind.actual.map(log_id_from_pb),
-            }),
-        },
-    )
+    Ok(match required(response.result, "a transfer answer without a result")? {
+        Case::Accepted(_) => Ok(()),
+        Case::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
+            expected: vote_from_pb(changed.expected)?,
+            actual: vote_from_pb(changed.actual)?,
+        }),
+        Case::LogNotFlushed(behind) => Err(TransferLeaderError::LogNotFlushed {
+            expected: behind.expected.map(log_id_from_pb),
+            actual: behind.actual.map(log_id_from_pb),
+        }),
+    })
 }
 
 pub(crate) fn snapshot_begin_to_pb(
@@ -243,9 +235,8 @@ pub(crate) fn snapshot_begin_to_pb(
 
 pub(crate) fn snapshot_begin_from_pb(
     begin: pb::SnapshotBegin,
-) -> Result<(Vote, SnapshotMeta, String, u64), BrokenMessage> {
-    let stored =
-        begin.membership.ok_or_else(|| BrokenMessage::new("a snapshot without membership"))?;
+) -> Decoded<(Vote, SnapshotMeta, String, u64)> {
+    let stored = required(begin.membership, "a snapshot without membership")?;
     let membership = decode_membership(&stored.membership).map_err(BrokenMessage::new)?;
     let meta = SnapshotMeta {
         last_log_id: begin.last.map(log_id_from_pb),
@@ -284,7 +275,7 @@ pub(crate) fn digests_to_pb(digests: &[(Position, StateDigest)]) -> Vec<pb::Stat
 
 pub(crate) fn digests_from_pb(
     digests: Vec<pb::StateDigest>,
-) -> Result<Vec<(Position, StateDigest)>, BrokenMessage> {
+) -> Decoded<Vec<(Position, StateDigest)>> {
     let from_pb = |sent: pb::StateDigest| {
         let bytes = <[u8; 16]>::try_from(sent.digest.as_ref())
             .map_err(|_| BrokenMessage::new("a digest that isn't 16 bytes long"))?;
@@ -293,7 +284,7 @@ pub(crate) fn digests_from_pb(
     digests.into_iter().map(from_pb).collect()
 }
 
-fn identity_from_pb(cluster: &[u8], node: NodeId) -> Result<Identity, BrokenMessage> {
+fn identity_from_pb(cluster: &[u8], node: NodeId) -> Decoded<Identity> {
     let cluster = ClusterId::from_slice(cluster).map_err(BrokenMessage::new)?;
     Ok(Identity { cluster, node })
 }
@@ -316,7 +307,7 @@ pub(crate) fn probe_answer_to_pb(visit: &ProbeAnswer) -> pb::ProbeResponse {
     }
 }
 
-pub(crate) fn probe_answer_from_pb(probe: pb::ProbeResponse) -> Result<ProbeAnswer, BrokenMessage> {
+pub(crate) fn probe_answer_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeAnswer> {
     let identity = match probe.cluster_id.is_empty() {
         true => None,
         false => Some(identity_from_pb(&probe.cluster_id, probe.node_id)?),
@@ -355,7 +346,7 @@ pub(crate) fn offer_to_pb(offer: &Offer) -> pb::OfferRequest {
     }
 }
 
-pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> Result<Offer, BrokenMessage> {
+pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> Decoded<Offer> {
     let purpose = match offer.purpose() {
         pb::offer_request::Purpose::Bootstrap => Purpose::Bootstrap { expected: offer.expected },
         pb::offer_request::Purpose::Join => Purpose::Join { voter: offer.voter },
@@ -386,10 +377,8 @@ pub(crate) fn introduction_to_pb(who: &Introduction) -> pb::Introduction {
     }
 }
 
-pub(crate) fn introduction_from_pb(
-    who: Option<pb::Introduction>,
-) -> Result<Introduction, BrokenMessage> {
-    let who = who.ok_or_else(|| BrokenMessage::new("an introduction without a name"))?;
+pub(crate) fn introduction_from_pb(who: Option<pb::Introduction>) -> Decoded<Introduction> {
+    let who = required(who, "an introduction without a name")?;
     let incarnation = <[u8; 16]>::try_from(who.incarnation.as_ref())
         .map_err(|_| BrokenMessage::new("an incarnation that isn't 16 bytes long"))?;
     Ok(Introduction {
@@ -411,9 +400,7 @@ pub(crate) fn introduced_to_pb(introduced: &IntroductionAnswer) -> pb::Introduce
     pb::IntroduceResponse { result: Some(result), members: introduced.members.clone() }
 }
 
-pub(crate) fn introduced_from_pb(
-    answer: pb::IntroduceResponse,
-) -> Result<IntroductionAnswer, BrokenMessage> {
+pub(crate) fn introduced_from_pb(answer: pb::IntroduceResponse) -> Decoded<IntroductionAnswer> {
     use pb::introduce_response::Result as Case;
     let welcome = match answer.result {
         Some(Case::Met(who)) => IntroductionResult::Met(introduction_from_pb(Some(who))?),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::peer::{convert, pb};
+use super::{convert, pb};
 use crate::types::encoding::{decode_log_id, decode_record, decode_vote};
 use crate::types::{
     AppendRequest, Entry, Member, Payload, Proposal, RaftMembership, SnapshotMeta,

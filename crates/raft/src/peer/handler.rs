@@ -15,17 +15,16 @@ use jeton_storage::data_dir::Incarnation;
 use jeton_tls::Names;
 use tokio::time::Instant;
 
+/// One forwarded command. `peer.proto` describes the fields.
+pub use super::pb::ForwardedCommand as Forwarded;
+/// The leader's information about one member. `peer.proto` describes the fields.
+pub use super::pb::MemberHealth;
 use crate::store::{Raft, Snapshot};
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{ConfirmedIndex, NotLeader};
 use crate::types::reply_sink::ReplySink;
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId, Vote};
-
-/// One forwarded command. `peer.proto` describes the fields.
-pub use super::pb::ForwardedCommand as Forwarded;
-/// The leader's information about one member. `peer.proto` describes the fields.
-pub use super::pb::MemberHealth;
 
 /// The calls of the peer server. Implemented by the node.
 #[tonic::async_trait]
@@ -48,8 +47,8 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// round.
     async fn read_index(&self, deadline: Instant) -> Result<ConfirmedIndex, ReadIndexError>;
 
-    /// Answers a client's read for a member that lags, see [`crate::read::relay`]. `None`: this node
-    /// can't.
+    /// Answers a client's read for a member that lags, see [`crate::read::relay`]. `None`: this
+    /// node can't.
     async fn read_for_another(&self, operation: Bytes, deadline: Instant) -> Option<Bytes>;
 
     /// Waits until this node has applied a position. `false`: not before the deadline.
@@ -136,8 +135,8 @@ pub struct ClusterView {
     pub members: Vec<(NodeId, Member)>,
     /// The leader.
     pub leader: Option<NodeId>,
-    /// Where the cluster's positions begin, see [`crate::health::other_clusters`]. `None` from an older release,
-    /// or a node that doesn't run yet.
+    /// Where the cluster's positions begin, see [`crate::health::other_clusters`]. `None` from an
+    /// older release, or a node that doesn't run yet.
     pub begins_at: Option<u64>,
     /// Whether the node serves, so that there is a majority, and has tenants.
     pub serves: bool,

@@ -13,8 +13,8 @@ use jeton_storage::init_plan::InitPlan;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::handler::{ClusterView, Identity};
 use crate::host::worker;
-use crate::peer::handler::{ClusterView, Identity};
 use crate::types::{Member, NodeId};
 
 /// A node's answer to a probe.

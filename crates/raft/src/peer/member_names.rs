@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use tracing::warn;
 
-use crate::peer::{Addresses, Connector};
+use super::{Addresses, Connector};
 use crate::types::{Member, NodeId};
 
 type StoredNames = BTreeMap<NodeId, Arc<str>>;

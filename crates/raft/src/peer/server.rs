@@ -31,28 +31,31 @@ use tonic::{Request, Response, Status, Streaming};
 use super::client::connect::{PING_INTERVAL, PING_TIMEOUT};
 use super::convert::health::{health_to_pb, trouble_from_pb};
 use super::convert::{
-    BrokenMessage, append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb,
-    introduced_to_pb, introduction_from_pb, not_leader_to_pb, offer_from_pb, probe_answer_to_pb,
+    append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb, introduced_to_pb,
+    introduction_from_pb, not_leader_to_pb, offer_from_pb, probe_answer_to_pb, required,
     transfer_from_pb, transfer_result_to_pb, vote_request_from_pb, vote_response_to_pb, vote_to_pb,
 };
 use super::handler::{HealthReport, PeerHandler, ReadIndexError};
+use super::join_handler::JoinHandler;
+use super::member_names::MemberNames;
 use super::pb::door_service_server::DoorService;
 use super::pb::leader_service_server::LeaderService;
 use super::pb::raft_service_server::RaftService;
-use super::server::forwarded::ForwardedStream;
-use super::server::raft_rpc::{ConsensusStopped, RaftRpc};
-use super::server::receive_snapshot::receive;
-use super::server::routes::Routes;
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, headers, pb};
-use crate::peer::join_handler::JoinHandler;
-use crate::peer::member_names::MemberNames;
 use crate::types::NodeId;
+use forwarded::ForwardedStream;
+use raft_rpc::{ConsensusStopped, RaftRpc};
+use receive_snapshot::receive;
+use routes::Routes;
 
 /// Progress messages that wait for the sender of a base file.
 const PROGRESS_QUEUE: usize = 4;
 
 /// The longest time that a peer may wait for any answer.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// The answer to a peer's call.
+type RpcReply<T> = Result<Response<T>, Status>;
 
 /// A running node behind the server.
 pub struct RunningNode<H> {
@@ -141,10 +144,13 @@ impl<H: PeerHandler> PeerServer<H> {
             .await
     }
 
+    fn running(&self) -> Result<&RunningNode<H>, Status> {
+        self.shared.running.get().ok_or_else(|| Status::unavailable("the node is starting"))
+    }
+
     /// Returns the node and the sender, if the call was meant for this node.
     fn admit<T>(&self, request: &Request<T>) -> Result<(&RunningNode<H>, NodeId), Status> {
-        let running = self.shared.running.get();
-        let running = running.ok_or_else(|| Status::unavailable("the node is starting"))?;
+        let running = self.running()?;
         let (cluster, node) = running.handler.identity();
         let from = headers::sender(request.metadata(), cluster, node)?;
         let checked = self.shared.names.check(from, shown(request));
@@ -217,7 +223,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn append(
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+    ) -> RpcReply<Self::AppendStream> {
         let (node, _) = self.admit(&request)?;
         let handler = node.handler.clone();
         let (requests, fault) = readable(request.into_inner(), move |request| {
@@ -239,10 +245,9 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn heartbeat(
         &self,
         request: Request<pb::HeartbeatRequest>,
-    ) -> Result<Response<pb::HeartbeatResponse>, Status> {
+    ) -> RpcReply<pb::HeartbeatResponse> {
         let (node, _) = self.admit(&request)?;
-        let append = request.into_inner().append;
-        let append = append.ok_or_else(|| BrokenMessage::new("a heartbeat without its append"))?;
+        let append = required(request.into_inner().append, "a heartbeat without its append")?;
         let request = append_from_pb(append)?;
         let mut answers = node.raft.append(stream::iter([request]).boxed());
         match answers.next().await {
@@ -254,10 +259,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         }
     }
 
-    async fn vote(
-        &self,
-        request: Request<pb::VoteRequest>,
-    ) -> Result<Response<pb::VoteResponse>, Status> {
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcReply<pb::VoteResponse> {
         let (node, _) = self.admit(&request)?;
         let request = vote_request_from_pb(request.into_inner())?;
         let response = node.raft.vote(request).await.map_err(unavailable)?;
@@ -267,10 +269,9 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn pre_vote(
         &self,
         request: Request<pb::PreVoteRequest>,
-    ) -> Result<Response<pb::PreVoteResponse>, Status> {
+    ) -> RpcReply<pb::PreVoteResponse> {
         let (node, _) = self.admit(&request)?;
-        let vote = request.into_inner().vote;
-        let vote = vote.ok_or_else(|| BrokenMessage::new("a pre-vote without its vote"))?;
+        let vote = required(request.into_inner().vote, "a pre-vote without its vote")?;
         let request = vote_request_from_pb(vote)?;
         let response = node.raft.pre_vote(request).await.map_err(unavailable)?;
         let vote = Some(vote_response_to_pb(&response));
@@ -280,7 +281,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
-    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
+    ) -> RpcReply<pb::TransferLeaderResponse> {
         let (node, _) = self.admit(&request)?;
         let request = transfer_from_pb(request.into_inner())?;
         let response = node.raft.transfer_leader(request).await.map_err(unavailable)?;
@@ -290,7 +291,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn held_vote(
         &self,
         request: Request<Streaming<pb::HeldVoteRequest>>,
-    ) -> Result<Response<Self::HeldVoteStream>, Status> {
+    ) -> RpcReply<Self::HeldVoteStream> {
         let (node, _) = self.admit(&request)?;
         let handler = node.handler.clone();
         let answers = request.into_inner().map(move |question| {
@@ -304,7 +305,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn snapshot(
         &self,
         request: Request<Streaming<pb::SnapshotRequest>>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    ) -> RpcReply<Self::SnapshotStream> {
         let (node, _) = self.admit(&request)?;
         let slot = node.receiving.clone().try_lock_owned();
         let mut slot = slot.map_err(|_| Status::unavailable("another base file is arriving"))?;
@@ -324,7 +325,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     async fn forward(
         &self,
         request: Request<Streaming<pb::ForwardRequest>>,
-    ) -> Result<Response<Self::ForwardStream>, Status> {
+    ) -> RpcReply<Self::ForwardStream> {
         let (node, from) = self.admit(&request)?;
         let handler = node.handler.clone();
         let commands = ForwardedStream::new(request.into_inner(), move |commands, replies| {
@@ -336,7 +337,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     async fn read_index(
         &self,
         request: Request<pb::ReadIndexRequest>,
-    ) -> Result<Response<pb::ReadIndexResponse>, Status> {
+    ) -> RpcReply<pb::ReadIndexResponse> {
         use pb::read_index_response::Result as Case;
         let (node, _) = self.admit(&request)?;
         let timeout = Duration::from_millis(request.get_ref().timeout_ms).min(TIMEOUT_MAX);
@@ -354,10 +355,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         Ok(Response::new(pb::ReadIndexResponse { result: Some(result) }))
     }
 
-    async fn read(
-        &self,
-        request: Request<pb::ReadRequest>,
-    ) -> Result<Response<pb::ReadResponse>, Status> {
+    async fn read(&self, request: Request<pb::ReadRequest>) -> RpcReply<pb::ReadResponse> {
         let (node, _) = self.admit(&request)?;
         let pb::ReadRequest { operation, timeout_ms } = request.into_inner();
         let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(TIMEOUT_MAX);
@@ -365,10 +363,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         Ok(Response::new(pb::ReadResponse { result }))
     }
 
-    async fn applied(
-        &self,
-        request: Request<pb::AppliedRequest>,
-    ) -> Result<Response<pb::AppliedResponse>, Status> {
+    async fn applied(&self, request: Request<pb::AppliedRequest>) -> RpcReply<pb::AppliedResponse> {
         let (node, _) = self.admit(&request)?;
         let pb::AppliedRequest { position, timeout_ms } = *request.get_ref();
         let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(TIMEOUT_MAX);
@@ -376,10 +371,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         Ok(Response::new(pb::AppliedResponse { applied }))
     }
 
-    async fn report(
-        &self,
-        request: Request<pb::ReportRequest>,
-    ) -> Result<Response<pb::ReportResponse>, Status> {
+    async fn report(&self, request: Request<pb::ReportRequest>) -> RpcReply<pb::ReportResponse> {
         use pb::report_response::Result as Case;
         let (node, from) = self.admit(&request)?;
         let certificate = shown(&request).and_then(Shown::certificate).map(|it| it.names.clone());
@@ -415,10 +407,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
 
 #[tonic::async_trait]
 impl<H: PeerHandler> DoorService for PeerServer<H> {
-    async fn probe(
-        &self,
-        request: Request<pb::ProbeRequest>,
-    ) -> Result<Response<pb::ProbeResponse>, Status> {
+    async fn probe(&self, request: Request<pb::ProbeRequest>) -> RpcReply<pb::ProbeResponse> {
         end_probation(&request);
         Ok(Response::new(probe_answer_to_pb(&self.shared.join_handler.visit())))
     }
@@ -426,22 +415,18 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
     async fn introduce(
         &self,
         request: Request<pb::IntroduceRequest>,
-    ) -> Result<Response<pb::IntroduceResponse>, Status> {
+    ) -> RpcReply<pb::IntroduceResponse> {
         end_probation(&request);
         let shown = request.extensions().get::<ConnectionInfo>().map(|it| Arc::clone(&it.shown));
         let caller = introduction_from_pb(request.into_inner().caller)?;
         let checked = self.shared.names.check(caller.identity.node, shown.as_deref());
         checked.map_err(Status::permission_denied)?;
-        let running = self.shared.running.get();
-        let running = running.ok_or_else(|| Status::unavailable("the node is starting"))?;
+        let running = self.running()?;
         let introduced = running.handler.introduced(caller).await;
         Ok(Response::new(introduced_to_pb(&introduced)))
     }
 
-    async fn offer(
-        &self,
-        request: Request<pb::OfferRequest>,
-    ) -> Result<Response<pb::OfferResponse>, Status> {
+    async fn offer(&self, request: Request<pb::OfferRequest>) -> RpcReply<pb::OfferResponse> {
         use pb::offer_response::Result as Case;
         end_probation(&request);
         let offer = offer_from_pb(request.into_inner())?;

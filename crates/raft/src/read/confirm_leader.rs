@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::read::Reads;
+use super::Reads;
 use crate::replica::quorum::LeaderState;
 use crate::types::{Member, NodeId, Vote};
 

@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::read::{ConfirmedRound, Reads};
+use super::{ConfirmedRound, Reads};
 use crate::types::errors::ReadError;
 use crate::types::leadership::{ConfirmedIndex, Role};
 use crate::types::node_health::Health;

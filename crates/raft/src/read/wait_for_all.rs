@@ -7,7 +7,7 @@ use futures::future::join_all;
 use jeton_core::ids::Position;
 use tokio::time::Instant;
 
-use crate::read::Reads;
+use super::Reads;
 use crate::types::{Member, NodeId};
 
 /// Pause before an unreachable member is asked again.

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jeton_core::ids::Position;
 use jeton_core::reply::StateDigest;
 
+use super::Replica;
 use crate::peer::handler::HealthReport;
-use crate::replica::Replica;
 use crate::types::NodeId;
 use crate::types::leadership::is_majority;
 

@@ -21,9 +21,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::Replica;
 use crate::peer::Peers;
-use crate::replica::Replica;
-use crate::types::errors::MembersError;
+use crate::types::errors::{MembersError, MembersResult};
 use crate::types::leadership::{Leadership, is_majority};
 use crate::types::{Member, NodeId, StoredMembership, TypeConfig, Vote};
 
@@ -185,7 +185,7 @@ impl Replica {
         &self,
         now: &Leadership,
         then: &BTreeSet<NodeId>,
-    ) -> Result<(), MembersError> {
+    ) -> MembersResult<()> {
         let has_majority = |voters: &BTreeSet<NodeId>, answering: &BTreeSet<NodeId>| {
             is_majority(voters, |node| answering.contains(node))
         };

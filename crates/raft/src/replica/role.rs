@@ -6,9 +6,9 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 
+use super::Replica;
 use crate::peer::join_handler::JoinHandler;
-use crate::replica::Replica;
-use crate::types::errors::MembersError;
+use crate::types::errors::{MembersError, MembersResult};
 use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
 use crate::types::{Member, NodeId};
@@ -38,6 +38,12 @@ impl Replica {
         MembersError::not_leader(leader.map(|(_, member)| member))
     }
 
+    /// Returns the leadership, or the error for an operator if this node does not lead.
+    pub(crate) fn require_leader(&self) -> MembersResult<Leadership> {
+        let now = self.leadership();
+        if now.leads() { Ok(now) } else { Err(self.not_leader()) }
+    }
+
     /// Number of entries that `node` lacks, if this node leads and knows it.
     pub(crate) fn lag(&self, node: NodeId) -> Option<u64> {
         let metrics = self.raft.metrics();
@@ -62,20 +68,19 @@ impl Replica {
 
     /// Follows openraft's metrics until it stops. Returns why it stopped.
     async fn follow_metrics(&self, join_handler: &JoinHandler) -> String {
-        let (raft, id, peers) = (&self.raft, self.id(), &self.peers);
-        let addresses = peers.addresses();
+        let (raft, id) = (&self.raft, self.id());
+        let (addresses, recipients) = (self.peers.addresses(), self.peers.admitted());
+        let place = |id, logged: &Member| addresses.of(id).unwrap_or_else(|| logged.clone());
         let mut metrics = raft.server_metrics();
         loop {
             let now = {
                 let seen = metrics.borrow_watched();
-                peers
-                    .admitted()
-                    .take_over(&seen.membership_config, &seen.committed_membership_config);
+                recipients.take_over(&seen.membership_config, &seen.committed_membership_config);
                 let membership = seen.membership_config.membership();
+
                 addresses.log_says(membership.nodes());
                 addresses.moved(id, join_handler.own());
-                let place =
-                    |id, logged: &Member| addresses.of(id).unwrap_or_else(|| logged.clone());
+                let members = membership.nodes().map(|(id, logged)| (*id, place(*id, logged)));
                 let role = match seen.current_leader {
                     Some(leader) if leader == id && seen.state == ServerState::Leader => {
                         Role::Leader
@@ -90,9 +95,7 @@ impl Replica {
                     role,
                     term: seen.vote.leader_id().term,
                     configs: Arc::new(membership.get_joint_config().clone()),
-                    members: Arc::new(
-                        membership.nodes().map(|(id, m)| (*id, place(*id, m))).collect(),
-                    ),
+                    members: Arc::new(members.collect()),
                 }
             };
             if now.role != Role::Nobody {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::replica::Replica;
+use super::Replica;
 use crate::time::millis;
 use crate::types::node_health::Health;
 

@@ -20,10 +20,10 @@ use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::store::apply_watch::ApplyWatch;
-use crate::store::progress::Progress;
-use crate::store::snapshot::SnapshotFile;
-use crate::store::state_machine::{EventSink, MarkerForm, parts};
+use super::apply_watch::ApplyWatch;
+use super::progress::Progress;
+use super::snapshot::SnapshotFile;
+use super::state_machine::{EventSink, MarkerForm, parts};
 use crate::time::work::timed_work;
 use crate::types::encoding::encode_membership;
 use crate::types::{Applied, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig};

@@ -1,4 +1,5 @@
-//! Names the command that stops a node, so that an operator can [skip](crate::store::skipped_commands) it.
+//! Names the command that stops a node, so that an operator can
+//! [skip](crate::store::skipped_commands) it.
 //!
 //! | the command | the log names it |
 //! |---|---|
@@ -29,8 +30,8 @@ use jeton_storage::data_dir::DataDir;
 use jeton_storage::disk::{Disk, DiskFile};
 use parking_lot::Mutex;
 
+use super::skipped_commands::is_placeholder;
 use crate::host::worker;
-use crate::store::skipped_commands::is_placeholder;
 use crate::types::LogId;
 use crate::types::command_id::{CommandId, CommandSummary};
 

@@ -28,8 +28,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::store::skipped_commands::SkippedCommands;
-use crate::store::timeline::Timeline;
+use super::skipped_commands::SkippedCommands;
+use super::timeline::Timeline;
 use crate::types::durations::Durations;
 use crate::types::encoding::{
     decode_log_id, decode_record, decode_record_header, decode_vote, encode_log_id, encode_record,

@@ -9,9 +9,9 @@ use jeton_core::reply::StateDigest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::store::follower_waiters::FollowerWaiters;
-use crate::store::levels::Levels;
-use crate::store::timeline::Timeline;
+use super::follower_waiters::FollowerWaiters;
+use super::levels::Levels;
+use super::timeline::Timeline;
 use crate::types::StoredMembership;
 use crate::types::leadership::ConfirmedIndex;
 

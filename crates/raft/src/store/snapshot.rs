@@ -23,8 +23,8 @@ use jeton_storage::state::Received;
 use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
-use crate::store::Snapshot;
-use crate::store::state_machine::{MarkerForm, StateMachine};
+use super::Snapshot;
+use super::state_machine::{MarkerForm, StateMachine};
 use crate::types::{SnapshotMeta, TypeConfig};
 
 /// A base file: one of this node's to send, or a received and verified one to install.

@@ -27,10 +27,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::Snapshot;
+use super::applier::{Applier, Chunk, Job};
+use super::snapshot::{self, SnapshotBuilder, SnapshotFile};
 use crate::host::worker;
-use crate::store::Snapshot;
-use crate::store::applier::{Applier, Chunk, Job};
-use crate::store::snapshot::{self, SnapshotBuilder, SnapshotFile};
 use crate::types::encoding::{FormError, decode_membership, encode_membership};
 use crate::types::{LogId, RaftMembership, SnapshotMeta, StoredMembership, TypeConfig, log_id};
 

@@ -14,11 +14,11 @@ use jeton_storage::log::{LogOptions, LogState, RaftLog};
 use jeton_storage::ownership::Parts;
 use jeton_storage::state::{State, StateOptions};
 
+use super::apply_watch::ApplyWatch;
+use super::skipped_commands::SkippedCommands;
 use crate::config::NodeConfig;
 use crate::host::random::random;
 use crate::host::worker;
-use crate::store::apply_watch::ApplyWatch;
-use crate::store::skipped_commands::SkippedCommands;
 use crate::types::errors::{StartError, boxed};
 
 /// An open log and an open state.

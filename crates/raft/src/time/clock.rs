@@ -20,8 +20,8 @@ use jeton_core::planted::Fault;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::time::cluster_clock::{ClusterClock, signed_ms};
-use crate::time::millis;
+use super::cluster_clock::{ClusterClock, signed_ms};
+use super::millis;
 use crate::types::NodeId;
 use crate::types::leadership::is_majority;
 

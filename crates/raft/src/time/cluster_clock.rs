@@ -1,9 +1,9 @@
 //! The cluster's clock, with which the leader stamps entries.
 //!
 //! It advances with a clock that can't be set, and that includes the time while a machine is
-//! suspended ([`Clock::uptime`](crate::time::clock::Clock::uptime)). The voters' wall clocks only correct
-//! it, by at most a hundredth of the time that passes. So a lifetime of three seconds lasts three
-//! seconds, even if a time service or an operator sets the hosts' clocks.
+//! suspended ([`Clock::uptime`](crate::time::clock::Clock::uptime)). The voters' wall clocks only
+//! correct it, by at most a hundredth of the time that passes. So a lifetime of three seconds lasts
+//! three seconds, even if a time service or an operator sets the hosts' clocks.
 //!
 //! If no node of a cluster was running, no node knows for how long. Then the wall clocks are
 //! accepted. This clock exists only in memory; [`crate::time::clock`] passes it between nodes.
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, UnixMs};
 
-use crate::time::millis;
+use super::millis;
 
 /// Interval of the corrections. With a shorter one, a hundredth would be lost in rounding.
 const CHECK_EVERY: DurationMs = DurationMs::from_secs(1);

@@ -8,7 +8,7 @@ use jeton_core::command::{Command, Operation};
 use jeton_core::digest::row_digest;
 use jeton_core::ids::{ClusterId, TenantId};
 
-use crate::types::{LogId, NodeId, log_id};
+use super::{LogId, NodeId, log_id};
 
 /// Names one command of one cluster, as `INDEX-PLACE-TERM-LEADER-CHECK`.
 ///

@@ -10,7 +10,7 @@ use jeton_core::codec;
 use jeton_core::level::BeyondLevel;
 use serde::{Deserialize, Serialize};
 
-use crate::types::{
+use super::{
     Entry, LeaderId, LogId, Member, NodeId, Payload, Proposal, RaftMembership, Vote, log_id, vote,
 };
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use jeton_core::level::Level;
 use tokio::time::error::Elapsed;
 
-use crate::types::Member;
+use super::Member;
 
 /// Retry interval for commands that a full disk has no room for.
 pub const DISK_FULL_PAUSE: Duration = Duration::from_millis(500);
@@ -229,6 +229,9 @@ fn silent_nodes(silent: &[u64]) -> String {
         _ => format!("nodes {} do not answer", names.join(", ")),
     }
 }
+
+/// The result of a change of the members or of the leader.
+pub(crate) type MembersResult<T> = Result<T, MembersError>;
 
 /// The cause of a [`StartError`].
 pub(crate) type Boxed = Box<dyn Error + Send + Sync>;

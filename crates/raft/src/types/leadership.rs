@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jeton_core::ids::UnixMs;
 
-use crate::types::{Member, NodeId};
+use super::{Member, NodeId};
 
 /// This node's current role.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use jeton_core::reply::Reply;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::types::errors::ProposeError;
+use super::errors::ProposeError;
 
 /// Receives the answers to submitted commands. One shared sink per connection, so that an answer
 /// costs no allocation.

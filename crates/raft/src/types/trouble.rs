@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::types::severity::Severity;
+use super::severity::Severity;
 
 /// The kind of a trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

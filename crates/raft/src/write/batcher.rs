@@ -25,20 +25,21 @@ use std::time::Duration;
 use jeton_core::budget::Work;
 use jeton_core::codec;
 use jeton_core::command::Entry as CoreEntry;
+use jeton_core::ids::UnixMs;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::Writes;
+use super::command_queue::{BATCHES_MIN, PendingCommand};
+use super::forwarding::Link;
+use super::pacing::WorkTicket;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
 use crate::types::{Applied, Callback, Proposal, TypeConfig};
-use crate::write::Writes;
-use crate::write::command_queue::{BATCHES_MIN, PendingCommand};
-use crate::write::forwarding::Link;
-use crate::write::pacing::WorkTicket;
 
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
@@ -114,10 +115,7 @@ impl Completion {
                 self.writes.replica.stages().commit.add(self.proposed.elapsed());
                 self.reply(written.data);
             }
-            Err(ClientWriteError::ForwardToLeader(_)) => {
-                self.writes.turned_away.store(true, Ordering::Release);
-                self.writes.queue.give_back(self.rest());
-            }
+            Err(ClientWriteError::ForwardToLeader(_)) => self.writes.turn_back(self.rest()),
             Err(_) => self.writes.repeat(self.rest(), "the leader changed"),
         }
         self.close();
@@ -146,9 +144,8 @@ impl Completion {
         for (place, ticket) in self.batch.tickets.iter().enumerate() {
             let work = costly.next_if(|(at, _)| *at == place).map(|(_, work)| *work);
             if work.is_some() || ticket.is_prepaid() {
-                self.writes
-                    .queue
-                    .settle(ticket, (place < applied).then(|| work.unwrap_or_default()));
+                let work = (place < applied).then(|| work.unwrap_or_default());
+                self.writes.queue.settle(ticket, work);
             }
         }
     }
@@ -167,10 +164,7 @@ impl Completion {
 impl Drop for Completion {
     fn drop(&mut self) {
         if !self.answered {
-            for waiting in self.rest() {
-                let why = "consensus stopped";
-                self.writes.answer(waiting, Err(ProposeError::Unknown { why }));
-            }
+            self.writes.answer_all(self.rest(), ProposeError::Unknown { why: "consensus stopped" });
             self.close();
         }
     }
@@ -263,22 +257,16 @@ impl Writes {
 
     fn turn_away_foreign(&self) {
         let retry_after = TURNED_AWAY_PAUSE;
-        for waiting in self.queue.foreign() {
-            self.answer(waiting, Err(ProposeError::NotProposed { retry_after }));
-        }
+        self.answer_all(self.queue.foreign(), ProposeError::NotProposed { retry_after });
     }
 
     fn refuse_waiting(&self) {
         let why = self.replica.not_serving().unwrap_or_else(|| "it failed".into());
-        for waiting in self.queue.close() {
-            self.answer(waiting, Err(ProposeError::NotServing { why: Arc::clone(&why) }));
-        }
+        self.answer_all(self.queue.close(), ProposeError::NotServing { why });
     }
 
     fn is_idle(&self, batcher: &BatcherState) -> bool {
-        self.queue.waiting().0 == 0
-            && self.open_batches.is_empty()
-            && batcher.links().all(Link::is_idle)
+        !self.clients_write() && batcher.links().all(Link::is_idle)
     }
 
     /// When to look again if nothing happens: as soon as a full batch may start, or after a tick.
@@ -290,13 +278,10 @@ impl Writes {
 
     fn answer_expired(&self, batcher: &BatcherState) {
         let now = Instant::now();
-        for waiting in self.queue.expired(now) {
-            self.answer(waiting, Err(ProposeError::DeadlineExceeded { sent: false }));
-        }
+        self.answer_all(self.queue.expired(now), ProposeError::DeadlineExceeded { sent: false });
         let sent = self.open_batches.expired(now).into_iter();
-        for waiting in sent.chain(batcher.links().flat_map(|link| link.expired(now))) {
-            self.answer(waiting, Err(ProposeError::DeadlineExceeded { sent: true }));
-        }
+        let sent = sent.chain(batcher.links().flat_map(|link| link.expired(now)));
+        self.answer_all(sent, ProposeError::DeadlineExceeded { sent: true });
     }
 
     /// Whether one more full batch may start. It only helps while entries wait for the network. If
@@ -321,9 +306,7 @@ impl Writes {
             // The voters report as soon as they know this leader, and that wakes the batcher.
             let Some(stamp) = self.replica.stamp(now) else { return };
             let (batch, shed) = self.queue.take_paced(now, || self.replica.state().is_crowded());
-            for waiting in shed {
-                self.answer(waiting, Err(ProposeError::Overloaded { retry_after: SHED_PAUSE }));
-            }
+            self.answer_all(shed, ProposeError::Overloaded { retry_after: SHED_PAUSE });
             if batch.is_empty() {
                 return;
             }
@@ -336,11 +319,7 @@ impl Writes {
         }
     }
 
-    async fn launch(
-        self: &Arc<Self>,
-        mut batch: Vec<PendingCommand>,
-        stamp: jeton_core::ids::UnixMs,
-    ) {
+    async fn launch(self: &Arc<Self>, mut batch: Vec<PendingCommand>, stamp: UnixMs) {
         // Read after the last command has arrived, however long this thread was paused before.
         // Otherwise a lease could begin before it was requested, and end before its holder's
         // deadline.
@@ -353,8 +332,8 @@ impl Writes {
             lease_advance: self.replica.stamps().lease_advance(now),
             commands: batch.iter().map(|waiting| Arc::clone(&waiting.command)).collect(),
         });
-        self.counters.batches.fetch_add(1, Ordering::Relaxed);
-        self.counters.commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        self.batches.fetch_add(1, Ordering::Relaxed);
+        self.commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
         self.queue.in_flight.fetch_add(1, Ordering::AcqRel);
         let (number, batch) = self.open_batches.start(batch);
         let completion =

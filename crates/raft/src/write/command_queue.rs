@@ -26,12 +26,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::apply_speed::ApplySpeed;
+use super::pacing::WorkTicket;
 use crate::time::millis;
 use crate::types::NodeId;
 use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
-use crate::write::apply_speed::ApplySpeed;
-use crate::write::pacing::WorkTicket;
 use lanes::Lanes;
 
 /// Commands that may wait. Lanes that hold less than their share may exceed it.
@@ -240,7 +240,8 @@ impl CommandQueue {
                         waiting.group = Some(key);
                     }
                     queue.put_back(waiting);
-                    // Read under the lock: a batch that completes meanwhile wakes the batcher itself.
+                    // Read under the lock: a batch that completes meanwhile wakes the batcher
+                    // itself.
                     wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN || queue.is_full();
                     None
                 }

@@ -16,15 +16,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use jeton_storage::log::RaftLog;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::command_queue::{PendingCommand, is_urgent};
 use crate::replica::Replica;
 use crate::types::NodeId;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::is_majority;
 use crate::types::trouble::{Trouble, TroubleKind};
-use crate::write::command_queue::{PendingCommand, is_urgent};
 
 /// If a disk is full for this long, purging does not help.
 const FULL_FOR_GOOD: Duration = Duration::from_secs(2);
@@ -57,7 +58,7 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// `log_full` receives the log's own reports.
+    /// `log_full` comes from [`watch_log`].
     pub(crate) fn new(replica: &Arc<Replica>, log_full: watch::Sender<bool>) -> Arc<Self> {
         let (free, full, lacking) = (u64::MAX.into(), false.into(), 0.into());
         Arc::new(Self { replica: Arc::clone(replica), log_full, free, full, lacking })
@@ -132,11 +133,10 @@ impl DiskSpace {
             }
         } else if full.logged_at.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
             (full.logged_at, full.said) = (Some(Instant::now()), true);
-            let dir = self.replica.config().data_dir.display();
-            let needed = self.replica.config().segment_bytes
-                + self.replica.state().left_free().load(Ordering::Acquire);
-            let free_mib =
-                self.replica.disk().free(&self.replica.config().data_dir).unwrap_or(0) >> 20;
+            let (config, left_free) = (self.replica.config(), self.replica.state().left_free());
+            let dir = config.data_dir.display();
+            let needed = config.segment_bytes + left_free.load(Ordering::Acquire);
+            let free_mib = self.replica.disk().free(&config.data_dir).unwrap_or(0) >> 20;
             let needed_mib = (needed >> 20) + 1;
             tracing::error!(%dir, free_mib, needed_mib, "the disk is full: this node serves reads \
                 and revocations until there is room");
@@ -175,6 +175,14 @@ fn lacking(config: &BTreeSet<NodeId>, reports: &BTreeMap<NodeId, bool>) -> Optio
     let have_room = is_majority(config, |node| reports.get(node) == Some(&false));
     let mut full = config.iter().filter(|node| reports.get(node) == Some(&true));
     full.next().copied().filter(|_| are_there && !have_room)
+}
+
+/// Returns a channel on which the log reports whether it has run out of room.
+pub(crate) fn watch_log(log: &RaftLog) -> watch::Sender<bool> {
+    let log_full = watch::Sender::new(false);
+    let sender = log_full.clone();
+    log.on_full_disk(Box::new(move |full| _ = sender.send_replace(full)));
+    log_full
 }
 
 #[cfg(test)]

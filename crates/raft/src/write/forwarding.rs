@@ -17,14 +17,14 @@ use jeton_core::{codec, limits};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::Writes;
+use super::command_queue::PendingCommand;
 use crate::peer::ForwardLink;
 use crate::peer::handler::{ForwardAnswers, Forwarded};
 use crate::time::millis;
 use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
 use crate::types::{Member, NodeId};
-use crate::write::Writes;
-use crate::write::command_queue::PendingCommand;
 
 /// A stream that accepts no data for this long is abandoned.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,8 +92,7 @@ impl Link {
                     (first..first + count).filter_map(|tag| sent.remove(&tag)).collect()
                 };
                 if let Some(writes) = self.sent.writes.upgrade() {
-                    writes.turned_away.store(true, Ordering::Release);
-                    writes.queue.give_back(unsent);
+                    writes.turn_back(unsent);
                 }
                 false
             }
@@ -140,10 +139,7 @@ impl ForwardAnswers for PendingForwards {
         let Some(waiting) = self.waiting.lock().remove(&tag) else { return };
         let Some(writes) = self.writes.upgrade() else { return };
         match result {
-            Err(ProposeError::NotProposed { .. }) => {
-                writes.turned_away.store(true, Ordering::Release);
-                writes.queue.give_back(vec![waiting]);
-            }
+            Err(ProposeError::NotProposed { .. }) => writes.turn_back(vec![waiting]),
             Err(ProposeError::Unknown { why }) => writes.repeat(vec![waiting], why),
             Err(ProposeError::TooLarge { max, .. }) => {
                 let bytes = waiting.bytes;
@@ -235,10 +231,7 @@ impl Writes {
                     let (command, tag) = (Arc::new(command), forwarded.tag);
                     let mut waiting = PendingCommand::new(command, deadline, tag, sink, Some(from));
                     waiting.caller = forwarded.caller;
-                    match self.space.refused_for_space(&waiting) {
-                        Some(error) => self.answer(waiting, Err(error)),
-                        None => self.queue.push(waiting, true),
-                    }
+                    self.enqueue(waiting);
                 }
                 Err(error) => {
                     let why = Arc::from(error.to_string());

@@ -19,8 +19,8 @@ use jeton_core::command::{Command, Operation};
 use jeton_core::ids::TenantId;
 use tokio::time::Instant;
 
+use super::command_queue::{PendingCommand, is_urgent};
 use crate::time::work::WORK_PER_SECOND;
-use crate::write::command_queue::{PendingCommand, is_urgent};
 
 /// A tenant that has done nothing may do the work of this much time at once.
 const BURST: Duration = Duration::from_millis(50);

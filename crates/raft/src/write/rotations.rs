@@ -9,10 +9,10 @@ use jeton_core::read::{self, Judged};
 use jeton_core::tables::TablesError;
 use tokio::time::Instant;
 
+use super::Writes;
+use super::command_queue::PendingCommand;
 use crate::read::ConfirmedRound;
 use crate::types::errors::ProposeError;
-use crate::write::Writes;
-use crate::write::command_queue::PendingCommand;
 
 /// How often deadlines are checked while rotations wait for a confirmed read.
 const SETTLE_TICK: Duration = Duration::from_millis(50);
@@ -47,16 +47,8 @@ impl Writes {
                 }
             };
             match confirmed {
-                Ok(confirmed) => {
-                    for waiting in rotations {
-                        self.settle_one(waiting, confirmed);
-                    }
-                }
-                Err(error) => {
-                    for waiting in rotations {
-                        self.answer(waiting, Err((&error).into()));
-                    }
-                }
+                Ok(round) => rotations.into_iter().for_each(|it| self.settle_one(it, round)),
+                Err(error) => self.answer_all(rotations, (&error).into()),
             }
         }
     }
@@ -64,9 +56,8 @@ impl Writes {
     /// Answers the rotations whose deadline has passed. None of them was proposed.
     fn answer_late(&self, rotations: &mut Vec<PendingCommand>) {
         let now = Instant::now();
-        for late in rotations.extract_if(.., |waiting| waiting.deadline <= now) {
-            self.answer(late, Err(ProposeError::DeadlineExceeded { sent: false }));
-        }
+        let late = rotations.extract_if(.., |waiting| waiting.deadline <= now);
+        self.answer_all(late, ProposeError::DeadlineExceeded { sent: false });
     }
 
     /// Decides a rotation behind a confirmed round. The time since the round is added to both its
@@ -108,10 +99,8 @@ impl Writes {
 
     pub(super) fn fail_read(&self, waiting: PendingCommand, error: &TablesError) {
         tracing::error!(%error, "the state can't be read");
-        self.replica.fail("its state can't be read");
-        self.answer(
-            waiting,
-            Err(ProposeError::NotServing { why: "its state can't be read".into() }),
-        );
+        let why = "its state can't be read";
+        self.replica.fail(why);
+        self.answer(waiting, Err(ProposeError::NotServing { why: why.into() }));
     }
 }

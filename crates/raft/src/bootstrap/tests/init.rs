@@ -10,7 +10,7 @@ type Forming = JoinHandle<Result<Formed, BootstrapError>>;
 /// A node that forms no cluster on its own, and does not even know the others.
 async fn waiting(address: &str, disk: &MemDisk) -> (Node, Arc<StartProgress>, Forming) {
     let node = Node::start(address, disk, false).await;
-    let (progress, forming) = node.form_with_lobby(Flags::default());
+    let (progress, forming) = node.form_with_progress(Flags::default());
     (node, progress, forming)
 }
 
@@ -104,7 +104,7 @@ async fn lists_that_are_none_are_refused_with_words() {
 async fn a_node_that_forms_its_cluster_by_itself_takes_no_orders() {
     let addresses = addresses(2).await;
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
-    let (progress, _forming) = node.form_with_lobby(flags(&addresses));
+    let (progress, _forming) = node.form_with_progress(flags(&addresses));
     let words = refused(order(&progress, &addresses, PATIENCE)).await;
     assert!(words.contains("--bootstrap-expect 2"), "{words}");
 }

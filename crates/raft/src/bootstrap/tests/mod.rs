@@ -187,11 +187,11 @@ impl Node {
 
     /// Lets the node find its place, in the background.
     fn form(&self, flags: Flags) -> JoinHandle<Result<Formed, BootstrapError>> {
-        self.form_with_lobby(flags).1
+        self.form_with_progress(flags).1
     }
 
-    /// As [`Self::form`]. Also returns the lobby, through which it receives orders.
-    fn form_with_lobby(
+    /// As [`Self::form`]. Also returns the progress, through which it receives orders.
+    fn form_with_progress(
         &self,
         flags: Flags,
     ) -> (Arc<StartProgress>, JoinHandle<Result<Formed, BootstrapError>>) {

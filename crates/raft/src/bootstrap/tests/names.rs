@@ -46,7 +46,7 @@ async fn a_name_that_stands_for_more_nodes_than_expected_is_reported() {
     for address in &addresses {
         nodes.push(knowing(address, &names).await);
     }
-    let (progress, forming) = nodes[0].form_with_lobby(flags_of("jeton:0"));
+    let (progress, forming) = nodes[0].form_with_progress(flags_of("jeton:0"));
     until("it says why", || progress.state().refusal.is_some()).await;
     let words = progress.why();
     assert!(words.contains("--bootstrap-expect is 3") && words.contains(&addresses[3]), "{words}");

@@ -89,6 +89,11 @@ impl PeerCallError {
         }
     }
 
+    /// The error for a malformed answer from this address.
+    pub(crate) fn broken(address: &str, why: impl ToString) -> Self {
+        Self::Broken { address: address.to_owned(), why: why.to_string() }
+    }
+
     pub(crate) fn timeout(address: &str, after: Duration) -> Self {
         let why = format!("no answer within {} ms", after.as_millis());
         Self::Unreachable { address: address.to_owned(), why }

@@ -21,7 +21,7 @@ use super::connect::{Lane, PeerCallError};
 use super::replicate::{PIPELINE_REQUESTS, Pipeline, check_size};
 use super::{Peers, send_snapshot, within};
 use crate::peer::convert::{
-    BrokenMessage, append_to_pb, transfer_result_from_pb, transfer_to_pb, vote_request_to_pb,
+    append_to_pb, required, transfer_result_from_pb, transfer_to_pb, vote_request_to_pb,
     vote_response_from_pb,
 };
 use crate::peer::pb;
@@ -65,10 +65,6 @@ impl PeerNetwork {
         self.peers.address(self.target, &self.logged)
     }
 
-    fn broken(&self, broken: &BrokenMessage) -> PeerCallError {
-        PeerCallError::Broken { address: self.address(), why: broken.to_string() }
-    }
-
     /// Waits for the answer to a heartbeat or a vote.
     async fn answer<T>(
         &self,
@@ -88,7 +84,7 @@ impl PeerNetwork {
         let message = vote_request_to_pb(rpc);
         let call = client.vote(self.peers.addressed(message, self.target));
         let response = self.answer(address, within(option.hard_ttl(), address, call)).await?;
-        vote_response_from_pb(response).map_err(|broken| self.broken(&broken))
+        vote_response_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
     }
 
     async fn ask_pre_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
@@ -97,8 +93,8 @@ impl PeerNetwork {
         let message = pb::PreVoteRequest { vote: Some(vote_request_to_pb(rpc)) };
         let call = client.pre_vote(self.peers.addressed(message, self.target));
         let vote = self.answer(address, within(option.hard_ttl(), address, call)).await?.vote;
-        let vote = vote.ok_or_else(|| BrokenMessage::new("a pre-vote answer without one"));
-        vote.and_then(vote_response_from_pb).map_err(|broken| self.broken(&broken))
+        let vote = required(vote, "a pre-vote answer without one");
+        vote.and_then(vote_response_from_pb).map_err(|why| PeerCallError::broken(address, why))
     }
 
     async fn open_pipeline<S>(&mut self, input: S, answer: Duration) -> RpcResult<Pipeline<S>> {
@@ -223,6 +219,6 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
         let call = client.transfer_leader(self.peers.addressed(transfer_to_pb(&req), self.target));
         let response = within(option.soft_ttl(), address, call).await?;
-        Ok(transfer_result_from_pb(response).map_err(|broken| self.broken(&broken))?)
+        Ok(transfer_result_from_pb(response).map_err(|why| PeerCallError::broken(address, why))?)
     }
 }

@@ -14,6 +14,7 @@ use crate::types::{
 #[error("consensus has stopped on this node: {0}")]
 pub(crate) struct ConsensusStopped(pub(crate) String);
 
+pub(crate) type RaftResult<T> = Result<T, ConsensusStopped>;
 /// Requests of one append stream, in order.
 pub(crate) type AppendRequests = BoxStream<'static, AppendRequest>;
 /// One answer for each request, in order.
@@ -24,17 +25,14 @@ pub(crate) type AppendResults = BoxStream<'static, Result<AppendResult, Consensu
 pub(crate) trait RaftRpc: Send + Sync + 'static {
     fn append(&self, requests: AppendRequests) -> AppendResults;
 
-    async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, ConsensusStopped>;
+    async fn vote(&self, request: VoteRequest) -> RaftResult<VoteResponse>;
 
-    async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, ConsensusStopped>;
+    async fn pre_vote(&self, request: VoteRequest) -> RaftResult<VoteResponse>;
 
-    async fn transfer_leader(
-        &self,
-        request: TransferRequest,
-    ) -> Result<TransferResponse, ConsensusStopped>;
+    async fn transfer_leader(&self, request: TransferRequest) -> RaftResult<TransferResponse>;
 
     /// Installs a verified base file. Returns this node's vote once the file is durable.
-    async fn install(&self, vote: Vote, file: Snapshot) -> Result<Vote, ConsensusStopped>;
+    async fn install(&self, vote: Vote, file: Snapshot) -> RaftResult<Vote>;
 }
 
 #[tonic::async_trait]
@@ -43,22 +41,19 @@ impl RaftRpc for Raft {
         self.stream_append(requests).map(|result| result.map_err(stopped)).boxed()
     }
 
-    async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, ConsensusStopped> {
+    async fn vote(&self, request: VoteRequest) -> RaftResult<VoteResponse> {
         Raft::vote(self, request).await.map_err(stopped)
     }
 
-    async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, ConsensusStopped> {
+    async fn pre_vote(&self, request: VoteRequest) -> RaftResult<VoteResponse> {
         Raft::pre_vote(self, request).await.map_err(stopped)
     }
 
-    async fn transfer_leader(
-        &self,
-        request: TransferRequest,
-    ) -> Result<TransferResponse, ConsensusStopped> {
+    async fn transfer_leader(&self, request: TransferRequest) -> RaftResult<TransferResponse> {
         self.handle_transfer_leader(request).await.map_err(stopped)
     }
 
-    async fn install(&self, vote: Vote, file: Snapshot) -> Result<Vote, ConsensusStopped> {
+    async fn install(&self, vote: Vote, file: Snapshot) -> RaftResult<Vote> {
         Ok(self.install_full_snapshot(vote, file).await.map_err(stopped)?.vote)
     }
 }

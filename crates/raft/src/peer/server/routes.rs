@@ -19,7 +19,7 @@ use crate::peer::pb::raft_service_server::RaftServiceServer;
 pub(crate) struct Routes<H> {
     raft: RaftServiceServer<PeerServer<H>>,
     leader: LeaderServiceServer<PeerServer<H>>,
-    join_handler: DoorServiceServer<PeerServer<H>>,
+    join: DoorServiceServer<PeerServer<H>>,
 }
 
 impl<H: PeerHandler> Routes<H> {
@@ -31,8 +31,8 @@ impl<H: PeerHandler> Routes<H> {
             leader: LeaderServiceServer::new(server.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
-            // The caller may be a stranger: the default limit of 4 MiB is more than enough.
-            join_handler: DoorServiceServer::new(server),
+            // The caller may be unknown: the default limit of 4 MiB is more than enough.
+            join: DoorServiceServer::new(server),
         }
     }
 }
@@ -40,9 +40,8 @@ impl<H: PeerHandler> Routes<H> {
 // Not derived, since that would require the handler to be cloneable.
 impl<H> Clone for Routes<H> {
     fn clone(&self) -> Self {
-        let (raft, leader, join_handler) =
-            (self.raft.clone(), self.leader.clone(), self.join_handler.clone());
-        Self { raft, leader, join_handler }
+        let (raft, leader, join) = (self.raft.clone(), self.leader.clone(), self.join.clone());
+        Self { raft, leader, join }
     }
 }
 
@@ -61,7 +60,7 @@ impl<H: PeerHandler> Service<http::Request<Body>> for Routes<H> {
         match service {
             Some(RaftServiceServer::<PeerServer<H>>::NAME) => self.raft.call(request),
             Some(LeaderServiceServer::<PeerServer<H>>::NAME) => self.leader.call(request),
-            Some(DoorServiceServer::<PeerServer<H>>::NAME) => self.join_handler.call(request),
+            Some(DoorServiceServer::<PeerServer<H>>::NAME) => self.join.call(request),
             _ => Box::pin(async {
                 Ok(Status::unimplemented("peers have no such service").into_http())
             }),
