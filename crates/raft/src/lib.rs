@@ -90,9 +90,10 @@ pub use types::trouble::{Trouble, TroubleKind};
 pub use types::{Member, NodeId};
 pub use write::pacing::{RecentTenants, WorkDebt};
 
-pub use node::peer_handler::RelayHandler as AnswersOthers;
+pub use node::peer_handler::RelayHandler as AnswersOthers; // MERGE
+
 pub use offline::inspect; // MERGE
-pub use peer::resolver; // MERGE // MERGE
+pub use peer::resolver; // MERGE
 
 // MERGE: these functions only keep the old names.
 #[allow(missing_docs)]

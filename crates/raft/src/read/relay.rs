@@ -3,7 +3,8 @@
 //!
 //! Such a member still has its connections, but lacks rows: its disk may be full, or it was away.
 //! It knows the leader, so it forwards linearizable reads instead of letting them time out. This
-//! crate doesn't know their content: `jeton_server` encodes and decodes the bytes.
+//! crate doesn't know their content: `jeton_server` encodes and decodes the bytes, and the
+//! receiving node passes them to its [`RelayHandler`](crate::RelayHandler).
 
 use std::sync::Arc;
 

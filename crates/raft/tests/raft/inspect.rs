@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use jeton_core::ids::Generation;
 use jeton_core::rows;
 use jeton_raft::Node;
-use jeton_raft::inspect::{EntryContent, InspectError, Inspection};
+use jeton_raft::offline::inspect::{EntryContent, InspectError, Inspection};
 use jeton_storage::data_dir::DataDirError;
 use jeton_storage::encryption::OperatorKeys;
 
@@ -98,7 +98,7 @@ async fn a_stopped_node_is_shown_as_it_is_and_left_as_it_is() {
     assert!(counted.damaged.is_none());
     assert_eq!(generation(&inspection), Some(Generation(5)));
     let mut rotations = 0;
-    let count = |entry: jeton_raft::inspect::EntrySeen| {
+    let count = |entry: jeton_raft::offline::inspect::EntrySeen| {
         if let EntryContent::Commands { operations, .. } = entry.content {
             rotations += operations.get("rotate").unwrap_or(&0);
         }

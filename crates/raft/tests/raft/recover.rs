@@ -66,7 +66,7 @@ async fn lost() -> (Cluster, Family, NodeConfig) {
     // Not stopped properly: the last entries are in the log alone.
     cluster.nodes.clear();
     let until = deadline();
-    while jeton_raft::inspect::Inspection::open(
+    while jeton_raft::offline::inspect::Inspection::open(
         &from.data_dir,
         tempfile::TempDir::new().unwrap().path(),
         &OperatorKeys::default(),

@@ -6,8 +6,8 @@ use futures::future::join_all;
 use jeton_core::command::{Command, EraseSubject, Operation, RevokeFamily};
 use jeton_core::ids::{Position, SubjectId};
 use jeton_core::reply::{Event, Refusal};
-use jeton_raft::inspect::{CommandSeen, Inspection};
 use jeton_raft::offline::OperatorKeys;
+use jeton_raft::offline::inspect::{CommandSeen, Inspection};
 use jeton_raft::{CommandId, Consistency, EventSink, Health, Node, StartError};
 use parking_lot::RwLock;
 
