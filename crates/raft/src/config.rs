@@ -2,22 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::ClusterId;
-use jeton_core::level::Level;
 use jeton_core::planted::Fault;
-use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encryption::OperatorKeys;
-use jeton_tls::{Accepted, Port};
-use tokio::sync::mpsc;
 
-use crate::clock::{Clock, SystemClock};
-use crate::command_id::CommandId;
-use crate::peer::{Connector, TcpConnector};
-use crate::resolver::{Resolver, SystemResolver};
-use crate::state_machine::EventSink;
+use crate::time::millis;
+use crate::types::command_id::CommandId;
 
 /// Settings of a node. Every field has a default, except the directory and the addresses.
 #[derive(Debug, Clone)]
@@ -165,7 +157,7 @@ impl NodeConfig {
     ///   have already seen.
     /// - `enable_pre_vote` on: a node that was cut off doesn't depose a healthy leader.
     /// - `install_snapshot_timeout` long: the transfer itself watches its progress.
-    /// - `enable_heartbeat` off: [`crate::heartbeats`] explains why.
+    /// - `enable_heartbeat` off: [`crate::leader::heartbeats`] explains why.
     /// - `quorum_loss_probe_interval` long: a leader without a quorum stops its heartbeats.
     ///   Otherwise the few nodes that still receive them would never vote for another. While a
     ///   majority can elect a leader, no node needs these heartbeats, and the log is replicated all
@@ -190,53 +182,6 @@ impl NodeConfig {
             enable_pre_vote: Some(true),
             backoff: "50ms 100ms 200ms ..500ms".to_owned(),
             ..openraft::Config::default()
-        }
-    }
-}
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Connections that a simulation accepts.
-pub type Incoming = mpsc::Receiver<std::io::Result<Accepted>>;
-
-/// The interfaces to the outside world, replaced in tests and simulation.
-pub struct Seams {
-    /// The disk.
-    pub disk: Arc<dyn Disk>,
-    /// The clock.
-    pub clock: Arc<dyn Clock>,
-    /// Receives security events, if set.
-    pub events: Option<Arc<dyn EventSink>>,
-    /// A socket that already listens for peers, instead of one bound to `peer_listen`.
-    pub peer_listener: Option<tokio::net::TcpListener>,
-    /// Connections from peers, if they don't come through a socket.
-    pub peer_connections: Option<Incoming>,
-    /// Makes connections to peers, unless they speak TLS.
-    pub connector: Arc<dyn Connector>,
-    /// TLS for both directions between peers, if they speak it.
-    pub tls: Option<Arc<Port>>,
-    /// Resolves the names in `join`.
-    pub resolver: Arc<dyn Resolver>,
-    /// The highest level that this release can read and apply. Tests simulate older and newer
-    /// releases.
-    pub level: Level,
-}
-
-impl Default for Seams {
-    /// The real implementations.
-    fn default() -> Self {
-        Self {
-            disk: Arc::new(RealDisk),
-            clock: Arc::new(SystemClock),
-            events: None,
-            peer_listener: None,
-            peer_connections: None,
-            connector: Arc::new(TcpConnector),
-            tls: None,
-            resolver: Arc::new(SystemResolver),
-            level: Level::KNOWN,
         }
     }
 }

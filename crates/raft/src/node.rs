@@ -7,16 +7,22 @@
 //!    which the same node begins again.
 //! 3. Open log and state: they complete or undo their own steps.
 //! 4. Mark log, state and stamp as having taken part (see [`jeton_storage::ownership`]). Save
-//!    the commands to skip (see [`crate::skipped`]).
+//!    the commands to skip (see [`crate::store::skipped_commands`]).
 //! 5. Apply the committed entries: the next start applies them again.
 //! 6. Initialise the membership, only on one node of a new cluster: repeatable.
 //!
 //! Public functions return boxed futures. The body of an `async fn` is compiled wherever it is
 //! awaited, with all of consensus behind it.
 
-use std::sync::Arc;
+pub(crate) mod peer_handler;
+mod peer_port;
+pub(crate) mod start;
+mod tasks;
+#[cfg(test)]
+mod tests;
+
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -33,23 +39,29 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::backup::Backup;
-use crate::bootstrap::Lobby;
-use crate::command_queue::ReplySink;
-use crate::config::{NodeConfig, Seams};
-use crate::engine::Engine;
-use crate::errors::{MembersError, ProposeError, ReadError, StartError};
-use crate::leadership::Health;
-use crate::reads::{Consistency, ReadPoint};
-use crate::relayed::AnswersOthers;
-use crate::status::Status;
-use crate::timeline::EntryTimes;
-use crate::troubles::Trouble;
+use crate::bootstrap::StartProgress;
+use crate::config::NodeConfig;
+use crate::health::HealthMonitor;
+use crate::health::status::Status;
+use crate::host::worker;
+use crate::leader::transfer::LeaderTransfer;
+use crate::maintenance::backup::{self, Backup};
+use crate::maintenance::clock_jumps;
+use crate::maintenance::compaction::Compaction;
+use crate::membership::Membership;
+use crate::membership::introductions::Introductions;
+use crate::peer::member_names::MemberNames;
+use crate::read::{Consistency, ReadPoint, Reads, relay};
+use crate::replica::Replica;
+use crate::replica::seams::Seams;
+use crate::store::timeline::EntryTimes;
+use crate::types::errors::{MembersError, MembersResult, ProposeError, ReadError, StartError};
+use crate::types::node_health::Health;
+use crate::types::reply_sink::ReplySink;
+use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
-use crate::{start, worker};
-
-/// How long a stopping node waits for the commands that it has proposed.
-const DRAIN_WAIT: Duration = Duration::from_secs(5);
+use crate::write::Writes;
+use peer_handler::RelayHandler;
 
 /// A running node. Clones refer to the same node. It runs until [`Node::shutdown`], or until the
 /// last clone is dropped.
@@ -59,24 +71,40 @@ pub struct Node {
 }
 
 struct Inner {
-    engine: Arc<Engine>,
+    parts: Arc<Parts>,
     /// Everything that ends with the node, in this order.
-    life: Mutex<Option<Life>>,
+    resources: Mutex<Option<NodeResources>>,
     runtime: Runtime,
 }
 
+/// The parts of a running node, from the lowest layer up. Only this module sees all of them: each
+/// part and each task receives the ones that it calls.
+struct Parts {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    writes: Arc<Writes>,
+    membership: Arc<Membership>,
+    introductions: Arc<Introductions>,
+    names: Arc<MemberNames>,
+    compaction: Arc<Compaction>,
+    monitor: HealthMonitor,
+    transfer: LeaderTransfer,
+    /// Answers the reads that other nodes forward.
+    relay: OnceLock<Arc<dyn RelayHandler>>,
+}
+
 /// The tasks and resources of a running node.
-pub(crate) struct Life {
-    pub(crate) tasks: Vec<JoinHandle<()>>,
+struct NodeResources {
+    tasks: Vec<JoinHandle<()>>,
     /// Sending or dropping it stops the peer server.
-    pub(crate) server: oneshot::Sender<()>,
-    pub(crate) checkpointer: jeton_storage::state::Checkpointer,
-    pub(crate) data_dir: Arc<jeton_storage::data_dir::DataDir>,
+    server: oneshot::Sender<()>,
+    checkpointer: jeton_storage::state::Checkpointer,
+    data_dir: Arc<jeton_storage::data_dir::DataDir>,
 }
 
 /// The runtime of consensus and peers. It is separate, so that client load can't starve heartbeats.
-pub(crate) struct Runtime {
-    pub(crate) handle: tokio::runtime::Handle,
+struct Runtime {
+    handle: tokio::runtime::Handle,
     own: Option<tokio::runtime::Runtime>,
 }
 
@@ -105,13 +133,13 @@ impl Drop for Runtime {
 
 /// A node that is starting. Dropping it is like a crash, which is safe at every step.
 pub struct Starting {
-    lobby: Arc<Lobby>,
+    progress: Arc<StartProgress>,
     disk: Arc<dyn Disk>,
     task: AbortOnDrop,
     runtime: Runtime,
 }
 
-type StartResult = Result<(Arc<Engine>, Life), StartError>;
+type StartResult = Result<(Arc<Parts>, NodeResources), StartError>;
 
 struct AbortOnDrop(JoinHandle<StartResult>);
 
@@ -124,8 +152,8 @@ impl Drop for AbortOnDrop {
 impl Starting {
     /// What the node waits for, and the way to order it to form a cluster.
     #[must_use]
-    pub fn lobby(&self) -> Arc<Lobby> {
-        Arc::clone(&self.lobby)
+    pub fn progress(&self) -> Arc<StartProgress> {
+        Arc::clone(&self.progress)
     }
 
     /// The disk for files in the data directory with secrets. It encrypts them if the node does.
@@ -142,10 +170,10 @@ impl Starting {
     pub fn started(mut self) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(async move {
             let started = (&mut self.task.0).await;
-            let (engine, life) =
+            let (parts, resources) =
                 started.map_err(|join| StartError::Consensus(join.to_string()))??;
-            let (life, runtime) = (Mutex::new(Some(life)), self.runtime);
-            Ok(Node { inner: Arc::new(Inner { engine, life, runtime }) })
+            let (resources, runtime) = (Mutex::new(Some(resources)), self.runtime);
+            Ok(Node { inner: Arc::new(Inner { parts, resources, runtime }) })
         })
     }
 }
@@ -162,7 +190,7 @@ impl Node {
     }
 
     /// Begins to start a node. Returns when it has its directory and its peer port.
-    /// [`Starting::lobby`] reports what it waits for next.
+    /// [`Starting::progress`] reports what it waits for next.
     ///
     /// # Errors
     /// [`StartError`] if the directory is in use or contains other data.
@@ -172,24 +200,24 @@ impl Node {
     ) -> BoxFuture<'static, Result<Starting, StartError>> {
         Box::pin(async move {
             let runtime = Runtime::new(config.runtime_threads).map_err(StartError::Thread)?;
-            let begun = runtime.handle.spawn(start::begin(config, seams)).await;
-            let begun = begun.map_err(|join| StartError::Consensus(join.to_string()))??;
-            let (lobby, disk) = (begun.lobby(), begun.disk());
-            let task = runtime.handle.spawn(begun.finish());
-            Ok(Starting { lobby, disk, task: AbortOnDrop(task), runtime })
+            let opened = runtime.handle.spawn(start::begin(config, seams)).await;
+            let opened = opened.map_err(|join| StartError::Consensus(join.to_string()))??;
+            let (progress, disk) = (Arc::clone(&opened.progress), Arc::clone(&opened.seams.disk));
+            let task = runtime.handle.spawn(opened.finish());
+            Ok(Starting { progress, disk, task: AbortOnDrop(task), runtime })
         })
     }
 
     /// Which cluster this node belongs to.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
-        self.inner.engine.cluster
+        self.inner.parts.replica.cluster()
     }
 
     /// The node's number.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.inner.engine.id
+        self.inner.parts.replica.id()
     }
 
     /// Submits a command. `sink` receives the outcome once, under `tag`. The request's age is the
@@ -205,12 +233,7 @@ impl Node {
         tag: u64,
         sink: Arc<dyn ReplySink>,
     ) {
-        self.inner.engine.submit(command, received, deadline, tag, sink);
-    }
-
-    #[cfg(test)]
-    pub(crate) fn engine(&self) -> &Arc<Engine> {
-        &self.inner.engine
+        self.inner.parts.writes.submit(command, received, deadline, tag, sink);
     }
 
     /// Proposes one command, and waits for its reply.
@@ -222,7 +245,7 @@ impl Node {
         command: Command,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Reply, ProposeError>> {
-        Box::pin(async move { ReplyWaiter::submit(&self.inner.engine, command, deadline).await })
+        Box::pin(self.inner.parts.writes.propose(command, deadline))
     }
 
     /// Waits for a point of the requested consistency. [`Node::view`] then shows data that is at
@@ -235,10 +258,7 @@ impl Node {
         consistency: Consistency,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            engine.read_point(consistency, deadline).await
-        })
+        Box::pin(self.inner.parts.reads.read_point(consistency, deadline))
     }
 
     /// Returns the cluster's time, also on a node that can't keep up.
@@ -246,7 +266,7 @@ impl Node {
     /// # Errors
     /// [`ReadError`] if no leader answers before the deadline.
     pub fn time(&self, deadline: Instant) -> BoxFuture<'_, Result<UnixMs, ReadError>> {
-        Box::pin(async move { self.inner.engine.time(deadline).await })
+        Box::pin(self.inner.parts.reads.time(deadline))
     }
 
     /// Reads rows and counters of one moment. Applying waits meanwhile: read at most some 64 rows,
@@ -256,9 +276,9 @@ impl Node {
     /// [`TablesError`] if the state can't be read.
     pub fn view<R>(
         &self,
-        look: impl FnOnce(&View<'_>, &Meta) -> Result<R, TablesError>,
+        read: impl FnOnce(&View<'_>, &Meta) -> Result<R, TablesError>,
     ) -> Result<R, TablesError> {
-        self.inner.engine.with_view(look)?
+        self.inner.parts.replica.with_view(read)?
     }
 
     /// As [`Node::view`], for a question that may be refused: a refusal is an answer, not an error.
@@ -277,14 +297,14 @@ impl Node {
     /// The status of this node, and of its cluster as this node sees it.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.inner.engine.status()
+        self.inner.parts.monitor.status()
     }
 
     /// When this node wrote and applied the entry with this position, if that was recently and
     /// [`crate::NodeConfig::keeps_times`].
     #[must_use]
     pub fn times(&self, position: Position) -> Option<EntryTimes> {
-        let progress = &self.inner.engine.progress;
+        let progress = self.inner.parts.replica.progress();
         let base = progress.base.load(Ordering::Acquire);
         let index = (position.0 >> Position::PLACE_BITS).checked_sub(base)?;
         progress.timeline.as_ref()?.of(index)
@@ -295,39 +315,39 @@ impl Node {
     /// does, so that these files don't cause that. It does not keep the node running.
     #[must_use]
     pub fn lacking_space(&self) -> Box<dyn Fn() -> u64 + Send> {
-        let engine = Arc::downgrade(&self.inner.engine);
-        Box::new(move || engine.upgrade().map_or(0, |engine| engine.lacking_space()))
+        let parts = Arc::downgrade(&self.inner.parts);
+        Box::new(move || parts.upgrade().map_or(0, |parts| parts.writes.space().lacking_space()))
     }
 
     /// Sets the troubles that only the caller can see, until the next call. They appear in
     /// [`Status::problems`] on this node and on all others.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {
-        *self.inner.engine.server_troubles.lock() = troubles;
+        self.inner.parts.monitor.set_server_troubles(troubles);
     }
 
     /// Notifies of each change of [`Status::health`].
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Health> {
-        self.inner.engine.health.subscribe()
+        self.inner.parts.replica.watch_health()
     }
 
     /// Whether this node has contact to a leader but can't keep up with it. Then use
     /// [`Node::ask_leader`].
     #[must_use]
     pub fn lags(&self) -> bool {
-        self.inner.engine.relayed.lags()
+        self.inner.parts.reads.lags()
     }
 
     /// Whether this node has received commands of another tenant than this lately.
     #[must_use]
     pub fn has_other_tenant(&self, tenant: &TenantId) -> bool {
-        self.inner.engine.queue.has_other_tenant(tenant)
+        self.inner.parts.writes.has_other_tenant(tenant)
     }
 
     /// Sends an encoded read to the leader and returns its answer. `None`: the leader can't answer,
     /// or there is none.
     pub fn ask_leader(&self, read: Bytes, deadline: Instant) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(self.inner.engine.ask_leader(read, deadline))
+        Box::pin(relay::ask_leader(&self.inner.parts.replica, read, deadline))
     }
 
     /// Sends an encoded read to all other members at once, and returns their answers by node id.
@@ -337,12 +357,14 @@ impl Node {
         read: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<(u64, Option<Bytes>)>> {
-        Box::pin(self.inner.engine.ask_others(read, deadline))
+        Box::pin(relay::ask_others(&self.inner.parts.replica, read, deadline))
     }
 
     /// From now on this node answers reads that other nodes forward. Later calls do nothing.
-    pub fn answer_others(&self, answers: Box<dyn AnswersOthers>) {
-        let _ = self.inner.engine.relayed.answers.set(answers);
+    pub fn answer_others(&self, answers: Box<dyn RelayHandler>) {
+        let parts = &self.inner.parts;
+        let handler = Arc::clone(parts.relay.get_or_init(|| answers.into()));
+        parts.monitor.describe_with(Box::new(move |status| handler.report(status)));
     }
 
     /// Waits until a quorum has confirmed a leader, and this node has applied everything committed
@@ -351,7 +373,7 @@ impl Node {
     /// # Errors
     /// [`ReadError`] if that does not happen before the deadline.
     pub fn wait_ready(&self, deadline: Instant) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(async move { self.inner.engine.confirmed(deadline).await })
+        Box::pin(self.inner.parts.reads.confirmed(deadline))
     }
 
     /// Waits until this node has applied `position`.
@@ -363,9 +385,7 @@ impl Node {
         position: Position,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(async move {
-            self.inner.engine.read_point(Consistency::AtLeast(position), deadline).await
-        })
+        self.read_point(Consistency::AtLeast(position), deadline)
     }
 
     /// Waits until every member, including learners, has applied `position`. Returns the members
@@ -376,21 +396,9 @@ impl Node {
         position: Position,
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<(NodeId, Member)>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.wait_for_all(position, deadline).await });
-            match self.on_runtime(work).await {
-                Some(pending) => pending,
-                // The node is stopping, and no member was asked.
-                None => self.inner.engine.leadership.borrow().members.as_ref().clone(),
-            }
-        })
-    }
-
-    /// Runs work of consensus on its own runtime. Boxed, so that there is only one kind of task for
-    /// each kind of result.
-    async fn on_runtime<T: Send + 'static>(&self, work: BoxFuture<'static, T>) -> Option<T> {
-        self.inner.runtime.handle.spawn(work).await.ok()
+        // A stopping node asks no member.
+        let all = |parts: &Parts| parts.replica.leadership().members.as_ref().clone();
+        self.on_runtime(all, async move |it| it.reads.wait_for_all(position, deadline).await)
     }
 
     /// Invites the empty node at `member.peer_addr`, and adds it as a learner. Returns its number.
@@ -402,11 +410,9 @@ impl Node {
         &self,
         member: Member,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.invite(member, false, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
+    ) -> BoxFuture<'_, MembersResult<NodeId>> {
+        self.on_runtime(timed_out, async move |it| {
+            it.membership.invite(member, false, deadline).await
         })
     }
 
@@ -419,11 +425,9 @@ impl Node {
         &self,
         member: Member,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.invite(member, true, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
+    ) -> BoxFuture<'_, MembersResult<NodeId>> {
+        self.on_runtime(timed_out, async move |it| {
+            it.membership.invite(member, true, deadline).await
         })
     }
 
@@ -431,44 +435,24 @@ impl Node {
     ///
     /// # Errors
     /// [`MembersError`].
-    pub fn promote(
-        &self,
-        node: NodeId,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<(), MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.promote(node, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
-        })
+    pub fn promote(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
+        self.on_runtime(timed_out, async move |it| it.membership.promote(node, deadline).await)
     }
 
     /// Removes a member permanently. Only on the leader.
     ///
     /// # Errors
     /// [`MembersError`].
-    pub fn remove(
-        &self,
-        node: NodeId,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<(), MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.remove(node, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
-        })
+    pub fn remove(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
+        self.on_runtime(timed_out, async move |it| it.membership.remove(node, deadline).await)
     }
 
     /// Returns the best voter to hand leadership to. Only on the leader.
     ///
     /// # Errors
     /// [`MembersError`].
-    pub fn heir(&self) -> BoxFuture<'_, Result<NodeId, MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.heir().await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
-        })
+    pub fn transfer_target(&self) -> BoxFuture<'_, MembersResult<NodeId>> {
+        self.on_runtime(timed_out, async move |it| it.transfer.transfer_target().await)
     }
 
     /// Transfers leadership to a voter, and waits until that voter leads. Only on the leader.
@@ -479,12 +463,8 @@ impl Node {
         &self,
         to: NodeId,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<(), MembersError>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.transfer_leader(to, deadline).await });
-            self.on_runtime(work).await.unwrap_or(Err(MembersError::DeadlineExceeded))
-        })
+    ) -> BoxFuture<'_, MembersResult<()>> {
+        self.on_runtime(timed_out, async move |it| it.transfer.transfer_leader(to, deadline).await)
     }
 
     /// Reverts the last jump of the cluster's clock, if the hosts' clocks were wrong then. Returns
@@ -492,15 +472,11 @@ impl Node {
     ///
     /// # Errors
     /// [`MembersError`].
-    pub fn set_clock_back(
-        &self,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<DurationMs, MembersError>> {
-        Box::pin(async move {
-            let work = self.on_runtime(Box::pin(Arc::clone(&self.inner.engine).set_clock_back()));
-            let done = tokio::time::timeout_at(deadline, work).await.ok().flatten();
-            done.unwrap_or(Err(MembersError::DeadlineExceeded))
-        })
+    pub fn set_clock_back(&self, deadline: Instant) -> BoxFuture<'_, MembersResult<DurationMs>> {
+        let work = self.on_runtime(timed_out, async |parts| {
+            clock_jumps::set_clock_back(&parts.replica, &parts.writes).await
+        });
+        Box::pin(async move { tokio::time::timeout_at(deadline, work).await? })
     }
 
     /// Makes everything applied so far durable in the rows, now.
@@ -508,11 +484,7 @@ impl Node {
     /// # Errors
     /// Those of the disk.
     pub fn checkpoint(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.machine.checkpoint().await.map(drop) });
-            self.on_runtime(work).await.unwrap_or_else(|| Err(stopping()))
-        })
+        self.on_runtime(stopping, async |it| it.replica.machine().checkpoint().await.map(drop))
     }
 
     /// Writes a checkpoint and a base file, and purges the log behind it.
@@ -520,11 +492,7 @@ impl Node {
     /// # Errors
     /// Those of the disk.
     pub fn rebase(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.rebase().await });
-            self.on_runtime(work).await.unwrap_or_else(|| Err(stopping()))
-        })
+        self.on_runtime(stopping, async |it| it.compaction.rebase().await)
     }
 
     /// Makes a backup of the state that this node has applied. `encrypt`: with this node's key, if
@@ -533,60 +501,65 @@ impl Node {
     /// # Errors
     /// Those of the disk, or too much changed meanwhile: then try again.
     pub fn backup(&self, encrypt: bool) -> BoxFuture<'_, std::io::Result<Backup>> {
-        Box::pin(async move {
-            let engine = Arc::clone(&self.inner.engine);
-            let work = Box::pin(async move { engine.backup(encrypt).await });
-            self.on_runtime(work).await.unwrap_or_else(|| Err(stopping()))
-        })
+        self.on_runtime(stopping, async move |parts| backup::make(&parts.replica, encrypt).await)
     }
 
     /// Stops the node: refuses new commands, finishes those that it proposed, hands leadership over
     /// and makes its state durable. The second call does nothing.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let Some(life) = self.inner.life.lock().take() else { return };
-            let engine = Arc::clone(&self.inner.engine);
-            self.on_runtime(Box::pin(async move { stop(&engine, life).await })).await;
+            let Some(resources) = self.inner.resources.lock().take() else { return };
+            self.on_runtime(|_| (), async |parts| stop(&parts, resources).await).await;
+        })
+    }
+
+    /// Runs work of consensus on its own runtime. If that runtime stops first, the result comes
+    /// from `stopped`.
+    fn on_runtime<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        stopped: fn(&Parts) -> T,
+        work: impl FnOnce(Arc<Parts>) -> F,
+    ) -> BoxFuture<'_, T> {
+        // Boxed, so that there is only one kind of task for each kind of result.
+        let work: BoxFuture<'static, T> = Box::pin(work(Arc::clone(&self.inner.parts)));
+        Box::pin(async move {
+            let done = self.inner.runtime.handle.spawn(work).await;
+            done.unwrap_or_else(|_| stopped(&self.inner.parts))
         })
     }
 }
 
-fn stopping() -> std::io::Error {
-    std::io::Error::other("the node is stopping")
+fn timed_out<T>(_: &Parts) -> MembersResult<T> {
+    Err(MembersError::DeadlineExceeded)
 }
 
-async fn stop(engine: &Arc<Engine>, life: Life) {
-    engine.health.send_replace(Health::Stopping);
-    for waiting in engine.queue.close() {
-        engine.answer(waiting, Err(ProposeError::Shutdown));
+fn stopping<T>(_: &Parts) -> std::io::Result<T> {
+    Err(std::io::Error::other("the node is stopping"))
+}
+
+async fn stop(parts: &Parts, resources: NodeResources) {
+    let Parts { replica, reads, writes, transfer, .. } = parts;
+    replica.begin_to_stop();
+    writes.drain().await;
+    if replica.leads() {
+        transfer.hand_over().await;
     }
-    let until = Instant::now() + DRAIN_WAIT;
-    while !engine.open_batches.is_empty() && Instant::now() < until {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    if engine.leadership.borrow().leads() {
-        engine.hand_over().await;
-    }
-    if let Err(error) = engine.raft.shutdown().await {
+    if let Err(error) = replica.raft().shutdown().await {
         tracing::warn!(%error, "consensus did not stop cleanly");
     }
-    engine.reads.close();
+    reads.close();
     // The receiver is gone only if the server has already stopped.
-    let _ = life.server.send(());
-    for task in &life.tasks {
+    let _ = resources.server.send(());
+    for task in &resources.tasks {
         task.abort();
     }
-    // Commands that were turned away meanwhile wait in a queue that no task empties any more.
-    let left = std::mem::take(&mut *engine.settling.lock());
-    for waiting in engine.queue.close().into_iter().chain(left) {
-        engine.answer(waiting, Err(ProposeError::Shutdown));
-    }
-    let last = engine.machine.checkpoint().await;
+    writes.close();
+    let last = replica.machine().checkpoint().await;
     if let Err(error) = last {
         tracing::warn!(%error, "the last checkpoint failed: the next start replays the log");
     }
-    let log = engine.log.clone();
-    let (checkpointer, data_dir) = (life.checkpointer, life.data_dir);
+    let log = replica.log().clone();
+    let (checkpointer, data_dir) = (resources.checkpointer, resources.data_dir);
     let closed = worker::run("jeton-stop", move || {
         drop(checkpointer);
         log.shutdown();
@@ -601,35 +574,10 @@ impl Drop for Inner {
     /// The node was not shut down. That is like a crash, which is safe, but no task may continue in
     /// the background.
     fn drop(&mut self) {
-        if let Some(life) = self.life.lock().take() {
-            for task in &life.tasks {
+        if let Some(resources) = self.resources.lock().take() {
+            for task in &resources.tasks {
                 task.abort();
             }
-        }
-    }
-}
-
-/// A sink for the answer to one command.
-pub(crate) struct ReplyWaiter(Mutex<Option<oneshot::Sender<Result<Reply, ProposeError>>>>);
-
-impl ReplyWaiter {
-    pub(crate) async fn submit(
-        engine: &Engine,
-        command: Command,
-        deadline: Instant,
-    ) -> Result<Reply, ProposeError> {
-        let (sender, receiver) = oneshot::channel();
-        let sink = Arc::new(Self(Mutex::new(Some(sender))));
-        engine.submit(command, Instant::now(), deadline, 0, sink);
-        receiver.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }))
-    }
-}
-
-impl ReplySink for ReplyWaiter {
-    fn reply(&self, _tag: u64, result: Result<Reply, ProposeError>) {
-        if let Some(sender) = self.0.lock().take() {
-            // The caller may have given up.
-            let _ = sender.send(result);
         }
     }
 }

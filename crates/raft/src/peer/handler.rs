@@ -15,14 +15,16 @@ use jeton_storage::data_dir::Incarnation;
 use jeton_tls::Names;
 use tokio::time::Instant;
 
-use super::ForwardLink;
 /// One forwarded command. `peer.proto` describes the fields.
 pub use super::pb::ForwardedCommand as Forwarded;
-use crate::command_queue::ReplySink;
-use crate::errors::ProposeError;
-pub use crate::liveness::{ClusterHealth, MemberHealth};
-use crate::troubles::Trouble;
-use crate::types::{Member, NodeId, Raft, Snapshot, Vote};
+/// The leader's information about one member. `peer.proto` describes the fields.
+pub use super::pb::MemberHealth;
+use crate::store::{Raft, Snapshot};
+use crate::types::errors::ProposeError;
+use crate::types::leadership::{ConfirmedIndex, NotLeader};
+use crate::types::reply_sink::ReplySink;
+use crate::types::trouble::Trouble;
+use crate::types::{Member, NodeId, Vote};
 
 /// The calls of the peer server. Implemented by the node.
 #[tonic::async_trait]
@@ -45,8 +47,8 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// round.
     async fn read_index(&self, deadline: Instant) -> Result<ConfirmedIndex, ReadIndexError>;
 
-    /// Answers a client's read for a member that lags, see [`crate::relayed`]. `None`: this node
-    /// can't.
+    /// Answers a client's read for a member that lags, see [`crate::read::relay`]. `None`: this
+    /// node can't.
     async fn read_for_another(&self, operation: Bytes, deadline: Instant) -> Option<Bytes>;
 
     /// Waits until this node has applied a position. `false`: not before the deadline.
@@ -57,7 +59,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn has_room(&self, bytes: usize) -> bool;
 
     /// Takes a member's clock and digests, and returns the leader's evaluation.
-    fn clock_report(&self, report: ClockReport) -> Result<ClockVerdict, NotLeader>;
+    fn health_report(&self, report: HealthReport) -> Result<ReportAnswer, NotLeader>;
 
     /// The directory for snapshots that are being received. It is the state's directory, so that
     /// installing one takes no more room. Its files survive restarts, so that a transfer can be
@@ -76,7 +78,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     async fn synced(&self, index: u64) -> Result<(), String>;
 
     /// All members, including learners, and the leader if known: the answer to a probe.
-    fn known(&self) -> Known;
+    fn known(&self) -> ClusterView;
 
     /// Takes a member's introduction: its identity and address.
     async fn introduced(&self, caller: Introduction) -> IntroductionAnswer;
@@ -99,14 +101,14 @@ pub struct Introduction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IntroductionAnswer {
     /// The result.
-    pub answer: Welcome,
+    pub answer: IntroductionResult,
     /// Peer addresses of all members that the answering node knows.
     pub members: Vec<String>,
 }
 
 /// The result of an introduction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Welcome {
+pub enum IntroductionResult {
     /// The caller is accepted. Contains the introduction of the answering node.
     Met(Introduction),
     /// The caller is no longer a member.
@@ -128,28 +130,16 @@ pub struct Identity {
 
 /// A node's information about its cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Known {
+pub struct ClusterView {
     /// All members, including learners.
     pub members: Vec<(NodeId, Member)>,
     /// The leader.
     pub leader: Option<NodeId>,
-    /// Where the cluster's positions begin, see [`crate::strangers`]. `None` from an older release,
-    /// or a node that doesn't run yet.
+    /// Where the cluster's positions begin, see [`crate::health::other_clusters`]. `None` from an
+    /// older release, or a node that doesn't run yet.
     pub begins_at: Option<u64>,
     /// Whether the node serves, so that there is a majority, and has tenants.
     pub serves: bool,
-}
-
-/// A read index confirmed by a quorum.
-#[derive(Debug, Clone, Copy)]
-pub struct ConfirmedIndex {
-    /// The node must have applied this index before it reads.
-    pub index: u64,
-    /// The leader's term. A node that has applied an entry of a later term has also applied
-    /// everything acknowledged before the index was requested. 0: unknown.
-    pub term: u64,
-    /// The leader's stamp at the confirmation.
-    pub stamp: UnixMs,
 }
 
 /// Why there is no read index.
@@ -166,17 +156,9 @@ pub enum ReadIndexError {
     Stopping,
 }
 
-/// This node does not lead. It may know the leader.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("this node is not the leader")]
-pub struct NotLeader {
-    /// The leader, if known.
-    pub leader: Option<(NodeId, Member)>,
-}
-
 /// Every member sends this to the leader once a second, and at once when the leader changes.
 #[derive(Debug, Clone, Default)]
-pub struct ClockReport {
+pub struct HealthReport {
     /// The member that reports.
     pub node: NodeId,
     /// The member's wall clock when it sent the report.
@@ -201,13 +183,13 @@ pub struct ClockReport {
     pub release: String,
     /// Troubles that only the member itself can see.
     pub troubles: Vec<Trouble>,
-    /// What it reports about itself to operators: see [`crate::AnswersOthers::report`].
+    /// What it reports about itself to operators: see [`crate::RelayHandler::report`].
     pub report: Bytes,
 }
 
 /// The leader's answer to a report.
 #[derive(Debug, Clone)]
-pub struct ClockVerdict {
+pub struct ReportAnswer {
     /// Median of the voters' clocks, if a majority has reported lately.
     pub median: Option<UnixMs>,
     /// The cluster's clock, if it is certain. `None` from an older release.
@@ -220,48 +202,15 @@ pub struct ClockVerdict {
     pub cluster: Option<ClusterHealth>,
 }
 
-type Answer<T> = Result<T, CallError>;
-
-/// A node's calls to its peers, beside openraft's own RPCs. `to` is the peer's number, `at` its
-/// addresses. Implemented by [`super::client::Peers`], which also makes openraft's network factory.
-/// Connections are shared per peer and made when first used.
-// Nobody else implements it, so callers see that its futures can be sent.
-#[allow(async_fn_in_trait)]
-pub trait PeerLinks: Send + Sync + 'static {
-    /// Requests a confirmed read index from the leader.
-    async fn read_index(&self, to: NodeId, at: &Member, until: Instant) -> Answer<ConfirmedIndex>;
-
-    /// Sends a client's read to the leader. An empty answer: the leader can't answer it.
-    async fn read(&self, to: NodeId, at: &Member, read: Bytes, until: Instant) -> Answer<Bytes>;
-
-    /// Asks a member whether it follows the leader of this vote.
-    async fn follows(&self, to: NodeId, at: &Member, vote: &Vote, until: Instant) -> Answer<bool>;
-
-    /// Asks a member whether it has no newer vote than this one on disk. `None`: its release can't
-    /// answer that.
-    async fn upholds(
-        &self,
-        to: NodeId,
-        at: &Member,
-        vote: &Vote,
-        until: Instant,
-    ) -> Answer<Option<bool>>;
-
-    /// Sends this member's report to the leader.
-    async fn report(&self, to: NodeId, at: &Member, report: ClockReport) -> Answer<ClockVerdict>;
-
-    /// Asks a member whether it has applied a position, and waits for that until the deadline.
-    async fn applied(
-        &self,
-        to: NodeId,
-        at: &Member,
-        position: Position,
-        until: Instant,
-    ) -> Answer<bool>;
-
-    /// Opens the ordered stream of forwarded commands to the leader. Returns at once. If no
-    /// connection can be made, it is reported through [`ForwardAnswers::broken`].
-    fn forward(&self, to: NodeId, at: &Member, answers: Arc<dyn ForwardAnswers>) -> ForwardLink;
+/// The leader's information about the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterHealth {
+    /// The node whose full disk makes the leader refuse all writes but revocations.
+    pub writes_refused: Option<NodeId>,
+    /// All members.
+    pub members: Vec<MemberHealth>,
+    /// Troubles that members report of themselves.
+    pub troubles: Vec<(NodeId, Trouble)>,
 }
 
 /// Receives the answers of a forward stream. Must not block.

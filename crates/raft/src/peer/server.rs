@@ -5,6 +5,11 @@
 //! all other calls with "starting". When the server stops, it ends all streams, so that a shutdown
 //! doesn't wait for connections that would stay open for ever.
 
+pub(crate) mod forwarded;
+pub(crate) mod raft_rpc;
+pub(crate) mod receive_snapshot;
+pub(crate) mod routes;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,25 +28,25 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::connect::{PING_INTERVAL, PING_TIMEOUT};
+use super::client::connect::{PING_INTERVAL, PING_TIMEOUT};
+use super::convert::health::{health_to_pb, trouble_from_pb};
 use super::convert::{
-    Broken, append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb, introduced_to_pb,
-    introduction_from_pb, not_leader_to_pb, offer_from_pb, transfer_from_pb, transfer_result_to_pb,
-    visit_to_pb, vote_request_from_pb, vote_response_to_pb, vote_to_pb,
+    append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb, introduced_to_pb,
+    introduction_from_pb, not_leader_to_pb, offer_from_pb, probe_answer_to_pb, required,
+    transfer_from_pb, transfer_result_to_pb, vote_request_from_pb, vote_response_to_pb, vote_to_pb,
 };
-use super::forwarded::ForwardedStream;
-use super::handler::{ClockReport, PeerHandler, ReadIndexError};
-use super::health::{health_to_pb, trouble_from_pb};
+use super::handler::{HealthReport, PeerHandler, ReadIndexError};
+use super::join_handler::JoinHandler;
+use super::member_names::MemberNames;
 use super::pb::door_service_server::DoorService;
 use super::pb::leader_service_server::LeaderService;
 use super::pb::raft_service_server::RaftService;
-use super::raft_door::{RaftDoor, Stopped};
-use super::receive::receive;
-use super::routes::Routes;
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, headers, pb};
-use crate::bootstrap::Doorkeeper;
-use crate::member_names::MemberNames;
 use crate::types::NodeId;
+use forwarded::ForwardedStream;
+use raft_rpc::{ConsensusStopped, RaftRpc};
+use receive_snapshot::receive;
+use routes::Routes;
 
 /// Progress messages that wait for the sender of a base file.
 const PROGRESS_QUEUE: usize = 4;
@@ -49,23 +54,26 @@ const PROGRESS_QUEUE: usize = 4;
 /// The longest time that a peer may wait for any answer.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
+/// The answer to a peer's call.
+type RpcReply<T> = Result<Response<T>, Status>;
+
 /// A running node behind the server.
-pub struct Running<H> {
+pub struct RunningNode<H> {
     handler: Arc<H>,
-    raft: Arc<dyn RaftDoor>,
+    raft: Arc<dyn RaftRpc>,
     /// Locked while a base file arrives. The value: whether the last one was refused, which was
     /// then logged.
     receiving: Arc<tokio::sync::Mutex<bool>>,
 }
 
-impl<H: PeerHandler> Running<H> {
+impl<H: PeerHandler> RunningNode<H> {
     /// Serves peers with this node.
     pub fn new(handler: Arc<H>) -> Self {
         let raft = Arc::new(handler.raft().clone());
         Self::with_raft(handler, raft)
     }
 
-    pub(super) fn with_raft(handler: Arc<H>, raft: Arc<dyn RaftDoor>) -> Self {
+    pub(super) fn with_raft(handler: Arc<H>, raft: Arc<dyn RaftRpc>) -> Self {
         Self { handler, raft, receiving: Arc::default() }
     }
 }
@@ -76,8 +84,8 @@ pub struct PeerServer<H> {
 }
 
 struct Shared<H> {
-    door: Arc<Doorkeeper>,
-    running: OnceLock<Running<H>>,
+    join_handler: Arc<JoinHandler>,
+    running: OnceLock<RunningNode<H>>,
     names: Arc<MemberNames>,
     stopping: watch::Sender<bool>,
 }
@@ -91,20 +99,20 @@ impl<H> Clone for PeerServer<H> {
 impl<H: PeerHandler> PeerServer<H> {
     /// A server that answers only probes and offers, until [`PeerServer::run`].
     #[must_use]
-    pub fn new(door: Arc<Doorkeeper>) -> Self {
-        Self::knowing(door, Arc::default())
+    pub fn new(join_handler: Arc<JoinHandler>) -> Self {
+        Self::knowing(join_handler, Arc::default())
     }
 
     /// As [`Self::new`], with the certificate names that identify members.
-    pub(crate) fn knowing(door: Arc<Doorkeeper>, names: Arc<MemberNames>) -> Self {
+    pub(crate) fn knowing(join_handler: Arc<JoinHandler>, names: Arc<MemberNames>) -> Self {
         let (running, stopping) = (OnceLock::new(), watch::Sender::new(false));
-        Self { shared: Arc::new(Shared { door, running, names, stopping }) }
+        Self { shared: Arc::new(Shared { join_handler, running, names, stopping }) }
     }
 
     /// From now on the server answers calls to the node. Later calls do nothing.
-    pub fn run(&self, node: Running<H>) {
+    pub fn run(&self, node: RunningNode<H>) {
         let handler = node.handler.clone();
-        self.shared.door.opened(Arc::new(move || handler.known()));
+        self.shared.join_handler.opened(Arc::new(move || handler.known()));
         let _ = self.shared.running.set(node);
     }
 
@@ -136,10 +144,13 @@ impl<H: PeerHandler> PeerServer<H> {
             .await
     }
 
+    fn running(&self) -> Result<&RunningNode<H>, Status> {
+        self.shared.running.get().ok_or_else(|| Status::unavailable("the node is starting"))
+    }
+
     /// Returns the node and the sender, if the call was meant for this node.
-    fn admit<T>(&self, request: &Request<T>) -> Result<(&Running<H>, NodeId), Status> {
-        let running = self.shared.running.get();
-        let running = running.ok_or_else(|| Status::unavailable("the node is starting"))?;
+    fn admit<T>(&self, request: &Request<T>) -> Result<(&RunningNode<H>, NodeId), Status> {
+        let running = self.running()?;
         let (cluster, node) = running.handler.identity();
         let from = headers::sender(request.metadata(), cluster, node)?;
         let checked = self.shared.names.check(from, shown(request));
@@ -172,7 +183,7 @@ fn end_probation<T>(request: &Request<T>) {
     }
 }
 
-fn unavailable(stopped: Stopped) -> Status {
+fn unavailable(stopped: ConsensusStopped) -> Status {
     Status::unavailable(stopped.to_string())
 }
 
@@ -212,7 +223,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn append(
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+    ) -> RpcReply<Self::AppendStream> {
         let (node, _) = self.admit(&request)?;
         let handler = node.handler.clone();
         let (requests, fault) = readable(request.into_inner(), move |request| {
@@ -234,10 +245,9 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn heartbeat(
         &self,
         request: Request<pb::HeartbeatRequest>,
-    ) -> Result<Response<pb::HeartbeatResponse>, Status> {
+    ) -> RpcReply<pb::HeartbeatResponse> {
         let (node, _) = self.admit(&request)?;
-        let append = request.into_inner().append;
-        let append = append.ok_or_else(|| Broken::new("a heartbeat without its append"))?;
+        let append = required(request.into_inner().append, "a heartbeat without its append")?;
         let request = append_from_pb(append)?;
         let mut answers = node.raft.append(stream::iter([request]).boxed());
         match answers.next().await {
@@ -249,10 +259,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         }
     }
 
-    async fn vote(
-        &self,
-        request: Request<pb::VoteRequest>,
-    ) -> Result<Response<pb::VoteResponse>, Status> {
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcReply<pb::VoteResponse> {
         let (node, _) = self.admit(&request)?;
         let request = vote_request_from_pb(request.into_inner())?;
         let response = node.raft.vote(request).await.map_err(unavailable)?;
@@ -262,10 +269,9 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn pre_vote(
         &self,
         request: Request<pb::PreVoteRequest>,
-    ) -> Result<Response<pb::PreVoteResponse>, Status> {
+    ) -> RpcReply<pb::PreVoteResponse> {
         let (node, _) = self.admit(&request)?;
-        let vote = request.into_inner().vote;
-        let vote = vote.ok_or_else(|| Broken::new("a pre-vote without its vote"))?;
+        let vote = required(request.into_inner().vote, "a pre-vote without its vote")?;
         let request = vote_request_from_pb(vote)?;
         let response = node.raft.pre_vote(request).await.map_err(unavailable)?;
         let vote = Some(vote_response_to_pb(&response));
@@ -275,7 +281,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
-    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
+    ) -> RpcReply<pb::TransferLeaderResponse> {
         let (node, _) = self.admit(&request)?;
         let request = transfer_from_pb(request.into_inner())?;
         let response = node.raft.transfer_leader(request).await.map_err(unavailable)?;
@@ -285,7 +291,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn held_vote(
         &self,
         request: Request<Streaming<pb::HeldVoteRequest>>,
-    ) -> Result<Response<Self::HeldVoteStream>, Status> {
+    ) -> RpcReply<Self::HeldVoteStream> {
         let (node, _) = self.admit(&request)?;
         let handler = node.handler.clone();
         let answers = request.into_inner().map(move |question| {
@@ -299,7 +305,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn snapshot(
         &self,
         request: Request<Streaming<pb::SnapshotRequest>>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    ) -> RpcReply<Self::SnapshotStream> {
         let (node, _) = self.admit(&request)?;
         let slot = node.receiving.clone().try_lock_owned();
         let mut slot = slot.map_err(|_| Status::unavailable("another base file is arriving"))?;
@@ -319,7 +325,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     async fn forward(
         &self,
         request: Request<Streaming<pb::ForwardRequest>>,
-    ) -> Result<Response<Self::ForwardStream>, Status> {
+    ) -> RpcReply<Self::ForwardStream> {
         let (node, from) = self.admit(&request)?;
         let handler = node.handler.clone();
         let commands = ForwardedStream::new(request.into_inner(), move |commands, replies| {
@@ -331,7 +337,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     async fn read_index(
         &self,
         request: Request<pb::ReadIndexRequest>,
-    ) -> Result<Response<pb::ReadIndexResponse>, Status> {
+    ) -> RpcReply<pb::ReadIndexResponse> {
         use pb::read_index_response::Result as Case;
         let (node, _) = self.admit(&request)?;
         let timeout = Duration::from_millis(request.get_ref().timeout_ms).min(TIMEOUT_MAX);
@@ -349,10 +355,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         Ok(Response::new(pb::ReadIndexResponse { result: Some(result) }))
     }
 
-    async fn read(
-        &self,
-        request: Request<pb::ReadRequest>,
-    ) -> Result<Response<pb::ReadResponse>, Status> {
+    async fn read(&self, request: Request<pb::ReadRequest>) -> RpcReply<pb::ReadResponse> {
         let (node, _) = self.admit(&request)?;
         let pb::ReadRequest { operation, timeout_ms } = request.into_inner();
         let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(TIMEOUT_MAX);
@@ -360,10 +363,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         Ok(Response::new(pb::ReadResponse { result }))
     }
 
-    async fn applied(
-        &self,
-        request: Request<pb::AppliedRequest>,
-    ) -> Result<Response<pb::AppliedResponse>, Status> {
+    async fn applied(&self, request: Request<pb::AppliedRequest>) -> RpcReply<pb::AppliedResponse> {
         let (node, _) = self.admit(&request)?;
         let pb::AppliedRequest { position, timeout_ms } = *request.get_ref();
         let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(TIMEOUT_MAX);
@@ -371,15 +371,12 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         Ok(Response::new(pb::AppliedResponse { applied }))
     }
 
-    async fn report(
-        &self,
-        request: Request<pb::ReportRequest>,
-    ) -> Result<Response<pb::ReportResponse>, Status> {
+    async fn report(&self, request: Request<pb::ReportRequest>) -> RpcReply<pb::ReportResponse> {
         use pb::report_response::Result as Case;
         let (node, from) = self.admit(&request)?;
         let certificate = shown(&request).and_then(Shown::certificate).map(|it| it.names.clone());
         let report = request.into_inner();
-        let report = ClockReport {
+        let report = HealthReport {
             node: from,
             wall: UnixMs(report.wall_unix_ms),
             clock: report.clock_unix_ms.map(UnixMs),
@@ -394,13 +391,13 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
             troubles: report.troubles.into_iter().filter_map(trouble_from_pb).collect(),
             report: report.report,
         };
-        let result = match node.handler.clock_report(report) {
-            Ok(verdict) => Case::Accepted(pb::ReportAccepted {
-                median_unix_ms: verdict.median.map(|median| median.0),
-                clock_unix_ms: verdict.clock.map(|clock| clock.0),
-                agreed: digests_to_pb(&verdict.agreed),
-                known_address: verdict.known_address.unwrap_or_default(),
-                cluster: verdict.cluster.as_ref().map(health_to_pb),
+        let result = match node.handler.health_report(report) {
+            Ok(answer) => Case::Accepted(pb::ReportAccepted {
+                median_unix_ms: answer.median.map(|median| median.0),
+                clock_unix_ms: answer.clock.map(|clock| clock.0),
+                agreed: digests_to_pb(&answer.agreed),
+                known_address: answer.known_address.unwrap_or_default(),
+                cluster: answer.cluster.as_ref().map(health_to_pb),
             }),
             Err(not) => Case::NotLeader(not_leader_to_pb(&not)),
         };
@@ -410,37 +407,30 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
 
 #[tonic::async_trait]
 impl<H: PeerHandler> DoorService for PeerServer<H> {
-    async fn probe(
-        &self,
-        request: Request<pb::ProbeRequest>,
-    ) -> Result<Response<pb::ProbeResponse>, Status> {
+    async fn probe(&self, request: Request<pb::ProbeRequest>) -> RpcReply<pb::ProbeResponse> {
         end_probation(&request);
-        Ok(Response::new(visit_to_pb(&self.shared.door.visit())))
+        Ok(Response::new(probe_answer_to_pb(&self.shared.join_handler.visit())))
     }
 
     async fn introduce(
         &self,
         request: Request<pb::IntroduceRequest>,
-    ) -> Result<Response<pb::IntroduceResponse>, Status> {
+    ) -> RpcReply<pb::IntroduceResponse> {
         end_probation(&request);
         let shown = request.extensions().get::<ConnectionInfo>().map(|it| Arc::clone(&it.shown));
         let caller = introduction_from_pb(request.into_inner().caller)?;
         let checked = self.shared.names.check(caller.identity.node, shown.as_deref());
         checked.map_err(Status::permission_denied)?;
-        let running = self.shared.running.get();
-        let running = running.ok_or_else(|| Status::unavailable("the node is starting"))?;
+        let running = self.running()?;
         let introduced = running.handler.introduced(caller).await;
         Ok(Response::new(introduced_to_pb(&introduced)))
     }
 
-    async fn offer(
-        &self,
-        request: Request<pb::OfferRequest>,
-    ) -> Result<Response<pb::OfferResponse>, Status> {
+    async fn offer(&self, request: Request<pb::OfferRequest>) -> RpcReply<pb::OfferResponse> {
         use pb::offer_response::Result as Case;
         end_probation(&request);
         let offer = offer_from_pb(request.into_inner())?;
-        let result = match self.shared.door.clone().offer(offer).await {
+        let result = match self.shared.join_handler.clone().offer(offer).await {
             Ok(()) => Case::Accepted(true),
             Err(undecided) if undecided.passes() => Case::Later(undecided.to_string()),
             Err(refused) => Case::Refused(refused.to_string()),

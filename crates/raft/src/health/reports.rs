@@ -1,0 +1,191 @@
+//! The reports that every member sends to its leader once a second: its clock, its digests, its
+//! disk and its troubles. The leader's answer contains what a majority agrees on, and each member
+//! compares itself with that.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_core::release;
+use tokio::time::Instant;
+
+use super::HealthMonitor;
+use super::round_trips::RoundTrips;
+use crate::peer::handler::{HealthReport, ReportAnswer};
+use crate::replica::digests::differs;
+use crate::types::NodeId;
+use crate::types::leadership::Role;
+
+/// Interval of a member's reports to the leader.
+pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Pause after a failed report: a new leader needs the reports to know the time.
+const REPORT_RETRY: Duration = Duration::from_millis(50);
+/// A member that has not reported for this long is logged as gone.
+const ABSENT_AFTER: Duration = Duration::from_secs(3);
+/// Digests in one report.
+const DIGESTS_SENT: usize = 16;
+
+/// Members that don't report to the leader.
+#[derive(Default)]
+struct AbsentMembers {
+    /// Since when this node has been leading.
+    since: Option<Instant>,
+    nodes: BTreeSet<NodeId>,
+}
+
+impl HealthMonitor {
+    /// Reports this node's clock once a second, and whenever the leader changes or the disk fills
+    /// up.
+    pub(crate) async fn run_reports(&self) {
+        let mut leadership = self.replica.watch_leadership();
+        let mut log_full = self.space.watch_log_full();
+        let mut absent = AbsentMembers::default();
+        let mut round_trips = RoundTrips::default();
+        loop {
+            let role = leadership.borrow_and_update().role.clone();
+            if role != Role::Leader {
+                absent = AbsentMembers::default();
+            }
+            let reported = match role {
+                Role::Leader => {
+                    self.evaluate_report(self.own_report());
+                    self.log_absent_members(&mut absent);
+                    true
+                }
+                Role::Follower { leader, member } => {
+                    let sent = Instant::now();
+                    let report = self.replica.peers().report(leader, &member, self.own_report());
+                    let answer = tokio::select! {
+                        biased;
+                        // A new leader doesn't know the time before a majority has reported, and
+                        // the old one may never answer.
+                        changed = leadership.changed() => {
+                            if changed.is_ok() { continue } else { return }
+                        }
+                        answer = report => answer,
+                    };
+                    match &answer {
+                        Ok(answer) => {
+                            if let Some(median) = answer.median {
+                                self.replica.stamps().learn(median, answer.clock);
+                            }
+                            round_trips.note(sent, &self.replica.config().timers);
+                            let cluster = answer.cluster.clone();
+                            self.replica.liveness().note_leader(leader, cluster, Instant::now());
+                            self.compare_with_majority(answer);
+                        }
+                        Err(error) => {
+                            tracing::debug!(%error, "the leader did not accept this node's report")
+                        }
+                    }
+                    self.introductions.note_report(&answer);
+                    answer.is_ok()
+                }
+                Role::Nobody => true,
+            };
+            let pause = if reported { REPORT_EVERY } else { REPORT_RETRY };
+            tokio::select! {
+                biased;
+                changed = leadership.changed() => if changed.is_err() { return },
+                // The leader has to stop commands that add data before the rest of the log is used
+                // up.
+                changed = log_full.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
+    /// Logs once for each member that it is gone, and once that it is back.
+    fn log_absent_members(&self, absent: &mut AbsentMembers) {
+        let now = Instant::now();
+        let since = *absent.since.get_or_insert(now);
+        let members = self.replica.leadership().members;
+        absent.nodes.retain(|node| members.iter().any(|(id, _)| id == node));
+        for (node, member) in members.iter().filter(|(node, _)| *node != self.replica.id()) {
+            let reported =
+                self.replica.stamps().reported_at(*node).map_or(since, |at| at.max(since));
+            let peer = member.peer_addr.as_str();
+            if now.saturating_duration_since(reported) >= ABSENT_AFTER {
+                if absent.nodes.insert(*node) {
+                    tracing::warn!(node, peer, "a member does not answer: it is down or cut off");
+                }
+            } else if absent.nodes.remove(node) {
+                tracing::info!(node, peer, "a member answers again");
+            }
+        }
+    }
+
+    /// This node's report to its leader.
+    pub(crate) fn own_report(&self) -> HealthReport {
+        // Before the digests are locked: a caller that asks for the status must not wait for a
+        // clock, nor hold one of these locks while it waits for the other.
+        let own = self.status().members.into_iter().find(|member| member.id == self.replica.id());
+        let report = own.map(|own| own.health.report).unwrap_or_default();
+        let wall = self.replica.wall_clock();
+        let troubles = self.own_troubles();
+        let applied = self.replica.applied_now();
+        let digests = self.replica.progress().digests.lock();
+        let skipped = digests.len().saturating_sub(DIGESTS_SENT);
+        HealthReport {
+            node: self.replica.id(),
+            wall,
+            clock: self.replica.stamps().to_send(),
+            applied,
+            digests: digests.iter().skip(skipped).copied().collect(),
+            level: self.replica.progress().levels.known,
+            disk_full: self.space.short_of_own_space(),
+            wants_vote: self.membership.wants_vote(),
+            incarnation: Some(self.introductions.incarnation()),
+            certificate: None,
+            release: release::name().to_owned(),
+            troubles,
+            report,
+        }
+    }
+
+    /// As leader, evaluates a member's report.
+    pub(crate) fn evaluate_report(&self, report: HealthReport) -> ReportAnswer {
+        let (now, node) = (Instant::now(), report.node);
+        let leadership = self.replica.leadership();
+        let configs = Arc::clone(&leadership.configs);
+        self.replica.stamps().report_all(node, report.wall, report.clock, now);
+        if let (Some(incarnation), Some(names)) = (report.incarnation, &report.certificate)
+            && self.introductions.believes(node, incarnation)
+        {
+            self.names.note(node, names.clone());
+        }
+        let (agreed, dispute) = self.replica.note_digests(&report, &configs);
+        self.replica.liveness().note(report, now);
+        let full = self.replica.liveness().recent_reports(now, |report| report.disk_full);
+        self.space.note_reports(&full, &configs);
+        self.replica.progress().levels.reported.notify_one();
+        // The cluster's clock has to advance also while there are no writes and reads.
+        self.replica.stamp(now);
+        let median = self.replica.stamps().median(&configs);
+        let known_address =
+            self.replica.peers().addresses().of(node).map(|member| member.peer_addr);
+        let cluster = (node != self.replica.id()).then(|| self.cluster_health(&leadership));
+        let clock = self.replica.stamps().to_send();
+        let answer = ReportAnswer { median, clock, agreed, known_address, cluster };
+        if let Some(position) = dispute {
+            self.replica.fence(format!("no majority agrees on the state at position {position}"));
+        }
+        self.compare_with_majority(&answer);
+        self.writes.wake_batcher();
+        answer
+    }
+
+    /// Compares this node's clock and digests with those of the majority.
+    fn compare_with_majority(&self, answer: &ReportAnswer) {
+        if answer.median.is_some()
+            && let Some(skew_ms) = self.replica.stamps().own_skew()
+        {
+            self.replica.note_clock_skew(skew_ms);
+        }
+        let ours: Vec<_> = self.replica.progress().digests.lock().iter().copied().collect();
+        if let Some(position) = differs(ours, &answer.agreed) {
+            self.replica
+                .fence(format!("its state at position {position} differs from a majority's"));
+        }
+    }
+}

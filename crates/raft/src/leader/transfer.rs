@@ -1,0 +1,132 @@
+//! Planned changes of leadership. Leadership goes only to a node that answers at this moment. A
+//! leader that has named its successor accepts no more writes, so an unreachable successor would
+//! cost an election.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use crate::health::reports::REPORT_EVERY;
+use crate::read::Reads;
+use crate::replica::Replica;
+use crate::time::millis;
+use crate::types::NodeId;
+use crate::types::errors::{MembersError, MembersResult};
+use crate::types::node_health::Health;
+use crate::write::disk_space::DiskSpace;
+
+/// Timeout of a transfer of leadership.
+const TRANSFER_WAIT: Duration = Duration::from_secs(2);
+
+/// Hands leadership to another voter: on request, at a shutdown, or when this node is unfit.
+pub(crate) struct LeaderTransfer {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    space: Arc<DiskSpace>,
+}
+
+impl LeaderTransfer {
+    pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>, space: &Arc<DiskSpace>) -> Self {
+        Self { replica: Arc::clone(replica), reads: Arc::clone(reads), space: Arc::clone(space) }
+    }
+
+    /// Transfers leadership to `node`, and waits until it leads.
+    pub(crate) async fn transfer_leader(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> MembersResult<()> {
+        let mut leadership = self.replica.watch_leadership();
+        let now = self.replica.require_leader()?;
+        if node == self.replica.id() {
+            return Ok(());
+        }
+        if !now.is_voter(node) {
+            return Err(MembersError::Unknown(node));
+        }
+        let patience = self.replica.config().timers.election_max;
+        if !self.replica.answering(patience, |them| them.contains(&node)).await.contains(&node) {
+            return Err(MembersError::Silent(node));
+        }
+        // A leader that must step down may have no better successor.
+        let is_well = self.replica.health() == Health::Serving
+            && !self.space.is_full()
+            && !self.reads.serves_no_more();
+        if is_well && self.replica.liveness().disk_full(node) == Some(true) {
+            return Err(MembersError::DiskFull(node));
+        }
+        let asked = self.replica.raft().trigger().transfer_leader(node).await;
+        asked.map_err(MembersError::refused)?;
+        let until = deadline.min(Instant::now() + TRANSFER_WAIT);
+        let taken = timeout_at(until, leadership.wait_for(|now| now.follows(node))).await?;
+        // This node is stopping, so it can't see whether the other one took over.
+        taken.map(drop).map_err(|_| MembersError::InDoubt)
+    }
+
+    /// Returns the best successor: of the voters that answer within two heartbeats, one with free
+    /// space if possible, and then the one that lacks the fewest entries. Its clock must be
+    /// correct, and its disk must have room unless this node's is full as well. A stopping node
+    /// ignores both: a leader with a broken clock is better than none, since its stamps come from a
+    /// majority.
+    pub(crate) async fn transfer_target(&self) -> MembersResult<NodeId> {
+        let voters = self.replica.require_leader()?.voters();
+        let patience = self.replica.config().timers.heartbeat * 2;
+        let answering = self.replica.answering(patience, |them| them.is_superset(&voters)).await;
+        let (own, skew_max) = (self.replica.id(), millis(self.replica.config().clock_skew_max));
+        let stopping = self.replica.health() == Health::Stopping;
+        let has_room = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
+        let fit = |node: NodeId| {
+            let skew = self.replica.stamps().skew(node);
+            skew.is_some_and(|ms| ms.unsigned_abs() <= skew_max)
+                && (has_room(node) || !self.space.is_full())
+        };
+        let others = voters.intersection(&answering).copied().filter(|node| *node != own);
+        let lacks = |node: &NodeId| (!has_room(*node), self.replica.lag(*node).unwrap_or(u64::MAX));
+        others.filter(|node| stopping || fit(*node)).min_by_key(lacks).ok_or(MembersError::NoHeir)
+    }
+
+    /// Transfers leadership to a successor, if there is one.
+    pub(crate) async fn hand_over(&self) {
+        let Ok(target) = self.transfer_target().await else { return };
+        if let Err(error) = self.transfer_leader(target, Instant::now() + TRANSFER_WAIT).await {
+            tracing::warn!(%error, heir = target, "leadership was not taken over");
+        }
+    }
+
+    /// Hands leadership over if this node may not lead (clock skewed, fenced), or can't do a
+    /// leader's work: its disk is full, or it can't apply committed entries in time.
+    pub(crate) async fn run_stepping_down(&self) {
+        let mut leadership = self.replica.watch_leadership();
+        let mut health = self.replica.watch_health();
+        let patience = self.replica.config().timers.patience();
+        // The latest term that this node leads in, and since when.
+        let mut led = (0, Instant::now());
+        loop {
+            let (leads, term) = {
+                let now = leadership.borrow_and_update();
+                (now.leads(), now.term)
+            };
+            if leads && led.0 != term {
+                led = (term, Instant::now());
+            }
+            // What a node found out before its election doesn't count: no node could serve, and
+            // another leader judged its clock.
+            let leads_for = led.1.elapsed();
+            let unfit = match *health.borrow_and_update() {
+                Health::Fenced(_) => true,
+                Health::ClockSkewed { .. } => leads_for >= REPORT_EVERY,
+                _ => leads_for >= patience && self.reads.serves_no_more(),
+            };
+            if leads && (unfit || self.space.is_full()) {
+                self.hand_over().await;
+            }
+            tokio::select! {
+                biased;
+                changed = health.changed() => if changed.is_err() { return },
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(REPORT_EVERY) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Reclaims disk space. [`crate::write::disk_space`] describes what happens while there is too
+//! little.
+//!
+//! Space is reclaimed in this order, each step durable before the next: write a checkpoint (state
+//! up to `i`), build a base (file up to `i`), report it to openraft, purge the log up to `i`. A
+//! crash between any two steps leaves more on disk than needed, never less.
+//!
+//! After a change of keys, files that are encrypted otherwise go the same way, however much room
+//! there is: a new base, then a purge of all log behind it. `jeton_storage::encryption` describes
+//! what a crash leaves.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use jeton_storage::disk;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
+
+use crate::host::worker;
+use crate::replica::Replica;
+use crate::types::node_health::Health;
+use crate::write::disk_space::{DiskSpace, FullPeriod};
+
+/// How often the storage is checked.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Largest log that is kept for members that are behind; less if the disk has not twice as much
+/// room for it. A member that needs older entries receives the base instead.
+const LAGGARDS_LOG_BYTES: u64 = 1024 * 1024 * 1024;
+
+/// Builds base files, and purges the log behind them.
+pub(crate) struct Compaction {
+    replica: Arc<Replica>,
+    space: Arc<DiskSpace>,
+    bases: AtomicU64,
+    /// Microseconds that building base files took.
+    base_micros: AtomicU64,
+}
+
+impl Compaction {
+    pub(crate) fn new(replica: &Arc<Replica>, space: &Arc<DiskSpace>) -> Arc<Self> {
+        let (replica, space) = (Arc::clone(replica), Arc::clone(space));
+        Arc::new(Self { replica, space, bases: 0.into(), base_micros: 0.into() })
+    }
+
+    /// How many base files were built since the start, and how long that took.
+    pub(crate) fn bases_built(&self) -> (u64, Duration) {
+        let time = Duration::from_micros(self.base_micros.load(Ordering::Relaxed));
+        (self.bases.load(Ordering::Relaxed), time)
+    }
+
+    /// Watches the storage, builds bases when they are due, and purges the log.
+    pub(crate) async fn run(&self) {
+        let mut full = FullPeriod::default();
+        let mut log_full = self.space.watch_log_full();
+        self.space.measure();
+        loop {
+            tokio::select! {
+                biased;
+                changed = log_full.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(CHECK_EVERY) => {}
+            }
+            // Consensus has stopped: nothing is added any more.
+            if matches!(self.replica.health(), Health::Removed(_)) {
+                return;
+            }
+            if let Err(error) = self.tidy_storage().await {
+                tracing::error!(%error, "the state can't be made durable");
+                self.replica.fail("its state can't be made durable");
+                // A node that can't write must not delay the others: it stops taking part.
+                if let Err(error) = self.replica.raft().shutdown().await {
+                    tracing::error!(%error, "consensus did not stop cleanly");
+                }
+                return;
+            }
+            self.finish_encryption().await;
+            self.space.measure();
+            self.space.note_fullness(&mut full);
+        }
+    }
+
+    /// After a change of keys, removes the earlier ones as soon as no file needs them.
+    async fn finish_encryption(&self) {
+        let change = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
+        if change.is_none_or(|change| change.is_complete()) {
+            return;
+        }
+        let disk = Arc::clone(self.replica.disk());
+        let finish = move || {
+            let change = disk.encryption().and_then(|encrypted| encrypted.change());
+            change.map_or(Ok(true), |change| change.finish())
+        };
+        match worker::run("jeton-keys", finish).await {
+            Ok(Ok(true)) => tracing::info!("the change of encryption_keys is complete"),
+            Ok(Ok(false)) => {}
+            // Tried again a second later. The status shows that it is not complete.
+            Ok(Err(error)) => tracing::debug!(%error, "earlier keys can't be removed yet"),
+            Err(error) => tracing::debug!(%error, "earlier keys can't be removed yet"),
+        }
+    }
+
+    /// Whether log is left that is encrypted otherwise than new entries, and that no base contains.
+    fn log_is_outdated(&self) -> bool {
+        self.replica.log().outdated_upto()
+            > self.replica.state().base().map(|base| base.marker.index)
+    }
+
+    async fn tidy_storage(&self) -> io::Result<()> {
+        // Checkpoints run on a thread of the storage, which keeps the error that stops them.
+        self.replica.state().check().map_err(io::Error::other)?;
+        self.purge().await?;
+        // A new base is worth writing once the log since the last one, or the memory, outweighs it.
+        // Earlier if the log needs the room.
+        let (base, bytes) =
+            self.replica.state().base().map_or((0, 0), |base| (base.marker.index, base.bytes));
+        let worth = match self.replica.log().full() {
+            true => self.replica.config().segment_bytes,
+            false => self.replica.config().base_bytes_min.max(bytes),
+        };
+        let wanted = self.replica.state().wants_base() || self.log_is_outdated();
+        if self.replica.log().bytes_since(base) < worth && !wanted {
+            return Ok(());
+        }
+        match self.rebase().await {
+            // The log or the state has logged it.
+            Err(error) if disk::is_full(&error) => Ok(()),
+            other => other,
+        }
+    }
+
+    /// Builds a base and purges the log behind it.
+    pub(crate) async fn rebase(&self) -> io::Result<()> {
+        let (began, before) = (Instant::now(), self.replica.state().base());
+        let built = match self.replica.machine().build_base().await {
+            // A base of the last checkpoint makes room for the next one.
+            Err(error) if disk::is_full(&error) => {
+                self.replica.machine().build_base_of_checkpoint().await
+            }
+            other => other,
+        };
+        let Some(base) = self.replica.state().base().filter(|_| matches!(built, Ok(true))) else {
+            return built.map(drop);
+        };
+        if before.as_ref() != Some(&base) {
+            let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+            self.base_micros.fetch_add(micros, Ordering::Relaxed);
+            self.bases.fetch_add(1, Ordering::Relaxed);
+        }
+        let stopped = |error: openraft::errors::Fatal<_>| io::Error::other(error.to_string());
+        self.replica.raft().trigger().snapshot().await.map_err(stopped)?;
+        let seen = self.replica.raft().wait(Some(Duration::from_secs(30)));
+        let noticed = seen.metrics(
+            |metrics| metrics.snapshot.is_some_and(|id| id.index() >= base.marker.index),
+            "openraft notices the base",
+        );
+        if noticed.await.is_err() {
+            return Ok(());
+        }
+        self.purge().await
+    }
+
+    /// Purges the part of the log that neither the state nor a member needs.
+    async fn purge(&self) -> io::Result<()> {
+        let Some(base) = self.replica.state().base() else { return Ok(()) };
+        let upto = self.purge_upto(base.marker.index);
+        if self.replica.log().state().first.is_none_or(|first| first > upto) {
+            return Ok(());
+        }
+        let purged = self.replica.raft().trigger().purge_log(upto).await;
+        purged.map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    /// As leader, keeps some log for members that lag. Otherwise everything up to the base may go.
+    fn purge_upto(&self, base: u64) -> u64 {
+        // Members that lag receive the base instead.
+        if self.replica.log().outdated_upto().is_some() {
+            return base;
+        }
+        let slowest = {
+            let metrics = self.replica.raft().metrics();
+            let metrics = metrics.borrow_watched();
+            let Some(replication) = &metrics.replication else { return base };
+            replication.values().map(|id| id.as_ref().map_or(0, |id| id.index())).min()
+        };
+        let Some(slowest) = slowest else { return base };
+        let kept_from = self.replica.log().first_within(self.laggards_log_bytes());
+        base.min(slowest.max(kept_from.saturating_sub(1)))
+    }
+
+    /// Half of the room that is available for the log, at most.
+    fn laggards_log_bytes(&self) -> u64 {
+        let free = self.replica.disk().free(&self.replica.config().data_dir).unwrap_or(u64::MAX);
+        let free = free.saturating_sub(self.replica.state().left_free().load(Ordering::Acquire));
+        LAGGARDS_LOG_BYTES.min(free.saturating_add(self.replica.log().bytes_since(0)) / 2)
+    }
+}

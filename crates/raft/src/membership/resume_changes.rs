@@ -1,0 +1,91 @@
+//! Finishes the changes of members that a crashed leader has begun:
+//!
+//! | the leader crashed | what is left | the next leader |
+//! |---|---|---|
+//! | between two steps of a change of voters | both sets must agree | takes the second step |
+//! | before a learner that is to vote had caught up | a learner that reports so | promotes it |
+//! | before it had written a member's new address | a member that introduces itself | writes it |
+//!
+//! A leader also finishes its own changes whose callers have given up.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::{Instant, sleep};
+
+use super::Membership;
+use crate::host::worker;
+use crate::types::errors::{MembersError, MembersResult};
+use crate::types::leadership::Leadership;
+
+/// How often the leader checks for unfinished changes.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// Timeout of a step, after which it is tried again.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Membership {
+    /// As leader, finishes changes. As a new voter, withdraws the request to become one.
+    pub(crate) async fn run_resuming(&self) {
+        loop {
+            sleep(CHECK_EVERY).await;
+            let now = self.replica.leadership();
+            if self.wants_vote() && self.votes_for_good() {
+                self.withdraw_vote_request().await;
+            }
+            if now.leads() && self.replica.not_serving().is_none() {
+                match self.finish(&now).await {
+                    // The learner lags, or another change is not committed yet: try again soon.
+                    Ok(()) | Err(MembersError::InProgress | MembersError::Lagging { .. }) => {}
+                    Err(error) => tracing::debug!(%error, "a change of members is unfinished"),
+                }
+            }
+        }
+    }
+
+    async fn finish(&self, now: &Leadership) -> MembersResult<()> {
+        // Another task is changing members, and finishes earlier changes itself.
+        let Some(_turn) = self.try_turn() else { return Ok(()) };
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        if now.is_changing() {
+            self.finish_change(deadline).await?;
+            tracing::info!("an interrupted change of members was completed");
+            return Ok(());
+        }
+        let mut strayed = self.replica.peers().addresses().strayed();
+        // A member that was removed meanwhile would be added again.
+        let membership =
+            Arc::clone(&self.replica.raft().metrics().borrow_watched().membership_config);
+        strayed.retain(|node, _| membership.membership().get_node(node).is_some());
+        if !strayed.is_empty() {
+            return self.change(ChangeMembers::SetNodes(strayed), deadline).await;
+        }
+        let mut learners = now.members.iter().filter(|(node, _)| !now.is_voter(*node));
+
+        if let Some((node, _)) = learners.find(|(node, _)| self.asks_to_vote(*node)) {
+            self.promote_in_turn(now, *node, deadline).await?;
+            tracing::info!(node, "a learner has caught up, and is a voter now");
+        }
+        Ok(())
+    }
+
+    /// Whether this node is a voter under every later leader. A change that is not committed yet
+    /// may be lost with its leader.
+    fn votes_for_good(&self) -> bool {
+        let metrics = self.replica.raft().metrics();
+        let committed = Arc::clone(&metrics.borrow_watched().committed_membership_config);
+        committed.voter_ids().any(|voter| voter == self.replica.id())
+    }
+
+    /// This node is a voter now. Its directory no longer has to store that it wants to vote.
+    async fn withdraw_vote_request(&self) {
+        self.wants_vote.store(false, Ordering::Release);
+        let Some(dir) = self.dir.upgrade() else { return };
+        let forgotten = worker::run("jeton-vote", move || dir.want_vote(false)).await;
+        if let Ok(Err(error)) = forgotten {
+            tracing::debug!(%error, "the request to become a voter was not withdrawn");
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Starts a node. [`crate::node`] lists the steps, and what a crash after each leaves.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use futures::StreamExt as _;
+use jeton_storage::data_dir::{DataDir, DataDirError, Expect};
+use jeton_storage::disk::Disk;
+use jeton_storage::encryption;
+use jeton_storage::lives::Lives;
+use openraft::errors::{InitializeError, RaftError};
+use tokio::net::TcpListener;
+use tokio::sync::{oneshot, watch};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{NodeResources, Parts, peer_port, tasks};
+use crate::bootstrap::{self, Flags, Formed, Phase, StartProgress};
+use crate::config::{NodeConfig, Timers};
+use crate::health::HealthMonitor;
+use crate::host::random::random;
+use crate::host::worker;
+use crate::leader::transfer::LeaderTransfer;
+use crate::maintenance::compaction::Compaction;
+use crate::membership::introductions::Introductions;
+use crate::membership::{Membership, certificate_names};
+use crate::peer::join_handler::JoinHandler;
+use crate::peer::member_names::MemberNames;
+use crate::peer::{PeerServer, RunningNode};
+use crate::read::Reads;
+use crate::replica::Replica;
+use crate::replica::seams::{Incoming, Seams};
+use crate::store::{Raft, stores};
+use crate::types::errors::{StartError, boxed};
+use crate::types::{Member, NodeId};
+use crate::write::Writes;
+use crate::write::disk_space::{self, DiskSpace};
+
+/// Where connections from peers come from.
+enum Port {
+    Tcp(TcpListener),
+    Simulated(Incoming),
+}
+
+/// A node that has locked its directory and opened its port, and nothing else.
+pub(super) struct OpenedNode {
+    config: NodeConfig,
+    pub(super) seams: Seams,
+    dir: Arc<DataDir>,
+    port: Port,
+    pub(super) progress: Arc<StartProgress>,
+}
+
+/// Locks the directory and opens the port.
+pub(super) async fn begin(config: NodeConfig, mut seams: Seams) -> Result<OpenedNode, StartError> {
+    check(&config)?;
+    let flags = Flags { expect: config.bootstrap_expect, join: config.join.clone() };
+    let (dir, disk) = open_dir(&config, &seams).await?;
+    seams.disk = disk;
+    // A node that has taken part has its place, and ignores the flags that would give it one.
+    if dir.stamped().is_none_or(|stamp| stamp.incarnation.is_none()) {
+        bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
+    }
+    let progress = StartProgress::new(config.peer_addr.clone(), flags);
+    let port = match seams.peer_connections.take() {
+        Some(connections) => Port::Simulated(connections),
+        None => Port::Tcp(peer_port::listen(&config, &mut seams).await?),
+    };
+    Ok(OpenedNode { config, seams, dir, port, progress })
+}
+
+impl OpenedNode {
+    /// Starts everything. The caller's runtime becomes the node's.
+    pub(super) async fn finish(self) -> Result<(Arc<Parts>, NodeResources), StartError> {
+        let Self { config, mut seams, dir, port, progress } = self;
+        // A stamped directory may hold a log. Whether it does decides which offers this node may
+        // accept.
+        let early = match dir.stamped() {
+            Some(_) => Some(stores::open(&config, &seams.disk, &dir).await?),
+            None => None,
+        };
+        let formed = early.as_ref().is_some_and(|stores| stores.log.state().in_use());
+        let own =
+            Member { peer_addr: config.peer_addr.clone(), client_addr: config.client_addr.clone() };
+        let names = MemberNames::new(seams.tls.take());
+        if let Some(connector) = names.connector() {
+            seams.connector = connector;
+        }
+        let boot_id = random().map(u64::from_ne_bytes).map_err(StartError::Thread)?;
+        let join_handler =
+            Arc::new(JoinHandler::new(Arc::clone(&dir), own, formed, boot_id).knowing(seams.level));
+        let server = PeerServer::<Parts>::knowing(Arc::clone(&join_handler), Arc::clone(&names));
+        let (stop_server, stopped) = oneshot::channel();
+        let incoming = match port {
+            Port::Tcp(listener) => peer_port::accept(listener, Arc::clone(&names)),
+            Port::Simulated(connections) => ReceiverStream::new(connections).boxed(),
+        };
+        let serving = peer_port::serve(server.clone(), incoming, stopped);
+        let formed = {
+            let (connector, resolver) = (seams.connector.clone(), seams.resolver.clone());
+            bootstrap::form(&join_handler, connector, resolver, &progress).await
+        };
+        let Formed { identity, first_members } = formed.map_err(boxed(StartError::Bootstrap))?;
+        progress.change(|state| {
+            (state.phase, state.identity) = (Phase::Recovering, Some(identity));
+        });
+        let stores = match early {
+            Some(stores) => stores,
+            None => stores::open(&config, &seams.disk, &dir).await?,
+        };
+        // From here on the node may vote.
+        let stores = stores.claim(&config, &dir, identity.cluster).await?;
+        let lives = begin_life(&dir, join_handler.boot_id()).await?;
+        // The replay may already fill the disk.
+        let log_full = disk_space::watch_log(&stores.stores.log);
+        let (replica, checkpointer) =
+            Replica::start(config, &seams, identity, stores, &names).await?;
+        let parts = assemble(replica, log_full, &seams, &join_handler, lives, names);
+        certificate_names::check_required_tls(&parts.replica, &parts.names, &dir).await?;
+        server.run(RunningNode::new(Arc::clone(&parts)));
+        if let Some(members) = first_members {
+            initialise(parts.replica.raft(), members).await?;
+        }
+        let mut tasks = tasks::spawn(&parts, &join_handler);
+        tasks.push(serving);
+        progress.change(|state| state.phase = Phase::Started(identity.cluster));
+        Ok((parts, NodeResources { tasks, server: stop_server, checkpointer, data_dir: dir }))
+    }
+}
+
+/// Whether a directory belongs to a node of a cluster. A start reports what is wrong with it.
+#[must_use]
+pub fn has_place(data_dir: &Path) -> bool {
+    data_dir.join("STAMP").exists()
+}
+
+fn check(config: &NodeConfig) -> Result<(), StartError> {
+    let wrong = |words: &str| Err(StartError::Config(words.to_owned()));
+    let Timers { heartbeat, election_min, election_max } = config.timers;
+    if heartbeat.as_millis() < 10 {
+        return wrong("heartbeat_ms must be at least 10");
+    }
+    if election_min < heartbeat * 3 {
+        return wrong("election_min must be at least three heartbeats");
+    }
+    if election_max <= election_min {
+        return wrong("election_max must be above election_min");
+    }
+    if config.overlay_bytes_max < config.checkpoint_bytes.saturating_mul(2) {
+        return wrong("overlay_bytes_max must be at least twice checkpoint_bytes");
+    }
+    Ok(())
+}
+
+/// Opens the data directory. Also returns the disk for its log and its state.
+async fn open_dir(
+    config: &NodeConfig,
+    seams: &Seams,
+) -> Result<(Arc<DataDir>, Arc<dyn Disk>), StartError> {
+    let (disk, path) = (Arc::clone(&seams.disk), config.data_dir.clone());
+    let keys = config.encryption_keys.clone();
+    let open = move || {
+        let dir = DataDir::open(disk, &path, Expect::default()).map_err(|error| match error {
+            DataDirError::InUse { .. } => StartError::InUse(error.into()),
+            _ => StartError::DataDir(error.into()),
+        })?;
+        let dir = Arc::new(dir);
+        let disk = encryption::open(&dir, &keys, &random).map_err(|error| match error {
+            error if error.is_about_the_key() => StartError::Key(error.into()),
+            error => StartError::DataDir(error.into()),
+        })?;
+        Ok((dir, disk))
+    };
+    worker::run("jeton-open", open).await.map_err(StartError::Thread)?
+}
+
+/// Durably records a new life of the directory: see [`jeton_storage::lives`].
+async fn begin_life(dir: &Arc<DataDir>, life: u64) -> Result<Lives, StartError> {
+    let dir = Arc::clone(dir);
+    let begin = move || Lives::begin(&dir, life).map_err(boxed(StartError::DataDir));
+    worker::run("jeton-life", begin).await.map_err(StartError::Thread)?
+}
+
+/// Builds the other parts on top of the replica.
+fn assemble(
+    replica: Arc<Replica>,
+    log_full: watch::Sender<bool>,
+    seams: &Seams,
+    join_handler: &JoinHandler,
+    lives: Lives,
+    names: Arc<MemberNames>,
+) -> Arc<Parts> {
+    let reads = Reads::new(&replica);
+    let space = DiskSpace::new(&replica, log_full);
+    let writes = Writes::new(&replica, &reads, &space);
+    let membership = Membership::new(&replica, &reads, &seams.connector, join_handler);
+    let introductions = Introductions::new(&replica, &reads, seams, join_handler, lives);
+    let compaction = Compaction::new(&replica, &space);
+    let monitor = HealthMonitor::new(
+        &replica,
+        &reads,
+        &writes,
+        &compaction,
+        &membership,
+        &introductions,
+        &names,
+    );
+    let transfer = LeaderTransfer::new(&replica, &reads, &space);
+    let relay = OnceLock::new();
+    Arc::new(Parts {
+        replica,
+        reads,
+        writes,
+        membership,
+        introductions,
+        names,
+        compaction,
+        monitor,
+        transfer,
+        relay,
+    })
+}
+
+/// Writes the first membership. Repeating it after a crash changes nothing.
+async fn initialise(raft: &Raft, members: BTreeMap<NodeId, Member>) -> Result<(), StartError> {
+    match raft.initialize(members).await {
+        Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+        Err(error) => Err(StartError::Consensus(error.to_string())),
+    }
+}

@@ -1,0 +1,56 @@
+//! The protocol between the nodes of a cluster: gRPC on the peer port. Only this folder uses the
+//! protocol's protobuf types.
+//!
+//! ```text
+//!   client.rs        Peers: the calls of a node, and openraft's network factory
+//!   client/          one file for each stream or policy of the calling side
+//!   server.rs        the other end; server/ has one file for each of its streams
+//!   handler.rs       the calls of the server to its node, and the messages as plain types
+//!   join_handler.rs  answers probes and offers, also before the node runs
+//!   convert.rs       plain types ↔ protobuf
+//!   addresses.rs, resolver.rs, member_names.rs   where each member is, and its certificate's name
+//! ```
+//!
+//! **Lanes.** Each peer has three connections: log (replication, forwarded commands, read index),
+//! liveness (heartbeats, votes, reports, probes) and bulk (base files). So a large transfer never
+//! delays a heartbeat. HTTP/2 pings find a broken connection within two seconds.
+//!
+//! **Identity.** Every call names the cluster, its sender and the node that it is meant for. A
+//! server answers only calls meant for it. Members that move introduce themselves and prove their
+//! identity: [`crate::membership::introductions`].
+
+mod addresses;
+mod client;
+pub(crate) mod convert;
+#[doc(hidden)]
+pub mod fuzzing;
+pub mod handler;
+mod headers;
+pub(crate) mod join_handler;
+pub(crate) mod member_names;
+pub mod resolver;
+mod server;
+
+#[cfg(test)]
+mod tests;
+
+pub(crate) use addresses::Addresses;
+pub(crate) use client::JoinClient;
+pub use client::Peers;
+pub use client::connect::{Connector, PeerCallError, TcpConnector};
+pub use client::forward::{ForwardLink, LinkBroken};
+pub use server::{PeerServer, RunningNode};
+
+/// Types and stubs generated from `proto/jeton/peer/v1/peer.proto`.
+pub(crate) mod pb {
+    #![allow(clippy::all, clippy::pedantic, missing_docs)]
+    tonic::include_proto!("jeton.peer.v1");
+}
+
+/// Largest message between peers, in bytes: the log's data for one append request and the largest
+/// entry on top of it, with room to spare.
+pub const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Bytes that one stream may have under way before its sender has to wait.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+/// Bytes that one connection may have under way.
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;

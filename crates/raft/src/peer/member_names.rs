@@ -1,0 +1,281 @@
+//! Identifies members by their certificates, if peers speak TLS.
+//!
+//! A certificate from the right authority is not enough: the owner of one member's certificate must
+//! not act as another member. So the cluster stores a name for each member, taken from its
+//! certificate. This is the host of its address, if the certificate contains it. Else it is the
+//! first URI or DNS name that belongs to no other member.
+//!
+//! The leader stores the name when the member first reports over TLS and proves the incarnation of
+//! its directory. From then on, nodes accept calls under that member's number only with this name,
+//! and call the member only under it. A removed member keeps its name until another member presents
+//! the same certificate, so it can't act as a new member.
+//!
+//! While TLS is only preferred, nodes accept every caller: a caller that may omit its certificate
+//! may as well present another one. Members then have not been restarted yet, or are getting new
+//! names, which the leader stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+
+use jeton_core::command::NameMember;
+use jeton_tls::{Accepted, Answerer, Dial, Mode, Names, Port, Shown};
+use parking_lot::{Mutex, RwLock};
+use tokio::net::TcpStream;
+use tonic::transport::{Channel, Endpoint};
+use tracing::warn;
+
+use super::{Addresses, Connector};
+use crate::types::{Member, NodeId};
+
+type StoredNames = BTreeMap<NodeId, Arc<str>>;
+
+/// The members' names in their certificates, by which callers are checked.
+#[derive(Default)]
+pub(crate) struct MemberNames {
+    port: Option<Arc<Port>>,
+    /// The names that the cluster has stored.
+    known: RwLock<StoredNames>,
+    /// Names in the certificates of members that have reported to this node as leader.
+    shown: Mutex<BTreeMap<NodeId, Names>>,
+    /// Members without a free name that were already logged.
+    nameless: Mutex<BTreeSet<NodeId>>,
+    addresses: OnceLock<Arc<Addresses>>,
+}
+
+impl MemberNames {
+    /// `None`: peers don't speak TLS, and the node accepts every caller.
+    pub(crate) fn new(port: Option<Arc<Port>>) -> Arc<Self> {
+        Arc::new(Self { port, ..Self::default() })
+    }
+
+    /// Connects to members over TLS, if they speak it.
+    pub(crate) fn connector(self: &Arc<Self>) -> Option<Arc<dyn Connector>> {
+        let port = Arc::clone(self.port.as_ref()?);
+        Some(Arc::new(TlsConnector(Dial::members(port, Arc::clone(self) as Arc<dyn Answerer>))))
+    }
+
+    /// Accepts an incoming connection from a member.
+    pub(crate) fn accept(&self, stream: TcpStream) -> Accepted {
+        match &self.port {
+            Some(port) => port.accept(stream),
+            None => Accepted::plain(stream),
+        }
+    }
+
+    /// Sets the members' addresses.
+    pub(crate) fn locate(&self, addresses: Arc<Addresses>) {
+        // Called only once, at the start.
+        let _ = self.addresses.set(addresses);
+    }
+
+    /// The stored name of a member.
+    pub(crate) fn of(&self, node: NodeId) -> Option<Arc<str>> {
+        self.known.read().get(&node).cloned()
+    }
+
+    /// Checks whether a caller with this certificate may act as a member.
+    pub(crate) fn check(&self, node: NodeId, shown: Option<&Shown>) -> Result<(), String> {
+        // A caller that needs a certificate but has none was refused before.
+        let certificate = shown.and_then(Shown::certificate);
+        certificate.map_or(Ok(()), |certificate| self.check_names(node, &certificate.names))
+    }
+
+    fn check_names(&self, node: NodeId, names: &Names) -> Result<(), String> {
+        if !self.is_required() {
+            return Ok(());
+        }
+        let place = |node| self.addresses.get().and_then(|all| all.logged(node));
+        check_identity(&self.known.read(), place, node, names)
+    }
+
+    /// Whether callers need a certificate.
+    pub(crate) fn is_required(&self) -> bool {
+        self.port.as_ref().is_some_and(|port| port.mode() == Mode::Require)
+    }
+
+    /// Notes the names in the certificate of a member that has proved its incarnation.
+    pub(crate) fn note(&self, node: NodeId, names: Names) {
+        self.shown.lock().insert(node, names);
+    }
+
+    /// The names in this node's own certificate.
+    pub(crate) fn own(&self) -> Option<Names> {
+        self.port.as_ref().map(|port| port.certificate().names)
+    }
+
+    /// Checks that this node's certificate contains its stored name.
+    pub(crate) fn check_own_name(&self) -> Result<(), String> {
+        self.port.as_ref().map_or(Ok(()), |port| port.check_name().map_err(|why| why.to_string()))
+    }
+
+    /// Forgets the certificates that members have presented to this node as leader.
+    pub(crate) fn forget_presented(&self) {
+        self.shown.lock().clear();
+    }
+
+    /// Takes over the names that the cluster has stored.
+    pub(crate) fn learn(&self, known: StoredNames, own: NodeId) {
+        if let Some(port) = &self.port {
+            let own = known.get(&own).filter(|_| self.is_required());
+            port.keep_name(own.map(|name| &**name));
+        }
+        *self.known.write() = known;
+    }
+
+    /// The names to store: for members that have presented a certificate without their stored name.
+    /// They may get the name of a removed member, which then loses it.
+    pub(crate) fn missing(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
+        let (all, shown) = (self.known.read().clone(), self.shown.lock());
+        let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
+        let (mut known, gone): (StoredNames, StoredNames) =
+            all.into_iter().partition(|(node, _)| is_member(node));
+        let mut notes = Vec::new();
+        for (node, member) in members {
+            let Some(names) = shown.get(node) else { continue };
+            let fits = known.get(node).map(|name| names.covers(name));
+            if fits == Some(true) || (fits == Some(false) && self.is_required()) {
+                continue;
+            }
+            let Some(name) = choose(&known, names, member) else {
+                if self.nameless.lock().insert(*node) {
+                    let names = names.listed();
+                    warn!(node, names, "a member's certificate has no name of its own");
+                }
+                continue;
+            };
+            let former = gone.iter().filter(|(_, taken)| **taken == name);
+            notes.extend(former.map(|(member, _)| NameMember { member: *member, name: None }));
+            notes.push(NameMember { member: *node, name: Some(Arc::clone(&name)) });
+            known.insert(*node, name);
+        }
+        notes
+    }
+}
+
+struct TlsConnector(Dial);
+
+impl Connector for TlsConnector {
+    fn connect(&self, endpoint: Endpoint) -> Channel {
+        endpoint.connect_with_connector_lazy(self.0.clone())
+    }
+}
+
+/// The host in a member's peer address.
+fn host(member: &Member) -> &str {
+    member.peer_addr.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// The name for a member with this certificate, if a free one is left.
+fn choose(known: &StoredNames, names: &Names, member: &Member) -> Option<Arc<str>> {
+    let host = host(member);
+    let is_free = |name: &str| known.values().all(|taken| &**taken != name);
+    let is_name = host.parse::<std::net::IpAddr>().is_err();
+    let reached_at = Some(host).filter(|host| is_name && names.covers(host));
+    reached_at.into_iter().chain(names.all()).find(|name| is_free(name)).map(Arc::from)
+}
+
+/// Checks whether a certificate with these names identifies a member.
+fn check_identity(
+    known: &StoredNames,
+    place: impl Fn(NodeId) -> Option<Member>,
+    node: NodeId,
+    names: &Names,
+) -> Result<(), String> {
+    if let Some(name) = known.get(&node) {
+        return match names.covers(name) {
+            true => Ok(()),
+            false => Err(format!(
+                "this certificate is for {}, but node {node} is registered as {name}",
+                names.listed()
+            )),
+        };
+    }
+    // A node that is not yet a member must not have a member's certificate: a new member has a name
+    // of its own. Neither may have the certificate of a removed member, unless the certificate also
+    // names the host of its address: then it has taken that member's place.
+    let (members, removed): (Vec<_>, Vec<_>) =
+        known.iter().partition(|(it, _)| place(**it).is_some());
+    let covers = |taken: &[(&NodeId, &Arc<str>)]| taken.iter().any(|(_, name)| names.covers(name));
+    let is_free = match place(node) {
+        Some(member) => {
+            let taken = |name: &str| members.iter().any(|(_, taken)| &***taken == name);
+            names.all().any(|name| !taken(name))
+                && (!covers(&removed) || names.covers(host(&member)))
+        }
+        None => !covers(&members) && !covers(&removed),
+    };
+    match is_free {
+        true => Ok(()),
+        false => Err(format!(
+            "this certificate is for {}, which belongs to another member: node {node} needs a \
+             certificate with a DNS name or URI of its own",
+            names.listed()
+        )),
+    }
+}
+
+impl Answerer for MemberNames {
+    fn admit(&self, member: Option<NodeId>, names: &Names) -> Result<(), String> {
+        // Any other node has yet to identify itself.
+        member.map_or(Ok(()), |member| self.check_names(member, names))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(dns: &[&str]) -> Names {
+        Names { dns: dns.iter().map(|name| (*name).to_owned()).collect(), ..Names::default() }
+    }
+
+    fn at(address: &str) -> Member {
+        Member { peer_addr: address.to_owned(), client_addr: String::new() }
+    }
+
+    fn noted(names: &MemberNames, members: &[(NodeId, Member)]) -> Vec<(NodeId, Option<String>)> {
+        let notes = names.missing(members).into_iter();
+        notes.map(|note| (note.member, note.name.map(|name| name.to_string()))).collect()
+    }
+
+    #[test]
+    fn members_get_names_of_their_own_also_out_of_one_certificate() {
+        let all = MemberNames::default();
+        let members = [(1, at("127.0.0.1:1")), (2, at("b.example:2")), (3, at("127.0.0.1:3"))];
+        for node in [1, 2, 3] {
+            all.note(node, names(&["a.example", "b.example", "c.example"]));
+        }
+        let name = |name: &str| Some(name.to_owned());
+        let first = noted(&all, &members);
+        assert_eq!(first, [(1, name("a.example")), (2, name("b.example")), (3, name("c.example"))]);
+        *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "b.example".into())]);
+        let then = noted(&all, &members);
+        assert_eq!(then[0], (9, None), "a former member loses its name to who has its certificate");
+        assert_eq!(then[1..], [(2, name("b.example")), (3, name("c.example"))]);
+        all.note(1, names(&["d.example"]));
+        *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "x.example".into())]);
+        assert_eq!(noted(&all, &members[..1]), [(1, name("d.example"))], "it has another name now");
+    }
+
+    #[test]
+    fn nobody_passes_for_another() {
+        let names_of = [(1, "a.example"), (2, "b.example"), (4, "gone.example")];
+        let known = StoredNames::from(names_of.map(|(node, name)| (node, name.into())));
+        let place = |host| move |node| (node <= 3).then(|| at(host));
+        let judge_at = |host, node, names: &Names| check_identity(&known, place(host), node, names);
+        let check_identity =
+            |_: &StoredNames, node, names: &Names| judge_at("10.0.0.3:7402", node, names);
+        assert!(check_identity(&known, 1, &names(&["a.example"])).is_ok());
+        assert!(check_identity(&known, 1, &names(&["*.example"])).is_ok());
+        assert!(check_identity(&known, 1, &names(&["b.example"])).is_err());
+        assert!(check_identity(&known, 1, &names(&[])).is_err());
+        assert!(check_identity(&known, 3, &names(&["c.example"])).is_ok(), "it is new");
+        assert!(check_identity(&known, 3, &names(&["b.example"])).is_err());
+        let gone = names(&["gone.example", "all.example"]);
+        assert!(judge_at("gone.example:7402", 3, &gone).is_ok(), "it replaces node 4");
+        assert!(judge_at("c.example:7402", 3, &gone).is_err(), "node 4 is elsewhere");
+        for removed in [&["gone.example"][..], &["gone.example", "all.example"], &["*.example"]] {
+            assert!(check_identity(&known, 5, &names(removed)).is_err(), "node 4 is no new one");
+        }
+    }
+}

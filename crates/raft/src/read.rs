@@ -1,0 +1,304 @@
+//! Finds points at which this node may answer reads.
+//!
+//! A linearizable read needs a read index that a quorum confirmed *after* the read began
+//! ([`read_index`]). Then the node waits until it has applied that index, and answers from its own
+//! rows.
+//!
+//! Leases are not used: after a restart a vote carries none, so a lease read could be stale.
+//!
+//! The age of a read is the monotonic time since the latest confirmed round was *sent* whose index
+//! this node has applied. It involves no wall clock. While clients read with a bound, the node
+//! sends five rounds a second, so that such reads don't have to wait.
+
+pub(crate) mod confirm_leader;
+mod read_index;
+pub(crate) mod relay;
+mod wait_for_all;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use jeton_core::ids::{DurationMs, Position, UnixMs};
+use jeton_core::planted::Fault;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use crate::replica::Replica;
+use crate::time::millis;
+use crate::types::errors::ReadError;
+use crate::types::leadership::ConfirmedIndex;
+use confirm_leader::AnswerTimes;
+
+/// Interval of automatic rounds while clients read with a bound on the age.
+const REFRESH_EVERY: Duration = Duration::from_millis(200);
+/// These rounds continue for this long after the last such read.
+const READERS_LINGER: Duration = Duration::from_secs(1);
+
+/// How often a node proves to itself that it can serve, unless client reads have just proved it.
+const PROVE_EVERY: Duration = Duration::from_millis(500);
+
+/// How fresh a read must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Consistency {
+    /// Sees everything that was acknowledged before the read began.
+    Linearizable,
+    /// Sees at least everything up to this position: read your own writes.
+    AtLeast(Position),
+    /// Sees everything that was acknowledged at least this long before the read began.
+    Bounded(Duration),
+}
+
+/// A point at which this node may answer a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReadPoint {
+    /// The answer reflects at least this position.
+    pub position: Position,
+    /// The time by which lifetimes are judged.
+    pub now: UnixMs,
+    /// How old the node's data can be at most; `None` if unknown.
+    pub age: Option<Duration>,
+}
+
+/// A confirmed round.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ConfirmedRound {
+    pub(crate) index: ConfirmedIndex,
+    pub(crate) sent: Instant,
+}
+
+/// Finds points for reads. It holds the reads that wait for a round, and the latest rounds.
+pub(crate) struct Reads {
+    replica: Arc<Replica>,
+    waiting: Mutex<Vec<oneshot::Sender<ConfirmedRound>>>,
+    more: Notify,
+    /// When the newest confirmed round was sent.
+    confirmed: Mutex<Option<Instant>>,
+    /// The newest confirmed round whose index this node has applied.
+    reached: Mutex<Option<ConfirmedRound>>,
+    /// When a client last read with a bound.
+    bounded_at: Mutex<Option<Instant>>,
+    bounded: Notify,
+    answer_times: AnswerTimes,
+    /// This node can't keep up with its leader.
+    lags: AtomicBool,
+    /// Rounds that confirmed a read index since the start.
+    rounds: AtomicU64,
+}
+
+impl ConfirmedRound {
+    /// The round's stamp, carried forward to `now`. At most the duration of the round behind.
+    pub(crate) fn stamp_at(&self, now: Instant) -> UnixMs {
+        let passed = millis(now.saturating_duration_since(self.sent));
+        self.index.stamp.plus(DurationMs(passed))
+    }
+}
+
+impl Reads {
+    pub(crate) fn new(replica: &Arc<Replica>) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            waiting: Mutex::default(),
+            more: Notify::new(),
+            confirmed: Mutex::default(),
+            reached: Mutex::default(),
+            bounded_at: Mutex::default(),
+            bounded: Notify::new(),
+            answer_times: AnswerTimes::default(),
+            lags: AtomicBool::default(),
+            rounds: AtomicU64::default(),
+        })
+    }
+
+    /// The cluster's time, as its leader reports it. Needs no row of this node.
+    pub(crate) async fn time(&self, deadline: Instant) -> Result<UnixMs, ReadError> {
+        if let Some(why) = self.replica.not_serving() {
+            return Err(ReadError::NotServing { why });
+        }
+        let confirmed = self.new_round(deadline).await?;
+        Ok(confirmed.index.stamp.max(self.replica.machine_clock()))
+    }
+
+    /// Waits for a linearizable point.
+    pub(crate) async fn confirmed(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
+        let ConfirmedRound { index, sent } = self.confirmed_round(deadline).await?;
+        Ok(self.point(index.stamp, Some(sent.elapsed())))
+    }
+
+    /// Waits for a round that was confirmed after this call, and until this node has applied its
+    /// index.
+    pub(crate) async fn confirmed_round(
+        &self,
+        deadline: Instant,
+    ) -> Result<ConfirmedRound, ReadError> {
+        if Fault::UnconfirmedRead.is_planted() {
+            let (index, stamp) = (self.replica.applied_now(), self.replica.machine_clock());
+            let index = ConfirmedIndex { index, term: 0, stamp };
+            return Ok(ConfirmedRound { index, sent: Instant::now() });
+        }
+        let confirmed = self.new_round(deadline).await?;
+        self.applied(confirmed.index, deadline).await?;
+        self.reach(confirmed);
+        Ok(confirmed)
+    }
+
+    /// Keeps this node's data fresh while clients read with a bound on the age.
+    pub(crate) async fn run_refreshing(&self) {
+        loop {
+            self.bounded.notified().await;
+            while self.read_lately(Instant::now()) {
+                let next = Instant::now() + REFRESH_EVERY;
+                // Without a quorum the data grows older, and readers receive its age.
+                if let Err(ReadError::Shutdown) = self.confirmed_round(next).await {
+                    return;
+                }
+                tokio::time::sleep_until(next).await;
+            }
+        }
+    }
+
+    /// Waits for a point of the requested consistency.
+    pub(crate) async fn read_point(
+        &self,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<ReadPoint, ReadError> {
+        if let Some(why) = self.replica.not_serving() {
+            return Err(ReadError::NotServing { why });
+        }
+        match consistency {
+            Consistency::Linearizable => self.confirmed(deadline).await,
+            Consistency::AtLeast(position) => self.at_least(position, deadline).await,
+            Consistency::Bounded(age_max) => self.bounded(age_max, deadline).await,
+        }
+    }
+
+    async fn at_least(&self, wanted: Position, deadline: Instant) -> Result<ReadPoint, ReadError> {
+        let base = self.replica.progress().base.load(Ordering::Acquire);
+        let index = (wanted.0 >> Position::PLACE_BITS).saturating_sub(base);
+        // An acknowledged position is never replaced.
+        let index = ConfirmedIndex { index, term: 0, stamp: UnixMs(0) };
+        self.applied(index, deadline).await?;
+        let reached = *self.reached.lock();
+        let estimate = self.replica.stamps().estimate().unwrap_or_default();
+        Ok(self.point(estimate, reached.map(|last| last.sent.elapsed())))
+    }
+
+    async fn bounded(&self, age_max: Duration, deadline: Instant) -> Result<ReadPoint, ReadError> {
+        self.wanted(Instant::now());
+        let reached = *self.reached.lock();
+        if let Some(reached) = reached
+            && reached.sent.elapsed() <= age_max
+        {
+            return Ok(self.point(reached.index.stamp, Some(reached.sent.elapsed())));
+        }
+        // A round sent after the read began is fresher than any bound requires.
+        self.confirmed(deadline).await
+    }
+
+    /// Whether this node could serve before, and can't any more.
+    pub(crate) fn serves_no_more(&self) -> bool {
+        let (proven, _) = self.last_proof();
+        proven.is_some_and(|at| at.elapsed() >= self.replica.config().timers.patience())
+    }
+
+    /// Proves regularly that this node can serve, by the same linearizable read that its clients
+    /// use. A new proof begins while others are under way. So the age of the last proof shows how
+    /// far the node lags, not how often it tries.
+    pub(crate) async fn run_proofs(self: &Arc<Self>) {
+        let mut under_way = JoinSet::new();
+        let mut ticks = tokio::time::interval(PROVE_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            while under_way.try_join_next().is_some() {}
+            self.update_lag();
+            let (proven, _) = self.last_proof();
+            if proven.is_some_and(|at| at.elapsed() < PROVE_EVERY) {
+                continue;
+            }
+            let reads = Arc::clone(self);
+            under_way.spawn(async move {
+                // A later answer proves nothing.
+                let deadline = Instant::now() + reads.replica.config().timers.patience();
+                if let Err(error) = reads.confirmed_round(deadline).await {
+                    tracing::debug!(%error, "this node can't answer now");
+                }
+            });
+        }
+    }
+
+    /// Waits until this node has applied the confirmed index.
+    async fn applied(&self, until: ConfirmedIndex, deadline: Instant) -> Result<(), ReadError> {
+        if self.replica.progress().has(until, self.replica.applied_now()) {
+            return Ok(());
+        }
+        let mut applied = self.replica.progress().applied.subscribe();
+        let reached = applied.wait_for(|now| self.replica.progress().has(until, *now));
+        match tokio::time::timeout_at(deadline, reached).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(ReadError::Shutdown),
+            Err(_) => Err(ReadError::DeadlineExceeded { why: "this node lags behind" }),
+        }
+    }
+
+    fn point(&self, stamp: UnixMs, age: Option<Duration>) -> ReadPoint {
+        let position = self.replica.progress().position.load(Ordering::Acquire);
+        let now = stamp.max(self.replica.machine_clock());
+        ReadPoint { position: Position(position), now, age }
+    }
+
+    /// Waits until this node has applied a position. `false`: not before the deadline.
+    pub(crate) async fn has_applied(&self, position: Position, deadline: Instant) -> bool {
+        self.read_point(Consistency::AtLeast(position), deadline).await.is_ok()
+    }
+
+    /// Notes a read with a bound.
+    fn wanted(&self, now: Instant) {
+        let before = self.bounded_at.lock().replace(now);
+        if before.is_none_or(|before| now.saturating_duration_since(before) >= READERS_LINGER) {
+            self.bounded.notify_one();
+        }
+    }
+
+    fn read_lately(&self, now: Instant) -> bool {
+        let at = *self.bounded_at.lock();
+        at.is_some_and(|at| now.saturating_duration_since(at) < READERS_LINGER)
+    }
+
+    /// Notes that this node has applied the round's index.
+    fn reach(&self, confirmed: ConfirmedRound) {
+        let mut reached = self.reached.lock();
+        if reached.is_none_or(|old| old.sent < confirmed.sent) {
+            *reached = Some(confirmed);
+        }
+    }
+
+    /// When this node last proved that it can serve, and when a leader was last confirmed to it.
+    pub(crate) fn last_proof(&self) -> (Option<Instant>, Option<Instant>) {
+        let reached = self.reached.lock().map(|last| last.sent);
+        (reached, *self.confirmed.lock())
+    }
+
+    /// Drops the waiting reads: they return that the node is stopping.
+    pub(crate) fn close(&self) {
+        self.waiting.lock().clear();
+    }
+
+    /// Whether this node has contact to a leader, but can't keep up with it.
+    pub(crate) fn lags(&self) -> bool {
+        self.lags.load(Ordering::Relaxed)
+    }
+
+    /// Updates whether this node lags: it has contact to a leader, but for a long time has not
+    /// applied everything that the leader had.
+    fn update_lag(&self) {
+        let (reached, confirmed) = self.last_proof();
+        let patience = self.replica.config().timers.patience();
+        let lately = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < patience);
+        self.lags.store(lately(confirmed) && !lately(reached), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,44 @@
+//! Reads that the leader answers for a member that can't keep up, and reports that all members pass
+//! on to operators.
+//!
+//! Such a member still has its connections, but lacks rows: its disk may be full, or it was away.
+//! It knows the leader, so it forwards linearizable reads instead of letting them time out. This
+//! crate doesn't know their content: `jeton_server` encodes and decodes the bytes, and the
+//! receiving node passes them to its [`RelayHandler`](crate::RelayHandler).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::{Instant, timeout_at};
+
+use crate::replica::Replica;
+use crate::types::NodeId;
+use crate::types::leadership::Role;
+
+/// Sends a read to the leader and returns its answer. `None`: the leader can't answer, or there
+/// is none.
+pub(crate) async fn ask_leader(replica: &Replica, read: Bytes, deadline: Instant) -> Option<Bytes> {
+    let Role::Follower { leader, member } = replica.leadership().role else { return None };
+    let answered = replica.peers().read(leader, &member, read, deadline).await;
+    let answered = answered.inspect_err(|error| tracing::debug!(%error, "not read there"));
+    answered.ok().filter(|result| !result.is_empty())
+}
+
+/// Sends a read to all other members at once, and returns their answers. `None`: that member
+/// gave none.
+pub(crate) async fn ask_others(
+    replica: &Replica,
+    read: Bytes,
+    deadline: Instant,
+) -> Vec<(NodeId, Option<Bytes>)> {
+    let membership = Arc::clone(&replica.progress().membership.lock());
+    let others = membership.membership().nodes().filter(|(node, _)| **node != replica.id());
+    join_all(others.map(async |(node, member)| {
+        let answered =
+            timeout_at(deadline, replica.peers().read(*node, member, read.clone(), deadline));
+        let answered = answered.await.ok().and_then(Result::ok);
+        (*node, answered.filter(|result| !result.is_empty()))
+    }))
+    .await
+}

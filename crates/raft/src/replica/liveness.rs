@@ -1,0 +1,182 @@
+//! Which members are reachable, as far as this node knows.
+//!
+//! This is a table of what the members and the leader have reported, and when. [`crate::health`]
+//! fills it. A removed node finds out by introducing itself ([`crate::membership::introductions`]).
+//!
+//! Nothing here is durable, and no decision depends on it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::peer::handler::{ClusterHealth, HealthReport};
+use crate::types::trouble::Trouble;
+use crate::types::{Member, NodeId};
+
+/// A member counts as reachable for this long after its last sign of life. The leader's information
+/// is valid for as long.
+const FRESH: Duration = Duration::from_secs(3);
+
+/// The last signs of life and the last reports of the members.
+pub(crate) struct Liveness {
+    /// When this node started.
+    began: Instant,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// Last sign of life of each member, seen by this node or reported by a leader.
+    last_seen: BTreeMap<NodeId, Instant>,
+    /// Last report of each member to this node, and its time.
+    said: BTreeMap<NodeId, (Instant, HealthReport)>,
+    /// Since when each node has been a member, as far as this node knows.
+    known: BTreeMap<NodeId, Instant>,
+    /// When a leader answered last. A leader of an older release sends no information.
+    answered: Option<Instant>,
+    /// The last information from a leader, and its time.
+    leader_report: Option<(Instant, ClusterHealth)>,
+}
+
+impl Default for Liveness {
+    fn default() -> Self {
+        Self { began: Instant::now(), inner: Mutex::default() }
+    }
+}
+
+impl Liveness {
+    /// How long this node has been running.
+    pub(crate) fn up(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Notes a sign of life of a member.
+    pub(crate) fn note_contact(&self, node: NodeId, now: Instant) {
+        self.inner.lock().last_seen.insert(node, now);
+    }
+
+    /// Notes a member's report to this node as leader.
+    pub(crate) fn note(&self, report: HealthReport, now: Instant) {
+        let mut inner = self.inner.lock();
+        inner.last_seen.insert(report.node, now);
+        inner.said.insert(report.node, (now, report));
+    }
+
+    /// Applies `select` to the last report of a member.
+    pub(crate) fn last_report<T>(
+        &self,
+        node: NodeId,
+        select: impl Fn(&HealthReport) -> T,
+    ) -> Option<T> {
+        self.inner.lock().said.get(&node).map(|(_, report)| select(report))
+    }
+
+    /// Applies `select` to all recent reports: older ones may be out of date.
+    pub(crate) fn recent_reports<T>(
+        &self,
+        now: Instant,
+        select: impl Fn(&HealthReport) -> T,
+    ) -> BTreeMap<NodeId, T> {
+        let inner = self.inner.lock();
+        let lately = |at: &Instant| now.saturating_duration_since(*at) < FRESH;
+        let reports = inner.said.iter().filter(|(_, (at, _))| lately(at));
+        reports.map(|(node, (_, report))| (*node, select(report))).collect()
+    }
+
+    /// Whether a member's disk is full, according to a recent report.
+    pub(crate) fn disk_full(&self, node: NodeId) -> Option<bool> {
+        self.recent_reports(Instant::now(), |report| report.disk_full).remove(&node)
+    }
+
+    /// Troubles that members have recently reported of themselves to this node.
+    pub(crate) fn troubles(&self) -> Vec<(NodeId, Trouble)> {
+        let said =
+            self.recent_reports(Instant::now(), |report| report.troubles.clone()).into_iter();
+        said.flat_map(|(node, all)| all.into_iter().map(move |it| (node, it))).collect()
+    }
+
+    /// Notes a leader's answer. `cluster` is `None` if the leader runs an older release.
+    pub(crate) fn note_leader(&self, leader: NodeId, cluster: Option<ClusterHealth>, now: Instant) {
+        let mut inner = self.inner.lock();
+        inner.last_seen.insert(leader, now);
+        inner.answered = Some(now);
+        let Some(cluster) = cluster else { return };
+        for seen in &cluster.members {
+            let silent = Duration::from_millis(seen.silent_ms.unwrap_or_default());
+            let seen_at = now.checked_sub(silent);
+            inner.last_seen.insert(seen.node_id, seen_at.unwrap_or(self.began));
+        }
+        inner.leader_report = Some((now, cluster));
+    }
+
+    /// Time since a leader answered.
+    pub(crate) fn answered_ago(&self) -> Option<Duration> {
+        self.inner.lock().answered.map(|at| at.elapsed())
+    }
+
+    /// The leader's recent information, and its age.
+    pub(crate) fn leader_report(&self) -> Option<(Duration, ClusterHealth)> {
+        let inner = self.inner.lock();
+        let report = inner.leader_report.as_ref().map(|(at, cluster)| (at.elapsed(), cluster));
+        report.filter(|(ago, _)| *ago < FRESH).map(|(ago, cluster)| (ago, cluster.clone()))
+    }
+
+    /// Replaces the list of members.
+    pub(crate) fn enrol(&self, members: &[(NodeId, Member)], now: Instant) {
+        let mut inner = self.inner.lock();
+        let Inner { last_seen, known, said, .. } = &mut *inner;
+        let is_member = |node: &NodeId| members.iter().any(|(id, _)| id == node);
+        last_seen.retain(|node, _| is_member(node));
+        known.retain(|node, _| is_member(node));
+        said.retain(|node, _| is_member(node));
+        for (node, _) in members {
+            known.entry(*node).or_insert(now);
+        }
+    }
+
+    /// Whether a member is reachable, if this node can know it. Second, for how long it has been
+    /// silent.
+    pub(crate) fn reachability(
+        &self,
+        node: NodeId,
+        now: Instant,
+    ) -> (Option<bool>, Option<Duration>) {
+        let inner = self.inner.lock();
+        let last_seen = inner.last_seen.get(&node);
+        let since = last_seen.or_else(|| inner.known.get(&node));
+        let silent = since.map(|since| now.saturating_duration_since(*since));
+        let lately = |at: Instant| now.saturating_duration_since(at) < FRESH;
+        // A leader of an older release answers, but sends no information about the others.
+        let leader_is_old = inner.answered.is_some_and(lately)
+            && !inner.leader_report.as_ref().is_some_and(|(at, _)| lately(*at));
+        match silent.filter(|silent| *silent >= FRESH) {
+            Some(_) if leader_is_old => (None, None),
+            Some(silent) => (Some(false), Some(silent)),
+            None => (last_seen.map(|_| true), None),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_on_which_an_old_leader_reports_nothing_is_not_unreachable() {
+        let (liveness, began) = (Liveness::default(), Instant::now());
+        liveness.enrol(&[(1, Member::default()), (2, Member::default())], began);
+        let later = began + FRESH * 9;
+        liveness.note_leader(1, None, later);
+        assert_eq!(liveness.reachability(1, later), (Some(true), None));
+        assert_eq!(
+            liveness.reachability(2, later),
+            (None, None),
+            "the leader is of an older release"
+        );
+        // Once that leader is silent, too, the member counts as unreachable.
+        let end = later + FRESH;
+        assert_eq!(liveness.reachability(2, end), (Some(false), Some(FRESH * 10)));
+    }
+}

@@ -1,0 +1,23 @@
+//! The log and the state machine as openraft uses them, on top of `jeton_storage`.
+
+pub(crate) mod applier;
+pub(crate) mod apply_watch;
+pub(crate) mod follower_waiters;
+pub(crate) mod levels;
+pub(crate) mod log_store;
+pub(crate) mod progress;
+pub(crate) mod skipped_commands;
+pub(crate) mod snapshot;
+pub(crate) mod state_machine;
+pub(crate) mod stores;
+#[cfg(test)]
+mod tests;
+pub(crate) mod timeline;
+
+use crate::types::{LeaderId, Member, NodeId, TypeConfig};
+
+/// The consensus module.
+pub type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
+
+/// A snapshot: a base file and its position.
+pub type Snapshot = openraft::Snapshot<LeaderId, NodeId, Member, snapshot::SnapshotFile>;

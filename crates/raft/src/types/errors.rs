@@ -1,0 +1,253 @@
+//! Errors for requests without an answer. Refusals are answers, and not among them.
+
+use std::error::Error;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_core::level::Level;
+use tokio::time::error::Elapsed;
+
+use super::Member;
+
+/// Retry interval for commands that a full disk has no room for.
+pub const DISK_FULL_PAUSE: Duration = Duration::from_millis(500);
+
+/// Why a command has no reply.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProposeError {
+    /// The command entered no log. It is safe to try again after this time, here or on another
+    /// node.
+    #[error("there is no leader at the moment; the command was not proposed")]
+    NotProposed { retry_after: Duration },
+    /// The command may or may not take effect. Repeat it under the same request id.
+    #[error("whether it took effect is unknown ({why}); repeat it under the same request id")]
+    Unknown { why: &'static str },
+    /// The deadline passed. `sent`: the command may have entered a log.
+    #[error(
+        "the deadline passed; it {}",
+        if *sent { "may have taken effect" } else { "was not proposed" }
+    )]
+    DeadlineExceeded { sent: bool },
+    /// The node is stopping; the command was not proposed.
+    #[error("the node is stopping; the command was not proposed")]
+    Shutdown,
+    /// The command is larger than allowed.
+    #[error("the command has about {bytes} bytes: the limit is {max}")]
+    TooLarge { bytes: usize, max: usize },
+    /// The leader rejects the command. Contains the reason.
+    #[error("the leader refused the command: {why}; it was not proposed")]
+    Rejected { why: Arc<str> },
+    /// An older cluster exists at the addresses of this one. Until an operator has decided, this
+    /// cluster accepts no logins.
+    #[error("{why}")]
+    OlderCluster { why: Arc<str> },
+    /// Not all members can apply the command yet.
+    #[error(
+        "this needs level {needed}, but level {in_force} stays in force until all nodes run a \
+         release that supports {needed}; the command was not proposed"
+    )]
+    BeyondLevel { needed: Level, in_force: Level },
+    /// Too many commands wait; this one was not proposed. Try again after this time.
+    #[error(
+        "too many commands are waiting, or too many costly ones of this tenant; this one was not \
+         proposed: send fewer at once"
+    )]
+    Overloaded { retry_after: Duration },
+    /// The leader's disk is full, or those of too many voters. The command was not proposed.
+    /// Revocations are still accepted.
+    #[error(
+        "the disk of node {node} is full: only revocations are accepted until there is room; the \
+         command was not proposed"
+    )]
+    DiskFull { node: u64 },
+    /// This node must not serve: its state is in doubt, or its disk failed.
+    #[error("this node is not ready: {why}")]
+    NotServing { why: Arc<str> },
+}
+
+/// Why there is no point at which to read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReadError {
+    /// The deadline passed before the requested consistency was reached.
+    #[error("this node could not provide the requested consistency before the deadline: {why}")]
+    DeadlineExceeded { why: &'static str },
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Shutdown,
+    /// This node must not serve: its state is in doubt, or its disk failed.
+    #[error("this node is not ready: {why}")]
+    NotServing { why: Arc<str> },
+}
+
+/// Why a node did not start, for the operator.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The settings contradict each other.
+    #[error("the configuration is wrong: {0}")]
+    Config(String),
+    /// Another process uses the data directory.
+    #[error("the data directory can't be used")]
+    InUse(#[source] Boxed),
+    /// The data directory belongs to another cluster or node, or has another format.
+    #[error("the data directory can't be used")]
+    DataDir(#[source] Boxed),
+    /// The data directory is encrypted, and its key is missing, or another one was given.
+    #[error("the data directory can't be decrypted")]
+    Key(#[source] Boxed),
+    /// The log does not open.
+    #[error("the Raft log can't be opened")]
+    Log(#[source] Boxed),
+    /// The state does not open.
+    #[error("the state can't be opened")]
+    State(#[source] Boxed),
+    /// Log or state are missing, or belong to another node. A start with them could vote a second
+    /// time.
+    #[error("this node can't continue with its data directory")]
+    Ownership(#[source] Boxed),
+    /// The state is gone, and the log does not reach back far enough to rebuild it.
+    #[error(
+        "the state is at {applied:?}, but the log begins after {purged}: this node's data is \
+         lost. Remove it from the cluster, empty its directory, and add it as a new node"
+    )]
+    StateLost { applied: Option<u64>, purged: u64 },
+    /// The log, or its end, is gone, and with it votes and entries that other nodes rely on.
+    #[error(
+        "the state is at {applied}, but the log ends at {last:?}: its log, and the votes in \
+         it, are lost. Remove it from the cluster, empty its directory, and add it as a new node"
+    )]
+    LogLost { applied: u64, last: Option<u64> },
+    /// The node can't listen on its peer port.
+    #[error("can't listen for peers at {addr}")]
+    Listen { addr: std::net::SocketAddr, source: std::io::Error },
+    /// No cluster was formed or joined.
+    #[error("no cluster could be formed or joined")]
+    Bootstrap(#[source] Boxed),
+    /// The consensus module did not start.
+    #[error("consensus did not start: {0}")]
+    Consensus(String),
+    /// A thread or the runtime could not be started.
+    #[error("a thread could not be started")]
+    Thread(#[source] std::io::Error),
+}
+
+/// Why the membership did not change.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MembersError {
+    /// Only the leader changes members. Contains its client address, if known.
+    #[error(
+        "this node is not the leader; call {}",
+        leader.as_deref().unwrap_or("again when there is a leader")
+    )]
+    NotLeader { leader: Option<String> },
+    /// Another change is under way.
+    #[error("another change of members is in progress; try again when it has finished")]
+    InProgress,
+    /// No such member.
+    #[error("node {0} is not a member")]
+    Unknown(u64),
+    /// A learner that lacks this many entries can't vote yet.
+    #[error("node {node} {}: promote it when it has caught up", behind(*lag))]
+    Lagging { node: u64, lag: u64 },
+    /// Too few voters answer for any change to be written. Contains those that don't.
+    #[error(
+        "{}: without a majority of the voters, members can't change, and nothing was changed. \
+         Bring one of them back. If they are lost for good, create a new cluster from this node's \
+         data (jeton recover)",
+        silent_nodes(silent)
+    )]
+    NoMajority { silent: Vec<u64> },
+    /// Too few of the voters after the change answer. Contains their number, and those that don't
+    /// answer.
+    #[error(
+        "{}, and the others would not be a majority of the {voters} voters after this change: the \
+         cluster would stop, and the change could not be undone. Nothing was changed. First bring \
+         back the unreachable nodes; only if a host is lost for good, remove its node (jeton \
+         cluster remove {})",
+        silent_nodes(silent), silent.first().copied().unwrap_or_default()
+    )]
+    WouldStop { silent: Vec<u64>, voters: usize },
+    /// No other voter can take over.
+    #[error("no other voter answers: add one, or wait for one")]
+    NoHeir,
+    /// Leadership is handed only to a node that answers.
+    #[error("node {0} does not answer: leadership stays where it is. Name another node")]
+    Silent(u64),
+    /// Leadership would return at once.
+    #[error(
+        "the disk of node {0} is full: leadership stays where it is. Make room, or name another \
+         node"
+    )]
+    DiskFull(u64),
+    /// The change would leave no voter, or changes nothing.
+    #[error("{0}")]
+    Refused(String),
+    /// The leader changed while the change was made. The next leader may finish it.
+    #[error("the leader changed; the change may still happen: check with jeton cluster status")]
+    InDoubt,
+    /// The deadline passed; the change may still happen.
+    #[error("the deadline passed; the change may still happen: check with jeton cluster status")]
+    DeadlineExceeded,
+}
+
+impl MembersError {
+    /// Names the leader's client address in the error, unless the leader has none.
+    pub(crate) fn not_leader(leader: Option<Member>) -> Self {
+        let leader = leader.map(|member| member.client_addr).filter(|address| !address.is_empty());
+        Self::NotLeader { leader }
+    }
+
+    /// An error with the reason in words.
+    pub(crate) fn refused(why: impl fmt::Display) -> Self {
+        Self::Refused(why.to_string())
+    }
+}
+
+impl From<Elapsed> for MembersError {
+    fn from(_: Elapsed) -> Self {
+        Self::DeadlineExceeded
+    }
+}
+
+/// A leader doesn't know the lag of a node that has not answered it yet.
+fn behind(lag: u64) -> String {
+    match lag {
+        u64::MAX => "has not answered the leader yet".to_owned(),
+        lag => format!("is {lag} entries behind"),
+    }
+}
+
+/// "node 3 does not answer", "nodes 2, 3 do not answer".
+fn silent_nodes(silent: &[u64]) -> String {
+    let names: Vec<_> = silent.iter().map(u64::to_string).collect();
+    match silent {
+        [one] => format!("node {one} does not answer"),
+        _ => format!("nodes {} do not answer", names.join(", ")),
+    }
+}
+
+/// The result of a change of the members or of the leader.
+pub(crate) type MembersResult<T> = Result<T, MembersError>;
+
+/// The cause of a [`StartError`].
+pub(crate) type Boxed = Box<dyn Error + Send + Sync>;
+
+/// For `map_err`: wraps an error in a variant of [`StartError`].
+pub(crate) fn boxed<E: Into<Boxed>>(wrap: fn(Boxed) -> StartError) -> impl FnOnce(E) -> StartError {
+    move |error| wrap(error.into())
+}
+
+impl From<&ReadError> for ProposeError {
+    /// For commands that only a read could settle: none of them was proposed.
+    fn from(error: &ReadError) -> Self {
+        match error {
+            ReadError::DeadlineExceeded { .. } => Self::DeadlineExceeded { sent: false },
+            ReadError::Shutdown => Self::Shutdown,
+            ReadError::NotServing { why } => Self::NotServing { why: Arc::clone(why) },
+        }
+    }
+}

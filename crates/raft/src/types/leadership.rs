@@ -1,0 +1,114 @@
+//! The current leader and the members, as this node knows them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use jeton_core::ids::UnixMs;
+
+use super::{Member, NodeId};
+
+/// This node's current role.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Role {
+    /// This node leads.
+    Leader,
+    /// Another node leads.
+    Follower { leader: NodeId, member: Member },
+    /// This node knows no leader.
+    #[default]
+    Nobody,
+}
+
+/// Role, term and members, which change together.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Leadership {
+    pub(crate) role: Role,
+    pub(crate) term: u64,
+    /// The voters: one set, or two while they change.
+    pub(crate) configs: Arc<Vec<BTreeSet<NodeId>>>,
+    /// All members, including learners.
+    pub(crate) members: Arc<Vec<(NodeId, Member)>>,
+}
+
+impl Role {
+    /// The leader's number. `own` is this node's.
+    pub(crate) fn leader(&self, own: NodeId) -> Option<NodeId> {
+        match self {
+            Self::Leader => Some(own),
+            Self::Follower { leader, .. } => Some(*leader),
+            Self::Nobody => None,
+        }
+    }
+
+    /// The error for a caller that treats this node as the leader.
+    pub(crate) fn not_leader(self) -> NotLeader {
+        match self {
+            Self::Follower { leader, member } => NotLeader { leader: Some((leader, member)) },
+            Self::Leader | Self::Nobody => NotLeader { leader: None },
+        }
+    }
+}
+
+impl Leadership {
+    pub(crate) fn is_voter(&self, node: NodeId) -> bool {
+        self.configs.iter().any(|config| config.contains(&node))
+    }
+
+    /// Whether a node is a member, voter or learner.
+    pub(crate) fn has_member(&self, node: NodeId) -> bool {
+        self.members.iter().any(|(member, _)| *member == node)
+    }
+
+    /// All voters; while they change, those of both sets.
+    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
+        self.configs.iter().flatten().copied().collect()
+    }
+
+    /// Whether the voters are changing: then majorities of both sets are needed.
+    pub(crate) fn is_changing(&self) -> bool {
+        self.configs.len() > 1
+    }
+
+    /// Logs the leader.
+    pub(crate) fn log(&self, own: NodeId) {
+        let term = self.term;
+        match self.role.leader(own) {
+            Some(leader) if leader == own => tracing::info!(term, "this node leads"),
+            Some(leader) => tracing::info!(term, leader, "this node follows a leader"),
+            None => tracing::info!(term, "there is no leader"),
+        }
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.role == Role::Leader
+    }
+
+    pub(crate) fn follows(&self, node: NodeId) -> bool {
+        matches!(self.role, Role::Follower { leader, .. } if leader == node)
+    }
+}
+
+/// This node does not lead. It may know the leader.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("this node is not the leader")]
+pub struct NotLeader {
+    /// The leader, if known.
+    pub leader: Option<(NodeId, Member)>,
+}
+
+/// A read index confirmed by a quorum.
+#[derive(Debug, Clone, Copy)]
+pub struct ConfirmedIndex {
+    /// The node must have applied this index before it reads.
+    pub index: u64,
+    /// The leader's term. A node that has applied an entry of a later term has also applied
+    /// everything acknowledged before the index was requested. 0: unknown.
+    pub term: u64,
+    /// The leader's stamp at the confirmation.
+    pub stamp: UnixMs,
+}
+
+/// Whether the `counted` nodes are a majority of these voters.
+pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, counted: impl Fn(&NodeId) -> bool) -> bool {
+    voters.iter().filter(|node| counted(node)).count() > voters.len() / 2
+}

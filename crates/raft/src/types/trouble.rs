@@ -1,0 +1,99 @@
+//! Troubles that only the node itself can see: of its host, its disk and its certificates. The node
+//! sends them to its leader with each report, and the leader sends them to all members. So any node
+//! can report them.
+
+use std::fmt;
+
+use super::severity::Severity;
+
+/// The kind of a trouble.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TroubleKind {
+    /// A certificate has expired: no client or peer can connect any more.
+    CertificateEnded,
+    /// A certificate expires soon.
+    CertificateEnds,
+    /// A certificate does not contain the node's advertised address.
+    CertificateAddress,
+    /// An older cluster exists at the addresses of this one, which therefore accepts no logins.
+    OlderCluster,
+    /// Another cluster exists at the addresses of this one.
+    OtherCluster,
+    /// The node's disk has little free space.
+    DiskLow,
+    /// The node can't make the backups that its settings ask for.
+    BackupFailed,
+    /// The host keeps the node from running for much of the time.
+    HostStalls,
+    /// A receiver of revocation events does not accept them.
+    ReceiverFails,
+}
+
+impl TroubleKind {
+    /// All kinds that this release knows.
+    pub const ALL: [Self; 9] = [
+        Self::CertificateEnded,
+        Self::CertificateEnds,
+        Self::CertificateAddress,
+        Self::OlderCluster,
+        Self::OtherCluster,
+        Self::DiskLow,
+        Self::BackupFailed,
+        Self::HostStalls,
+        Self::ReceiverFails,
+    ];
+
+    /// The name for programs; it never changes.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::CertificateEnded => "certificate_ended",
+            Self::CertificateEnds => "certificate_ends",
+            Self::CertificateAddress => "certificate_address",
+            Self::OlderCluster => "older_cluster",
+            Self::OtherCluster => "other_cluster",
+            Self::DiskLow => "disk_low",
+            Self::BackupFailed => "backup_failed",
+            Self::HostStalls => "host_stalls",
+            Self::ReceiverFails => "receiver_fails",
+        }
+    }
+
+    pub(crate) fn severity(self) -> Severity {
+        match self {
+            Self::CertificateEnded | Self::OlderCluster => Severity::Critical,
+            _ => Severity::Warning,
+        }
+    }
+}
+
+/// A trouble, as described by the node that has it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Trouble {
+    /// The kind.
+    pub kind: TroubleKind,
+    /// What is wrong.
+    pub what: String,
+    /// What an operator can do.
+    pub advice: String,
+}
+
+impl Trouble {
+    /// A trouble of this node.
+    #[must_use]
+    pub fn new(kind: TroubleKind, what: String, advice: &str) -> Self {
+        Self { kind, what, advice: advice.to_owned() }
+    }
+
+    /// A trouble received from another node; `None` if this release doesn't know the kind.
+    pub(crate) fn received(kind: &str, what: String, advice: String) -> Option<Self> {
+        let kind = TroubleKind::ALL.into_iter().find(|known| known.name() == kind)?;
+        Some(Self { kind, what, advice })
+    }
+}
+
+impl fmt::Display for Trouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.what)
+    }
+}

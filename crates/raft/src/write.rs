@@ -1,0 +1,257 @@
+//! The way of a command. It is refused at once, decided by a confirmed read ([`rotations`]), or
+//! queued ([`command_queue`]). From the queue a leader proposes it ([`batcher`]), and a follower
+//! sends it to the leader ([`forwarding`]).
+
+pub(crate) mod apply_speed;
+pub(crate) mod batcher;
+pub(crate) mod command_queue;
+pub(crate) mod disk_space;
+pub(crate) mod forwarding;
+pub(crate) mod pacing;
+mod rotations;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use jeton_core::command::{Command, Operation, Part};
+use jeton_core::ids::TenantId;
+use jeton_core::read::{Judged, Tenants};
+use jeton_core::reply::{Refusal, Reply};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::read::Reads;
+use crate::replica::Replica;
+use crate::types::errors::ProposeError;
+use crate::types::node_health::Health;
+use crate::types::reply_sink::{ReplySink, ReplyWaiter};
+use batcher::OpenBatches;
+use command_queue::{CommandQueue, PendingCommand};
+use disk_space::DiskSpace;
+
+/// Timeout of the node's own proposals.
+const OWN_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a stopping node waits for the commands that it has proposed.
+const DRAIN_WAIT: Duration = Duration::from_secs(5);
+
+/// Takes commands, and answers each of them exactly once.
+pub(crate) struct Writes {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    space: Arc<DiskSpace>,
+    queue: CommandQueue,
+    open_batches: OpenBatches,
+    /// Rotations that wait for a confirmed read.
+    settling: Mutex<Vec<PendingCommand>>,
+    to_settle: Notify,
+    /// The last proposal or forwarded batch was turned away: the leader is not ready, or has
+    /// changed.
+    turned_away: AtomicBool,
+    /// Why this cluster accepts no logins; `None` if it does.
+    logins_refused: Mutex<Option<Arc<str>>>,
+    /// Cache of the tenants that rotations look up.
+    tenants: Mutex<Tenants>,
+    /// Since the start: batches proposed here, their commands, and rotations answered together.
+    batches: AtomicU64,
+    commands: AtomicU64,
+    collapsed: AtomicU64,
+}
+
+impl Writes {
+    pub(crate) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<Reads>,
+        space: &Arc<DiskSpace>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            reads: Arc::clone(reads),
+            space: Arc::clone(space),
+            queue: CommandQueue::beside_state(replica.config().state_memory_bytes),
+            open_batches: OpenBatches::default(),
+            settling: Mutex::default(),
+            to_settle: Notify::new(),
+            turned_away: AtomicBool::new(false),
+            logins_refused: Mutex::default(),
+            tenants: Mutex::default(),
+            batches: 0.into(),
+            commands: 0.into(),
+            collapsed: 0.into(),
+        })
+    }
+
+    pub(crate) fn space(&self) -> &Arc<DiskSpace> {
+        &self.space
+    }
+
+    /// Routes a client's command that arrived at this node at `received`.
+    pub(crate) fn submit(
+        &self,
+        command: Command,
+        received: Instant,
+        deadline: Instant,
+        tag: u64,
+        sink: Arc<dyn ReplySink>,
+    ) {
+        if let Some(why) = self.replica.not_serving() {
+            sink.reply(tag, Err(ProposeError::NotServing { why }));
+            return;
+        }
+        let refused = is_login(&command.operation).then(|| self.logins_refused.lock().clone());
+        if let Some(why) = refused.flatten() {
+            sink.reply(tag, Err(ProposeError::OlderCluster { why }));
+            return;
+        }
+        let mut waiting = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
+        waiting.since = received.min(waiting.since);
+        let (needed, in_force) = (waiting.level, self.replica.progress().levels.in_force());
+        if needed > in_force {
+            waiting.answer(Err(ProposeError::BeyondLevel { needed, in_force }));
+            return;
+        }
+        // This node's state may be old, so the check decides only the route. The rate limiter is
+        // the exception: from an older state, a rate only ever looks slower.
+        let now = self.replica.stamps().estimate().unwrap_or_default();
+        match self.check_rotation(&waiting.command, now) {
+            Ok(None | Some(Judged::Enter)) => self.enqueue(waiting),
+            Ok(Some(Judged::Settled(reply))) => {
+                if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) {
+                    self.answer(waiting, Ok(reply));
+                } else {
+                    self.settle([waiting]);
+                }
+            }
+            Err(error) => self.fail_read(waiting, &error),
+        }
+    }
+
+    /// Answers a command, and releases the equal rotations that waited for it.
+    fn answer(&self, waiting: PendingCommand, result: Result<Reply, ProposeError>) {
+        if let Some(key) = &waiting.group {
+            let group = self.queue.group(key);
+            if !group.is_empty() {
+                if result.is_ok() {
+                    self.collapsed.fetch_add(group.len() as u64, Ordering::Relaxed);
+                    self.settle(group);
+                } else {
+                    // None of the group was proposed, whatever the outcome of the first.
+                    for waiting in group {
+                        self.queue.push(waiting, true);
+                    }
+                }
+            }
+        }
+        waiting.answer(result);
+    }
+
+    fn answer_all(&self, commands: impl IntoIterator<Item = PendingCommand>, error: ProposeError) {
+        commands.into_iter().for_each(|waiting| self.answer(waiting, Err(error.clone())));
+    }
+
+    /// Queues commands again that the leader, or openraft, has turned away.
+    fn turn_back(&self, commands: Vec<PendingCommand>) {
+        self.turned_away.store(true, Ordering::Release);
+        self.queue.give_back(commands);
+    }
+
+    /// Queues a command, unless a full disk has no room for it.
+    fn enqueue(&self, waiting: PendingCommand) {
+        match self.space.refused_for_space(&waiting) {
+            Some(error) => self.answer(waiting, Err(error)),
+            None => self.queue.push(waiting, true),
+        }
+    }
+
+    /// Proposes again the commands that may have been lost with a leader. A command with a request
+    /// id takes effect only once. For a command without one, or from another node, the answer is
+    /// that its outcome is unknown.
+    fn repeat(&self, lost: Vec<PendingCommand>, why: &'static str) {
+        let stopping =
+            self.replica.health() == Health::Stopping || self.replica.not_serving().is_some();
+        let repeatable = |waiting: &PendingCommand| {
+            !stopping && waiting.origin.is_none() && waiting.command.request.is_some()
+        };
+        let (mut again, unknown): (Vec<_>, Vec<_>) = lost.into_iter().partition(repeatable);
+        self.answer_all(unknown, ProposeError::Unknown { why });
+        for waiting in &mut again {
+            waiting.in_doubt = true;
+        }
+        self.queue.give_back(again);
+    }
+
+    /// Submits a command, and waits for its reply.
+    pub(crate) async fn propose(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Reply, ProposeError> {
+        let (sink, reply) = ReplyWaiter::new();
+        self.submit(command, Instant::now(), deadline, 0, sink);
+        reply.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }))
+    }
+
+    /// Proposes an operation of the node itself, which belongs to no tenant.
+    pub(crate) async fn propose_own(&self, operation: Operation) -> Result<Reply, ProposeError> {
+        let command = Command { tenant: None, request: None, operation };
+        self.propose(command, Instant::now() + OWN_DEADLINE).await
+    }
+
+    /// Refuses logins for this reason from now on; `None` accepts them again.
+    pub(crate) fn refuse_logins(&self, why: Option<Arc<str>>) {
+        *self.logins_refused.lock() = why;
+    }
+
+    /// Wakes the batcher, which may have been waiting for the clocks of a majority.
+    pub(crate) fn wake_batcher(&self) {
+        self.queue.more.notify_one();
+    }
+
+    /// Whether clients' commands wait or are under way.
+    pub(crate) fn clients_write(&self) -> bool {
+        self.queue.waiting().0 > 0 || !self.open_batches.is_empty()
+    }
+
+    /// Whether commands of another tenant than this have arrived lately.
+    pub(crate) fn has_other_tenant(&self, tenant: &TenantId) -> bool {
+        self.queue.has_other_tenant(tenant)
+    }
+
+    /// Number of commands in the queue.
+    pub(crate) fn queued(&self) -> usize {
+        self.queue.waiting().0
+    }
+
+    /// Since the start: batches proposed here, their commands, and rotations answered together.
+    pub(crate) fn counts(&self) -> [u64; 3] {
+        [&self.batches, &self.commands, &self.collapsed].map(|it| it.load(Ordering::Relaxed))
+    }
+
+    /// Refuses the queued and all later commands, and waits for those that were proposed.
+    pub(crate) async fn drain(&self) {
+        self.answer_all(self.queue.close(), ProposeError::Shutdown);
+        let until = Instant::now() + DRAIN_WAIT;
+        while !self.open_batches.is_empty() && Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Refuses the commands that are left when the tasks have ended: those that were turned away
+    /// meanwhile, and the rotations that wait for a read.
+    pub(crate) fn close(&self) {
+        let left = std::mem::take(&mut *self.settling.lock());
+        self.answer_all(self.queue.close().into_iter().chain(left), ProposeError::Shutdown);
+    }
+}
+
+/// Whether an operation is a login.
+fn is_login(operation: &Operation) -> bool {
+    match operation {
+        Operation::CreateFamily(_) | Operation::CreateSession(_) => true,
+        Operation::Transact(transact) => transact
+            .parts()
+            .any(|part| matches!(part, Part::CreateFamily(_) | Part::CreateSession(_))),
+        _ => false,
+    }
+}
