@@ -111,8 +111,6 @@ use crate::types::{Member, NodeId};
 pub use join::{Invitation, JoinError, offer_place};
 pub use start_progress::{InitError, Phase, StartProgress, StartState};
 
-pub use start_progress::StartProgress as Lobby; // MERGE
-
 /// Largest number of first members. The ids up to this number are reserved for them.
 pub const FIRST_MEMBERS_MAX: u64 = 100;
 

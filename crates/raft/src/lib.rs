@@ -89,28 +89,3 @@ pub use types::severity::Severity;
 pub use types::trouble::{Trouble, TroubleKind};
 pub use types::{Member, NodeId};
 pub use write::pacing::{RecentTenants, WorkDebt};
-
-pub use node::peer_handler::RelayHandler as AnswersOthers; // MERGE
-
-pub use offline::inspect; // MERGE
-pub use peer::resolver; // MERGE
-
-// MERGE: these functions only keep the old names.
-#[allow(missing_docs)]
-impl Starting {
-    pub fn lobby(&self) -> std::sync::Arc<bootstrap::StartProgress> {
-        self.progress()
-    }
-}
-#[allow(missing_docs)] // MERGE
-impl bootstrap::StartProgress {
-    pub fn scene(&self) -> bootstrap::StartState {
-        self.state()
-    }
-}
-#[allow(missing_docs)] // MERGE
-impl Node {
-    pub fn heir(&self) -> futures::future::BoxFuture<'_, Result<NodeId, MembersError>> {
-        self.transfer_target()
-    }
-}

@@ -1,14 +1,7 @@
 //! The commands that Jeton has beside those on keys, and those that it doesn't have, and why.
 
-use std::collections::HashMap;
-use std::time::Duration;
 
-use bytes::Bytes;
-use jeton_core::ids::TenantId;
-use jeton_core::reply::{KeyError, Refusal};
-use parking_lot::Mutex;
-use tokio::time::Instant;
-use tracing::warn;
+use jeton_core::reply::KeyError;
 
 /// Commands that are answered here, besides those on keys: with the number of their words as in
 /// [`jeton_core::command::Spoken`], and a flag of `COMMAND`.

@@ -1,18 +1,11 @@
 //! Converts failures and refusals into errors as clients of Redis recognize them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use jeton_core::ids::TenantId;
 use jeton_core::reply::{KeyError, Refusal};
-use jeton_raft::bootstrap::Lobby;
-use jeton_server_base::access::Access;
 use jeton_server_base::metrics::{Metrics, REQUEST_SIZE};
-use jeton_server_base::resources::shares::Shares;
-use jeton_server_base::services::Services;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
-use tokio::sync::watch;
 use tonic::Code;
 
 /// A failure as clients of Redis recognize it. Only what was certainly not executed gets a code

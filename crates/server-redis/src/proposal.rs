@@ -1,22 +1,14 @@
 //! Proposes commands on keys as one entry.
 
-use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::OptionFuture;
-use jeton_core::budget::Work;
-use jeton_core::command::{Command, KeyCommand, Operation, RequestName, RunKeys, Spoken};
-use jeton_core::error::Error;
-use jeton_core::ids::{DurationMs, RequestId, TenantId, UnixMs};
-use jeton_core::keyspace;
+use jeton_core::command::{Command, Operation, RequestName, RunKeys};
+use jeton_core::ids::{DurationMs, RequestId, TenantId};
 use jeton_core::reply::{Done, KeyAnswer, KeyError, Reply};
-use jeton_raft::{Consistency, Node, ProposeError};
-use jeton_server_base::admission::{Action, Counting, Denial, Permit};
-use jeton_server_base::calls::failures::{self, unreadable};
-use jeton_server_base::calls::local_state::reach;
-use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
-use tokio::time::{Instant, sleep, sleep_until};
+use jeton_raft::{Node, ProposeError};
+use jeton_server_base::admission::Permit;
+use jeton_server_base::calls::failures;
+use tokio::time::{Instant, sleep};
 
 use crate::errors::{by_state, error_of};
 

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jeton_core::command::{KeyCommand, KeyGuard, RunKeys};
-use jeton_core::hex;
 use jeton_core::ids::{DurationMs, Position, TenantId, UnixMs};
 use jeton_core::keyspace::{self, Draft, Found, Source};
 use jeton_core::reply::{KeyAnswer, KeyError};
@@ -37,8 +36,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::errors::{by_state, count_refusal, error_of};
-use crate::lua::{Departure, Script, sha1};
-use crate::pinned_memory::{PinnedMemory, bytes_of, copies};
+use crate::lua::{Departure, Script};
+use crate::pinned_memory::PinnedMemory;
 use crate::proposal::{PATIENCE, propose};
 use crate::session_subjects::SessionSubjects;
 use batch::Batch;

@@ -5,15 +5,11 @@ use std::sync::{Arc, OnceLock};
 
 use jeton_core::ids::TenantId;
 use jeton_core::reply::KeyError;
-use jeton_raft::bootstrap::Lobby;
+use jeton_raft::bootstrap::StartProgress;
 use jeton_server_base::access::Access;
-use jeton_server_base::metrics::REQUEST_SIZE;
 use jeton_server_base::resources::shares::Shares;
 use jeton_server_base::services::Services;
-use jeton_wire::Failure;
-use jeton_wire::failure::reason;
 use tokio::sync::watch;
-use tonic::Code;
 
 use crate::errors::error_of;
 use crate::pinned_memory::PinnedMemory;
@@ -26,7 +22,7 @@ pub(crate) const WALKS_MAX: u32 = 2;
 
 /// What all connections share.
 pub struct RedisServer {
-    lobby: Arc<Lobby>,
+    progress: Arc<StartProgress>,
     pub(crate) access: Arc<Access>,
     /// Set when the node has started.
     pub(crate) services: OnceLock<Arc<Services>>,
@@ -43,7 +39,7 @@ pub struct RedisServer {
 impl RedisServer {
     /// `subjects` are the places in a session's value that name its subject.
     pub fn new(
-        lobby: Arc<Lobby>,
+        progress: Arc<StartProgress>,
         access: Arc<Access>,
         closing: watch::Receiver<bool>,
         subjects: &[String],
@@ -53,7 +49,7 @@ impl RedisServer {
             Arc::new(SessionSubjects::new(subjects)),
         );
         Arc::new(Self {
-            lobby,
+            progress,
             access,
             services: OnceLock::new(),
             closing,
@@ -74,7 +70,7 @@ impl RedisServer {
     /// The started node.
     pub(crate) fn services(&self) -> Result<&Arc<Services>, KeyError> {
         self.services.get().ok_or_else(|| {
-            KeyError::new(&format!("LOADING this node has not started: {}", self.lobby.why()))
+            KeyError::new(&format!("LOADING this node has not started: {}", self.progress.why()))
         })
     }
 

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::response::IntoResponse;
-use jeton_raft::bootstrap::Lobby;
+use jeton_raft::bootstrap::StartProgress;
 use jeton_server_api::grpc::in_process::ResponseFuture;
 use jeton_server_api::grpc::reflection::REFLECTION;
 use jeton_server_api::grpc::routes::GrpcRoutes;
@@ -63,11 +63,11 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
 }
 
 /// The HTTP response of a node that has not started.
-pub(crate) fn before_start<B>(lobby: &Lobby, request: &Request<B>) -> Response<Body> {
+pub(crate) fn before_start<B>(progress: &StartProgress, request: &Request<B>) -> Response<Body> {
     let response = match request.uri().path() {
         "/livez" => "ok\n".into_response(),
-        "/readyz" => probes::not_ready(&lobby.why()),
-        _ => server_sent_events::trouble(request, failures::not_started(lobby)),
+        "/readyz" => probes::not_ready(&progress.why()),
+        _ => server_sent_events::trouble(request, failures::not_started(progress)),
     };
     response.map(Body::new)
 }

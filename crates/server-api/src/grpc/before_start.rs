@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_core::ids::UnixMs;
 use jeton_core::release;
-use jeton_raft::bootstrap::{InitError, Lobby, Phase};
+use jeton_raft::bootstrap::{InitError, Phase, StartProgress};
 use jeton_server_base::access;
 use jeton_server_base::calls::{deadline, failures};
 use jeton_wire::Failure;
@@ -25,20 +25,20 @@ const ANSWER_TIME: Duration = Duration::from_millis(100);
 
 /// `ClusterService` for a node that waits for its cluster, or recovers. `started` is when the
 /// process started.
-pub fn service(lobby: Arc<Lobby>, started: UnixMs) -> LocalService {
+pub fn service(progress: Arc<StartProgress>, started: UnixMs) -> LocalService {
     LocalService::from_fn(move |request| {
-        let (lobby, limits) = (Arc::clone(&lobby), Limits::default());
+        let (progress, limits) = (Arc::clone(&progress), Limits::default());
         match request.uri().path() {
             pb::GetStatusRequest::PATH => {
-                let status = status(&lobby, started);
+                let status = status(&progress, started);
                 let answer = |_: Request<pb::GetStatusRequest>| async { Ok(Response::new(status)) };
                 limits.unary(request, answer)
             }
             pb::InitClusterRequest::PATH => {
-                limits.unary(request, move |request| async move { init(&lobby, request).await })
+                limits.unary(request, move |request| async move { init(&progress, request).await })
             }
             path if access::is_method(path) => {
-                let failure = failures::not_started(&lobby);
+                let failure = failures::not_started(&progress);
                 Box::pin(async { Ok(Status::from(failure).into_http()) })
             }
             _ => unknown_method(),
@@ -46,8 +46,8 @@ pub fn service(lobby: Arc<Lobby>, started: UnixMs) -> LocalService {
     })
 }
 
-fn status(lobby: &Lobby, started: UnixMs) -> pb::GetStatusResponse {
-    let scene = lobby.scene();
+fn status(progress: &StartProgress, started: UnixMs) -> pb::GetStatusResponse {
+    let scene = progress.state();
     let state = match scene.phase {
         Phase::Waiting => pb::NodeState::Waiting,
         _ => pb::NodeState::Starting,
@@ -56,7 +56,7 @@ fn status(lobby: &Lobby, started: UnixMs) -> pb::GetStatusResponse {
     pb::GetStatusResponse {
         cluster_id: place.map_or_else(Bytes::new, |p| Bytes::copy_from_slice(&p.cluster.0)),
         node_id: place.map_or(0, |place| place.node),
-        why_not_ready: lobby.why(),
+        why_not_ready: progress.why(),
         version: release::name().to_owned(),
         started_at_unix_ms: started.0,
         state: state.into(),
@@ -66,12 +66,12 @@ fn status(lobby: &Lobby, started: UnixMs) -> pb::GetStatusResponse {
 }
 
 async fn init(
-    lobby: &Lobby,
+    progress: &StartProgress,
     request: Request<pb::InitClusterRequest>,
 ) -> Result<Response<pb::InitClusterResponse>, Status> {
     let deadline = deadline::of_unary(request.metadata(), Instant::now())?;
     let deadline = deadline.checked_sub(ANSWER_TIME).unwrap_or(deadline);
-    let made = lobby.init(&request.get_ref().members, deadline).await;
+    let made = progress.init(&request.get_ref().members, deadline).await;
     let cluster_id = Bytes::copy_from_slice(&made.map_err(of_init)?.0);
     Ok(Response::new(pb::InitClusterResponse { cluster_id, created: true }))
 }

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use jeton_core::reply::Refusal;
 use jeton_core::tables::TablesError;
-use jeton_raft::bootstrap::Lobby;
+use jeton_raft::bootstrap::StartProgress;
 use jeton_raft::{DISK_FULL_PAUSE, MembersError, Node, ProposeError, ReadError};
 use jeton_wire::failure::reason;
 use jeton_wire::{Failure, refusal, reply};
@@ -139,8 +139,8 @@ pub fn leader(node: &Node) -> Option<String> {
 }
 
 /// The node has not started yet.
-pub fn not_started(lobby: &Lobby) -> Failure {
-    let words = format!("this node has not started: {}; it was not executed", lobby.why());
+pub fn not_started(progress: &StartProgress) -> Failure {
+    let words = format!("this node has not started: {}; it was not executed", progress.why());
     let failure = unexecuted(Code::Unavailable, reason::NOT_STARTED, words);
     failure.retry_after(Duration::from_millis(100))
 }

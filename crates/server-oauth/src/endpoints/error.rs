@@ -124,20 +124,22 @@ impl From<Failure> for OAuthError {
     fn from(failure: Failure) -> Self {
         let (status, words) = match failure.code {
             Code::PermissionDenied => {
-                return Self::new(StatusCode::BAD_REQUEST, "unauthorized_client", failure.message);
+                return Self::new(
+                    StatusCode::BAD_REQUEST,
+                    "unauthorized_client",
+                    description(&failure),
+                );
             }
-            Code::Unavailable
-                if [reason::SHUTTING_DOWN, reason::STORAGE_FAILED].contains(&&*failure.reason) =>
-            {
-                let words = "this node is stopping, or can't write to its disk: try another node";
+            Code::Unavailable if failure.reason == reason::SHUTTING_DOWN => {
+                (StatusCode::SERVICE_UNAVAILABLE, description(&failure))
+            }
+            Code::Unavailable if failure.reason == reason::STORAGE_FAILED => {
+                let words = "this node can't use its disk, or its audit log: try another node";
                 (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
             }
-            // The message names the limit. Characters that a description must not contain are
-            // removed.
+            // The message names the limit.
             Code::ResourceExhausted if failure.reason == reason::OVERLOADED => {
-                let words = failure.message.chars();
-                let words = words.filter(|c| c.is_ascii() && is_allowed(*c as u8)).collect();
-                (StatusCode::TOO_MANY_REQUESTS, words)
+                (StatusCode::TOO_MANY_REQUESTS, description(&failure))
             }
             Code::Unavailable
             | Code::DeadlineExceeded
@@ -155,6 +157,11 @@ impl From<Failure> for OAuthError {
         let error = Self::new(status, "temporarily_unavailable", words);
         Self { retry_after_s: Some(after), ..error }
     }
+}
+
+/// The message of a failure, without the characters that a description must not contain.
+fn description(failure: &Failure) -> String {
+    failure.message.chars().filter(|c| c.is_ascii() && is_allowed(*c as u8)).collect()
 }
 
 /// Whether a description may contain this character (RFC 6749 §5.2).

@@ -1,24 +1,12 @@
 //! `EVAL`, `EVALSHA` and `SCRIPT`: finds the text of a script, and has it run.
 
-use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::command::{KeyCommand, KeyGuard, RunKeys};
-use jeton_core::hex;
-use jeton_core::ids::{DurationMs, Position, TenantId, UnixMs};
-use jeton_core::keyspace::{self, Draft, Found, Source};
+use jeton_core::command::KeyGuard;
+use jeton_core::ids::TenantId;
 use jeton_core::reply::{KeyAnswer, KeyError};
-use jeton_core::tables::TablesError;
-use jeton_raft::{Consistency, Node};
 use jeton_server_base::admission::Permit;
-use jeton_server_base::calls::failures::unreadable;
-use jeton_server_base::calls::local_state::reach;
-use jeton_storage::background;
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Session;
 use crate::lua::{Script, sha1};

@@ -1,22 +1,21 @@
 //! Runs commands on keys: as one linearizable read if all of them only read, or else as one entry.
 
 use std::io;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use jeton_core::budget::Work;
-use jeton_core::command::{Command, KeyCommand, Operation, RequestName, RunKeys, Spoken};
+use jeton_core::command::{KeyCommand, RunKeys, Spoken};
 use jeton_core::error::Error;
-use jeton_core::ids::{DurationMs, RequestId, TenantId, UnixMs};
+use jeton_core::ids::{TenantId, UnixMs};
 use jeton_core::keyspace;
-use jeton_core::reply::{Done, KeyAnswer, KeyError, Reply};
-use jeton_raft::{Consistency, Node, ProposeError};
+use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_raft::Consistency;
 use jeton_server_base::admission::{Action, Counting, Denial, Permit};
-use jeton_server_base::calls::failures::{self, unreadable};
+use jeton_server_base::calls::failures::unreadable;
 use jeton_server_base::calls::local_state::reach;
 use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::{METHOD, Output, Session};
 use crate::errors::{by_state, count_refusal, error_of};

@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::ids::TenantId;
-use jeton_core::reply::{KeyError, Refusal};
+use jeton_core::reply::KeyError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;

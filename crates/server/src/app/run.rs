@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use jeton_raft::bootstrap::Lobby;
+use jeton_raft::bootstrap::StartProgress;
 use jeton_raft::{Health as NodeHealth, Node};
 use jeton_server_api::grpc;
 use jeton_server_api::grpc::in_process::LocalService;
@@ -62,11 +62,11 @@ impl App {
         let health_service = HealthService::from_health_reporter(reporter.clone());
         let health_service = HealthServer::new(HealthChecks(health_service));
         health::report(&reporter, false).await;
-        let (lobby, disk) = (starting.lobby(), Arc::clone(starting.disk()));
+        let (progress, disk) = (starting.progress(), Arc::clone(starting.disk()));
         let gate = Gate {
             health: LocalService::named(health_service.clone()).1,
-            waiting: grpc::before_start::service(starting.lobby(), metrics.started),
-            lobby: starting.lobby(),
+            waiting: grpc::before_start::service(starting.progress(), metrics.started),
+            progress: starting.progress(),
             access: Arc::clone(access),
             proxies: Proxies::new(&config.trusted_proxies),
             open: Arc::default(),
@@ -86,10 +86,10 @@ impl App {
                 accept::accept_simulated(connections, limit).right_stream()
             }
         };
-        let (progress, own_access) = (starting.lobby(), Arc::clone(access));
-        let server =
-            RedisServer::new(progress, own_access, closing.clone(), &config.redis_subjects);
-        let connections = jeton_server_redis::detect_protocol(connections, Arc::clone(&server));
+        let subjects = &config.redis_subjects;
+        let redis =
+            RedisServer::new(starting.progress(), Arc::clone(access), closing.clone(), subjects);
+        let connections = jeton_server_redis::detect_protocol(connections, Arc::clone(&redis));
         certificates.follow();
         parts.token_keys.follow();
         parts.client_keys.follow();
@@ -105,7 +105,7 @@ impl App {
             }
             node = starting.started() => node.map_err(StartError::from)?,
             served = &mut serving => return Err(port_closed(served)),
-            never = log_why_it_waits(&lobby, &why_not) => match never {},
+            never = log_why_it_waits(&progress, &why_not) => match never {},
         };
         info!(node = node.id(), cluster = %node.cluster(), "started");
         let (drain_time, events) =
@@ -115,7 +115,7 @@ impl App {
         // Before the first call that the audit log must contain.
         tasks.spawn(Arc::clone(&access.audit).follow(services.node.clone()));
         let transmitter = parts.open_port(&services, &open, health_service);
-        server.open(Arc::clone(&services));
+        redis.open(Arc::clone(&services));
         let mut healthy = services.node.health();
         tasks.spawn(health::follow(
             Arc::clone(&services),
@@ -262,11 +262,14 @@ fn connection_limit(config: &Config) -> ConnectionLimit {
 }
 
 /// Logs what a node waits for that does not start at once, and logs it again when that changes.
-async fn log_why_it_waits(lobby: &Lobby, why_not: &watch::Sender<Option<String>>) -> Infallible {
+async fn log_why_it_waits(
+    progress: &StartProgress,
+    why_not: &watch::Sender<Option<String>>,
+) -> Infallible {
     let mut logged = String::new();
     loop {
         sleep(WAITING_LOOK_EVERY).await;
-        let why = lobby.why();
+        let why = progress.why();
         if why != logged {
             info!(%why, "this node is not ready yet");
             why_not.send_replace(Some(why.clone()));

@@ -9,4 +9,4 @@ pub use jeton_raft::offline::{
 };
 
 /// Reads the contents of a node's directory.
-pub use jeton_raft::inspect;
+pub use jeton_raft::offline::inspect;

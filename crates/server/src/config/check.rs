@@ -6,7 +6,7 @@ use std::fmt;
 use jeton_core::hex;
 use jeton_core::ids::ClusterId;
 use jeton_core::ip::IpRange;
-use jeton_raft::resolver::{SERVICE, stand_for_all};
+use jeton_raft::peer::resolver::{SERVICE, stand_for_all};
 use jeton_raft::{CommandId, has_place};
 use jeton_server_api::grpc::admin::address::address_problem;
 use jeton_server_base::http_client;

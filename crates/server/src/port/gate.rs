@@ -25,7 +25,7 @@ mod newcomer;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
-use jeton_raft::bootstrap::Lobby;
+use jeton_raft::bootstrap::StartProgress;
 use jeton_server_api::grpc::in_process::{LocalService, ResponseFuture};
 use jeton_server_base::access::{self, Access, CATCH_UP, Caller};
 use jeton_server_base::calls::{deadline, failures};
@@ -50,7 +50,7 @@ pub(crate) struct Gate {
     pub(crate) health: LocalService,
     /// Reports the cluster's status until the node has started.
     pub(crate) waiting: LocalService,
-    pub(crate) lobby: Arc<Lobby>,
+    pub(crate) progress: Arc<StartProgress>,
     pub(crate) access: Arc<Access>,
     /// The proxies that may report their callers' addresses.
     pub(crate) proxies: Proxies,
@@ -103,7 +103,7 @@ impl Gate {
 
     fn answer_before_start(&self, request: Request<Body>) -> ResponseFuture {
         if !port::is_grpc(&request) {
-            let answer = port::before_start(&self.lobby, &request);
+            let answer = port::before_start(&self.progress, &request);
             return Box::pin(async { Ok(answer) });
         }
         if deadline::is_passed(request.headers()) {
@@ -116,7 +116,7 @@ impl Gate {
             // instead.
             let failure = match caller.is_anonymous() {
                 true => self.access.refused(path, &caller, None, failure),
-                false => failures::not_started(&self.lobby),
+                false => failures::not_started(&self.progress),
             };
             return refuse(&request, failure);
         }
@@ -127,7 +127,7 @@ impl Gate {
             let waiting = self.waiting.clone();
             return self.access.audited(&caller, request, move |request| waiting.answer(request));
         }
-        refuse(&request, failures::not_started(&self.lobby))
+        refuse(&request, failures::not_started(&self.progress))
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use jeton_raft::{AnswersOthers, Status};
+use jeton_raft::{RelayHandler, Status};
 use jeton_server_api::grpc::admin::cluster;
 use jeton_server_api::grpc::login_history;
 use jeton_server_base::access::{Caller, leader};
@@ -31,7 +31,7 @@ pub(crate) struct RelayedCalls {
     pub(crate) port: Weak<OnceLock<Port>>,
 }
 
-impl AnswersOthers for RelayedCalls {
+impl RelayHandler for RelayedCalls {
     fn report(&self, status: &Status) -> Bytes {
         let parts = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
         let report = parts.map(|(dispatcher, transmitter)| {

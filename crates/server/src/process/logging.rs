@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::{self, MakeWriter};
+use tracing_subscriber::fmt::MakeWriter;
 
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]

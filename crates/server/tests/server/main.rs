@@ -3,6 +3,7 @@
 
 mod access;
 mod access_control;
+mod admission;
 mod audit;
 mod backups;
 mod bad_callers;

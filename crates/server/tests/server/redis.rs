@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::rig::{PATIENCE, Rig, TENANT, config, name, soon};
 
 /// A connection whose answers are shown as text: `[a b]` is an array, and `-ERR …` an error.
-struct Redis(BufReader<TcpStream>);
+pub struct Redis(BufReader<TcpStream>);
 
 /// A command as clients send it.
 fn command(words: &[&str]) -> Vec<u8> {
@@ -28,7 +28,7 @@ fn command(words: &[&str]) -> Vec<u8> {
 }
 
 impl Redis {
-    async fn connect(rig: &Rig) -> Self {
+    pub async fn connect(rig: &Rig) -> Self {
         Self(BufReader::new(TcpStream::connect(rig.addr).await.expect("a connection")))
     }
 
@@ -84,7 +84,7 @@ impl Redis {
         }
     }
 
-    async fn ask(&mut self, words: &[&str]) -> String {
+    pub async fn ask(&mut self, words: &[&str]) -> String {
         self.send(&command(words)).await;
         self.answer().await
     }

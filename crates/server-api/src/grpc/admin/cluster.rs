@@ -171,7 +171,8 @@ async fn transfer_leader(
     call: Call<pb::TransferLeaderRequest>,
 ) -> MethodResult<pb::TransferLeaderResponse> {
     let node = &call.services.node;
-    let heir = if call.asked.node_id == 0 { node.heir().await } else { Ok(call.asked.node_id) };
+    let heir =
+        if call.asked.node_id == 0 { node.transfer_target().await } else { Ok(call.asked.node_id) };
     let leader_id = heir.map_err(of_members)?;
     node.transfer_leader(leader_id, call.until).await.map_err(of_members)?;
     Ok(pb::TransferLeaderResponse { leader_id })

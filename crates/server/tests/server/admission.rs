@@ -1,0 +1,345 @@
+//! Every door admits its callers by the same rules, and names them in the audit log.
+
+use jeton_client::{ApiKey, Entropy as _, OsEntropy, SeededEntropy};
+use jeton_core::hex;
+use jeton_server::Config;
+use jeton_server::config::Setting;
+use jeton_wire::Failure;
+use jeton_wire::pb::v1;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use crate::audit::lines;
+use crate::pipelines::never;
+use crate::redis::Redis;
+use crate::rig::{CLIENT, PATIENCE, Rig, TENANT, config, soon};
+use crate::web::{call, get, request};
+
+/// A way to end logins, or to stop their revocations from being sent.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Door {
+    Grpc,
+    GrpcPipeline,
+    Json,
+    JsonTransaction,
+    /// A method that is no operation. Limits don't count those.
+    Erasure,
+    OAuthRevocation,
+    GlobalRevocationByClient,
+    GlobalRevocationByKey,
+    SharedSignals,
+    RedisFlush,
+    RedisFlushBesideScript,
+}
+
+/// Each door, and the action under which the audit log lists what it does.
+const DOORS: [(Door, &str); 11] = [
+    (Door::Grpc, "EndSession"),
+    (Door::GrpcPipeline, "RevokeWhere"),
+    (Door::Json, "RevokeFamily"),
+    (Door::JsonTransaction, "Transact"),
+    (Door::Erasure, "EraseSubject"),
+    (Door::OAuthRevocation, "RevokeToken"),
+    (Door::GlobalRevocationByClient, "RevokeWhere"),
+    (Door::GlobalRevocationByKey, "RevokeWhere"),
+    (Door::SharedSignals, "ChangeStream"),
+    (Door::RedisFlush, "FlushKeys"),
+    (Door::RedisFlushBesideScript, "FlushKeys"),
+];
+
+/// What a caller sees, whatever its protocol.
+#[derive(Debug, PartialEq)]
+enum Seen {
+    Admitted,
+    Forbidden,
+    OverLimit,
+    Draining,
+    AuditLogFails,
+}
+
+impl Seen {
+    /// `None`: the text is no refusal by the admission.
+    fn in_text(text: &str) -> Option<Self> {
+        let known = [
+            ("may not", Self::Forbidden),
+            ("NOAUTH", Self::Forbidden),
+            ("has reached its limit", Self::OverLimit),
+            ("is stopping", Self::Draining),
+            ("audit log", Self::AuditLogFails),
+        ];
+        known.into_iter().find_map(|(words, seen)| text.contains(words).then_some(seen))
+    }
+
+    fn in_redis(answer: &str) -> Self {
+        if answer.starts_with('-') { Self::of_error(answer) } else { Self::Admitted }
+    }
+
+    fn of_error(text: &str) -> Self {
+        Self::in_text(text).unwrap_or_else(|| panic!("not a refusal by the admission: {text}"))
+    }
+}
+
+/// An identity and an OAuth client. Both may end logins, or neither.
+struct Caller {
+    name: &'static str,
+    client: &'static str,
+    key: ApiKey,
+}
+
+impl Caller {
+    fn allowed() -> Self {
+        let key = ApiKey::random(&SeededEntropy::new(1)).expect("a key");
+        Self { name: "backend", client: CLIENT, key }
+    }
+
+    fn forbidden() -> Self {
+        let key = ApiKey::random(&SeededEntropy::new(2)).expect("a key");
+        Self { name: "reader", client: "gateway", key }
+    }
+
+    fn name_at(&self, door: Door) -> String {
+        match door {
+            Door::OAuthRevocation | Door::GlobalRevocationByClient => {
+                format!("{TENANT}/{}", self.client)
+            }
+            _ => self.name.to_owned(),
+        }
+    }
+
+    fn signed<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = soon(message);
+        let header = format!("Bearer {}", self.key.reveal()).parse().expect("a header");
+        request.metadata_mut().insert("authorization", header);
+        request
+    }
+
+    /// A connection of the Redis protocol, which has tried to log in.
+    async fn redis(&self, rig: &Rig) -> Redis {
+        let mut redis = Redis::connect(rig).await;
+        redis.ask(&["AUTH", TENANT, self.key.reveal()]).await;
+        redis
+    }
+}
+
+/// A login that a door can end.
+struct Login {
+    token: String,
+    family: Value,
+}
+
+/// A node with both callers and a login, restarted with the settings of a test.
+async fn node(change: impl FnOnce(&mut Config)) -> (Rig, Login) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plain = config(dir.path());
+    let rig = crate::signals::start_in(dir, plain).await;
+    for (caller, role) in [(Caller::allowed(), "AUTH_SERVER"), (Caller::forbidden(), "AUDITOR")] {
+        let hash = base64_of(&caller.key.hash().0);
+        let grants = json!([{ "role": format!("ROLE_{role}"), "tenant": TENANT }]);
+        let identity =
+            json!({ "name": caller.name, "keys": [{ "sha256": hash }], "grants": grants });
+        let asked = json!({ "identity": identity });
+        let set = call(rig.addr, "/admin/v1/AccessService/SetIdentity", &asked).await;
+        assert_eq!(set.status, 200, "{}", set.body);
+    }
+    let asked = json!({ "tenant": TENANT, "subject": "alice", "client": CLIENT });
+    let created = call(rig.addr, "/v1/TokenService/CreateFamily", &asked).await.json();
+    let token = created["created"]["token"].as_str().expect("a token").to_owned();
+    let login = Login { token, family: created["created"]["familyId"].clone() };
+
+    let dir = rig.stop().await;
+    let mut config = config(dir.path());
+    let hash = hex::encode(&Sha256::digest("secret"));
+    let client = |id, rights| {
+        format!("{{ id = \"{id}\", tenant = \"{TENANT}\", secret_sha256 = \"{hash}\", {rights} }}")
+    };
+    let clients = [client(CLIENT, "revoke = \"any\""), client("gateway", "introspect = \"any\"")];
+    config.gateway_clients =
+        Setting::from_text(&format!("[{}]", clients.join(", "))).expect("clients");
+    config.audit_log = dir.path().join("audit.jsonl");
+    change(&mut config);
+    (Rig::start_as(dir, config, Some(Caller::allowed().key)).await, login)
+}
+
+fn base64_of(bytes: &[u8]) -> String {
+    base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes)
+}
+
+/// Tries to end the login at a door.
+async fn knock(rig: &Rig, door: Door, caller: &Caller, login: &Login, redis: &mut Redis) -> Seen {
+    const JSON: &str = "application/json";
+    let by_key = format!("Bearer {}", caller.key.reveal());
+    let by_secret = format!("Basic {}", base64_of(format!("{}:secret", caller.client).as_bytes()));
+    let post = async |path: &str, proof: &str, kind: &str, body: String| {
+        let headers = [("authorization", proof), ("content-type", kind)];
+        let answer = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
+        // Global Token Revocation answers 404 for a user who is logged out already.
+        let is_admitted = answer.status < 300 || answer.body.contains("no token of such a user");
+        if is_admitted { Seen::Admitted } else { Seen::of_error(&answer.body) }
+    };
+    let api = async |path: &str, body: Value| post(path, &by_key, JSON, body.to_string()).await;
+    let global = "/t/acme/oauth2/global-token-revocation";
+    let user = json!({ "sub_id": { "format": "opaque", "id": "alice" } });
+
+    let mut bytes = [0; 16];
+    OsEntropy.fill(&mut bytes).expect("random bytes");
+    let (tenant, name) =
+        (TENANT.to_owned(), v1::RequestName { id: bytes.to_vec().into(), age_ms: 0 });
+    let family = json!({ "tenant": TENANT, "familyId": login.family });
+    match door {
+        Door::Grpc => {
+            let (request, session) = (Some(name), "browser".to_owned());
+            let end = v1::EndSessionRequest { tenant, request, session, ..Default::default() };
+            let mut sessions =
+                v1::session_service_client::SessionServiceClient::new(rig.channel.clone());
+            let ended = sessions.end_session(caller.signed(end)).await;
+            ended.map_or_else(|status| Seen::of_error(status.message()), |_| Seen::Admitted)
+        }
+        Door::GrpcPipeline => {
+            let (request, subject) = (Some(name), "alice".to_owned());
+            let revoke = v1::RevokeWhereRequest { tenant, request, subject, ..Default::default() };
+            let request = Some(v1::operation::Request::RevokeWhere(revoke));
+            let operation = v1::Operation { deadline_ms: 20_000, request, ..Default::default() };
+            let message = v1::PipelineRequest { operations: vec![operation] };
+            let stream =
+                rig.pipelines().pipeline(caller.signed(tokio_stream::iter([message]))).await;
+            let answer = stream.expect("a stream").into_inner().message().await;
+            match answer.expect("an answer").expect("results").results.remove(0).response {
+                Some(v1::operation_result::Response::Failure(failure)) => {
+                    Seen::of_error(&Failure::from(failure).message)
+                }
+                _ => Seen::Admitted,
+            }
+        }
+        Door::Json => api("/v1/RevocationService/RevokeFamily", family).await,
+        Door::JsonTransaction => {
+            let then = json!([{ "revokeFamily": { "familyId": login.family } }]);
+            api("/v1/TransactionService/Transact", json!({ "tenant": TENANT, "then": then })).await
+        }
+        Door::Erasure => {
+            let subject = json!({ "tenant": TENANT, "subject": "alice" });
+            api("/v1/SubjectService/EraseSubject", subject).await
+        }
+        Door::OAuthRevocation => {
+            let kind = "application/x-www-form-urlencoded";
+            post("/oauth2/revoke", &by_secret, kind, format!("token={}", login.token)).await
+        }
+        Door::GlobalRevocationByClient => post(global, &by_secret, JSON, user.to_string()).await,
+        Door::GlobalRevocationByKey => api(global, user).await,
+        Door::SharedSignals => api("/t/acme/ssf/stream", json!({})).await,
+        Door::RedisFlush => Seen::in_redis(&redis.ask(&["FLUSHDB"]).await),
+        Door::RedisFlushBesideScript => {
+            let begun = redis.ask(&["MULTI"]).await;
+            if begun != "OK" {
+                return Seen::in_redis(&begun);
+            }
+            redis.ask(&["EVAL", "return redis.call('SET', KEYS[1], '1')", "1", "key"]).await;
+            redis.ask(&["FLUSHDB"]).await;
+            Seen::in_redis(&redis.ask(&["EXEC"]).await)
+        }
+    }
+}
+
+/// Waits for a line that names this caller, with its address.
+async fn named_line(rig: &Rig, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    let is_it = |line: &Value| line["user.name"] == name && is_wanted(line);
+    let all = lines(rig, |lines| lines.iter().any(is_it)).await;
+    let line = all.into_iter().find(is_it).expect("the line");
+    assert_eq!((&line["source.ip"], &line["jeton.tenant"]), (&json!("127.0.0.1"), &json!(TENANT)));
+    line
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_door_names_who_ends_logins_and_who_is_refused() {
+    let (allowed, forbidden) = (Caller::allowed(), Caller::forbidden());
+    for (door, action) in DOORS {
+        let (rig, login) = node(|config| config.access_control = true).await;
+        let mut redis = forbidden.redis(&rig).await;
+        let before = lines(&rig, |lines| lines.len() > 1).await.len();
+        let seen = knock(&rig, door, &forbidden, &login, &mut redis).await;
+        assert_eq!(seen, Seen::Forbidden, "{door:?}");
+        let refusal = lines(&rig, |lines| lines.len() > before).await.remove(before);
+        let is_redis = matches!(door, Door::RedisFlush | Door::RedisFlushBesideScript);
+        // Its login has failed, and has named it in the line before.
+        let name = if is_redis { Value::Null } else { forbidden.name_at(door).into() };
+        assert_eq!((&refusal["user.name"], &refusal["event.outcome"]), (&name, &json!("failure")));
+        assert_eq!(refusal["source.ip"], "127.0.0.1", "{door:?}");
+        named_line(&rig, forbidden.name, |line| line["event.action"] == "redis").await;
+
+        let mut redis = allowed.redis(&rig).await;
+        assert_eq!(knock(&rig, door, &allowed, &login, &mut redis).await, Seen::Admitted);
+        let line =
+            named_line(&rig, &allowed.name_at(door), |it| it["event.action"] == action).await;
+        assert!(!line.to_string().contains(&login.token), "{line}");
+        rig.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_door_refuses_while_a_required_audit_log_fails() {
+    let (rig, login) = node(|config| {
+        (config.audit_log, config.audit_log_required) = ("/dev/full".into(), true);
+    })
+    .await;
+    let until = Instant::now() + PATIENCE;
+    while get(rig.addr, "/metrics").await.body.contains("audit_lines_total{result=\"lost\"} 0") {
+        assert!(Instant::now() < until, "the first line was never lost");
+    }
+    let caller = Caller::allowed();
+    let mut redis = caller.redis(&rig).await;
+    assert_eq!(redis.ask(&["SET", "session", "alice"]).await, "OK");
+    for (door, _) in DOORS {
+        let seen = knock(&rig, door, &caller, &login, &mut redis).await;
+        assert_eq!(seen, Seen::AuditLogFails, "{door:?}");
+    }
+    assert_eq!(redis.ask(&["GET", "session"]).await, "alice");
+    let asked = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
+    let checked = call(rig.addr, "/v1/TokenService/Validate", &asked).await.json();
+    assert!(checked["active"].is_object(), "{checked}");
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_door_refuses_a_tenant_over_its_limit() {
+    let limits = Setting::from_text("[{ tenant = \"acme\", per_second = 1 }]").expect("limits");
+    let (rig, login) = node(|config| config.limits = limits).await;
+    let caller = Caller::allowed();
+    let mut redis = caller.redis(&rig).await;
+    for (door, _) in DOORS.into_iter().filter(|(door, _)| *door != Door::Erasure) {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            match knock(&rig, door, &caller, &login, &mut redis).await {
+                Seen::OverLimit => break,
+                seen => assert_eq!(seen, Seen::Admitted, "{door:?}"),
+            }
+            assert!(Instant::now() < until, "{door:?} is never limited");
+        }
+    }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_door_refuses_while_the_node_drains() {
+    let (mut rig, login) = node(|config| config.drain_ms = 60_000).await;
+    let caller = Caller::allowed();
+    let mut redis = caller.redis(&rig).await;
+    // A read that waits for its deadline keeps the node draining.
+    let message = v1::PipelineRequest { operations: vec![never(1, 60_000)] };
+    let _waiting = rig.pipelines().pipeline(soon(tokio_stream::iter([message]))).await;
+    let until = Instant::now() + PATIENCE;
+    while !get(rig.addr, "/metrics").await.body.contains("\njeton_operations_outstanding 1\n") {
+        assert!(Instant::now() < until, "the read never began");
+    }
+    rig.request_stop();
+    while !get(rig.addr, "/readyz").await.body.contains("stop") {
+        assert!(Instant::now() < until, "the node never began to drain");
+    }
+    for (door, _) in DOORS {
+        assert_eq!(
+            knock(&rig, door, &caller, &login, &mut redis).await,
+            Seen::Draining,
+            "{door:?}"
+        );
+    }
+    assert!(!rig.status().await.ready, "operators still see why");
+}
