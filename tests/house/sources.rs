@@ -79,3 +79,23 @@ fn every_field_of_the_api_is_described() {
     }
     assert!(faults.is_empty(), "without a comment:\n{}", faults.join("\n"));
 }
+
+/// The codec recognises some types by name. A type that didn't pin its name would be stored
+/// differently after a renaming, and the compiler wouldn't notice.
+#[test]
+fn each_name_that_the_codec_recognises_is_pinned_once() {
+    let core = super::root().join("crates/core/src");
+    let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("source is text");
+    let (since, old) = (read(&core.join("codec/since.rs")), read(&core.join("codec/old.rs")));
+    let structures = since.lines().filter(|line| line.contains(": OF_") && !line.contains("cfg"));
+    let structures = structures.filter_map(|line| line.split_whitespace().next());
+    let enumerations = old.lines().filter(|line| line.contains("\" => Doubled"));
+    let enumerations = enumerations.filter_map(|line| line.split('"').nth(1));
+    let names: Vec<&str> = structures.chain(enumerations).collect();
+    assert!(names.len() >= 20, "only {names:?}: has the notation changed?");
+    let source: String = super::files(&core, "rs").iter().map(|path| read(path)).collect();
+    for name in names {
+        let pin = format!("#[serde(rename = \"{name}\")]");
+        assert_eq!(source.matches(&pin).count(), 1, "exactly one type needs {pin}");
+    }
+}

@@ -157,6 +157,7 @@ pub struct RequestName {
 /// The operation of a command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[serde(rename = "Operation")]
 pub enum Operation {
     /// Creates a tenant with its first key.
     CreateTenant(CreateTenant),
@@ -464,6 +465,7 @@ pub struct Origin {
 
 /// See [`Operation::CreateFamily`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "CreateFamily")]
 pub struct CreateFamily {
     /// Chosen by the caller, 16 random bytes.
     pub family: FamilyId,

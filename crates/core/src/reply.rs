@@ -69,6 +69,7 @@ impl Reply {
 /// What was done.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[serde(rename = "Done")]
 pub enum Done {
     /// The tenant was created.
     TenantCreated,

@@ -51,6 +51,7 @@ pub use crate::subject_index::nobody;
 
 /// The mark of an erased subject: what remains of it, and until when.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(rename = "Erased")]
 pub(crate) struct Erased {
     /// The cutoff that is removed with this mark.
     pub(crate) cutoff: Position,

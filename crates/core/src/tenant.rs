@@ -48,6 +48,7 @@ impl Deref for Tenant {
 
 /// The stored data of a tenant, without its keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "TenantRow")]
 pub(crate) struct TenantRow {
     pub(crate) settings: TenantSettings,
     /// Counts changes of the settings.

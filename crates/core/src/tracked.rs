@@ -55,6 +55,7 @@ impl Tracked {
 
 /// The places that were given to access tokens.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "Places")]
 pub struct Places {
     /// The next free place.
     pub next: u64,

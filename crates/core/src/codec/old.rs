@@ -2,6 +2,9 @@
 //!
 //! Releases before level 9 could not add a field to a structure. They wrote newer fields after
 //! everything else, and gave operations with such fields a second number.
+//!
+//! The names in this file are those that serde reports. The enumerations pin their names with
+//! `#[serde(rename)]`. A variant or a field that is named here needs the same if you rename it.
 
 use crate::command::Grace;
 use crate::ids::DurationMs;

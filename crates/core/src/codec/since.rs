@@ -2,6 +2,9 @@
 //! add a field to stored data, add it at the end of its structure, and here.
 //!
 //! Its default value must mean the same as its absence: `None`, `false`, zero, empty.
+//!
+//! The codec finds a structure in this list by the name that serde reports. Each listed structure
+//! pins that name with `#[serde(rename)]`, so that renaming its type can't change stored bytes.
 
 use crate::command::level::Level;
 

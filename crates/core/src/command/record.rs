@@ -55,6 +55,7 @@ pub struct AttemptLimits {
 /// See [`Operation::PutRecord`]. A replacement keeps nothing of the old record except for its
 /// creation, its origin, and the positions since which it has its remaining index keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "PutRecord")]
 pub struct PutRecord {
     /// The record's kind.
     pub kind: RecordKind,
@@ -104,6 +105,7 @@ pub struct RecordKey {
 
 /// See [`Operation::UpdateRecord`]. What is `None` stays as it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "UpdateRecord")]
 pub struct UpdateRecord {
     /// The record's kind.
     pub kind: RecordKind,
@@ -153,6 +155,7 @@ pub enum PutWhen {
 
 /// The roots of a record. If one of them is revoked, reads don't return the record.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename = "RecordRoots")]
 pub struct RecordRoots {
     /// A user.
     pub subject: Option<SubjectId>,
@@ -188,6 +191,7 @@ pub struct Precondition {
 
 /// See [`Operation::DeleteRecord`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "DeleteRecord")]
 pub struct DeleteRecord {
     /// The record's kind.
     pub kind: RecordKind,
@@ -222,6 +226,7 @@ pub struct CollectExpired {
 
 /// See [`Operation::Consume`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "Consume")]
 pub struct Consume {
     /// The record's kind.
     pub kind: RecordKind,

@@ -11,6 +11,7 @@ use crate::ids::{
 
 /// See [`super::Operation::CreateSession`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "CreateSession")]
 pub struct CreateSession {
     /// Chosen by the caller (`sid`). It can be used again once the session's absolute lifetime and
     /// [`crate::limits::RETENTION`] have passed.
@@ -47,6 +48,7 @@ pub struct Proof {
 
 /// See [`super::Operation::TouchSession`]. A field that is `None` does not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "TouchSession")]
 pub struct TouchSession {
     /// The session that was used.
     pub session: SessionId,

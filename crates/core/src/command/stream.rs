@@ -69,6 +69,7 @@ impl Status {
 
 /// A stream of events to one receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "Stream")]
 pub struct Stream {
     /// The identity that created the stream. Only it may change the stream; empty if any caller
     /// may.

@@ -6,6 +6,7 @@ use crate::ids::{SubjectId, TenantId};
 
 /// The progress of a pass over all data of a subject.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "Place")]
 pub struct Place {
     pub(crate) source: u8,
     pub(crate) after: Option<Vec<u8>>,

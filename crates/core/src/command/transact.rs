@@ -31,6 +31,7 @@ pub struct Transact {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Comparison {
     /// A read returns the record with this version.
+    #[serde(rename = "RecordVersion")]
     RecordVersion {
         /// The record's kind.
         kind: RecordKind,
@@ -73,6 +74,7 @@ pub enum Comparison {
 
 /// One operation of a transaction. It has no request id and no age of its own.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "Part")]
 pub enum Part {
     /// See [`Operation::PutRecord`].
     PutRecord(Box<PutRecord>),

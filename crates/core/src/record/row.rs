@@ -22,6 +22,7 @@ use crate::subject_index::NameDigest;
 
 /// The stored data of a record.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "RecordRow")]
 pub(crate) struct RecordRow {
     /// Empty once the record is consumed: the winner's reply then contains the value.
     pub(crate) value: Bytes,

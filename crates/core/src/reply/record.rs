@@ -23,6 +23,7 @@ pub struct ConsumedRecord {
 
 /// A record as reads return it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "RecordView")]
 pub struct RecordView {
     /// The record's kind.
     pub kind: RecordKind,

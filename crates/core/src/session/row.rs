@@ -21,6 +21,7 @@ use crate::roots::{self, Itself, Roots};
 
 /// The stored data of a session.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "SessionRow")]
 pub(crate) struct SessionRow {
     /// When it expires if it isn't touched before; never after `expires_at`.
     pub(crate) idle_expires_at: UnixMs,
