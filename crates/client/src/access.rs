@@ -10,9 +10,9 @@ use jeton_wire::revocation::check_access;
 
 use crate::answer::{Read, Revoked};
 use crate::client::Deadline;
+use crate::client::tenant::{Tenant, done, read, revoked};
 use crate::error::{Error, Violation};
 use crate::id::{IntoId, checked};
-use crate::tenant::{Tenant, done, read, revoked};
 
 impl Tenant {
     /// Revokes an access token (RFC 7009) by its `jti` and the client that it was issued to.

@@ -1,5 +1,8 @@
 //! The client. Create one for the whole process. It is cheap to clone.
 
+pub(crate) mod renewer;
+pub(crate) mod tenant;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +14,11 @@ use jeton_wire::pb::v1::operation_result::Response;
 use tokio::time::Instant;
 
 use crate::admin::Admin;
+use crate::client::renewer::Keeper;
+use crate::client::tenant::Tenant;
 use crate::config::Config;
 use crate::error::Error;
 use crate::id::{IntoId, checked};
-use crate::keeper::Keeper;
-use crate::tenant::Tenant;
 use crate::transport::call::{Attempt, CallError, Stamp};
 use crate::transport::node::Node;
 use crate::transport::retry::{Next, Repeat, Retry, RetryDecision};

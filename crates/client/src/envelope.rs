@@ -21,9 +21,9 @@ use jeton_core::ids::{KeyDigest, RecordKind, TenantId};
 use jeton_seal::{KEY_BYTES, NONCE_BYTES, Sealer, TAG_BYTES, named};
 use zeroize::Zeroizing;
 
+use crate::client::tenant::Tenant;
 use crate::error::Error;
 use crate::record::Pepper;
-use crate::tenant::Tenant;
 
 /// First byte of every value in this layout.
 const VERSION: u8 = 1;
@@ -249,7 +249,7 @@ mod tests {
         let place = place("acme", "device", "device code");
         let random: Vec<u8> = (0..KEY_BYTES as u8 + 3 * NONCE_BYTES as u8).collect();
         let made = seal(&place, b"grant", &openers(), &random);
-        assert_eq!(jeton_core::hex::encode(&made), hex);
+        assert_eq!(jeton_core::text::hex::encode(&made), hex);
         for opener in &openers() {
             assert_eq!(open(&place, &made, opener).unwrap()[..], b"grant"[..]);
         }

@@ -9,7 +9,7 @@ use jeton_core::reply::Refusal;
 pub use jeton_wire::Violation;
 
 use crate::entropy::EntropyError;
-use crate::words;
+use crate::messages;
 use jeton_seal::SealError;
 
 /// Why a call returned no answer.
@@ -17,7 +17,7 @@ use jeton_seal::SealError;
 #[non_exhaustive]
 pub enum Error {
     /// The request itself is wrong and had no effect. Correct it: repeating won't help.
-    #[error("the request is invalid: {}", words::list(violations))]
+    #[error("the request is invalid: {}", messages::list(violations))]
     InvalidArgument {
         /// Every wrong field that was found.
         violations: Vec<Violation>,
@@ -28,7 +28,7 @@ pub enum Error {
     /// The deadline passed before an answer arrived.
     #[error(
         "the deadline passed after {attempts} attempts{}; {}",
-        words::last(last.as_deref()),
+        messages::last(last.as_deref()),
         if *outcome_unknown {
             "whether it had an effect is unknown: repeat it under the same request id, or read"
         } else {
@@ -50,7 +50,7 @@ pub enum Error {
         why: String,
     },
     /// The request exceeds a rate limit and had no effect. Try again later.
-    #[error("{message}{}", words::retry_after(*retry_after))]
+    #[error("{message}{}", messages::retry_after(*retry_after))]
     RateLimited {
         /// How long to wait, if the cluster named a time.
         retry_after: Option<Duration>,
@@ -74,7 +74,7 @@ pub enum Error {
     },
     /// The cluster processed the request, and it failed or was rejected for another reason.
     /// Repeating alone won't help.
-    #[error("{message} ({code}{})", words::reason(reason))]
+    #[error("{message} ({code}{})", messages::reason(reason))]
     Failed {
         /// The gRPC code's name: `NOT_FOUND`, `INTERNAL`, …
         code: &'static str,

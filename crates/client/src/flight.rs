@@ -20,11 +20,11 @@ use zeroize::Zeroizing;
 
 use crate::builder::setters;
 use crate::client::Deadline;
+use crate::client::tenant::Tenant;
 use crate::error::Error;
 use crate::id::IntoId;
 use crate::lease::Lease;
 use crate::lock::{Acquisition, Awaited, NewLease};
-use crate::tenant::Tenant;
 
 const VERSION: u8 = 1;
 const INFO: &[u8] = b"jeton/flight/1";

@@ -28,8 +28,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::client::Deadline;
+use crate::client::tenant::Tenant;
 use crate::error::Error;
-use crate::tenant::Tenant;
 
 /// Largest error of a monotonic clock's rate, in percent.
 const RATE_ERROR_PERCENT: u32 = 2;
@@ -43,7 +43,7 @@ const DROP_DEADLINE: Duration = Duration::from_secs(5);
 #[error("the lease was lost: another holder may have the lock")]
 pub struct LeaseLost;
 
-/// The state of a lease, shared with the [`Keeper`](crate::keeper::Keeper).
+/// The state of a lease, shared with the [`Keeper`](crate::client::renewer::Keeper).
 pub(crate) struct Hold {
     pub(crate) tenant: Tenant,
     pub(crate) name: LeaseName,

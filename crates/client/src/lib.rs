@@ -37,42 +37,50 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
+// Errors and basic values.
+mod answer;
+mod builder;
+mod entropy;
+mod error;
+mod id;
+mod messages;
+mod token;
+
+// How the client reaches nodes.
+mod api_key;
+mod config;
+mod oauth_secret;
+mod tls;
+
+mod redis;
+mod transport;
+
+mod client;
+
+// The operations.
 mod access;
 pub mod admin;
-mod answer;
-mod api_key;
-mod builder;
-mod client;
-mod config;
-mod entropy;
 mod envelope;
-mod error;
 mod family;
-mod flight;
-mod id;
-mod keeper;
 mod lease;
 mod listing;
 mod lock;
-mod oauth_secret;
 mod opaque;
 mod record;
 mod records;
-mod redis;
 mod revocation;
 mod session;
 mod suspension;
-mod tenant;
-mod tls;
-mod token;
-mod transact;
-mod transport;
-mod view;
 mod watch;
-mod words;
+
+// What combines several operations.
+mod flight;
+mod transact;
+mod view;
 
 pub use answer::{Read, Revocation, Revoked, Rotation, Updated, Validation};
 pub use api_key::{ApiKey, NoApiKey};
+pub use client::tenant::Tenant;
 pub use client::{Client, Deadline};
 pub use config::{Config, Reach};
 pub use entropy::{Entropy, EntropyError, OsEntropy, SeededEntropy};
@@ -125,7 +133,6 @@ pub use revocation::{Cut, RevokedMatching};
 pub use session::SessionOver;
 pub use session::{NewSession, SessionChange, SessionEnded, SessionMade, SessionUsed, Sessions};
 pub use suspension::Held;
-pub use tenant::Tenant;
 pub use tls::Tls;
 pub use token::{Issued, RefreshToken};
 pub use transact::{Performed, Step, Stopped, StoppedBy, Transacted, Transaction, When};

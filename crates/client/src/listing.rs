@@ -1,8 +1,7 @@
 //! Lists families page by page, and counts them.
 
 use jeton_core::ids::{ClientId, DeviceId, GrantId, SessionId, SubjectId};
-use jeton_core::read::FamilyQuery;
-use jeton_core::read::FamilyView;
+use jeton_core::read::{FamilyQuery, FamilyView};
 use jeton_wire::decode::{Consistency, PAGE_DEFAULT};
 use jeton_wire::token::count_families::{self, Count};
 use jeton_wire::token::list_families;
@@ -10,10 +9,10 @@ use jeton_wire::token::list_families;
 use crate::answer::Read;
 use crate::builder::setters;
 use crate::client::Deadline;
+use crate::client::tenant::{Tenant, read};
 use crate::error::Error;
 use crate::family::Checks;
 use crate::id::IntoId;
-use crate::tenant::{Tenant, read};
 
 /// A query for families that match *all* criteria: only active ones, unless
 /// [`Families::include_dead`] is set.

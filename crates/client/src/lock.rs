@@ -19,11 +19,11 @@ use tokio::time::Instant;
 use crate::answer::Read;
 use crate::builder::setters;
 use crate::client::Deadline;
+use crate::client::tenant::{Tenant, answer_to, decoded, read, unless_refused};
 use crate::error::Error;
 use crate::family::{Checks, millis};
 use crate::id::{IntoId, checked};
 use crate::lease::Lease;
-use crate::tenant::{Tenant, answer_to, decoded, read, unless_refused};
 use crate::transport::retry::Repeat;
 
 /// Default duration of a lease.

@@ -9,6 +9,8 @@ use jeton_core::ids::{ClientId, FamilyId, Generation, Mac, Position, SecretDiges
 use jeton_core::read::FamilyView;
 use jeton_core::reply::Refusal;
 use jeton_core::token::{PREFIX, opaque_digest};
+use jeton_seal as seal;
+use jeton_seal::NONCE_BYTES;
 use jeton_wire::answer::{self, Answered};
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode;
@@ -18,12 +20,11 @@ use zeroize::Zeroizing;
 
 use crate::answer::Read;
 use crate::client::Deadline;
+use crate::client::tenant::{self, Tenant, decoded, split};
 use crate::error::Error;
 use crate::family::{NewFamily, RotateContext};
-use crate::tenant::{self, Tenant, decoded, split};
 use crate::token::{Issued, RefreshToken};
 use crate::transport::retry::Repeat;
-use jeton_seal::{self as seal, NONCE_BYTES};
 
 pub use jeton_core::token::{OPAQUE_BYTES_MAX, OPAQUE_BYTES_MIN};
 

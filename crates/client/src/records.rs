@@ -12,12 +12,12 @@ use jeton_wire::record::{find_records, get_record};
 
 use crate::answer::{Read, Updated};
 use crate::client::Deadline;
+use crate::client::tenant::{Tenant, answer_to, positioned, read, unless_refused, updated};
 use crate::error::Error;
 use crate::id::{IntoId, checked};
 use crate::record::{
     Collected, Consumed, Consumption, NewRecord, RecordPage, RecordUpdate, Seen, digest, never,
 };
-use crate::tenant::{Tenant, answer_to, positioned, read, unless_refused, updated};
 use crate::transport::retry::Repeat;
 
 impl Tenant {

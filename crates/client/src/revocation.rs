@@ -15,10 +15,10 @@ use jeton_wire::revocation::revoke_where::{self, Hit};
 use crate::answer::Read;
 use crate::builder::{request_id, setters};
 use crate::client::Deadline;
+use crate::client::tenant::{Tenant, answer_to, done, read, unless_refused};
 use crate::error::Error;
 use crate::family::Checks;
 use crate::id::IntoId;
-use crate::tenant::{Tenant, answer_to, done, read, unless_refused};
 use crate::transport::retry::Repeat;
 
 /// Selects everything that matches *all* criteria and was made before the revocation. The

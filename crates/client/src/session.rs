@@ -17,10 +17,10 @@ use jeton_wire::session::{end_session, get_session, list_session_clients, list_s
 use crate::answer::{Read, Revocation};
 use crate::builder::{carries, replaces, request_id, setters};
 use crate::client::Deadline;
+use crate::client::tenant::{Tenant, done, read};
 use crate::error::Error;
 use crate::family::{Checks, millis};
 use crate::id::{IntoId, checked};
-use crate::tenant::{Tenant, done, read};
 
 /// A session to create.
 #[derive(Debug, Clone)]

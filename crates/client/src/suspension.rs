@@ -4,9 +4,9 @@ use jeton_core::command::{RequireReauthentication, Resume, Suspend, Suspendable}
 use jeton_core::ids::{Position, SubjectId};
 
 use crate::client::Deadline;
+use crate::client::tenant::{Tenant, done, positioned};
 use crate::error::Error;
 use crate::id::{IntoId, checked};
-use crate::tenant::{Tenant, done, positioned};
 
 /// The result of a suspension, or of ending one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jeton_core::causes;
+use jeton_core::text::error_chain;
 use jeton_tls::{ClientTls, Files, Oldest};
 
 use crate::builder::setters;
@@ -39,7 +39,7 @@ impl Tls {
             return Err("has a certificate or a key, and needs both".to_owned());
         }
         let tls = ClientTls::new(self.files, self.server_name).oldest(self.oldest);
-        tls.check().map_err(|error| causes::in_words(&error))?;
+        tls.check().map_err(|error| error_chain::in_words(&error))?;
         Ok(Arc::new(tls))
     }
 }

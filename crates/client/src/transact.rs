@@ -40,10 +40,10 @@ pub use perform::Performed;
 pub use step::Step;
 
 use crate::client::Deadline;
+use crate::client::tenant::{Tenant, done};
 use crate::error::Error;
 use crate::id::{IntoId, checked};
 use crate::lease::Lease;
-use crate::tenant::{Tenant, done};
 use step::PreparedStep;
 
 /// A condition of a transaction. If one doesn't hold, the other branch runs. See

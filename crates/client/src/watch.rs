@@ -14,11 +14,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jeton_core::feed::FeedEntry;
-use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_client::WatchServiceClient;
-use jeton_wire::watch::{self as wire, FeedPlace};
+use jeton_wire::watch::FeedPlace;
+use jeton_wire::{Failure, watch as wire};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,8 +26,8 @@ use tonic::{Status, Streaming};
 use v1::watch_response::Response;
 
 use crate::api_key::Line;
+use crate::client::tenant::Tenant;
 use crate::entropy;
-use crate::tenant::Tenant;
 use crate::transport::node;
 
 /// Longest pause after a node that could not be watched. It doubles with every round of all nodes.

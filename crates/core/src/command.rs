@@ -23,25 +23,20 @@ macro_rules! never_shown {
 }
 
 pub(crate) mod access;
-pub(crate) mod audit;
+pub(crate) mod admin;
 mod budget;
 mod check;
 mod grace;
-pub(crate) mod identity;
-pub(crate) mod issuer;
-mod keys;
-mod lease;
 pub(crate) mod level;
-pub(crate) mod member_name;
+mod lock;
 mod name;
-pub(crate) mod oauth_client;
+pub(crate) mod personal_data;
 mod record;
+mod redis;
 mod revocation;
 mod revoking;
 mod session;
-pub(crate) mod signal;
-pub(crate) mod stream;
-pub(crate) mod subject;
+pub(crate) mod signals;
 mod transact;
 
 use std::fmt;
@@ -58,31 +53,31 @@ use crate::ids::{
 use crate::limits::BATCH_COMMANDS_MAX;
 
 pub use access::TrackAccessToken;
-pub use audit::NoteAudit;
+pub use admin::audit::NoteAudit;
+pub use admin::identity::SetIdentity;
+pub use admin::member_name::NameMember;
+pub use admin::oauth_client::SetOauthClient;
 pub use check::{Violation, attributes};
 pub use grace::Grace;
-pub use identity::SetIdentity;
-pub use issuer::SetIssuer;
-pub use keys::{
-    AnyCommand, Combination, EndChange, EndWhen, HashCommand, KeyCommand, KeyGuard, ListCommand,
-    NewEnd, RunKeys, ScoreWhen, SetAnswer, SetCommand, SetText, SetWhen, SortedCommand,
-    SortedRange, SortedSpan, Spoken, TextCommand,
-};
-pub(crate) use keys::{float, integer};
-pub use lease::{Acquire, LeaseName, Publish, Release, Renew, Withdraw};
 use level::Level;
-pub use member_name::NameMember;
-pub use oauth_client::SetOauthClient;
+pub use lock::{Acquire, LeaseName, Publish, Release, Renew, Withdraw};
+pub use personal_data::EraseSubject;
 pub use record::{
     AttemptLimits, CollectExpired, Consume, DeleteRecord, DeleteRecords, LookUpRecord, OnExpiry,
     Precondition, PutRecord, PutWhen, RecordKey, RecordKindSettings, RecordName, RecordRoots,
     SeenOnce, SetRecordKind, UpdateRecord,
 };
+pub use redis::{
+    AnyCommand, Combination, EndChange, EndWhen, HashCommand, KeyCommand, KeyGuard, ListCommand,
+    NewEnd, RunKeys, ScoreWhen, SetAnswer, SetCommand, SetText, SetWhen, SortedCommand,
+    SortedRange, SortedSpan, Spoken, TextCommand,
+};
+pub(crate) use redis::{float, integer};
 pub use revocation::{Criteria, Except, RevokeGrant, RevokeWhere, SweepRevocation};
 pub use session::{CreateSession, EndSession, Proof, Resume, Suspend, Suspendable, TouchSession};
-pub use signal::Signal;
-pub use stream::{AcknowledgeEvents, SetStream};
-pub use subject::EraseSubject;
+pub use signals::issuer::SetIssuer;
+pub use signals::signal::Signal;
+pub use signals::stream::{AcknowledgeEvents, SetStream};
 pub(crate) use transact::ROTATED_TWICE;
 pub use transact::{Comparison, NoPart, Part, Transact};
 

@@ -3,12 +3,15 @@
 //! Each one is a newtype, so that a generation can't be passed as an index. Text identifiers are
 //! shared (`Arc<str>`): a clone only increments a reference count.
 
+pub mod ip;
+
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::{hex, limits};
+use crate::limits;
+use crate::text::hex;
 
 /// Why a text identifier was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

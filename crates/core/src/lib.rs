@@ -10,10 +10,11 @@
 //!                                     │
 //!                         transact: several of these, or none
 //!                                     │
-//!        tenant · family/{create, rotate, touch, update} · session · record · suspension
-//!                     └────────── roots: what is active ──────────┘ · revocation · expiry
+//!        tenant · family · session · record · lock · redis · signals · admin
 //!                                     │
-//!                         turn: rows and their digest ──► Tables
+//!                         revocation: what is still active
+//!                                     │
+//!                         context: rows and their digest ──► Tables
 //! ```
 //!
 //! Where to start: [`machine`], then `family/rotate.rs` (what happens when a spent token is
@@ -22,71 +23,59 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
-// Modules are in layers, and import only from their own and earlier ones. `tests/house/imports.rs`
+// Modules are in layers, and import only from their own and earlier ones. `tests/house/layers.rs`
 // reads the layers from here: a blank line begins the next one.
 
-pub mod budget;
-pub mod causes;
-pub mod digest;
-pub mod hex;
+// Basic values.
 pub mod ids;
-pub mod ip;
 pub mod limits;
 pub mod planted;
 pub mod release;
-pub mod roughly;
+pub mod text;
+
+// Access to rows and what it costs.
+pub mod budget;
 pub mod tables;
 
-mod admission;
-pub mod codec;
+// What goes in and comes out.
 pub mod command;
 pub mod error;
-mod liveness;
-pub mod mac;
-mod meta;
 pub mod reply;
 pub mod token;
 
-mod keys;
-mod kinds;
+// How it is stored.
+pub mod codec;
+mod rows;
 
-pub mod access;
-pub mod clock;
-mod denial;
-mod expiry;
+// The rules that depend on each other.
+mod context;
 mod family;
-pub mod feed;
-pub mod level;
 mod record;
 mod request;
 mod revocation;
-mod roots;
 mod session;
-pub mod signal;
-pub mod stream;
-mod subject_index;
-mod suspension;
 mod tenant;
-mod turn;
 
-pub mod audit;
-pub mod identity;
-pub mod issuer;
-pub mod keyspace;
-mod lease;
-pub mod member_name;
-pub mod oauth_client;
-mod shuffle;
-pub mod status_list;
-pub mod tracked;
+// The rules that build on those.
+mod admin;
+mod lock;
+pub mod redis;
+mod signals;
 mod transact;
 
-pub mod backup;
-mod clock_correction;
-pub mod rows;
-pub mod subject;
-mod sweep;
+// Work on the rows of all kinds.
+mod maintenance;
 
-pub mod login_counter;
+// The entry points for writes and for reads.
 pub mod machine;
 pub mod read;
+
+// These folders contain rules, which only `machine` may call. Other crates use these parts.
+pub use admin::{audit, identity, member_name, oauth_client};
+pub use context::{clock, level};
+pub use maintenance::{backup, inspect, personal_data};
+pub use revocation::{access, feed};
+pub use signals::{issuer, signal, status_list, stream, tracked};
+
+// The Rust client's released API contains types under this path.
+pub use ids::ip;

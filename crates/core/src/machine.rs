@@ -4,42 +4,25 @@
 //! is in rows. The store saves the rows and counters of an entry together. So after a crash, both
 //! match the same entry. Applying the later entries again gives the same rows, replies and digest.
 
-use crate::admission;
-use crate::audit;
+use crate::admin::{audit, identity, member_name, oauth_client};
 use crate::budget::{Budget, Metered, Work};
-use crate::clock;
-use crate::clock_correction;
 use crate::command::{Command, Entry, Operation, RequestName};
-use crate::denial;
+use crate::context::level::{self, BeyondLevel, Level};
+use crate::context::{TenantCache, Turn, clock};
 use crate::error::Outcome;
 use crate::family::{create, revoke, rotate, touch, update};
-use crate::feed;
-use crate::identity;
 use crate::ids::{LogIndex, Position, UnixMs};
-use crate::issuer;
-use crate::keyspace;
-use crate::lease::{acquire, expire, hold};
-use crate::level::{self, BeyondLevel, Level};
-use crate::limits;
-use crate::member_name;
-use crate::oauth_client;
-use crate::record;
+use crate::lock::{acquire, expire, hold};
+use crate::maintenance::{clock_correction, personal_data, sweep};
 use crate::reply::{Done, Refusal, Replies, Reply};
-use crate::request::{self, RecallOutcome};
-use crate::revocation::{self, grant};
-use crate::session;
-use crate::signal;
-use crate::stream;
-use crate::subject;
-use crate::suspension;
-use crate::sweep;
+use crate::request::{self, RecallOutcome, admission};
+use crate::revocation::{self, denial, feed, grant, suspension};
+use crate::signals::{issuer, signal, stream, tracked};
 use crate::tables::{RowsResult, Tables, TablesError};
 use crate::tenant::{self, Tenant};
-use crate::tracked;
-use crate::transact;
-use crate::turn::{TenantCache, Turn};
+use crate::{limits, record, redis, session, transact};
 
-pub use crate::meta::Meta;
+pub use crate::rows::meta::Meta;
 
 /// The clock's maximum (year 9999), so that a wrong stamp can't make sums overflow.
 const CLOCK_MAX: UnixMs = UnixMs(253_402_300_799_999);
@@ -220,7 +203,7 @@ fn judge<T: Tables>(turn: &mut Turn<'_, T>, command: &Command) -> RowsResult<Rep
         Operation::NameMember(command) => member_name::set(turn, command),
         Operation::NoteAudit(command) => audit::note(turn, command),
         Operation::SetOauthClient(command) => oauth_client::set(turn, command),
-        Operation::EraseSubject(command) => subject::erase(turn, command),
+        Operation::EraseSubject(command) => personal_data::erase(turn, command),
         Operation::SetIssuer(command) => issuer::set(turn, command),
         Operation::SetStream(command) => stream::set(turn, command),
         Operation::AcknowledgeEvents(command) => stream::note(turn, command),
@@ -233,7 +216,7 @@ fn judge<T: Tables>(turn: &mut Turn<'_, T>, command: &Command) -> RowsResult<Rep
 fn raise_level<T: Tables>(turn: &mut Turn<'_, T>, level: Level) -> Outcome {
     let before = turn.level;
     let done = level::raise(turn, level)?;
-    subject::backfill::begin(turn, before)?;
+    personal_data::backfill::begin(turn, before)?;
     Ok(done)
 }
 
@@ -340,7 +323,7 @@ fn perform<T: Tables>(
         Operation::Consume(command) => record::consume::consume(turn, tenant, command),
         Operation::SeenOnce(command) => record::seen::seen_once(turn, tenant, command),
         Operation::Transact(command) => transact::transact(turn, tenant, name, command),
-        Operation::RunKeys(command) => keyspace::run(turn, tenant, name, command),
+        Operation::RunKeys(command) => redis::run(turn, tenant, name, command),
         Operation::CreateTenant(_)
         | Operation::Rotate(_)
         | Operation::Touch(_)

@@ -4,13 +4,13 @@
 //! `now` is the later of the machine's clock and the stamp of a confirmed read index. So a read may
 //! report an expiry earlier than apply does, by at most the clocks' bound, but never later.
 
+pub mod login_counter;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::access::{self, Access, AccessClaims};
-use crate::admission;
 use crate::codec::{read_row, read_rows};
 use crate::command::{Binding, Presented, RecordKindSettings, RequestName, Rotate};
 use crate::error::Error;
@@ -19,24 +19,26 @@ use crate::family::{self, Place, opaque};
 use crate::ids::{
     ClientId, FamilyId, KeyDigest, RecordKind, SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
-use crate::keys;
 use crate::limits;
-use crate::liveness::Liveness;
-use crate::meta::Meta;
 use crate::record::{kind, view};
 use crate::reply::{RecordPage, RecordView, Refusal, Reply, TenantView};
+use crate::request::admission;
+use crate::revocation::access::{self, Access, AccessClaims};
+use crate::revocation::liveness::Liveness;
+use crate::rows::keys;
+use crate::rows::meta::Meta;
 use crate::session::SessionRow;
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::{self, Tenant, TenantRow};
 
 pub use crate::family::FamilyView;
 pub use crate::family::list::{FamilyCursor, FamilyQuery, FamilySlice};
-pub use crate::lease::view::{flight, lock, next_lease_due, settled};
-pub use crate::mac::TenantKeys;
+pub use crate::lock::view::{flight, lock, next_lease_due, settled};
 pub use crate::revocation::view::{
     Counted, DueSweep, MatchWalk, next_revocation_sweep, revocation,
 };
 pub use crate::session::list::{session, session_clients, sessions, signed_in};
+pub use crate::token::mac::TenantKeys;
 
 /// The result of evaluating a rotation as a read.
 #[derive(Debug, Clone, PartialEq)]

@@ -4,10 +4,10 @@
 //! only what the command's rule allows. Append new variants, never insert them: rows contain
 //! remembered replies.
 
-mod keys;
-mod lease;
+mod lock;
 mod login;
 mod record;
+mod redis;
 mod revocation;
 mod rotation;
 mod session;
@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use crate::budget::Work;
 use crate::command::access::StatusPlace;
 use crate::command::level::Level;
-use crate::command::signal::Signal;
-use crate::command::subject::Place;
+use crate::command::personal_data::Place;
+use crate::command::signals::signal::Signal;
 use crate::command::{Criteria, Except, Suspendable, TenantSettings, Violation};
 use crate::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Generation, HolderId, Jti, Kid, LeaseMs, Position,
@@ -29,10 +29,10 @@ use crate::ids::{
 };
 use crate::limits;
 
-pub use keys::{KeyAnswer, KeyError, KeysRan, float_text};
-pub use lease::{Flight, Granted, HeldView, LeaseNotice, LockView};
+pub use lock::{Flight, Granted, HeldView, LeaseNotice, LockView};
 pub use login::{LoginEvent, LoginEventKind};
 pub use record::{CodeRefusal, ConsumedRecord, RecordPage, RecordView};
+pub use redis::{KeyAnswer, KeyError, KeysRan, float_text};
 pub use revocation::{MatchCount, RevocationView, RevokedWhere, SweepProgress};
 pub use rotation::{Adopted, FamilyCreated, Replayed, Rotated, Whence};
 pub use session::{SessionCreated, SessionEnded, SessionTouched, SessionView};

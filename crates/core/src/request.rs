@@ -13,26 +13,24 @@
 //! A rotation must need only one read and one write. So its request id is only compared with other
 //! rotations of the same family, not with other types of requests.
 
+pub(crate) mod admission;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::{Operation, Part, RequestName};
-use crate::digest::bytes_digest;
-use crate::expiry;
-use crate::family;
+use crate::context::{Turn, expiry};
 use crate::ids::{
     DurationMs, FamilyId, KeyDigest, RecordKind, RequestId, SessionId, TenantId, UnixMs,
 };
-use crate::keys;
-use crate::limits;
 use crate::planted::Fault;
-use crate::record;
 use crate::reply::{Done, Ran, Refusal, Reply, RevokedBy};
-use crate::session;
+use crate::rows::keys;
+use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::TenantRows;
-use crate::turn::Turn;
+use crate::{family, limits, record, session};
 
 /// How long a reply is remembered.
 pub(crate) const REMEMBERED: DurationMs = DurationMs(2 * limits::REQUEST_TTL.0);

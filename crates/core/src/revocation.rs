@@ -13,10 +13,16 @@
 //!
 //! A tenant's row contains the masks that were ever used. A check looks up only those, in memory.
 
+pub mod access;
+pub(crate) mod denial;
 mod ended;
+pub mod feed;
 pub(crate) mod grant;
+pub(crate) mod liveness;
 pub(crate) mod predicate;
+pub(crate) mod roots;
 mod spared;
+pub(crate) mod suspension;
 pub(crate) mod sweep;
 pub(crate) mod view;
 
@@ -24,20 +30,19 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::{Claims, Mark};
 use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Except, RequireReauthentication, RevokeWhere};
+use crate::context::{Turn, expiry};
 use crate::error::Outcome;
-use crate::expiry;
 use crate::ids::{self, DurationMs, Position, UnixMs};
-use crate::keys;
 use crate::limits;
 use crate::planted::Fault;
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy, RevokedWhere};
-use crate::roots::Roots;
+use crate::revocation::access::{Claims, Mark};
+use crate::revocation::roots::Roots;
+use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, Tables, TablesError};
 use crate::tenant::{self, Restored, Tenant, TenantRow, TenantRows};
-use crate::turn::Turn;
 
 pub use ended::Ended;
 use spared::Spared;
@@ -181,7 +186,7 @@ pub(crate) fn cut_by(
     });
     let restored = tenant.restored.as_ref().filter(|_| roots.cut_by_restore);
     let restored = restored.filter(|restored| restored.cuts(roots.origin));
-    Ok(crate::roots::first(cut, restored.map(Restored::by)))
+    Ok(crate::revocation::roots::first(cut, restored.map(Restored::by)))
 }
 
 /// `created_before` must not be in the future.

@@ -1,5 +1,7 @@
 //! The trait between the state machine and the store of its rows.
 
+pub mod digest;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 

@@ -13,16 +13,16 @@ use crate::codec::{decode_row, encode, read_row};
 use crate::command::{
     CreateTenant, KeyMaterial, MarkKeyCompromised, RotateTenantKey, SetTenant, TenantSettings,
 };
+use crate::context::Turn;
+use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::ids::{Kid, Position, RecordKind, TenantId, UnixMs};
-use crate::keys::{self, kind};
-use crate::level::Level;
 use crate::limits;
-use crate::mac::TenantKeys;
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy, TenantView};
 use crate::revocation::predicate::{self, Predicate};
+use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult, Tables};
-use crate::turn::Turn;
+use crate::token::mac::TenantKeys;
 
 pub(crate) use rows::TenantRows;
 
@@ -73,7 +73,7 @@ pub(crate) struct TenantRow {
     pub(crate) older_tokens_until: UnixMs,
 }
 
-/// The effects of a restore from a backup on a tenant: see [`crate::backup`].
+/// The effects of a restore from a backup on a tenant: see [`crate::maintenance::backup`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Restored {
     /// Position of the restore. Everything from the backup is older.

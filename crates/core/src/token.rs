@@ -9,6 +9,8 @@
 //! canonical form. The store never receives the text: clients parse it and send the secret's
 //! digest.
 
+pub mod mac;
+
 use std::fmt;
 
 use base64::Engine as _;

@@ -8,10 +8,10 @@ use jeton_core::level::Level;
 use jeton_core::machine::Machine;
 use jeton_core::read::{self, Counted, FamilyQuery, MatchWalk};
 use jeton_core::reply::*;
-use jeton_core::{clock, keyspace, limits};
+use jeton_core::{clock, limits, redis};
 
 use crate::fixture::{State, acme, family, number};
-use crate::story::keys::parse;
+use crate::story::redis::parse;
 
 /// What an entry reported.
 #[derive(Default)]
@@ -140,7 +140,7 @@ fn transactions_that_multiply_large_values_are_refused_and_change_nothing() {
             false => all.extend(vec![parse(line, 7).0.unwrap(); count]),
         }
         assert_eq!(within_budget(&mut state, transaction(all)), too_costly(), "{line:.40}");
-        let marker = keyspace::find(&state.tables, state.now, (&acme(), 0), b"marker").unwrap();
+        let marker = redis::find(&state.tables, state.now, (&acme(), 0), b"marker").unwrap();
         assert!(marker.is_none(), "{line:.40}");
     }
 }
@@ -177,7 +177,7 @@ fn the_longest_transactions_of_ordinary_commands_fit() {
 fn a_read_is_refused_like_a_write() {
     let state = with_full_keys();
     let read = |steps: &[KeyCommand], whole| {
-        keyspace::answer(&state.tables, state.now, (&acme(), 0), steps, whole).map_err(drop)
+        redis::answer(&state.tables, state.now, (&acme(), 0), steps, whole).map_err(drop)
     };
     let scan = steps(1, |_| format!("SSCAN long 0 MATCH *{}b", "a".repeat(125_000)));
     assert_eq!(read(&scan, false), Ok(vec![KeyError::TooCostly.into()]));
@@ -205,7 +205,7 @@ fn an_entry_ends_when_its_budget_is_spent_but_holds_a_full_batch_of_logins() {
     assert!((2..20).contains(&applied), "{applied}");
     let exists = |at: usize| {
         let name = format!("k{at}");
-        keyspace::find(&state.tables, state.now, (&acme(), 0), name.as_bytes()).unwrap().is_some()
+        redis::find(&state.tables, state.now, (&acme(), 0), name.as_bytes()).unwrap().is_some()
     };
     assert!(exists(applied - 1) && !exists(applied));
 
@@ -391,7 +391,7 @@ fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     }
     let budget = Budget::new(Work::COMMAND);
     let rows = Metered::new(&state.tables, &budget);
-    let guard = keyspace::guard(&rows, state.now, (&acme(), 0), b"list").unwrap();
+    let guard = redis::guard(&rows, state.now, (&acme(), 0), b"list").unwrap();
     assert!(budget.spent() < Work::built(28_000));
     let guards = vec![guard; 1_000];
     let run = RunKeys { db: 0, guards, steps: Vec::new(), whole: true, owners: Vec::new() };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use jeton_core::rows;
+use jeton_core::inspect;
 
 use crate::story::Story;
 use crate::story::store::{Memory, Store as _};
@@ -61,7 +61,7 @@ fn rows(jump: &str, end: &str) -> BTreeMap<Bytes, Bytes> {
         }
     }
     let rows = story.store().rows().into_iter();
-    rows.filter(|(key, _)| !matches!(rows::kind_name(key), "reply" | "clock_jump")).collect()
+    rows.filter(|(key, _)| !matches!(inspect::kind_name(key), "reply" | "clock_jump")).collect()
 }
 
 #[test]
@@ -70,8 +70,8 @@ fn after_it_was_set_back_the_state_is_as_if_the_clock_had_been_right() {
     for jump in ["clock +2h", "clock +2d", "clock +20d"] {
         let wrong = rows(jump, "back +0s");
         for (key, value) in &right {
-            let line = rows::json(key, value);
-            let other = wrong.get(key).map(|value| rows::json(key, value));
+            let line = inspect::json(key, value);
+            let other = wrong.get(key).map(|value| inspect::json(key, value));
             assert_eq!(other, Some(line), "after {jump}");
         }
         assert_eq!(right.len(), wrong.len(), "after {jump}");

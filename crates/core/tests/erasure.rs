@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::codec;
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
+use jeton_core::personal_data::{Place, erased, page};
 use jeton_core::reply::*;
-use jeton_core::rows;
-use jeton_core::subject::{Place, erased, page};
+use jeton_core::{codec, inspect};
 
 use crate::fixture::{self, State, acme, family, number};
 
@@ -94,7 +93,7 @@ pub fn traces(state: &State, name: &str) -> BTreeMap<&'static str, usize> {
     let named = |bytes: &[u8]| bytes.windows(name.len()).any(|part| part == name.as_bytes());
     for (key, value) in state.tables.rows() {
         if named(key) || named(value) {
-            *found.entry(rows::kind_name(key)).or_default() += 1;
+            *found.entry(inspect::kind_name(key)).or_default() += 1;
         }
     }
     found
@@ -237,7 +236,7 @@ fn large_values_come_on_pages_that_fit_into_an_answer() {
     }
     assert_eq!(count, 20);
     erase_all(&mut state, "alice", 1_000);
-    let left = state.tables.rows().filter(|(key, _)| rows::kind_name(key) == "record");
+    let left = state.tables.rows().filter(|(key, _)| inspect::kind_name(key) == "record");
     assert_eq!(left.count(), 0);
 }
 

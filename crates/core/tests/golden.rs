@@ -16,7 +16,6 @@ use jeton_core::audit::{ChainId, chain};
 use jeton_core::clock::Jump;
 use jeton_core::codec::{self, DecodeError};
 use jeton_core::command::*;
-use jeton_core::digest::row_digest;
 use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role, changes, identities};
 use jeton_core::ids::*;
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
@@ -26,9 +25,11 @@ use jeton_core::member_name::member_names;
 use jeton_core::oauth_client::{self, OauthClient, OauthKind, Reach};
 use jeton_core::reply::*;
 use jeton_core::stream::{Acknowledged, Delivery, EventPosition, Status, Stream};
+use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{MemTables, Tables as _};
-use jeton_core::token::{NativeToken, Secret, TokenError, tenant_tag};
-use jeton_core::{hex, mac, read, rows};
+use jeton_core::text::hex;
+use jeton_core::token::{NativeToken, Secret, TokenError, mac, tenant_tag};
+use jeton_core::{inspect, read};
 
 fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
@@ -406,7 +407,7 @@ fn what_has_grown_keeps_its_bytes() {
     let refused: Vec<_> = replies.0.iter().filter(|reply| reply.outcome.is_err()).collect();
     assert!(matches!(refused[..], [Reply { outcome: Err(Refusal::Already { .. }), .. }]));
     let ours = |key: &[u8]| {
-        matches!(rows::kind_name(key), "record" | "family" | "session" | "grant_cut" | "denied")
+        matches!(inspect::kind_name(key), "record" | "family" | "session" | "grant_cut" | "denied")
     };
     let lines: Vec<_> = tables
         .rows()
@@ -416,8 +417,8 @@ fn what_has_grown_keeps_its_bytes() {
     let kept = golden("rows-2.txt", &lines);
     for (key, value) in kept {
         let (key, value) = (hex::decode(&key).unwrap(), hex::decode(&value).unwrap());
-        rows::check(&key, &value.clone().into()).unwrap();
-        let shown = rows::json(&key, &value.into());
+        inspect::check(&key, &value.clone().into()).unwrap();
+        let shown = inspect::json(&key, &value.into());
         assert!(!shown.contains("damaged"), "{shown}");
     }
 }
@@ -612,7 +613,7 @@ fn identities_and_names_of_members_keep_their_bytes() {
             .apply(&mut tables, LogIndex(index), &entry(0, operation), &mut Ignored(Vec::new()))
             .unwrap();
     }
-    let ours = |key: &[u8]| matches!(rows::kind_name(key), "identity" | "member_name");
+    let ours = |key: &[u8]| matches!(inspect::kind_name(key), "identity" | "member_name");
     let lines: Vec<_> = tables
         .rows()
         .filter(|(key, _)| ours(key))
@@ -641,7 +642,7 @@ fn how_far_audit_logs_have_come_keeps_its_bytes() {
     }
     let bytes = hex::encode(&codec::encode_entry(&entries[1]));
     let mut lines = vec![("note audit".to_owned(), bytes)];
-    let rows = tables.rows().filter(|(key, _)| rows::kind_name(key) == "audit");
+    let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "audit");
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
     let kept = golden("audit-1.txt", &lines);
     assert_eq!(codec::decode_entry(&hex::decode(&kept[0].1).unwrap()).unwrap(), entries[1]);
@@ -650,7 +651,7 @@ fn how_far_audit_logs_have_come_keeps_its_bytes() {
     let id = ChainId::of(&key);
     assert_eq!(chain(&tables, id).unwrap().map(|it| (it.node, it.sequence)), Some((2, 300)));
     let shown =
-        rows::json(&hex::decode(&kept[1].0).unwrap(), &hex::decode(&kept[1].1).unwrap().into());
+        inspect::json(&hex::decode(&kept[1].0).unwrap(), &hex::decode(&kept[1].1).unwrap().into());
     assert!(shown.contains(&id.to_string()) && !shown.contains("165"), "{shown}");
 }
 
@@ -682,7 +683,7 @@ fn clients_of_oauth_keep_their_bytes() {
     }
     let bytes = hex::encode(&codec::encode_entry(&entries[2]));
     let mut lines = vec![("set oauth client".to_owned(), bytes)];
-    let rows = tables.rows().filter(|(key, _)| rows::kind_name(key) == "oauth_client");
+    let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "oauth_client");
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
     let kept = golden("oauth-1.txt", &lines);
     assert_eq!(codec::decode_entry(&hex::decode(&kept[0].1).unwrap()).unwrap(), entries[2]);
@@ -762,7 +763,7 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
     let bytes = |entry: &Entry| hex::encode(&codec::encode_entry(entry));
     let mut lines: Vec<_> = entries[2..].iter().map(|it| (name(it), bytes(it))).collect();
     let kinds = ["issuer", "stream", "heard", "tracked", "feed"];
-    let rows = tables.rows().filter(|(key, _)| kinds.contains(&rows::kind_name(key)));
+    let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
     let kept = golden("signals-1.txt", &lines);
     let (commands, rows) = kept.split_at(5);
@@ -772,7 +773,7 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
     assert_eq!(rows.len(), 6, "a list has a row for each token, and one for all");
     for (key, value) in rows {
         let (key, value) = (hex::decode(key).unwrap(), hex::decode(value).unwrap().into());
-        let shown = rows::json(&key, &value);
+        let shown = inspect::json(&key, &value);
         let hidden = !shown.contains("secret") && !shown.contains("165");
         assert!(hidden && !shown.contains("damaged"), "{shown}");
     }
@@ -808,7 +809,7 @@ fn other_kinds_of_rows_keep_their_bytes() {
     }
     assert!(replies.0.iter().all(|reply| reply.outcome.is_ok()), "{:?}", replies.0);
     let kinds = ["predicate", "ancestor", "revocation", "erased"];
-    let rows = tables.rows().filter(|(key, _)| kinds.contains(&rows::kind_name(key)));
+    let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
     let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
     golden("rows-3.txt", &lines);
 }
@@ -848,21 +849,21 @@ fn indices_in_status_lists_are_spread_and_stay() {
 
     let first = indices.iter().take(20).enumerate();
     let mut lines: Vec<_> = first.map(|(at, it)| (format!("index {at}"), it.to_string())).collect();
-    let places = tables.rows().find(|(key, _)| rows::kind_name(key) == "tracked").unwrap();
+    let places = tables.rows().find(|(key, _)| inspect::kind_name(key) == "tracked").unwrap();
     lines.push((hex::encode(places.0), hex::encode(places.1)));
     golden("status-lists-1.txt", &lines);
 }
 
 #[test]
 fn every_kind_of_rows_has_an_example_that_still_decodes() {
-    let mut missing: Vec<&str> = rows::kinds().collect();
+    let mut missing: Vec<&str> = inspect::kinds().collect();
     for file in std::fs::read_dir(path("")).unwrap() {
         let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
         for (key, value) in text.lines().filter_map(|line| line.split_once(' ')) {
             let (Some(key), Some(value)) = (hex::decode(key), hex::decode(value)) else { continue };
-            let shown = rows::json(&key, &value.into());
+            let shown = inspect::json(&key, &value.into());
             assert!(!shown.contains("damaged"), "{shown}");
-            missing.retain(|kind| *kind != rows::kind_name(&key));
+            missing.retain(|kind| *kind != inspect::kind_name(&key));
         }
     }
     assert!(missing.is_empty(), "no golden file has a row of these kinds: {missing:?}");

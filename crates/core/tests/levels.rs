@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use jeton_core::backup::{self, Survey};
-use jeton_core::codec;
 use jeton_core::command::{Command, Entry, Operation};
 use jeton_core::ids::{DurationMs, LogIndex, UnixMs};
 use jeton_core::level::{BeyondLevel, Level};
 use jeton_core::machine::{ApplyError, Machine};
 use jeton_core::reply::{Done, Event, Replies, Reply};
-use jeton_core::rows;
 use jeton_core::tables::{MemTables, Tables as _};
+use jeton_core::{codec, inspect};
 
 use crate::fixture::State;
 
@@ -55,7 +54,8 @@ fn a_level_is_raised_and_never_lowered() {
         assert_eq!(Level::in_force(&state.tables).unwrap(), Level(in_force));
         assert_eq!(state.tables == rows, in_force == 0, "the first level has no row");
     }
-    let digest = state.tables.rows().map(|(key, value)| jeton_core::digest::row_digest(key, value));
+    let digest =
+        state.tables.rows().map(|(key, value)| jeton_core::tables::digest::row_digest(key, value));
     assert_eq!(digest.fold(0, u128::wrapping_add), state.machine.meta().rows);
 }
 
@@ -103,9 +103,9 @@ fn a_backup_keeps_the_level_and_one_of_a_newer_release_is_refused() {
 #[test]
 fn a_row_of_an_unknown_kind_names_a_newer_release() {
     let (key, value) = ([0x3f, 0, 0], vec![9, 9, 9].into());
-    let refused = rows::check(&key, &value).unwrap_err();
+    let refused = inspect::check(&key, &value).unwrap_err();
     assert!(refused.to_string().contains("a newer release wrote it"), "{refused}");
-    assert!(rows::json(&key, &value).contains("a newer release wrote it"));
+    assert!(inspect::json(&key, &value).contains("a newer release wrote it"));
 }
 
 #[test]

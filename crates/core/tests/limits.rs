@@ -19,7 +19,7 @@ use jeton_core::reply::*;
 use jeton_core::stream::{Acknowledged, Delivery, EventPosition, Status, Stream};
 
 use crate::fixture::{self, State, T0, acme, family, tenant};
-use crate::story::keys::parse;
+use crate::story::redis::parse;
 
 fn text(len: usize) -> Arc<str> {
     Arc::from("x".repeat(len))

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use jeton_core::command::*;
-use jeton_core::hex;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
-use jeton_core::login_counter::LoginCounter;
-use jeton_core::read;
-use jeton_core::rows;
+use jeton_core::read::login_counter::LoginCounter;
 use jeton_core::tables::{MemTables, ReadTables as _};
+use jeton_core::text::hex;
+use jeton_core::{inspect, read};
 use serde_json::Value;
 
 use crate::fixture::{State, acme, family, number};
@@ -75,7 +74,7 @@ fn counted(counter: &mut LoginCounter, now: UnixMs) -> Counts {
 fn all(tables: &MemTables, now: UnixMs) -> Counts {
     let (mut counts, now) = (Counts::new(), UnixMs(now.0 / 1_000 * 1_000));
     for (key, value) in tables.rows() {
-        let row: Value = serde_json::from_str(&rows::json(key, value)).unwrap();
+        let row: Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         let field = |name: &str| row[name].as_str().unwrap_or_default().to_owned();
         let Ok(tenant) = TenantId::new(&field("tenant")) else { continue };
         let client = match &*field("kind") {

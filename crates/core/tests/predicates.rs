@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_core::access::AccessClaims;
 use jeton_core::command::*;
-use jeton_core::digest::row_digest;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::limits;
@@ -15,6 +14,7 @@ use jeton_core::machine::Machine;
 use jeton_core::read::{self, FamilyQuery};
 use jeton_core::reply::*;
 use jeton_core::tables::MemTables;
+use jeton_core::tables::digest::row_digest;
 use proptest::prelude::*;
 
 use crate::login_counter::Counting;

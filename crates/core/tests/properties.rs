@@ -4,25 +4,25 @@
 
 use std::sync::Arc;
 
-use crate::login_counter::Counting;
-use crate::world::{self, Answers, Lists, Step, World, lock_steps, record_steps, steps};
 use jeton_core::backup::{self, Header, Plan, Survey};
-use jeton_core::codec;
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::machine::{ApplyError, Machine};
 use jeton_core::read::FamilyView;
 use jeton_core::reply::*;
-use jeton_core::rows;
 use jeton_core::tables::{MemTables, Tables as _};
+use jeton_core::{codec, inspect};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
+
+use crate::login_counter::Counting;
+use crate::world::{self, Answers, Lists, Step, World, lock_steps, record_steps, steps};
 
 fn restored_goes_on(world: &World, keep: bool) {
     let (mut survey, mut tables) = (Survey::default(), MemTables::new());
     for (key, value) in world.tables.rows() {
-        let shown: serde_json::Value = serde_json::from_str(&rows::json(key, value)).unwrap();
+        let shown: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         assert!(shown.get("damaged").is_none(), "{shown}");
         let Some(value) = backup::strip(key, value).unwrap() else { continue };
         assert_eq!(backup::strip(key, &value).unwrap().as_ref(), Some(&value), "it is left alone");

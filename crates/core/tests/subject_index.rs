@@ -12,16 +12,17 @@ use jeton_core::ids::*;
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
 use jeton_core::level::Level;
 use jeton_core::machine::Machine;
+use jeton_core::personal_data::{Place, Row, page};
 use jeton_core::reply::*;
-use jeton_core::subject::{Place, Row, page};
 use jeton_core::tables::{MemTables, ReadTables, Tables, TablesError};
-use jeton_core::{codec, hex, rows};
+use jeton_core::text::hex;
+use jeton_core::{codec, inspect};
 use proptest::prelude::*;
 
 use crate::erasure::{erase, erase_all, life, record, subject, traces, wait};
 use crate::fixture::{self, State, T0, acme, family, number};
 use crate::golden::golden;
-use crate::story::keys::parse;
+use crate::story::redis::parse;
 use crate::world::{self, Answers};
 
 /// The level of release 0.2.0, which has no index by subject.
@@ -182,7 +183,7 @@ fn counted_export(state: &mut State, rows_max: usize) -> (Vec<Row>, Vec<Work>) {
 
 fn keys_of(state: &State, kind: &str) -> BTreeSet<Bytes> {
     let keys = state.tables.rows().map(|(key, _)| key.clone());
-    keys.filter(|key| rows::kind_name(key) == kind).collect()
+    keys.filter(|key| inspect::kind_name(key) == kind).collect()
 }
 
 fn is_backfilling(state: &State) -> bool {
@@ -193,9 +194,9 @@ fn is_backfilling(state: &State) -> bool {
 fn without_index(state: &State) -> State {
     let mut tables = MemTables::new();
     let backfill = keys_of(state, "expiry").into_iter();
-    let backfill: Vec<_> = backfill.filter(|key| rows::tenant_of(key).is_none()).collect();
+    let backfill: Vec<_> = backfill.filter(|key| inspect::tenant_of(key).is_none()).collect();
     for (key, value) in state.tables.rows().filter(|(key, _)| !backfill.contains(key)) {
-        match rows::kind_name(key) {
+        match inspect::kind_name(key) {
             "subject_index" | "subject_backfill" => {}
             "level" => tables.put(key.to_vec(), codec::encode(&UNINDEXED)),
             _ => tables.put(key.to_vec(), value.to_vec()),
@@ -483,7 +484,7 @@ proptest! {
         erase_all(&mut searched, "alice", 1_000);
         let differing: Vec<_> = all_rows(&without_index(&state))
             .symmetric_difference(&all_rows(&searched))
-            .map(|(key, value)| rows::json(key, value))
+            .map(|(key, value)| inspect::json(key, value))
             .collect();
         prop_assert_eq!(differing, Vec::<String>::new());
         prop_assert_eq!(world::digest(&state.tables), state.machine.meta().rows);
@@ -505,7 +506,8 @@ fn the_index_and_its_places_keep_their_bytes() {
     crowd(&mut state, "acme", 400);
     state.ask(Operation::RaiseLevel(Level::OF_BUDGETS)).unwrap();
     full_life(&mut state, "alice", 1);
-    let ours = state.tables.rows().filter(|(key, _)| rows::kind_name(key).starts_with("subject_"));
+    let ours =
+        state.tables.rows().filter(|(key, _)| inspect::kind_name(key).starts_with("subject_"));
     let mut lines: Vec<_> = ours.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect();
     let (mut place, mut places) = (erase(&mut state, "alice", None, 1_000), Vec::new());
     while let Some(next) = place {

@@ -6,7 +6,7 @@
 
 mod codes;
 mod locks;
-mod looks;
+mod views;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,7 +17,7 @@ use jeton_core::reply::RevocationCause;
 
 pub use codes::{CodeHistory, Redeemed, Redeemer, Redemption};
 pub use locks::{Guarded, GuardedWrite, Hold};
-pub use looks::Look;
+pub use views::Look;
 
 /// Identifies a family across tenants.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -13,19 +13,26 @@
 
 #![forbid(unsafe_code)]
 
+// What the machine provides.
 pub mod caller;
-pub mod chaos;
-pub mod check;
-pub mod cluster;
 pub mod footprint;
-pub mod history;
-pub mod linear;
 pub mod pki;
-pub mod plays;
 pub mod ports;
 pub mod process;
-pub mod recorder;
-pub mod redis_apps;
 pub mod scratch;
+
+// What callers saw and whether it was correct.
+pub mod check;
+pub mod history;
+pub mod linear;
+pub mod recorder;
+
+pub mod cluster;
 pub mod survey;
+
+// What callers do.
+pub mod plays;
+pub mod redis_apps;
 pub mod workload;
+
+pub mod chaos;

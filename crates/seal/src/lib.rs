@@ -199,7 +199,7 @@ pub fn draw(pepper: &[u8; 32], tenant: &TenantId, sent: RequestId) -> Drawn {
 
 #[cfg(test)]
 mod tests {
-    use jeton_core::hex;
+    use jeton_core::text::hex;
 
     use super::*;
 

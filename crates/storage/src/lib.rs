@@ -6,14 +6,21 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
+// Threads and files.
 pub mod background;
-pub mod data_dir;
 pub mod disk;
-pub mod encryption;
-pub mod history;
+
+// The data directory and its small files.
+pub mod data_dir;
 pub mod init_plan;
 pub mod lives;
-pub mod log;
-pub mod ownership;
+
+pub mod encryption;
 pub mod sealed;
+
+// What a node stores.
+pub mod history;
+pub mod log;
 pub mod state;
+
+pub mod ownership;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
-use jeton_core::digest::row_digest;
 use jeton_core::ids::ClusterId;
+use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables as _, Tables as _};
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect};
-use jeton_storage::disk::{Disk, EncryptedDisk, Loss, MemDisk};
-use jeton_storage::encryption::{self, EncryptionError, Keyring, OperatorKeys};
+use jeton_storage::disk::{Disk, Loss, MemDisk};
+use jeton_storage::encryption::{self, EncryptedDisk, EncryptionError, Keyring, OperatorKeys};
 use jeton_storage::log::{LogOptions, RaftLog};
 use jeton_storage::sealed::{Cost, Passphrase};
 use jeton_storage::state::{Marker, State, StateOptions};

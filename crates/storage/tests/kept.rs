@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use jeton_core::rows;
+use jeton_core::inspect;
 use jeton_core::tables::ReadTables as _;
 use jeton_storage::disk::RealDisk;
 use jeton_storage::state::{BaseReader, State, StateOptions};
@@ -95,11 +95,11 @@ fn opens_whole(kept: &Kept) -> tempfile::TempDir {
         let all = state.view().scan(&[0], &[0xff], usize::MAX).expect("rows");
         assert_eq!((all.len() as u64, report.rows), (kept.rows, kept.rows));
         for (kind, rows) in kept.kinds {
-            let found = all.iter().filter(|(key, _)| rows::kind_name(key) == *kind).count();
+            let found = all.iter().filter(|(key, _)| inspect::kind_name(key) == *kind).count();
             assert_eq!(found, *rows, "{kind}");
         }
         for (key, value) in &all {
-            rows::check(key, value).expect("a good row");
+            inspect::check(key, value).expect("a good row");
         }
         if let Some(base) = state.base() {
             assert!(BaseReader::verify(&RealDisk, &base.path).expect("a good base") == kept.rows);

@@ -174,7 +174,7 @@ fn a_hostile_header_gets_neither_memory_nor_time() {
 #[test]
 fn the_form_is_the_documented_one() {
     let content = sealed(b"hello", 5);
-    assert_eq!(jeton_core::hex::encode(&content), GOLDEN);
+    assert_eq!(jeton_core::text::hex::encode(&content), GOLDEN);
 }
 
 const GOLDEN: &str = "\

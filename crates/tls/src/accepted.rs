@@ -23,11 +23,11 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 use tonic::transport::server::Connected;
 
+use crate::material::revoked::RevokedCertificates;
 use crate::material::{Certificate, shown};
 use crate::network;
 use crate::port::Callers;
 use crate::probation::Probation;
-use crate::revoked::RevokedCertificates;
 
 /// First byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;

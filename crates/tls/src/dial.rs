@@ -19,12 +19,12 @@ use tonic::codegen::http::Uri;
 use tonic::codegen::{BoxFuture, Service};
 
 use crate::addresses;
+use crate::material::revoked::RevokedCertificates;
 use crate::material::{self, Certificate, Files, Material, TlsError, provider, system_roots};
 use crate::mode::{Mode, Oldest};
 use crate::names::Names;
 use crate::network::{self, Network};
 use crate::port::Port;
-use crate::revoked::RevokedCertificates;
 use crate::waiting::aside;
 
 /// Checks the certificate of a node that accepted a connection to a member.

@@ -15,18 +15,21 @@
 
 #![forbid(unsafe_code)]
 
-mod accepted;
-pub mod addresses;
-mod dial;
-mod material;
 mod mode;
 mod names;
 mod network;
-mod port;
 mod probation;
-mod revoked;
-mod verify;
 pub mod waiting;
+
+// Certificates and addresses.
+pub mod addresses;
+mod material;
+mod verify;
+
+// Incoming and outgoing connections.
+mod accepted;
+mod dial;
+mod port;
 
 pub use accepted::{Accepted, ConnectionInfo, Shown};
 pub use dial::{Answerer, ClientTls, Dial, Dialed};

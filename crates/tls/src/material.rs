@@ -4,6 +4,8 @@
 //! Changes are detected by comparing the files' content. Modification times are useless here,
 //! because mounted secrets are replaced by changing links.
 
+pub(crate) mod revoked;
+
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,8 +18,8 @@ use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
+use crate::material::revoked::RevokedCertificates;
 use crate::names::Names;
-use crate::revoked::{self, RevokedCertificates};
 
 /// Paths of certificate, key and authorities, all in PEM format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -11,9 +11,9 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
 
 use crate::accepted::Accepted;
+use crate::material::revoked::RevokedCertificates;
 use crate::material::{Certificate, Files, Material, TlsError, provider, text_of};
 use crate::mode::{Mode, Oldest};
-use crate::revoked::RevokedCertificates;
 use crate::verify::OfAuthority;
 
 /// The kind of callers at a port.

@@ -20,37 +20,44 @@
 //! This crate checks all input from outside, and names the wrong field. It never makes decisions of
 //! the state machine, and uses no socket and no clock.
 
-pub mod admin;
-pub mod answer;
+// Checks and errors. Bytes on the wire.
 pub mod check;
 pub mod codec;
+pub mod failure;
+pub mod parts;
+mod redact;
+pub mod resp;
+pub mod rpc;
+pub mod status;
+
+// What the messages of all operations share.
+pub mod answer;
 pub mod decode;
 pub mod encode;
-pub mod failure;
 mod field;
+pub mod refusal;
+pub mod reply;
+mod response;
+
+// The messages of each service.
+pub mod admin;
 pub mod identity;
 pub mod lock;
 pub mod login;
 pub mod oauth_client;
-pub mod operation;
-pub mod parts;
 pub mod record;
-mod redact;
-pub mod refusal;
-pub mod reply;
-pub mod resp;
-mod response;
 pub mod revocation;
-pub mod rpc;
 pub mod session;
 pub mod signals;
-pub mod status;
 pub mod token;
-pub mod transaction;
 pub mod watch;
+
+// The table of all operations and the transactions that combine them.
+pub mod operation;
 
 pub use check::Violation;
 pub use failure::Failure;
+pub use operation::transaction;
 
 /// The API's description, a `google.protobuf.FileDescriptorSet` with all comments. Reflection
 /// returns it, and the JSON gateway and the OpenAPI document are derived from it.

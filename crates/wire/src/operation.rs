@@ -4,6 +4,8 @@
 //! To add an operation, add a row. The compiler then asks for the file that the row names, with the
 //! operation's four steps, as in [`crate::token`].
 
+pub mod transaction;
+
 use bytes::Bytes;
 use jeton_core::ids::{DurationMs, Mac, Position};
 use jeton_core::reply::{Refusal, Reply};
@@ -120,7 +122,7 @@ macro_rules! refusal_in {
         $response.refusal.as_ref()
     };
     (parts $response:ident) => {
-        $crate::transaction::transact::refusal($response)
+        $crate::operation::transaction::transact::refusal($response)
     };
     ($outcome:ident $response:ident) => {
         match &$response.outcome {

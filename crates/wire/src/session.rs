@@ -12,8 +12,8 @@ pub mod touch_session;
 mod view;
 
 use jeton_core::command::Proof;
-use jeton_core::hex;
 use jeton_core::ids::{ClientId, UnixMs};
+use jeton_core::text::hex;
 
 use crate::check::Violation;
 use crate::field::{Wire, read};

@@ -8,10 +8,10 @@ use jeton_wire::transaction::part::Answer;
 use super::StoppedBy;
 use super::step::{AnswerContext, PreparedStep};
 use crate::answer::Rotation;
+use crate::client::tenant::{Tenant, unless_refused};
 use crate::error::Error;
 use crate::opaque::{OpaqueRotation, OpaqueToken};
 use crate::session::{SessionEnded, SessionMade, SessionUsed};
-use crate::tenant::{Tenant, unless_refused};
 use crate::token::Issued;
 
 /// The result of one step.

@@ -8,13 +8,13 @@ use jeton_core::ids::{
 };
 use jeton_core::token::Secret;
 
+use crate::client::tenant::{NativeRotationParts, Tenant};
 use crate::error::Error;
 use crate::family::{FamilyUpdate, NewFamily, RotateContext};
 use crate::id::{IntoId, checked};
 use crate::opaque::{OpaqueRotationParts, OpaqueToken, Token};
 use crate::record::{Consumption, NewRecord, RecordUpdate, digest};
 use crate::session::{NewSession, SessionChange};
-use crate::tenant::{NativeRotationParts, Tenant};
 use crate::token::RefreshToken;
 
 /// One operation of a transaction. It takes the same arguments as a single call, except for the

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use jeton_core::causes;
+use jeton_core::text::error_chain;
 use jeton_tls::{Dial, addresses};
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -152,7 +152,7 @@ fn closed(status: &Status) -> Result<Route, String> {
         | reason::OVERLOADED => Ok(Route::Closed(failure)),
         _ => {
             // The port's answer to callers without TLS.
-            if causes::in_words(status).contains(SAYS_TLS_ONLY) {
+            if error_chain::in_words(status).contains(SAYS_TLS_ONLY) {
                 return Err(TLS_ONLY.to_owned());
             }
             Err(format!("{:?}: {}", status.code(), status.message()))
@@ -205,14 +205,14 @@ async fn read(inbox: Inbox, mut answers: Streaming<PipelineResponse>) {
 pub(crate) async fn channel(uri: &str, config: &Config) -> Result<Line, String> {
     let key = config.key.show()?;
     let endpoint = Endpoint::from_shared(uri.to_owned())
-        .map_err(|error| causes::in_words(&error))?
+        .map_err(|error| error_chain::in_words(&error))?
         .tcp_nodelay(true)
         .connect_timeout(config.connect_timeout)
         .http2_keep_alive_interval(config.keep_alive)
         .keep_alive_timeout(config.keep_alive);
     let dial = dial(endpoint.uri(), config, key.is_some())?;
     let connected = endpoint.connect_with_connector(dial).await;
-    let channel = connected.map_err(|error| causes::in_words(&error))?;
+    let channel = connected.map_err(|error| error_chain::in_words(&error))?;
     Ok(InterceptedService::new(channel, key))
 }
 

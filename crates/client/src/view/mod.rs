@@ -24,10 +24,9 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::client::Deadline;
+use crate::client::tenant::Tenant;
 use crate::error::Error;
-use crate::tenant::Tenant;
 use crate::watch::{Begin, Notice};
-
 use marks::Marks;
 
 /// How often the view removes marks that no longer matter.

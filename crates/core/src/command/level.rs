@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::identity::Role;
+use super::admin::identity::Role;
 use super::{Grace, Operation, Part};
 
 /// A version of the stored data and commands. A release can read and apply all levels up to its

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::ip::IpRange;
 use crate::ids::{
     ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, TenantId, UnixMs, names,
 };
-use crate::ip::IpRange;
 
 /// See [`super::Operation::RevokeWhere`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

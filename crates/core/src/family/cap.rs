@@ -14,22 +14,21 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::Loaded;
+use super::index::{Found, scan};
 use crate::budget::Work;
 use crate::codec::{decode_row, encode};
 use crate::command::{CapPolicy, CapScope, CreateFamily, FamilyCap};
+use crate::context::Turn;
+use crate::context::expiry::{self, Fate};
 use crate::error::Error;
-use crate::expiry::{self, Fate};
 use crate::ids::{FamilyId, Position, TenantId, UnixMs};
-use crate::keys::{self, index};
 use crate::limits;
-use crate::liveness::Liveness;
 use crate::reply::{Refusal, RevocationCause};
+use crate::revocation::liveness::Liveness;
+use crate::rows::keys::{self, index};
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::TenantRows;
-use crate::turn::Turn;
-
-use super::Loaded;
-use super::index::{Found, scan};
 
 /// The families that may be active, oldest first.
 #[derive(Debug, Default, Serialize, Deserialize)]

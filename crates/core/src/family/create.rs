@@ -7,24 +7,20 @@
 //! If the family's token was exchanged for another family's token (RFC 8693), that family is its
 //! *parent*. Like a session, the parent ends the family when it ends, and so on down the chain.
 
-use crate::admission;
-
-use crate::command::CreateFamily;
-use crate::error::{Error, Outcome};
-use crate::expiry;
-use crate::ids::{FamilyId, UnixMs};
-use crate::keys;
-use crate::limits;
-use crate::record::consume;
-use crate::reply::{Done, FamilyCreated, LoginEventKind, Refusal, Rotated};
-use crate::roots;
-use crate::session;
-use crate::tables::{ReadTables, Tables};
-use crate::tenant::{Tenant, TenantRows};
-use crate::turn::Turn;
-
 use super::reclaim::next_visit;
 use super::{FamilyRow, cap, index, opaque, row};
+use crate::command::CreateFamily;
+use crate::context::{Turn, expiry};
+use crate::error::{Error, Outcome};
+use crate::ids::{FamilyId, UnixMs};
+use crate::record::consume;
+use crate::reply::{Done, FamilyCreated, LoginEventKind, Refusal, Rotated};
+use crate::request::admission;
+use crate::revocation::roots;
+use crate::rows::keys;
+use crate::tables::{ReadTables, Tables};
+use crate::tenant::{Tenant, TenantRows};
+use crate::{limits, session};
 
 pub(crate) fn create<T: Tables>(
     turn: &mut Turn<'_, T>,

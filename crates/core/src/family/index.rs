@@ -5,16 +5,15 @@
 //! return it then, this changes no answer. Rotations write no index entry. A separate row counts
 //! the tenant's family rows, including those of ended families.
 
+use super::FamilyRow;
 use crate::codec::{FORMAT, decode_row, encode, read_row};
 use crate::command::TenantSettings;
+use crate::context::Turn;
+use crate::context::subject_index::{self, NameDigest};
 use crate::ids::{FamilyId, Position, TenantId};
-use crate::keys::{self, index};
 use crate::reply::EventKind;
-use crate::subject_index::{self, NameDigest};
+use crate::rows::keys::{self, index};
 use crate::tables::{ReadTables, RowsResult, Tables};
-use crate::turn::Turn;
-
-use super::FamilyRow;
 
 /// The keys of the indexes that contain a family.
 fn indexes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {

@@ -11,16 +11,16 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::codec::encode;
-use crate::digest::bytes_digest;
 use crate::error::Error;
 use crate::ids::{
     ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, TenantId, UnixMs, names,
 };
-use crate::keys;
 #[cfg(doc)]
 use crate::limits;
-use crate::liveness::Liveness;
 use crate::reply::Refusal;
+use crate::revocation::liveness::Liveness;
+use crate::rows::keys;
+use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 

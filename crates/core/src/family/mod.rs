@@ -19,15 +19,13 @@ pub(crate) mod update;
 
 use bytes::Bytes;
 
-use crate::denial;
 use crate::ids::{FamilyId, UnixMs};
-use crate::keys::{self, Root};
-use crate::liveness::{Liveness, liveness};
 use crate::reply::{RevocationCause, RevokedBy};
-use crate::revocation::{self, predicate};
-use crate::roots;
+use crate::revocation::liveness::{Liveness, liveness};
+use crate::revocation::suspension::Suspended;
+use crate::revocation::{self, denial, predicate, roots};
+use crate::rows::keys::{self, Root};
 use crate::session;
-use crate::suspension::Suspended;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 

@@ -24,17 +24,16 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::{FamilyRow, Loaded};
 use crate::codec::{FORMAT, decode_row};
 use crate::command::{Presented, PresentedToken};
-use crate::expiry::{self, Fate};
+use crate::context::Turn;
+use crate::context::expiry::{self, Fate};
 use crate::ids::{DurationMs, FamilyId, Generation, Kid, Position, SecretDigest, TenantId, UnixMs};
-use crate::keys;
 use crate::limits;
+use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::TenantRows;
-use crate::turn::Turn;
-
-use super::{FamilyRow, Loaded};
 
 /// The key number of opaque tokens, which have no mac.
 pub(crate) const NO_KEY: Kid = Kid(0);

@@ -2,15 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::denial;
-use crate::expiry::Fate;
-use crate::ids::UnixMs;
-use crate::keys::{self, Root};
-use crate::limits;
-use crate::tables::{RowsResult, Tables};
-use crate::turn::Turn;
-
 use super::{FamilyRow, index};
+use crate::context::Turn;
+use crate::context::expiry::Fate;
+use crate::ids::UnixMs;
+use crate::limits;
+use crate::revocation::denial;
+use crate::rows::keys::{self, Root};
+use crate::tables::{RowsResult, Tables};
 
 pub(crate) fn visit<T: Tables>(
     turn: &mut Turn<'_, T>,

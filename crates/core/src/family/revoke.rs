@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
+use super::{Loaded, Place, opaque};
 use crate::command::{RevokeFamily, RevokeToken};
+use crate::context::Turn;
+use crate::context::level::Level;
 use crate::error::Outcome;
 use crate::ids::{FamilyId, TenantId};
-use crate::level::Level;
-use crate::liveness::Liveness;
 use crate::reply::{Done, EventKind, LoginEventKind, Refusal, RevocationCause, RevokedBy};
+use crate::revocation::liveness::Liveness;
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::{Loaded, Place, opaque};
 
 /// Marks a family as revoked. It must not be revoked already.
 pub(crate) fn kill<T: Tables>(

@@ -18,7 +18,11 @@
 
 use bytes::Bytes;
 
+use super::Loaded;
+use super::opaque::{self, Ancestor};
+use super::row::{Place, Spent};
 use crate::command::{Binding, Losers, PresentedToken, RequestName, Rotate};
+use crate::context::Turn;
 use crate::ids::{DurationMs, Generation, Position, TenantId, UnixMs};
 use crate::limits;
 use crate::planted::Fault;
@@ -29,11 +33,6 @@ use crate::reply::{
 use crate::request::REMEMBERED;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::{Tenant, TenantRows};
-use crate::turn::Turn;
-
-use super::Loaded;
-use super::opaque::{self, Ancestor};
-use super::row::{Place, Spent};
 
 /// A presented token and its request.
 pub(crate) struct Presentation<'a> {

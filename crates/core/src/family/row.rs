@@ -15,9 +15,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::{Loaded, opaque};
 use crate::codec::plain::{Plain as _, plain, rare};
 use crate::codec::{Form, decode_plain, encode, encode_plain};
 use crate::command::{Binding, CreateFamily, Grace, PresentedToken};
+use crate::context::Turn;
 use crate::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Generation, GrantId, Kid, Position, RequestId,
     SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
@@ -25,14 +27,11 @@ use crate::ids::{
 use crate::limits;
 use crate::reply::{LoginEvent, LoginEventKind, Refusal, RevokedBy};
 use crate::revocation::predicate::Facts;
-use crate::roots::{Itself, Roots};
+use crate::revocation::roots::{Itself, Roots};
+use crate::revocation::suspension::Suspended;
 use crate::session::SessionRow;
-use crate::suspension::Suspended;
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::{Loaded, opaque};
 
 /// The stored data of a family.
 #[derive(Debug, Clone, PartialEq, Serialize)]

@@ -5,13 +5,13 @@
 //! not be remembered.
 
 use crate::command::{RequestName, Touch};
+use crate::context::Turn;
 use crate::error::Outcome;
 #[cfg(doc)]
 use crate::limits;
 use crate::reply::{Done, EventKind, Refusal};
 use crate::tables::Tables;
 use crate::tenant::Tenant;
-use crate::turn::Turn;
 
 use super::{Place, opaque};
 

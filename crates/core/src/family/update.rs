@@ -2,11 +2,11 @@
 //! that refreshes its token can't make an administrator's update fail.
 
 use crate::command::{RequestName, UpdateFamily};
+use crate::context::Turn;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal};
 use crate::tables::Tables;
 use crate::tenant::Tenant;
-use crate::turn::Turn;
 
 pub(crate) fn update<T: Tables>(
     turn: &mut Turn<'_, T>,

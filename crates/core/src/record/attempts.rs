@@ -6,20 +6,18 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{kind, view};
 use crate::codec::read_row;
 use crate::command::{AttemptLimits, LookUpRecord, RecordName};
+use crate::context::level::Level;
+use crate::context::{Turn, expiry};
 use crate::error::{Error, Outcome};
-use crate::expiry;
 use crate::ids::{KeyDigest, RecordKind, TenantId, UnixMs};
-use crate::keys;
-use crate::level::Level;
 use crate::limits;
 use crate::reply::{Done, RecordView, Refusal};
+use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::{Tenant, TenantRows};
-use crate::turn::Turn;
-
-use super::{kind, view};
 
 /// The misses of one guesser, or of the whole tenant, in the window that ends at `ends_at`.
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,17 +1,16 @@
 //! `CollectExpired`: deletes records that were kept after their expiry, a limited number at a time.
 
+use super::{RecordPath, RecordRow};
 use crate::codec::decode_row;
 use crate::command::CollectExpired;
+use crate::context::Turn;
 use crate::error::Outcome;
 use crate::ids::{DurationMs, UnixMs};
-use crate::keys;
 use crate::limits;
 use crate::reply::Done;
+use crate::rows::keys;
 use crate::tables::Tables;
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::{RecordPath, RecordRow};
 
 /// Counts only records that still existed for readers. The others are removed, too.
 pub(crate) fn collect<T: Tables>(

@@ -23,22 +23,20 @@
 
 use bytes::Bytes;
 
+use super::{Loaded, RecordPath, attempts};
 use crate::command::{Consume, Precondition};
-use crate::denial;
+use crate::context::Turn;
+use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::family;
 use crate::ids::{FamilyId, TenantId};
-use crate::level::Level;
 use crate::planted::Fault;
 use crate::reply::{
     CodeRefusal, ConsumedRecord, Done, EventKind, Refusal, RevocationCause, RevokedBy,
 };
-use crate::revocation::grant;
+use crate::revocation::{denial, grant};
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::{Loaded, RecordPath, attempts};
 
 /// Applies `Consume` in an entry.
 pub(crate) fn consume<T: Tables>(

@@ -7,18 +7,16 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::{IndexKey, Loaded, RecordPath, RecordRow};
 use crate::codec::{decode_row, read_row};
 use crate::command::{DeleteRecord, DeleteRecords};
+use crate::context::{Turn, expiry};
 use crate::error::Outcome;
-use crate::expiry;
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId};
-use crate::keys;
 use crate::reply::{Done, Refusal};
+use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::{IndexKey, Loaded, RecordPath, RecordRow};
 
 /// A cut: deletes records that had its index key before `position`.
 #[derive(Debug, Serialize, Deserialize)]

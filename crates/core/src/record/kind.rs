@@ -2,13 +2,13 @@
 
 use crate::codec::read_row;
 use crate::command::{RecordKindSettings, SetRecordKind};
+use crate::context::Turn;
 use crate::error::Outcome;
 use crate::ids::{RecordKind, TenantId};
-use crate::keys::{self, kind};
 use crate::limits;
 use crate::reply::{Done, Refusal};
+use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult, Tables};
-use crate::turn::Turn;
 
 /// Returns the settings of a kind. They are pinned, so this reads no disk.
 pub(crate) fn settings(

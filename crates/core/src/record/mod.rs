@@ -29,15 +29,14 @@ pub(crate) mod view;
 use bytes::Bytes;
 
 use crate::codec::{FORMAT, decode_row, encode, read_row};
+use crate::context::{Turn, subject_index};
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId, UnixMs};
-use crate::keys;
 use crate::planted::Fault;
 use crate::reply::RevokedBy;
-use crate::roots;
-use crate::subject_index;
+use crate::revocation::roots;
+use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::TenantRows;
-use crate::turn::Turn;
 
 pub(crate) use row::{IndexKey, RecordRow};
 

@@ -1,19 +1,17 @@
 //! `PutRecord`: creates a record, replaces it at a version, or either.
 
-use crate::admission;
+use super::{IndexKey, Loaded, RecordPath, RecordRow, kind};
 use crate::command::{OnExpiry, PutRecord, PutWhen, RecordKey};
+use crate::context::Turn;
 use crate::error::{Error, Outcome};
 use crate::ids::{DurationMs, KeyDigest, Position, UnixMs};
-use crate::limits;
 use crate::planted::Fault;
 use crate::reply::{Done, Refusal};
-use crate::roots;
-use crate::session;
+use crate::request::admission;
+use crate::revocation::roots;
 use crate::tables::Tables;
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::{IndexKey, Loaded, RecordPath, RecordRow, kind};
+use crate::{limits, session};
 
 pub(crate) fn put<T: Tables>(
     turn: &mut Turn<'_, T>,

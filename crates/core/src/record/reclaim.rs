@@ -1,15 +1,14 @@
 //! Called by the sweep for records that are no longer needed, and for cuts whose records still have
 //! rows.
 
-use crate::codec::{FORMAT, decode_row, encode};
-use crate::ids::DurationMs;
-use crate::keys::{self, kind};
-use crate::limits;
-use crate::tables::{RowsResult, Tables};
-use crate::turn::Turn;
-
 use super::delete::{RecordCut, tombstone};
 use super::{RecordPath, RecordRow};
+use crate::codec::{FORMAT, decode_row, encode};
+use crate::context::Turn;
+use crate::ids::DurationMs;
+use crate::limits;
+use crate::rows::keys::{self, kind};
+use crate::tables::{RowsResult, Tables};
 
 /// The result of a visit.
 #[derive(Default)]

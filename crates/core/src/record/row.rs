@@ -14,11 +14,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Precondition, RecordRoots};
+use crate::context::subject_index::NameDigest;
 use crate::ids::{DurationMs, FamilyId, KeyDigest, Position, RecordKind, TenantId, UnixMs};
-use crate::keys;
 use crate::limits;
-use crate::roots::{Itself, Roots};
-use crate::subject_index::NameDigest;
+use crate::revocation::roots::{Itself, Roots};
+use crate::rows::keys;
 
 /// The stored data of a record.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

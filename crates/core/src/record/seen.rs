@@ -5,15 +5,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::decode_row;
 use crate::command::SeenOnce;
+use crate::context::{Turn, expiry};
 use crate::error::Outcome;
-use crate::expiry;
 use crate::ids::UnixMs;
-use crate::keys;
 use crate::limits;
 use crate::reply::{Done, Refusal};
+use crate::rows::keys;
 use crate::tables::Tables;
 use crate::tenant::Tenant;
-use crate::turn::Turn;
 
 /// A proof that was presented, until it expires.
 #[derive(Debug, Serialize, Deserialize)]

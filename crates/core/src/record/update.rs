@@ -5,15 +5,14 @@
 //! does not change the version, so that other callers' updates don't fail. A consumed record is
 //! never changed.
 
+use super::put::{ends_at, index_keys};
+use super::{Loaded, RecordPath};
 use crate::command::UpdateRecord;
+use crate::context::Turn;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal};
 use crate::tables::Tables;
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::put::{ends_at, index_keys};
-use super::{Loaded, RecordPath};
 
 pub(crate) fn update<T: Tables>(
     turn: &mut Turn<'_, T>,

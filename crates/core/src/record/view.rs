@@ -1,14 +1,13 @@
 //! Reads of records, one by one and in pages.
 
+use super::RecordRow;
 use crate::error::Error;
 use crate::ids::{KeyDigest, RecordKind, UnixMs};
-use crate::keys;
 use crate::limits;
 use crate::reply::{RecordPage, RecordView, Refusal};
+use crate::rows::keys;
 use crate::tables::{Pages, ReadTables, RowsResult};
 use crate::tenant::TenantRows;
-
-use super::RecordRow;
 
 fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> RecordView {
     RecordView {

@@ -1,4 +1,4 @@
-//! Lists what a cutoff ended, for the receivers of event streams (see [`crate::stream`]).
+//! Lists what a cutoff ended, for the receivers of event streams (see [`crate::signals::stream`]).
 //!
 //! A cutoff writes no row for what it ends, and a later cutoff replaces it. So it would be
 //! impossible to find out afterwards which of them ended a session. If the tenant has streams, this
@@ -7,16 +7,15 @@
 use serde::{Deserialize, Serialize};
 
 use crate::command::Criteria;
-use crate::family::{self, list::FamilyQuery};
-use crate::feed::Change;
+use crate::context::Turn;
+use crate::context::level::Level;
+use crate::family::list::FamilyQuery;
 use crate::ids::{FamilyId, SessionId, SubjectId, TenantId};
-use crate::level::Level;
-use crate::limits;
-use crate::session;
-use crate::stream;
+use crate::revocation::feed::Change;
+use crate::signals::stream;
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
-use crate::turn::Turn;
+use crate::{family, limits, session};
 
 /// The sessions and families that a cutoff ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

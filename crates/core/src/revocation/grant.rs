@@ -8,20 +8,19 @@
 
 use std::sync::Arc;
 
+use super::Cutoff;
+use super::spared::Spared;
 use crate::codec::read_row;
 use crate::command::{Except, RevokeGrant};
+use crate::context::Turn;
 use crate::error::Outcome;
 use crate::family::{self, index};
 use crate::ids::{GrantId, Position};
-use crate::keys;
 use crate::limits;
 use crate::reply::{Done, EventKind, RevocationCause, RevokedWhere};
+use crate::rows::keys;
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::Cutoff;
-use super::spared::Spared;
 
 /// `RevokeGrant`.
 pub(crate) fn revoke<T: Tables>(

@@ -19,21 +19,20 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{decode_row, encode};
-use crate::command::{Criteria, RevokeWhere};
-use crate::family::index;
-use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
-use crate::keys::{self, kind};
-use crate::limits;
-use crate::reply::{EventKind, RevocationCause, RevocationView, RevokedBy, SweepProgress};
-use crate::roots::Roots;
-use crate::subject_index::NameDigest;
-use crate::tables::{ReadTables, RowsResult, Tables};
-use crate::tenant::{self, Tenant, TenantRow};
-use crate::turn::Turn;
-
 use super::spared::Spared;
 use super::sweep;
+use crate::codec::{decode_row, encode};
+use crate::command::{Criteria, RevokeWhere};
+use crate::context::Turn;
+use crate::context::subject_index::NameDigest;
+use crate::family::index;
+use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
+use crate::limits;
+use crate::reply::{EventKind, RevocationCause, RevocationView, RevokedBy, SweepProgress};
+use crate::revocation::roots::Roots;
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tenant::{self, Tenant, TenantRow};
 
 /// A predicate and the progress of its sweep.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

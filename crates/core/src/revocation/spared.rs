@@ -7,21 +7,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::Claims;
+use super::{Cutoff, mask_of};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
-use crate::family;
+use crate::context::level::Level;
 use crate::ids::{FamilyId, Position, SessionId};
-use crate::keys;
-use crate::level::Level;
-use crate::limits;
-use crate::liveness::Liveness;
-use crate::roots::{Itself, Roots};
-use crate::session;
+use crate::revocation::access::Claims;
+use crate::revocation::liveness::Liveness;
+use crate::revocation::roots::{Itself, Roots};
+use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::TenantRows;
-
-use super::{Cutoff, mask_of};
+use crate::{family, limits, session};
 
 /// The cutoff that a new one with the same keys replaces, if it is in force. Earlier releases
 /// ignore it.

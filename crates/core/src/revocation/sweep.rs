@@ -11,24 +11,20 @@
 
 use bytes::Bytes;
 
-use crate::codec::{decode_row, encode};
-use crate::command::{Criteria, SweepRevocation};
-use crate::error::Outcome;
-use crate::expiry;
-use crate::family::{self, FamilyRow};
-use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId};
-use crate::keys::{self, SessionIndex, kind};
-use crate::limits;
-use crate::reply::{Done, EventKind};
-use crate::revocation;
-use crate::session::{self, SessionRow};
-use crate::subject_index;
-use crate::tables::{ReadTables, RowsResult, Tables};
-use crate::tenant::{self, Tenant, TenantRow, TenantRows};
-use crate::turn::Turn;
-
 use super::ended;
 use super::predicate::{self, Predicate, Stage};
+use crate::codec::{decode_row, encode};
+use crate::command::{Criteria, SweepRevocation};
+use crate::context::{Turn, expiry, subject_index};
+use crate::error::Outcome;
+use crate::family::{self, FamilyRow};
+use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId};
+use crate::reply::{Done, EventKind};
+use crate::rows::keys::{self, SessionIndex, kind};
+use crate::session::{self, SessionRow};
+use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tenant::{self, Tenant, TenantRow, TenantRows};
+use crate::{limits, revocation};
 
 /// Rows that are read at once. They may be large, and the budget may end before they are visited.
 const PAGE_ROWS: usize = 64;

@@ -1,24 +1,22 @@
 //! Reads about revocations: the state of one, and how much it matches.
 
-use crate::codec::read_row;
-use crate::command::{Criteria, Except};
-use crate::error::Error;
-use crate::family::{self, index};
-use crate::feed::{self, Change};
-use crate::ids::{Position, TenantId, UnixMs};
-use crate::keys::{self, kind};
-use crate::limits;
-use crate::liveness::Liveness;
-use crate::reply::{MatchCount, Refusal, RevocationView, RevokedBy};
-use crate::roots::Roots;
-use crate::session;
-use crate::tables::{ReadTables, TablesError};
-use crate::tenant::{Tenant, TenantRows};
-
 use super::predicate::Predicate;
 use super::spared::Spared;
 use super::sweep::{Source, hits_sessions};
 use super::{Cutoff, created, mask_of};
+use crate::codec::read_row;
+use crate::command::{Criteria, Except};
+use crate::error::Error;
+use crate::family::{self, index};
+use crate::ids::{Position, TenantId, UnixMs};
+use crate::reply::{MatchCount, Refusal, RevocationView, RevokedBy};
+use crate::revocation::feed::{self, Change};
+use crate::revocation::liveness::Liveness;
+use crate::revocation::roots::Roots;
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, TablesError};
+use crate::tenant::{Tenant, TenantRows};
+use crate::{limits, session};
 
 /// The most index keys that are counted to determine the size of an index.
 const INDEX_COUNTED_MAX: usize = 100_000;

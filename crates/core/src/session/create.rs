@@ -1,19 +1,16 @@
 //! `CreateSession`: starts a session after a user signed in.
 
-use crate::admission;
-use crate::command::CreateSession;
-use crate::error::Outcome;
-use crate::expiry;
-use crate::keys;
-use crate::reply::{Done, Refusal, SessionCreated};
-use crate::revocation;
-use crate::suspension;
-use crate::tables::Tables;
-use crate::tenant::Tenant;
-use crate::turn::Turn;
-
 use super::index;
 use super::row::{SessionRow, next_visit};
+use crate::command::CreateSession;
+use crate::context::{Turn, expiry};
+use crate::error::Outcome;
+use crate::reply::{Done, Refusal, SessionCreated};
+use crate::request::admission;
+use crate::revocation::{self, suspension};
+use crate::rows::keys;
+use crate::tables::Tables;
+use crate::tenant::Tenant;
 
 pub(crate) fn create<T: Tables>(
     turn: &mut Turn<'_, T>,

@@ -1,18 +1,17 @@
 //! `EndSession`: logs a user out. It writes one row, which ends the session and revokes everything
 //! that is bound to it. Returns the clients to notify (OpenID Connect Back-Channel Logout 1.0).
 
+use super::index;
 use crate::codec::encode;
 use crate::command::EndSession;
+use crate::context::Turn;
+use crate::context::level::Level;
 use crate::error::Outcome;
-use crate::level::Level;
 use crate::limits;
-use crate::liveness::Liveness;
 use crate::reply::{Done, EventKind, RevocationCause, SessionEnded};
+use crate::revocation::liveness::Liveness;
 use crate::tables::Tables;
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::index;
 
 pub(crate) fn end<T: Tables>(
     turn: &mut Turn<'_, T>,

@@ -13,18 +13,16 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{Loaded, SessionRow};
 use crate::codec::{decode_row, encode, read_row};
+use crate::context::{Turn, expiry};
 use crate::error::Error;
-use crate::expiry;
 use crate::ids::{ClientId, Position, SessionId, SubjectId, TenantId, UnixMs};
-use crate::keys::{self, SessionIndex};
 use crate::limits;
 use crate::reply::Refusal;
+use crate::rows::keys::{self, SessionIndex};
 use crate::tables::{Pages, ReadTables, RowsResult, Tables};
 use crate::tenant::TenantRows;
-use crate::turn::Turn;
-
-use super::{Loaded, SessionRow};
 
 /// An entry of an index.
 #[derive(Debug, Serialize, Deserialize)]

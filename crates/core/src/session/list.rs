@@ -2,15 +2,14 @@
 
 use bytes::Bytes;
 
+use super::{Loaded, index};
 use crate::error::Error;
 use crate::ids::{ClientId, SessionId, SubjectId, TenantId, UnixMs};
 use crate::limits;
-use crate::liveness::Liveness;
 use crate::reply::{Page, Refusal, SessionView};
+use crate::revocation::liveness::Liveness;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
-
-use super::{Loaded, index};
 
 /// Returns a session. One that has ended contains the cause.
 ///

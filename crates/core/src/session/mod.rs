@@ -20,20 +20,17 @@ use bytes::Bytes;
 
 use crate::codec::{decode_row, encode};
 use crate::command::Proof;
-use crate::denial;
+use crate::context::Turn;
+use crate::context::expiry::Fate;
 use crate::error::Error;
-use crate::expiry::Fate;
 use crate::ids::{Position, SessionId, SubjectId, UnixMs};
-use crate::keys::{self, Root};
 use crate::limits;
-use crate::liveness::Liveness;
 use crate::reply::{Refusal, RevocationCause, RevokedBy};
-use crate::revocation::{self, predicate};
-use crate::roots;
-use crate::suspension;
+use crate::revocation::liveness::Liveness;
+use crate::revocation::{self, denial, predicate, roots, suspension};
+use crate::rows::keys::{self, Root};
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::{Tenant, TenantRows};
-use crate::turn::Turn;
 
 pub(crate) use index::{IndexRow, bind};
 pub(crate) use row::SessionRow;

@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use crate::command::Proof;
 use crate::ids::{DeviceId, DurationMs, Position, SessionId, SubjectId, UnixMs};
 use crate::limits;
-use crate::liveness::{Liveness, liveness};
 use crate::reply::{RevocationCause, RevokedBy};
+use crate::revocation::liveness::{Liveness, liveness};
 use crate::revocation::predicate::Facts;
-use crate::roots::{self, Itself, Roots};
+use crate::revocation::roots::{self, Itself, Roots};
 
 /// The stored data of a session.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

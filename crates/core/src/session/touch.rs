@@ -5,15 +5,14 @@
 //! update fail. The same applies to an added client and to another authentication: neither depends
 //! on what the caller read.
 
+use super::index;
 use crate::codec::encode;
 use crate::command::TouchSession;
+use crate::context::Turn;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal, SessionTouched};
 use crate::tables::Tables;
 use crate::tenant::Tenant;
-use crate::turn::Turn;
-
-use super::index;
 
 pub(crate) fn touch<T: Tables>(
     turn: &mut Turn<'_, T>,

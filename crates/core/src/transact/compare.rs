@@ -6,15 +6,14 @@
 //! any more, however late its request arrives.
 
 use crate::command::{Comparison, RequestName};
+use crate::context::Turn;
 use crate::error::Error;
-use crate::family;
 use crate::ids::{KeyDigest, RecordKind};
-use crate::lease;
 use crate::record::{self, kind};
 use crate::reply::Refusal;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::Tenant;
-use crate::turn::Turn;
+use crate::{family, lock};
 
 /// Returns the index of the first comparison that does not hold, if any.
 pub(super) fn first_unmet<T: ReadTables>(
@@ -78,7 +77,7 @@ fn holds<T: ReadTables>(
             loaded.is_some_and(|it| it.liveness(turn.now, at).refusal().is_none())
         }
         Comparison::LockHeld { lock, fence } => {
-            lease::held(turn.tables, &tenant.id, lock, *fence, turn.lease_now)?
+            lock::held(turn.tables, &tenant.id, lock, *fence, turn.lease_now)?
         }
     })
 }

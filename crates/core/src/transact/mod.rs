@@ -27,16 +27,14 @@ use std::collections::BTreeSet;
 
 use crate::codec::encode;
 use crate::command::{Part, ROTATED_TWICE, RequestName, Transact};
+use crate::context::Turn;
+use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::family::{create, opaque, revoke, rotate, touch, update};
-use crate::level::Level;
-use crate::limits;
-use crate::record;
 use crate::reply::{Done, Ran, Refusal, Reply, Transacted};
-use crate::session;
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
-use crate::turn::Turn;
+use crate::{limits, record, session};
 
 pub(crate) fn transact<T: Tables>(
     turn: &mut Turn<'_, T>,

@@ -9,12 +9,12 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::budget::{Budget, Work};
+use crate::context::{TenantCache, Turn};
 use crate::error::Error;
-use crate::feed::Change;
 use crate::ids::{SubjectId, TenantId};
 use crate::reply::{Event, LoginEvent, Replies, Reply};
+use crate::revocation::feed::Change;
 use crate::tables::{ReadTables, RowsResult, Tables};
-use crate::turn::{TenantCache, Turn};
 
 /// The rows of `base` with some changes.
 pub(super) struct Overlay<'a, T> {

@@ -8,7 +8,7 @@ use jeton_core::command::{
 use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role};
 use jeton_core::ids::{ClientId, IdentityName, Mac, RecordKind, SubjectId, TenantId, UnixMs};
 use jeton_core::oauth_client::{OauthClient, OauthKind, Reach};
-use jeton_core::subject::Place;
+use jeton_core::personal_data::Place;
 
 use super::words::Words;
 

@@ -39,10 +39,10 @@
 //! the read side first, and the digest is computed anew.
 
 mod identities;
-pub mod keys;
 mod locks;
 mod look;
 mod records;
+pub mod redis;
 mod revocations;
 mod sessions;
 pub mod shown;
@@ -58,11 +58,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_core::codec;
 use jeton_core::command::*;
-use jeton_core::digest::row_digest;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::read::{self, Judged, Tenants};
 use jeton_core::reply::*;
+use jeton_core::tables::digest::row_digest;
 
 use shown::Shown;
 use store::{Memory, Store};

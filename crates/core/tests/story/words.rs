@@ -209,7 +209,7 @@ fn done(out: &mut String, done: &Done) {
         Done::AuditNoted => writeln!(out, "noted"),
         Done::LevelInForce(level) => writeln!(out, "level {level} in force"),
         Done::Transacted(it) => super::transact::done(out, it),
-        Done::KeysRan(ran) => super::keys::ran(out, ran),
+        Done::KeysRan(ran) => super::redis::ran(out, ran),
         other if super::locks::done(out, other) => Ok(()),
         other if super::records::done(out, other) => Ok(()),
         other => writeln!(out, "{other:?}"),

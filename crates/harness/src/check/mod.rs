@@ -12,11 +12,11 @@ mod codes;
 mod digests;
 mod durable;
 mod locks;
-mod looks;
 mod revoked;
 mod stolen;
 #[cfg(test)]
 mod tests;
+mod views;
 
 pub use digests::common_position;
 
@@ -124,7 +124,7 @@ pub fn judge(history: &History, nodes: &[NodeView]) -> Verdict {
     }
     codes::check(history, &mut verdict);
     locks::check(history, &mut verdict);
-    looks::check(history, &mut verdict);
+    views::check(history, &mut verdict);
     digests::check(nodes, &mut verdict);
     verdict
 }

@@ -10,17 +10,14 @@
 //! exactly what a real disk may lose, flip bits, fail syncs, fill up, and stop after any number of
 //! calls. [`EncryptedDisk`] encrypts what it passes on to one of them.
 
-mod encrypted;
 mod mem;
 mod real;
 
 use std::any::Any;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fmt, io};
 
-pub use encrypted::EncryptedDisk;
 pub use mem::{Loss, MemDisk};
 pub use real::RealDisk;
 
@@ -29,7 +26,7 @@ pub use real::RealDisk;
 pub(crate) const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
 
 /// Directories and names. Calls return a plain `io::Result`; the caller adds the context.
-pub trait Disk: fmt::Debug + Send + Sync {
+pub trait Disk: Any + fmt::Debug + Send + Sync {
     /// Creates a directory and its missing parents, durably. It may exist already.
     ///
     /// # Errors
@@ -134,11 +131,6 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// # Errors
     /// The operating system's error.
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>>;
-
-    /// Returns this disk if it encrypts files, for the log, which does that by itself.
-    fn encryption(&self) -> Option<&EncryptedDisk> {
-        None
-    }
 }
 
 /// One open file. Handles can be shared, because every call names its offset.

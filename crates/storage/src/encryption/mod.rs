@@ -33,6 +33,7 @@
 //!
 //! So no start needs a key that the one before did not have, and none fails because of a crash.
 
+mod encrypted_disk;
 mod keyring;
 
 use std::fmt;
@@ -44,8 +45,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use zeroize::Zeroizing;
 
 use crate::data_dir::{AUDIT, DataDir, DataDirError};
-use crate::disk::{self, Disk, DiskFile as _, EncryptedDisk, tmp_path};
+use crate::disk::{self, Disk, DiskFile as _, tmp_path};
 use crate::sealed::{Cost, Passphrase, SealedError, SealedFile, SealedWriter};
+pub use encrypted_disk::EncryptedDisk;
 pub use keyring::Keyring;
 use keyring::{DataKey, Random};
 pub(crate) use keyring::{FileCipher, FileId, HEAD_BYTES, SEAL_BYTES, finish_head, id_of};

@@ -14,8 +14,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::digest::row_digest;
 use jeton_core::tables::TablesError;
+use jeton_core::tables::digest::row_digest;
 
 use super::base::BaseReader;
 use super::error::StateError;

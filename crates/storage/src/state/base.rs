@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::digest::row_digest;
+use jeton_core::tables::digest::row_digest;
 
 use super::error::{RowsError, StateError};
 use super::files::{base_path, remove_later};

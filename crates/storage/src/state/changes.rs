@@ -164,7 +164,7 @@ mod tests {
         let mut changes = state.begin().unwrap();
         let mut sum = 0_u128;
         for (key, value) in (0..rows).map(row) {
-            sum = sum.wrapping_add(jeton_core::digest::row_digest(&key, &value));
+            sum = sum.wrapping_add(jeton_core::tables::digest::row_digest(&key, &value));
             changes.put(key, value);
         }
         changes.commit(marker(1, sum));

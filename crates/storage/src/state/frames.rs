@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use jeton_core::digest::row_digest;
+use jeton_core::tables::digest::row_digest;
 use parking_lot::Mutex;
 
 use super::base::BaseInfo;

@@ -1,8 +1,9 @@
 //! Back-pressure between the writer and checkpoints: the overlays' size, whether a checkpoint is
 //! due, and whether the store stopped.
 
-use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 use super::error::StateError;
 
@@ -58,7 +59,7 @@ impl Gate {
     /// Stops all writes forever.
     pub(super) fn stop(&self, why: &StateError) {
         let mut now = self.now.lock();
-        now.stopped.get_or_insert_with(|| jeton_core::causes::in_words(why));
+        now.stopped.get_or_insert_with(|| jeton_core::text::error_chain::in_words(why));
         self.changed.notify_all();
     }
 

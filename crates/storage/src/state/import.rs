@@ -160,7 +160,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use jeton_core::digest::row_digest;
+    use jeton_core::tables::digest::row_digest;
     use jeton_core::tables::{ReadTables as _, Tables as _};
 
     use super::*;

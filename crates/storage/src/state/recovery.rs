@@ -6,10 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::digest::row_digest;
+use jeton_core::tables::digest::row_digest;
 use parking_lot::RwLock;
 
-use super::Location;
 use super::error::{RowsError, StateError};
 use super::files::{self, Found, base_path, incoming_path, remove};
 use super::frames::Frames;
@@ -17,9 +16,9 @@ use super::import::{self, OpenKept};
 use super::layers::is_pinned;
 use super::marker::Marker;
 use super::memory::Memory;
-use super::redo;
 use super::row_file::{Kind, Reader, disk_error};
 use super::sorted::Sorted;
+use super::{Location, redo};
 use crate::disk::Disk;
 
 /// The result of opening the state.
@@ -308,5 +307,5 @@ pub(super) fn damage(error: &StateError) -> Option<String> {
         | StateError::Marker(_) => true,
         _ => false,
     };
-    damaged.then(|| jeton_core::causes::in_words(error))
+    damaged.then(|| jeton_core::text::error_chain::in_words(error))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use jeton_core::hex;
+use jeton_core::text::hex;
 use jeton_storage::disk::{Disk, Loss, MemDisk};
 use jeton_storage::log::{LogError, LogOptions, LogState, RaftLog};
 

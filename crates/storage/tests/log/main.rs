@@ -12,12 +12,11 @@ mod model;
 
 use std::cell::RefCell;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use jeton_storage::disk::{Disk, EncryptedDisk, MemDisk};
-use jeton_storage::encryption::Keyring;
+use jeton_storage::disk::{Disk, MemDisk};
+use jeton_storage::encryption::{EncryptedDisk, Keyring};
 use jeton_storage::log::{Done, LogError, LogOptions, LogReport, RaftLog};
 
 /// Small segments, so that a few entries need several; no threads.

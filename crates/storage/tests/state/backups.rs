@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use jeton_core::digest::row_digest;
 use jeton_core::tables::TablesError;
+use jeton_core::tables::digest::row_digest;
 use jeton_storage::disk::Disk;
 use jeton_storage::state::{
     BackupReader, BaseReader, StateError, base_of_backup, publish_backup, write_backup,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::digest::row_digest;
+use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables, Tables};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::state::{Checkpointer, Marker, OpenReport, State, StateOptions};

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::digest::row_digest;
+use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables, Tables};
-use jeton_storage::disk::{Disk, EncryptedDisk, Loss, MemDisk};
-use jeton_storage::encryption::Keyring;
+use jeton_storage::disk::{Disk, Loss, MemDisk};
+use jeton_storage::encryption::{EncryptedDisk, Keyring};
 use jeton_storage::state::{Marker, OpenReport, State, StateError, StateOptions};
 
 pub const DIR: &str = "/state";

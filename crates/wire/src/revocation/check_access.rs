@@ -7,10 +7,9 @@ use jeton_core::limits;
 use crate::answer::Seen;
 use crate::check::{self, Violation};
 use crate::decode::{Consistency, Query};
-use crate::encode;
 use crate::field::{Wire, choice, message, read, unknown_here};
 use crate::pb::v1;
-use crate::refusal;
+use crate::{encode, refusal};
 
 /// Builds the request.
 #[must_use]

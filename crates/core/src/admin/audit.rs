@@ -1,0 +1,88 @@
+//! The progress of the nodes' audit logs, and the keys of their chains. The cluster stores both. So
+//! a loss of the newest lines, or of a whole log together with its node, is always noticed.
+//!
+//! ```text
+//!  line ─ SHA-256 ─▶ digest ─ HMAC-SHA256 with the chain's key, 16 bytes ─▶ code at its end
+//!  [AUDIT] 0 0 chain        the chain: its node, its key, and its last line that the cluster knows
+//! ```
+//!
+//! Each line contains the code of the line before it. Without the key, it is impossible to change
+//! or insert a line.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{read_row, read_rows};
+use crate::command::KeyMaterial;
+use crate::context::Turn;
+use crate::context::level::Level;
+use crate::error::Outcome;
+use crate::ids::{Mac, UnixMs};
+use crate::limits;
+use crate::reply::{Done, Refusal};
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, Tables, TablesError};
+use crate::token::first;
+use crate::token::mac::hmac;
+
+pub use crate::command::admin::audit::{ChainId, NoteAudit};
+
+/// Separates these codes from any other use of the same key.
+const DOMAIN: &[u8] = b"jeton/audit/1";
+
+/// Returns the code of the line with this SHA-256.
+#[must_use]
+pub fn code(key: &KeyMaterial, line: &[u8; 32]) -> Mac {
+    Mac(first(&hmac(key, &[DOMAIN, line])))
+}
+
+/// A chain as the cluster stores it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chain {
+    /// The node that writes the chain.
+    pub node: u64,
+    /// Its key.
+    pub key: KeyMaterial,
+    /// Number of its last line that was reported to the cluster. The first line has number 1.
+    pub sequence: u64,
+    /// The code of that line.
+    pub code: Mac,
+    /// When the cluster received that report.
+    pub at: UnixMs,
+}
+
+/// Returns all chains, in the order of their ids.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn chains<T: ReadTables>(tables: &T) -> Result<Vec<(ChainId, Chain)>, TablesError> {
+    read_rows(tables, keys::all(kind::AUDIT), limits::AUDIT_CHAINS_MAX, keys::audit_chain_of)
+}
+
+/// Returns one chain.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn chain<T: ReadTables>(tables: &T, id: ChainId) -> Result<Option<Chain>, TablesError> {
+    read_row(tables, &keys::audit_chain(id))
+}
+
+pub(crate) fn note<T: Tables>(turn: &mut Turn<'_, T>, command: &NoteAudit) -> Outcome {
+    if turn.level < Level::OF_AUDIT {
+        let problem = "not every member keeps audit logs yet: upgrade all of them first";
+        return Err(Refusal::invalid("audit", problem).into());
+    }
+    let NoteAudit { node, key, sequence, code } = command;
+    let id = ChainId::of(key);
+    match chain(turn.tables, id)? {
+        // A repeated or late report: the number never decreases.
+        Some(known) if known.sequence >= *sequence => return Ok(Done::AuditNoted),
+        None if chains(turn.tables)?.len() >= limits::AUDIT_CHAINS_MAX => {
+            return Err(Refusal::limit("AUDIT_CHAINS_MAX", limits::AUDIT_CHAINS_MAX).into());
+        }
+        _ => {}
+    }
+    let (node, key, sequence) = (*node, key.clone(), *sequence);
+    let chain = Chain { node, key, sequence, code: *code, at: turn.now };
+    turn.write(keys::audit_chain(id), &chain)?;
+    Ok(Done::AuditNoted)
+}

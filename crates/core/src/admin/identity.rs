@@ -1,0 +1,113 @@
+//! The identities that may call the store, and their permissions. The cluster stores them, so a
+//! change applies to all nodes from its position on.
+//!
+//! An identity is recognized by the names in its certificates, or by API keys. Only hashes of the
+//! keys are stored. This module does not decide whether callers must authenticate. The nodes do, if
+//! access control is enabled.
+//!
+//! ```text
+//!  [IDENTITY] 0 0            the number of changes, from which nodes notice a change
+//!  [IDENTITY] 0 0 name       the identity
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{read_row, read_rows};
+use crate::context::Turn;
+use crate::context::level::Level;
+use crate::error::{Error, Outcome};
+use crate::ids::IdentityName;
+use crate::limits;
+use crate::reply::{Done, Refusal};
+use crate::rows::keys;
+use crate::tables::{ReadTables, Tables, TablesError};
+
+pub use crate::command::admin::identity::{ApiKey, Grant, Identity, KeyHash, Role, SetIdentity};
+
+/// A stored identity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptIdentity {
+    /// The identity.
+    pub identity: Identity,
+    /// The number of its changes, from 1.
+    pub version: u64,
+}
+
+/// Returns all identities, by name.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn identities<T: ReadTables>(
+    tables: &T,
+) -> Result<Vec<(IdentityName, KeptIdentity)>, TablesError> {
+    read_rows(tables, keys::all_identities(), limits::IDENTITIES_MAX, keys::identity_of)
+}
+
+/// Returns how often identities were changed.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn changes<T: ReadTables>(tables: &T) -> Result<u64, TablesError> {
+    Ok(read_row(tables, &keys::identity_changes())?.unwrap_or_default())
+}
+
+pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetIdentity) -> Outcome {
+    command.check()?;
+    if turn.level < Level::OF_IDENTITIES {
+        let problem = "not every member knows identities yet: upgrade all of them first";
+        return Err(Refusal::invalid("identity", problem).into());
+    }
+    let key = keys::identity(&command.name);
+    let kept: Option<KeptIdentity> = read_row(turn.tables, &key)?;
+    let version = kept.as_ref().map_or(0, |kept| kept.version);
+    if version != command.version {
+        return Err(Refusal::VersionMismatch { version }.into());
+    }
+    match (&command.identity, kept) {
+        (None, None) => return Err(Refusal::NotFound.into()),
+        (None, Some(_)) => turn.remove(&key)?,
+        (Some(identity), _) => {
+            check_others(turn, &command.name, identity)?;
+            let kept = KeptIdentity { identity: identity.clone(), version: version + 1 };
+            turn.write(key, &kept)?;
+        }
+    }
+    let changes = changes(turn.tables)? + 1;
+    turn.write(keys::identity_changes().to_vec(), &changes)?;
+    Ok(Done::IdentitySet { version: command.identity.as_ref().map_or(0, |_| version + 1) })
+}
+
+/// Checks that no other identity has the same name or key, that the tenants exist, and that the
+/// limit is not reached.
+fn check_others<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    name: &IdentityName,
+    identity: &Identity,
+) -> Result<(), Error> {
+    for tenant in identity.grants.iter().filter_map(|grant| grant.tenant.as_ref()) {
+        if turn.tenant(tenant)?.is_none() {
+            let problem =
+                format!("names the tenant {tenant}, which doesn't exist: create it first");
+            return Err(Refusal::invalid("grants", &problem).into());
+        }
+    }
+    let all = identities(turn.tables)?;
+    if all.len() >= limits::IDENTITIES_MAX && all.iter().all(|(known, _)| known != name) {
+        return Err(Refusal::limit("IDENTITIES_MAX", limits::IDENTITIES_MAX).into());
+    }
+    for (other, KeptIdentity { identity: known, .. }) in &all {
+        if other == name {
+            continue;
+        }
+        if known.certificates.iter().any(|it| identity.certificates.contains(it)) {
+            let problem =
+                format!("names a certificate that belongs to {other}: remove it there first");
+            return Err(Refusal::invalid("certificates", &problem).into());
+        }
+        if known.keys.iter().any(|it| identity.keys.iter().any(|key| key.hash == it.hash)) {
+            let problem = format!("contains a key that belongs to {other}: create a new one");
+            return Err(Refusal::invalid("keys", &problem).into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,41 @@
+//! The certificate names of the cluster's members. They prevent a node with one member's
+//! certificate from impersonating another member.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::codec::read_rows;
+use crate::context::Turn;
+use crate::error::Outcome;
+use crate::limits;
+use crate::reply::{Done, Refusal};
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, Tables, TablesError};
+
+pub use crate::command::admin::member_name::NameMember;
+
+/// Returns the names of all members that have one.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn member_names<T: ReadTables>(tables: &T) -> Result<BTreeMap<u64, Arc<str>>, TablesError> {
+    let all = keys::all(kind::MEMBER_NAME);
+    Ok(read_rows(tables, all, limits::MEMBERS_MAX, keys::member_of)?.into_iter().collect())
+}
+
+pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &NameMember) -> Outcome {
+    let key = keys::member_name(command.member);
+    let Some(name) = &command.name else {
+        turn.remove(&key)?;
+        return Ok(Done::MemberNamed);
+    };
+    let names = member_names(turn.tables)?;
+    if names.iter().any(|(member, known)| *member != command.member && known == name) {
+        return Err(Refusal::AlreadyExists.into());
+    }
+    if !names.contains_key(&command.member) && names.len() >= limits::MEMBERS_MAX {
+        return Err(Refusal::limit("MEMBERS_MAX", limits::MEMBERS_MAX).into());
+    }
+    turn.write(key, name)?;
+    Ok(Done::MemberNamed)
+}

@@ -1,0 +1,135 @@
+//! Clients of the store's own OAuth endpoints (RFC 7009, RFC 7662). The cluster stores them, so a
+//! change applies to all nodes from its position on.
+//!
+//! ```text
+//!  [OAUTH_CLIENT] 0 0                 the number of clients
+//!  [OAUTH_CLIENT] 0 0 id tenant       the client. Requests may omit the tenant
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::admin::identity::ApiKey;
+use crate::codec::{read_row, read_rows};
+use crate::context::Turn;
+use crate::context::level::Level;
+use crate::error::{Error, Outcome};
+use crate::ids::{ClientId, TenantId};
+use crate::limits;
+use crate::reply::{Done, Refusal};
+use crate::rows::keys::{self, range};
+use crate::tables::{ReadTables, Tables, TablesError};
+
+pub use crate::command::admin::oauth_client::{OauthClient, OauthKind, Reach, SetOauthClient};
+
+/// A stored client.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptOauthClient {
+    /// The client.
+    pub client: OauthClient,
+    /// The number of its changes, from 1.
+    pub version: u64,
+}
+
+/// A stored client with its tenant and id.
+pub type Client = (TenantId, ClientId, KeptOauthClient);
+
+/// The most clients in one read.
+pub const PAGE: usize = 64;
+
+/// Returns a client of a tenant.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn of<T: ReadTables>(
+    tables: &T,
+    tenant: &TenantId,
+    id: &ClientId,
+) -> Result<Option<KeptOauthClient>, TablesError> {
+    read_row(tables, &keys::oauth_client(tenant, id))
+}
+
+/// Returns the next clients after `after`, sorted by id, then by tenant. With `id`, only clients
+/// with that id. If there are fewer than [`PAGE`], these are the last ones.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn page<T: ReadTables>(
+    tables: &T,
+    id: Option<&ClientId>,
+    after: Option<&Client>,
+) -> Result<Vec<Client>, TablesError> {
+    let (mut from, to) = id.map_or_else(keys::all_oauth_clients, |id| range(keys::oauth_id(id)));
+    if let Some((tenant, id, _)) = after {
+        from = keys::behind(&keys::oauth_client(tenant, id));
+    }
+    let found = read_rows(tables, (from, to), PAGE, keys::oauth_client_of)?;
+    Ok(found.into_iter().map(|((tenant, id), client)| (tenant, id, client)).collect())
+}
+
+pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetOauthClient) -> Outcome {
+    command.check()?;
+    if turn.level < Level::OF_OAUTH_CLIENTS {
+        let problem = "not every member knows OAuth clients yet: upgrade all of them first";
+        return Err(Refusal::invalid("client", problem).into());
+    }
+    let SetOauthClient { tenant, id, client, version } = command;
+    let key = keys::oauth_client(tenant, id);
+    let kept: Option<KeptOauthClient> = read_row(turn.tables, &key)?;
+    let found = kept.as_ref().map_or(0, |kept| kept.version);
+    if found != *version {
+        return Err(Refusal::VersionMismatch { version: found }.into());
+    }
+    match (client, &kept) {
+        (None, None) => return Err(Refusal::NotFound.into()),
+        (None, Some(_)) => {
+            turn.remove(&key)?;
+            count(turn, |count| count.saturating_sub(1))?;
+        }
+        (Some(client), _) => {
+            if turn.tenant(tenant)?.is_none() {
+                return Err(Refusal::TenantUnknown.into());
+            }
+            check_others(turn, command, client)?;
+            if kept.is_none() {
+                count(turn, |count| count + 1)?;
+            }
+            let kept = KeptOauthClient { client: client.clone(), version: version + 1 };
+            turn.write(key, &kept)?;
+        }
+    }
+    Ok(Done::OauthClientSet { version: client.as_ref().map_or(0, |_| version + 1) })
+}
+
+/// Changes the number of clients, if the limit allows it.
+fn count<T: Tables>(turn: &mut Turn<'_, T>, change: impl Fn(u64) -> u64) -> Result<(), Error> {
+    let key = keys::oauth_client_count();
+    let before = read_row(turn.tables, &key)?.unwrap_or_default();
+    let (now, max) = (change(before), limits::OAUTH_CLIENTS_MAX);
+    if now > max as u64 {
+        return Err(Refusal::limit("OAUTH_CLIENTS_MAX", max).into());
+    }
+    Ok(turn.write(key.to_vec(), &now)?)
+}
+
+/// Checks that no other tenant has a client with the same id and secret, because these two identify
+/// the tenant.
+fn check_others<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    command: &SetOauthClient,
+    client: &OauthClient,
+) -> Result<(), Error> {
+    let (all, most) = (range(keys::oauth_id(&command.id)), limits::OAUTH_CLIENTS_MAX);
+    let others: Vec<(_, KeptOauthClient)> =
+        read_rows(turn.tables, all, most, keys::oauth_client_of)?;
+    for ((tenant, _), other) in others {
+        let has = |secret: &ApiKey| client.secrets.iter().any(|own| own.hash == secret.hash);
+        if tenant != command.tenant && other.client.secrets.iter().any(has) {
+            let problem = format!(
+                "contains a secret that this client uses in the tenant {tenant}, too: create \
+                 another one"
+            );
+            return Err(Refusal::invalid("secrets", &problem).into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! The progress of an audit log, as its node reports it.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::command::KeyMaterial;
+use crate::ids::Mac;
+use crate::text::hex;
+use crate::token::first;
+
+/// Identifies a chain: the first bytes of the SHA-256 of its key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ChainId(pub [u8; 8]);
+
+impl ChainId {
+    /// The id of the chain with this key.
+    #[must_use]
+    pub fn of(key: &KeyMaterial) -> Self {
+        Self(first(&Sha256::digest(key.0)))
+    }
+}
+
+impl fmt::Display for ChainId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(&self.0))
+    }
+}
+
+impl fmt::Debug for ChainId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ChainId({self})")
+    }
+}
+
+/// See [`crate::command::Operation::NoteAudit`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteAudit {
+    /// The node that writes the chain.
+    pub node: u64,
+    /// The key of the chain.
+    pub key: KeyMaterial,
+    /// Number of its last line.
+    pub sequence: u64,
+    /// The authentication code of that line.
+    pub code: Mac,
+}

@@ -1,0 +1,249 @@
+//! `RunKeys`: runs commands of the Redis protocol on a tenant's keys.
+//!
+//! A node [parses](parse) what a client has sent, so no entry contains a command with wrong syntax.
+//! Relative lifetimes stay relative: they count from the entry's stamp. Random numbers come from
+//! the node.
+
+mod any;
+mod args;
+mod hash;
+mod list;
+mod set;
+mod sorted_set;
+mod string;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{DurationMs, Position, SubjectId, UnixMs};
+use crate::reply::KeyError;
+
+pub use any::{AnyCommand, EndWhen};
+pub use args::Args;
+pub(crate) use args::{float, integer};
+pub use hash::HashCommand;
+pub use list::ListCommand;
+pub use set::{Combination, SetCommand};
+pub use sorted_set::{ScoreWhen, SortedCommand, SortedRange, SortedSpan};
+pub use string::{EndChange, SetAnswer, SetText, SetWhen, TextCommand};
+
+/// See [`super::Operation::RunKeys`].
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct RunKeys {
+    /// The database: below [`crate::limits::KEY_DATABASES`].
+    pub db: u8,
+    /// What must still be true. If one guard fails, nothing is done.
+    pub guards: Vec<KeyGuard>,
+    /// The commands, in order.
+    pub steps: Vec<KeyCommand>,
+    /// If there is no room for all answers: do nothing, instead of only the first steps.
+    pub whole: bool,
+    /// The subjects to which keys belong after the steps.
+    pub owners: Vec<(Bytes, SubjectId)>,
+}
+
+impl fmt::Debug for RunKeys {
+    /// Names of sessions are secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RunKeys({} steps, {} guards)", self.steps.len(), self.guards.len())
+    }
+}
+
+impl RunKeys {
+    /// Whether all that it does is to delete keys, as a logout does.
+    #[must_use]
+    pub fn only_deletes(&self) -> bool {
+        let deletes =
+            |step: &KeyCommand| matches!(step, KeyCommand::Any(AnyCommand::Delete { .. }));
+        self.steps.iter().all(deletes)
+    }
+}
+
+/// A key that must not have changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyGuard {
+    /// Its name.
+    pub name: Bytes,
+    /// Position of its last change; `None`: there must be no such key.
+    pub changed: Option<Position>,
+}
+
+/// A command on keys.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum KeyCommand {
+    /// On keys of any type.
+    Any(AnyCommand),
+    /// On strings.
+    Text(TextCommand),
+    /// On hashes.
+    Hash(HashCommand),
+    /// On lists.
+    List(ListCommand),
+    /// On sets.
+    Set(SetCommand),
+    /// On sorted sets.
+    Sorted(SortedCommand),
+}
+
+impl KeyCommand {
+    /// Whether it deletes all keys of a database.
+    #[must_use]
+    pub fn flushes(&self) -> bool {
+        matches!(self, Self::Any(AnyCommand::Flush { .. }))
+    }
+}
+
+macro_rules! command_from {
+    ($($variant:ident $command:ident),*) => {
+        $(impl From<$command> for KeyCommand {
+            fn from(command: $command) -> Self {
+                Self::$variant(command)
+            }
+        })*
+    };
+}
+command_from!(
+    Any AnyCommand, Text TextCommand, Hash HashCommand, List ListCommand, Set SetCommand,
+    Sorted SortedCommand
+);
+
+/// When a key ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NewEnd {
+    /// This long after the command.
+    After(DurationMs),
+    /// At a time by the client's clock.
+    At(UnixMs),
+}
+
+/// The result of parsing a command.
+pub(crate) type Parsed = Result<KeyCommand, KeyError>;
+
+/// A command as clients call it.
+pub struct Spoken {
+    /// Its name in lower case.
+    pub name: &'static str,
+    /// The number of its words, including the name. Negative: at least so many.
+    pub arity: i64,
+    /// Whether it can change keys.
+    pub writes: bool,
+    /// Indexes of its first and last key, and the distance between two keys. A negative index
+    /// counts from the end.
+    pub keys: [i64; 3],
+    parse: fn(&mut Args<'_>) -> Parsed,
+}
+
+/// Defines the table of a module's commands: name, arity, whether it writes, keys, parser.
+macro_rules! spoken {
+    ($(
+        $name:literal $arity:literal $access:ident [$first:literal $last:literal $step:literal]
+            $parse:expr;
+    )*) => {
+        pub(super) const COMMANDS: &[Spoken] = &[$(Spoken {
+            name: $name,
+            arity: $arity,
+            writes: spoken!($access),
+            keys: [$first, $last, $step],
+            parse: $parse,
+        }),*];
+    };
+    (reads) => { false };
+    (writes) => { true };
+}
+use spoken;
+
+static BY_NAME: LazyLock<BTreeMap<&str, &Spoken>> = LazyLock::new(|| {
+    let tables = [
+        any::COMMANDS,
+        string::COMMANDS,
+        hash::COMMANDS,
+        list::COMMANDS,
+        set::COMMANDS,
+        sorted_set::COMMANDS,
+    ];
+    tables.into_iter().flatten().map(|spoken| (spoken.name, spoken)).collect()
+});
+
+impl Spoken {
+    /// Finds a command by its name in lower case.
+    #[must_use]
+    pub fn find(name: &str) -> Option<&'static Self> {
+        BY_NAME.get(name).copied()
+    }
+
+    /// All commands, in the order of their names.
+    pub fn all() -> impl ExactSizeIterator<Item = &'static Self> {
+        BY_NAME.values().copied()
+    }
+
+    /// Whether a command of this many words, including its name, can be parsed.
+    #[must_use]
+    pub fn takes(&self, words: usize) -> bool {
+        let (words, least) = (words as u64, self.arity.unsigned_abs());
+        if self.arity < 0 { words >= least } else { words == least }
+    }
+
+    /// The keys among the words of a command.
+    pub fn names<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        let [first, last, step] = self.keys;
+        let last = if last < 0 { last + words.len() as i64 } else { last };
+        let at = |index: i64| usize::try_from(index).unwrap_or(usize::MAX);
+        let words = words.iter().take(at(last).saturating_add(1)).skip(at(first));
+        let count = if first == 0 { 0 } else { usize::MAX };
+        words.step_by(at(step).max(1)).take(count)
+    }
+
+    /// Parses the arguments of a command: its words after the name. `seed` must be random: commands
+    /// like `SPOP` choose by it.
+    ///
+    /// # Errors
+    /// [`KeyError`], as Redis words it.
+    pub fn parse(&'static self, arguments: &[Bytes], seed: u64) -> Result<KeyCommand, KeyError> {
+        if !self.takes(arguments.len() + 1) {
+            return Err(KeyError::arity(self.name));
+        }
+        let mut args = Args::new(self.name, arguments, seed);
+        let command = (self.parse)(&mut args)?;
+        args.is_over().then_some(command).ok_or(KeyError::Syntax)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_stands_twice_and_all_are_in_lower_case() {
+        let tables = [
+            crate::command::redis::any::COMMANDS,
+            crate::command::redis::string::COMMANDS,
+            crate::command::redis::hash::COMMANDS,
+            crate::command::redis::list::COMMANDS,
+            crate::command::redis::set::COMMANDS,
+            crate::command::redis::sorted_set::COMMANDS,
+        ];
+        assert_eq!(tables.iter().map(|table| table.len()).sum::<usize>(), Spoken::all().len());
+        assert!(Spoken::all().all(|spoken| spoken.name == spoken.name.to_ascii_lowercase()));
+    }
+
+    #[test]
+    fn keys_are_found_among_the_words() {
+        let names = |line: &str| {
+            let words: Vec<Bytes> =
+                line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+            let name = line.split(' ').next().unwrap().to_lowercase();
+            let found = Spoken::find(&name).unwrap().names(&words);
+            found.map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
+        };
+        assert_eq!(names("GET a"), ["a"]);
+        assert_eq!(names("MSET a 1 b 2"), ["a", "b"]);
+        assert_eq!(names("DEL a b c"), ["a", "b", "c"]);
+        assert_eq!(names("HSET a f v g w"), ["a"]);
+        assert_eq!(names("RENAME a b"), ["a", "b"]);
+        assert!(names("FLUSHDB").is_empty());
+    }
+}

@@ -1,0 +1,143 @@
+//! The context of one command: its position, and its access to the rows.
+//!
+//! Every change of a row goes through here, so that the digest of all rows stays correct. A crash
+//! leaves nothing behind: the store writes all changes of an entry together with the machine's
+//! counters, or none of them.
+
+pub mod clock;
+pub(crate) mod expiry;
+pub mod level;
+pub(crate) mod subject_index;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use crate::budget::{Work, unmetered};
+use crate::codec::encode;
+use crate::context::level::Level;
+use crate::error::Outcome;
+use crate::ids::{FamilyId, LeaseMs, Position, TenantId, UnixMs};
+use crate::reply::{Done, Event, EventKind, Refusal, Replies, Reply, RevocationCause, RevokedBy};
+use crate::revocation::feed::Change;
+use crate::tables::digest::row_digest;
+use crate::tables::{RowsResult, Tables};
+use crate::tenant::{Tenant, TenantRows};
+
+/// A cache of decoded tenants. At most [`crate::limits::TENANTS_MAX`].
+pub(crate) type TenantCache = BTreeMap<TenantId, Arc<Tenant>>;
+
+/// The context of one command.
+pub(crate) struct Turn<'a, T> {
+    /// The rows. Only [`Turn::put`], [`Turn::delete`] and the commit of a draft may write them.
+    pub(crate) tables: &'a mut T,
+    /// Receives replies and events.
+    pub(crate) replies: &'a mut dyn Replies,
+    /// Decoded tenants.
+    pub(crate) tenants: &'a mut TenantCache,
+    /// Digest of all rows.
+    pub(crate) rows: &'a mut u128,
+    /// The machine's clock.
+    pub(crate) now: UnixMs,
+    /// Lease time, as of this entry.
+    pub(crate) lease_now: LeaseMs,
+    /// The level in force, which decides what may be written and which rules apply.
+    pub(crate) level: Level,
+    /// This command's position.
+    pub(crate) position: Position,
+    /// Whether the current events are part of a subject's erasure.
+    pub(crate) erases: bool,
+    /// Changes for watchers of revocations, written at the end of the command.
+    pub(crate) changes: Vec<(TenantId, Change)>,
+}
+
+impl<T> Turn<'_, T> {
+    /// The rows of a tenant, as they are now.
+    pub(crate) fn rows_of<'a>(&'a self, tenant: &'a Tenant) -> TenantRows<'a, T> {
+        tenant.rows(self.tables, self.now)
+    }
+}
+
+impl<T: Tables> Turn<'_, T> {
+    /// Writes a row. `old` is its current value, which the caller has already read.
+    pub(crate) fn put(&mut self, key: Vec<u8>, old: Option<&Bytes>, value: Vec<u8>) {
+        self.check_old(&key, old);
+        self.tables.spend(Work::rows(1) + Work::written(key.len() + value.len()));
+        if let Some(old) = old {
+            *self.rows = self.rows.wrapping_sub(row_digest(&key, old));
+        }
+        *self.rows = self.rows.wrapping_add(row_digest(&key, &value));
+        self.tables.put(key, value);
+    }
+
+    /// Removes a row. `old` is its current value.
+    pub(crate) fn delete(&mut self, key: &[u8], old: &Bytes) {
+        self.check_old(key, Some(old));
+        self.tables.spend(Work::rows(1));
+        *self.rows = self.rows.wrapping_sub(row_digest(key, old));
+        self.tables.delete(key);
+    }
+
+    /// Writes a row, whether or not it exists.
+    pub(crate) fn write(&mut self, key: Vec<u8>, row: &impl Serialize) -> RowsResult<()> {
+        let old = self.tables.get(&key)?;
+        self.put(key, old.as_ref(), encode(row));
+        Ok(())
+    }
+
+    /// Removes a row if it exists.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> RowsResult<()> {
+        if let Some(old) = self.tables.get(key)? {
+            self.delete(key, &old);
+        }
+        Ok(())
+    }
+
+    /// A revocation by this command.
+    pub(crate) fn kills(&self, cause: RevocationCause, reason: Option<Arc<str>>) -> RevokedBy {
+        RevokedBy { cause, position: self.position, at: self.now, reason }
+    }
+
+    /// With a wrong `old`, the digest would no longer match the rows. Debug builds compare it.
+    fn check_old(&self, key: &[u8], old: Option<&Bytes>) {
+        if cfg!(debug_assertions)
+            && let Ok(have) = unmetered(self.tables, |tables| tables.get(key))
+        {
+            assert!(have.as_ref() == old, "the value given as old is not the row's");
+        }
+    }
+
+    /// Returns the tenant. Decodes it only once.
+    pub(crate) fn tenant(&mut self, id: &TenantId) -> RowsResult<Option<Arc<Tenant>>> {
+        if let Some(tenant) = self.tenants.get(id) {
+            return Ok(Some(Arc::clone(tenant)));
+        }
+        let loaded = unmetered(self.tables, |tables| Tenant::load(tables, id))?;
+        let Some(tenant) = loaded else { return Ok(None) };
+        let tenant = Arc::new(tenant);
+        self.tenants.insert(id.clone(), Arc::clone(&tenant));
+        Ok(Some(tenant))
+    }
+
+    /// Raises an event.
+    pub(crate) fn event(&mut self, tenant: &TenantId, family: Option<FamilyId>, kind: EventKind) {
+        let (position, at, erases) = (self.position, self.now, self.erases);
+        self.changes.extend(Change::of(family, &kind).map(|change| (tenant.clone(), change)));
+        self.replies.event(Event { position, at, tenant: tenant.clone(), family, kind, erases });
+    }
+
+    /// The reply for a rule's result. What the rule wrote stays, even if it refused the command.
+    pub(crate) fn answer(&self, ruled: Outcome) -> RowsResult<Reply> {
+        Ok(match ruled {
+            Ok(done) => self.reply(Ok(done)),
+            Err(error) => self.reply(Err(error.refusal()?)),
+        })
+    }
+
+    /// The reply of this command.
+    pub(crate) fn reply(&self, outcome: Result<Done, Refusal>) -> Reply {
+        Reply { position: self.position, at: self.now, outcome }
+    }
+}

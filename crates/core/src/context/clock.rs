@@ -1,0 +1,110 @@
+//! Detects jumps of the machine's clock, and defines how to set it back.
+//!
+//! A running cluster writes an entry every few seconds. So if a stamp is far ahead of the clock,
+//! either no node was running (or all were suspended), or all hosts started with wrong clocks. The
+//! machine can't know which. So its clock follows the stamp, and a row records the jump:
+//!
+//! - for [`DOUBTED`], sweeps remove nothing;
+//! - until the next jump, the clock can be set back, but not further than without the jump.
+//!
+//! Rows that were written since the jump contain wrong instants. They are corrected together with
+//! the clock ([`crate::maintenance::clock_correction`]). So existing data stays active, and a lifetime of three
+//! seconds still lasts three seconds. This reads all rows once.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{read_row, read_rows};
+use crate::context::Turn;
+use crate::context::level::Level;
+use crate::ids::{DurationMs, Position, UnixMs};
+use crate::limits;
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tenant::TenantRow;
+
+/// How long after a jump no expired row is removed.
+pub const DOUBTED: DurationMs = DurationMs::from_secs(10 * 60);
+
+/// Longer than any interval between two entries of a running cluster.
+const GAP_MIN: DurationMs = DurationMs::from_secs(60);
+
+/// The last jump of the clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Jump {
+    /// The clock before the jump; 0 if the state has no data from before it.
+    pub from: UnixMs,
+    /// The clock after the jump.
+    pub to: UnixMs,
+    /// Position of the first entry after the jump.
+    pub since: Position,
+    /// Until then, no expired row is removed.
+    pub doubted_until: UnixMs,
+}
+
+impl Jump {
+    /// Returns the last jump, if there was one since the cluster began to record them.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below can't answer.
+    pub fn last(tables: &impl ReadTables) -> Result<Option<Self>, TablesError> {
+        read_row(tables, &keys::clock_jump())
+    }
+
+    /// What the clock would show without the jump.
+    #[must_use]
+    pub fn without(&self, now: UnixMs) -> UnixMs {
+        self.from.plus(now.since(self.to))
+    }
+
+    /// The size of the jump; zero for the first clock of a new state.
+    #[must_use]
+    pub fn span(&self) -> DurationMs {
+        if self.from == UnixMs(0) { DurationMs(0) } else { self.to.since(self.from) }
+    }
+
+    /// Whether rows that expired because of the jump must still be kept, in case the jump is
+    /// undone.
+    #[must_use]
+    pub fn is_doubted(&self, now: UnixMs) -> bool {
+        self.span() > DurationMs(0) && now < self.doubted_until
+    }
+}
+
+/// The time that has certainly been reached, even if the last jump is undone.
+pub(crate) fn surely(tables: &impl ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
+    let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now));
+    Ok(jump.map_or(now, |jump| jump.without(now)))
+}
+
+/// Advances the clock to an entry's stamp. `turn` must belong to the entry.
+pub(crate) fn advance<T: Tables>(turn: &mut Turn<'_, T>, stamp: UnixMs) -> Result<(), TablesError> {
+    let from = turn.now;
+    turn.now = from.max(stamp);
+    if turn.level >= Level::OF_CLOCK && turn.now.since(from) > GAP_MIN {
+        let doubted_until = turn.now.plus(DOUBTED);
+        let jump = Jump { from, to: turn.now, since: turn.position, doubted_until };
+        // If all nodes restart again with wrong clocks, the larger jump can still be undone.
+        let larger = Jump::last(turn.tables)?
+            .filter(|last| last.is_doubted(from) && last.span() >= jump.span());
+        note(turn, larger.map_or(jump, |last| Jump { doubted_until, ..last }))?;
+    }
+    Ok(())
+}
+
+/// Begins to record jumps. If all data in the state is new, its first clock counts as a jump,
+/// because hosts that start for the first time are most likely to have wrong clocks.
+pub(crate) fn begin<T: Tables>(turn: &mut Turn<'_, T>) -> Result<(), TablesError> {
+    let tenants: Vec<(_, TenantRow)> =
+        read_rows(turn.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::tenant_of)?;
+    let made = tenants.iter().map(|(_, tenant)| tenant.created_at);
+    let first = made.min().map_or(turn.now, |first| first.min(turn.now));
+    if first.passed(DOUBTED, turn.now) {
+        return Ok(());
+    }
+    let doubted_until = first.plus(DOUBTED);
+    note(turn, Jump { from: UnixMs(0), to: first, since: Position::default(), doubted_until })
+}
+
+fn note<T: Tables>(turn: &mut Turn<'_, T>, jump: Jump) -> Result<(), TablesError> {
+    turn.write(keys::clock_jump().to_vec(), &jump)
+}

@@ -1,0 +1,106 @@
+//! The expiry index: exactly one entry for each row that can expire. It is created with the row,
+//! and only the [sweep](crate::maintenance::sweep) moves it. Rotations never write one.
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use crate::codec::{FORMAT, encode};
+use crate::context::Turn;
+use crate::context::subject_index::{self, NameDigest};
+use crate::ids::UnixMs;
+use crate::rows::keys::{self, kind};
+use crate::tables::{RowsResult, Tables};
+
+/// Kinds of rows whose keys may name a subject. An erasure removes their entries in the expiry
+/// index only after the rows.
+pub(crate) const LED_TO: [u8; 4] =
+    [kind::CUTOFF, kind::REAUTHENTICATION, kind::SESSION_INDEX, kind::FAMILY_INDEX];
+
+/// Writes a row that expires, whether or not it exists, and schedules the sweep's visit at `due`.
+pub(crate) fn write<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    key: Vec<u8>,
+    row: &impl Serialize,
+    due: UnixMs,
+) -> RowsResult<()> {
+    let old = turn.tables.get(&key)?;
+    put(turn, key, old.as_ref(), row, due)
+}
+
+/// Like [`write`], but the caller has already read the current value, `old`. A second search for a
+/// missing row would go through all layers of the store.
+pub(crate) fn put<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    key: Vec<u8>,
+    old: Option<&Bytes>,
+    row: &impl Serialize,
+    due: UnixMs,
+) -> RowsResult<()> {
+    schedule_new(turn, &key, old, due)?;
+    turn.put(key, old, encode(row));
+    Ok(())
+}
+
+/// Creates the index entry of a row that is about to be written, if the row is new.
+pub(crate) fn schedule_new<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    target: &[u8],
+    old: Option<&Bytes>,
+    due: UnixMs,
+) -> RowsResult<()> {
+    // An expired row still has its entry until the sweep removes it.
+    match old {
+        Some(_) => Ok(()),
+        None => lead(turn, target, due),
+    }
+}
+
+/// Schedules a visit to a row at `due`. An erased row with the same key may have left the same
+/// entry.
+pub(crate) fn lead<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    target: &[u8],
+    due: UnixMs,
+) -> RowsResult<()> {
+    let entry = keys::expiry(due, target);
+    if LED_TO.contains(&target[0]) {
+        if turn.tables.get(&entry)?.is_some() {
+            return Ok(());
+        }
+        subject_index::update(turn, &entry, &[], NameDigest::in_expiry(&entry).as_slice())?;
+    }
+    turn.put(entry, None, vec![FORMAT]);
+    Ok(())
+}
+
+/// Removes an entry that may lead to a row of any kind. `value` is its current value.
+pub(crate) fn remove<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    entry: &[u8],
+    value: &Bytes,
+) -> RowsResult<()> {
+    turn.delete(entry, value);
+    subject_index::update(turn, entry, NameDigest::in_expiry(entry).as_slice(), &[])
+}
+
+/// The result of a visit.
+pub(crate) enum Fate {
+    /// Remove the row, which has expired.
+    Remove,
+    /// Visit the row again at this time. If there is a new value, write it.
+    Later(UnixMs, Option<Vec<u8>>),
+    /// This many dependent rows were removed. Remove the row itself, too, unless `next` is set.
+    Bulk {
+        /// Number of removed dependent rows.
+        rows: u32,
+        /// When to visit the row again, if more dependent rows remain.
+        next: Option<UnixMs>,
+    },
+}
+
+impl Fate {
+    /// For a row that expires at `end`.
+    pub(crate) fn at(end: UnixMs, now: UnixMs) -> Self {
+        if now >= end { Self::Remove } else { Self::Later(end, None) }
+    }
+}

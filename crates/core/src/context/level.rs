@@ -1,0 +1,47 @@
+//! Levels: they allow nodes with different releases to work in one cluster.
+//!
+//! A level is a number for everything that a release can read and apply: operations, bytes of rows,
+//! rules, base files. A release that adds to these supports a new level. It uses none of the
+//! additions until that level is *in force*. The level in force is a row that an entry of the log
+//! raises, so all replicas change their rules at the same position. The leader proposes that entry
+//! once every member has reported that it supports the level. The level is never lowered.
+//!
+//! A newer rule checks [`Turn::level`](crate::context::Turn); a read checks [`Level::in_force`]:
+//!
+//! ```text
+//!  if turn.level >= Level::OF_THE_NEW_RULE { … } else { as before }
+//! ```
+//!
+//! The encoding of this row, and of the entry, must never change. An older release needs both to
+//! find out that it can't support the level.
+
+use crate::codec::read_row;
+use crate::context::{Turn, clock};
+use crate::error::Outcome;
+use crate::reply::Done;
+use crate::rows::keys;
+use crate::tables::{ReadTables, Tables, TablesError};
+
+pub use crate::command::level::{BeyondLevel, Level};
+
+impl Level {
+    /// Returns the level in force in a state.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below can't answer.
+    pub fn in_force(tables: &impl ReadTables) -> Result<Self, TablesError> {
+        Ok(read_row(tables, &keys::level())?.unwrap_or(Self::FIRST))
+    }
+}
+
+/// Puts a level in force. Does nothing if the current level is the same or higher.
+pub(crate) fn raise<T: Tables>(turn: &mut Turn<'_, T>, level: Level) -> Outcome {
+    if level > turn.level {
+        turn.write(keys::level().to_vec(), &level)?;
+        if turn.level < Level::OF_CLOCK && level >= Level::OF_CLOCK {
+            clock::begin(turn)?;
+        }
+        turn.level = level;
+    }
+    Ok(Done::LevelInForce(turn.level))
+}

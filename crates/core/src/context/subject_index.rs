@@ -1,0 +1,53 @@
+//! The index by subject: finds the rows of a subject that no other index finds, so that an
+//! [erasure or export](crate::maintenance::personal_data) reads no rows of others.
+//!
+//! | row | is listed under |
+//! |---|---|
+//! | record | its subject, its session and its family |
+//! | key of the Redis protocol | its owner |
+//! | row of the feed | each subject in its changes |
+//! | finished predicate, access token in a status list | its subject |
+//! | family | its subject, but only after it has left the indexes of families |
+//! | entry of the expiry index | the subject in the key that it leads to |
+//!
+//! An entry is written and removed by the same command as its row, so a crash never separates them.
+//! A row that is rewritten with the same names costs nothing here, and neither does a rotation.
+//! Entries contain digests instead of names.
+//!
+//! The index exists from [`Level::OF_BUDGETS`] on. Older rows have no entries until
+//! `subject/backfill.rs` has reached them. So a row may lack its entry, but no entry lacks its row.
+
+use crate::codec::FORMAT;
+use crate::context::Turn;
+use crate::context::level::Level;
+use crate::ids::SubjectId;
+use crate::rows::keys;
+use crate::tables::{RowsResult, Tables};
+
+pub(crate) use crate::rows::keys::subject::NameDigest;
+
+/// Updates the entries of the row `target`, whose names change. `before` is empty for a new row,
+/// and `after` for a removed one. Neither may contain a name twice.
+pub(crate) fn update<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    target: &[u8],
+    before: &[NameDigest],
+    after: &[NameDigest],
+) -> RowsResult<()> {
+    if turn.level < Level::OF_BUDGETS {
+        return Ok(());
+    }
+    for name in before.iter().filter(|name| !after.contains(name)) {
+        turn.remove(&keys::subject::entry(*name, target))?;
+    }
+    for name in after.iter().filter(|name| !before.contains(name)) {
+        turn.put(keys::subject::entry(*name, target), None, vec![FORMAT]);
+    }
+    Ok(())
+}
+
+/// The subject of rows whose subject was erased.
+#[must_use]
+pub fn nobody() -> SubjectId {
+    SubjectId::new("(erased)").expect("a good name")
+}

@@ -1,0 +1,177 @@
+//! A lock while a command changes it: releases, grants and queues. Its row is written once, at the
+//! end.
+
+use bytes::Bytes;
+
+use super::row::{Held, LockRow, Waiter};
+use super::{schedule, unschedule};
+use crate::codec::{decode_row, encode};
+use crate::command::LeaseName;
+use crate::context::Turn;
+use crate::ids::{Fence, LockName, Position, TenantId};
+use crate::planted::Fault;
+use crate::reply::{Done, Granted, LeaseNotice, Reply};
+use crate::request;
+use crate::rows::keys;
+use crate::tables::{Pages, RowsResult, Tables};
+
+/// Number of waiters in one read. Waiters whose time has run out stay until their own expiry is
+/// visited.
+const WAITERS_PAGE: usize = 32;
+
+/// See the top of this file.
+pub(super) struct Lock<'a> {
+    id: &'a TenantId,
+    name: &'a LockName,
+    key: Vec<u8>,
+    old: Option<Bytes>,
+    before: LockRow,
+    pub(super) row: LockRow,
+    /// Position of the grant, if this command granted the lock.
+    granted: Option<Position>,
+}
+
+impl<'a> Lock<'a> {
+    /// Reads the lock. The caller must call [`Lock::store`] after changes.
+    pub(super) fn load<T: Tables>(
+        turn: &Turn<'_, T>,
+        id: &'a TenantId,
+        name: &'a LockName,
+    ) -> RowsResult<Self> {
+        let key = keys::lock(id, name);
+        let old = turn.tables.get(&key)?;
+        let row: LockRow =
+            old.as_ref().map_or_else(|| Ok(LockRow::default()), |row| decode_row(row))?;
+        Ok(Self { id, name, key, old, before: row.clone(), row, granted: None })
+    }
+
+    /// Ends a lease whose time has run out, and grants a free lock to the first waiter.
+    pub(super) fn settle<T: Tables>(&mut self, turn: &mut Turn<'_, T>) -> RowsResult<()> {
+        if self.row.held.as_ref().is_some_and(|held| held.expires <= turn.lease_now) {
+            self.vacate(turn);
+        }
+        self.grant_next(turn)
+    }
+
+    /// Whether `lease` is the current lease, and has not ended.
+    pub(super) fn is_held_by<T>(&self, turn: &Turn<'_, T>, lease: &LeaseName) -> bool {
+        self.row.held.as_ref().is_some_and(|held| {
+            held.fence == lease.fence
+                && held.holder == lease.holder
+                && held.expires > turn.lease_now
+        })
+    }
+
+    /// Ends the current lease.
+    pub(super) fn vacate<T: Tables>(&mut self, turn: &mut Turn<'_, T>) {
+        if let Some(held) = self.row.held.take() {
+            unschedule(turn, held.visit, &self.key);
+            self.changed(turn);
+        }
+    }
+
+    /// Notifies callers that wait for a result of a change.
+    pub(super) fn changed<T: Tables>(&self, turn: &mut Turn<'_, T>) {
+        let (tenant, lock) = (self.id.clone(), self.name.clone());
+        turn.replies.lease(LeaseNotice::Changed { tenant, lock });
+    }
+
+    /// Grants the lock to a caller that asks now, or has `waited` for it. The lock must be free.
+    pub(super) fn grant<T: Tables>(
+        &mut self,
+        turn: &mut Turn<'_, T>,
+        to: Waiter,
+        waited: bool,
+    ) -> Reply {
+        assert!(self.row.held.is_none(), "a lock that is held is granted to nobody");
+        assert!(
+            self.granted.is_none(),
+            "one command grants a lock once: its position is the fence"
+        );
+        self.granted = Some(turn.position);
+        let Waiter { holder, ttl, request, asked, .. } = to;
+        let (mut fence, expires) = (Fence::from(turn.position), turn.lease_now.plus(ttl));
+        if Fault::RepeatedFence.is_planted() {
+            fence.0 &= !0 << (Position::PLACE_BITS + 4);
+        }
+        schedule(turn, expires, &self.key);
+        self.row.held = Some(Held { holder, fence, ttl, expires, visit: expires, request, asked });
+        turn.reply(Ok(Done::Granted(Granted { fence, ttl, waited })))
+    }
+
+    /// Grants the lock, if it is free, to the first waiter whose time has not run out.
+    fn grant_next<T: Tables>(&mut self, turn: &mut Turn<'_, T>) -> RowsResult<()> {
+        if self.row.held.is_some() || self.row.waiters == 0 {
+            return Ok(());
+        }
+        let at = |place| keys::lock_waiter(self.id, self.name, Position(place));
+        let mut waiters = Pages::new((at(0), at(u64::MAX)), WAITERS_PAGE);
+        while let Some(page) = waiters.next(turn.tables)? {
+            for (key, bytes) in &page {
+                let waiter: Waiter = decode_row(bytes)?;
+                if waiter.deadline > turn.lease_now {
+                    return self.grant_to_waiter(turn, key, bytes, waiter);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a wait with a grant. The lock must be free.
+    pub(super) fn grant_to_waiter<T: Tables>(
+        &mut self,
+        turn: &mut Turn<'_, T>,
+        key: &[u8],
+        bytes: &Bytes,
+        waiter: Waiter,
+    ) -> RowsResult<()> {
+        let request = waiter.request;
+        self.remove_waiter(turn, key, bytes, &waiter);
+        let reply = self.grant(turn, waiter, true);
+        request::amend(turn, self.id, request, &reply)?;
+        self.send_reply(turn, key, reply);
+        Ok(())
+    }
+
+    /// Removes a waiter from the queue.
+    pub(super) fn remove_waiter<T: Tables>(
+        &mut self,
+        turn: &mut Turn<'_, T>,
+        key: &[u8],
+        bytes: &Bytes,
+        waiter: &Waiter,
+    ) {
+        unschedule(turn, waiter.deadline, key);
+        turn.delete(key, bytes);
+        assert!(self.row.waiters > 0, "a lock counts those who wait for it");
+        self.row.waiters -= 1;
+    }
+
+    /// Sends the reply to the caller that waited at the place under `key`.
+    pub(super) fn send_reply<T: Tables>(&self, turn: &mut Turn<'_, T>, key: &[u8], reply: Reply) {
+        if let Some((_, _, Some(place))) = keys::lock_of(key) {
+            turn.replies.lease(LeaseNotice::Settled { place, reply });
+        }
+    }
+
+    /// Adds a waiter at the end of the queue.
+    pub(super) fn queue<T: Tables>(&mut self, turn: &mut Turn<'_, T>, waiter: &Waiter) -> Reply {
+        let key = keys::lock_waiter(self.id, self.name, turn.position);
+        schedule(turn, waiter.deadline, &key);
+        turn.put(key, None, encode(waiter));
+        self.row.waiters += 1;
+        turn.reply(Ok(Done::Queued { asked: waiter.asked }))
+    }
+
+    /// Writes the row if it changed.
+    pub(super) fn store<T: Tables>(self, turn: &mut Turn<'_, T>) {
+        if self.row == self.before {
+            return;
+        }
+        match (&self.old, self.row == LockRow::default()) {
+            (Some(old), true) => turn.delete(&self.key, old),
+            (None, true) => {}
+            (old, false) => turn.put(self.key, old.as_ref(), encode(&self.row)),
+        }
+    }
+}

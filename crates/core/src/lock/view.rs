@@ -1,0 +1,95 @@
+//! Reads of locks and single flights. They use lease time as of the last entry. So they may report
+//! a lease for a moment longer than it lasts, but never for a shorter time.
+
+use super::expire;
+use super::row::{Landed, LockRow};
+use crate::codec::read_row;
+use crate::error::Error;
+use crate::ids::{Fence, LeaseMs, LockName, Position, RequestId, TenantId};
+use crate::reply::{Done, Flight, LockView, Refusal, Reply};
+use crate::request;
+use crate::rows::keys;
+use crate::rows::meta::Meta;
+use crate::tables::{ReadTables, TablesError};
+use crate::tenant::Tenant;
+
+/// Returns the holder of a lock and the number of waiters. A lock that was never used is free.
+///
+/// # Errors
+/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+pub fn lock<T: ReadTables>(
+    tables: &T,
+    meta: &Meta,
+    tenant: &TenantId,
+    lock: &LockName,
+) -> Result<LockView, Error> {
+    Tenant::known(tables, tenant)?;
+    let row = read_row(tables, &keys::lock(tenant, lock))?;
+    let LockRow { held, waiters } = row.unwrap_or_default();
+    Ok(LockView { held: held.and_then(|held| held.view(meta.lease_clock)), waiters })
+}
+
+/// Returns the state of a single flight, for a caller that needs the result of a later grant than
+/// `after`.
+///
+/// # Errors
+/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+pub fn flight<T: ReadTables>(
+    tables: &T,
+    meta: &Meta,
+    tenant: &TenantId,
+    lock: &LockName,
+    after: Fence,
+) -> Result<Flight, Error> {
+    let held = self::lock(tables, meta, tenant, lock)?.held;
+    if let Some(Landed { fence, sealed, expires }) =
+        read_row(tables, &keys::lock_result(tenant, lock))?
+        && fence > after
+        && expires > meta.lease_clock
+    {
+        return Ok(Flight::Landed { fence, sealed });
+    }
+    Ok(held.map_or(Flight::Grounded, Flight::Flying))
+}
+
+/// Returns the result of an `Acquire` that was queued at `place`. `None` while it waits there, or
+/// if this node has not applied that position yet. For nodes that may have missed the notice.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn settled<T: ReadTables>(
+    tables: &T,
+    meta: &Meta,
+    tenant: &TenantId,
+    lock: &LockName,
+    acquire: RequestId,
+    place: Position,
+) -> Result<Option<Reply>, TablesError> {
+    if meta.position < place || tables.get(&keys::lock_waiter(tenant, lock, place))?.is_some() {
+        return Ok(None);
+    }
+    let (position, at) = (meta.position, meta.clock);
+    let row: Option<LockRow> = read_row(tables, &keys::lock(tenant, lock))?;
+    let held = row.and_then(|row| row.held);
+    let remembered = request::remembered(tables, tenant, acquire)?;
+    let outcome = match (remembered, held) {
+        (Some(reply), held) if matches!(reply.outcome, Ok(Done::Granted(_))) => {
+            let Ok(Done::Granted(granted)) = &reply.outcome else { return Ok(Some(reply)) };
+            if held.is_some_and(|held| held.fence == granted.fence) {
+                return Ok(Some(reply));
+            }
+            Err(Refusal::Lost)
+        }
+        (_, Some(held)) => Err(held.refusal(meta.lease_clock)),
+        (_, None) => Err(Refusal::Lost),
+    };
+    Ok(Some(Reply { position, at, outcome }))
+}
+
+/// Returns when lease time ends the next lease, wait or result.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn next_lease_due<T: ReadTables>(tables: &T) -> Result<Option<LeaseMs>, TablesError> {
+    expire::next_due(tables)
+}

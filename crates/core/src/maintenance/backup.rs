@@ -1,0 +1,333 @@
+//! Decides which data a backup contains, and how a restore changes it.
+//!
+//! A backup contains all rows at one position, except for those that could be used to return a
+//! secret or a lock twice ([`strip`]): seals of refresh tokens, remembered replies, and everything
+//! about leases. It also omits the names of members, because other nodes will serve the data.
+//!
+//! A restore creates a new cluster from a backup. The new cluster doesn't know what happened after
+//! the backup, so nothing that may have ended since may become active again. [`restore`] writes one
+//! mark into each tenant, with a position above everything ever issued. Every rule that could
+//! otherwise be wrong checks that mark:
+//!
+//! | what | after a restore |
+//! |---|---|
+//! | families and sessions, and what is created from older ones | revoked, as by a cutoff |
+//! | access tokens | denied, as by that cutoff; watchers receive it |
+//! | records of kinds that are consumed | gone, except for tombstones, which still work |
+//! | other records | readable; can't be consumed until they are written again |
+//! | `SeenOnce` | `REPLAY` for proofs that expire before [`Plan::proofs_until`] |
+//! | a request whose first attempt was earlier | `STALE_REQUEST`: its reply is not remembered |
+//! | keys of the Redis protocol | gone |
+//! | locks | free; new fences are larger than all earlier ones |
+//!
+//! A kind counts as consumed if the backup contains a tombstone of it, or a record with
+//! preconditions. For a tenant, an operator may waive all rows except for the last one
+//! ([`Plan::keep`]).
+//!
+//! Like the whole crate, this module has no side effects. Time and ids come from the caller. The
+//! code that writes the rows is responsible for what a crash leaves behind.
+
+mod lasting;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{self, decode_row, encode};
+use crate::command::Except;
+use crate::context::level::Level;
+use crate::context::{TenantCache, Turn};
+use crate::family::FamilyRow;
+use crate::ids::{ClusterId, DurationMs, LogIndex, Position, RecordKind, TenantId, UnixMs};
+use crate::maintenance::{dispatch, inspect};
+use crate::record::RecordRow;
+use crate::redis;
+use crate::reply::{Event, Replies, Reply};
+use crate::revocation::feed::{self, Change};
+use crate::rows::keys::{self, kind};
+use crate::rows::meta::Meta;
+use crate::signals::tracked;
+use crate::tables::digest::row_digest;
+use crate::tables::{Pages, Tables, TablesError};
+use crate::tenant::{self, Restored, TenantRow};
+
+pub use lasting::LastingRecord;
+
+/// The lifetime of proofs that a restore assumes if the operator gives none.
+pub const PROOFS_LIVE: DurationMs = DurationMs::from_secs(24 * 3_600);
+
+/// If there are more kinds of consumed records than this, all kinds count as consumed.
+const ONE_TIME_KINDS_MAX: usize = 256;
+/// Largest size of a header.
+const HEADER_BYTES_MAX: usize = 64 * 1024;
+/// Number of tenants in one read.
+const PAGE: usize = 64;
+
+/// The header of a backup, before its rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// The cluster that was backed up.
+    pub cluster: ClusterId,
+    /// The node that wrote it.
+    pub node: u64,
+    /// Counters of the state, including the rows that the backup omits.
+    pub meta: Meta,
+    /// When it was made, by the wall clock of that node.
+    pub made_at: UnixMs,
+    /// Number of rows in the backup.
+    pub rows: u64,
+    /// The release that wrote it.
+    pub release: String,
+}
+
+impl Header {
+    /// Encodes the header, with which a backup's file begins.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(self).into()
+    }
+
+    /// Decodes a header.
+    ///
+    /// # Errors
+    /// [`codec::DecodeError`] if the bytes are not a header.
+    pub fn decode(bytes: &[u8]) -> Result<Self, codec::DecodeError> {
+        codec::decode(bytes, HEADER_BYTES_MAX)
+    }
+}
+
+/// Returns the value of a row for a backup; `None` if the backup omits the row.
+///
+/// # Errors
+/// [`TablesError`] if it isn't a row that this machine wrote.
+pub fn strip(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
+    dispatch::keep(key, value)
+}
+
+/// Returns a family's row without the seal of its newest token.
+pub(crate) fn unsealed(_: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
+    let mut row = FamilyRow::decode(value)?;
+    Ok(Some(match row.head.seal.take() {
+        Some(_) => row.encode().into(),
+        None => value.clone(),
+    }))
+}
+
+/// Keeps an index entry if the backup contains its row.
+pub(crate) fn led_to(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
+    let target = keys::expiry_target(key).and_then(|target| target.first());
+    let is_out = target.is_some_and(|kind| dispatch::is_left_out(*kind));
+    Ok((!is_out).then(|| value.clone()))
+}
+
+/// The content of a backup. Each row is added, and decoded, individually.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// Number of rows by kind.
+    pub kinds: BTreeMap<&'static str, u64>,
+    /// The ids of the tenants.
+    pub tenants: BTreeSet<TenantId>,
+    /// Number of all rows.
+    pub rows: u64,
+    /// Sum of the rows' digests, wrapping.
+    pub digest: u128,
+    /// The level that was in force.
+    pub level: Level,
+    /// The kinds of records that can be consumed.
+    one_time: BTreeMap<TenantId, BTreeSet<RecordKind>>,
+}
+
+impl Survey {
+    /// Adds one row.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the state machine did not write this row.
+    pub fn add(&mut self, key: &[u8], value: &Bytes) -> Result<(), TablesError> {
+        self.rows += 1;
+        self.digest = self.digest.wrapping_add(row_digest(key, value));
+        *self.kinds.entry(inspect::kind_name(key)).or_default() += 1;
+        if key.first() == Some(&kind::LEVEL) {
+            self.level = decode_row(value)?;
+            return self.level.admit(Level::KNOWN).map_err(|beyond| TablesError(Box::new(beyond)));
+        }
+        let Some((first, (tenant, _))) = key.first().zip(keys::split_tenant(key)) else {
+            return inspect::check(key, value);
+        };
+        match *first {
+            kind::TENANT => drop(self.tenants.insert(tenant)),
+            kind::RECORD => {
+                let row: RecordRow = decode_row(value)?;
+                let one_time = row.consumed_at.is_some() || !row.preconditions.is_empty();
+                let named = keys::record::record_of(key).filter(|_| one_time);
+                if let Some((tenant, kind, _)) = named {
+                    let kinds = self.one_time.entry(tenant).or_default();
+                    if kinds.len() <= ONE_TIME_KINDS_MAX {
+                        kinds.insert(kind);
+                    }
+                }
+            }
+            _ => {}
+        }
+        inspect::check(key, value)
+    }
+}
+
+/// The parameters of a restore.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    /// The base of the new cluster, above all indexes and bases that were ever used.
+    pub base: u64,
+    /// The log index that the restore stands for.
+    pub index: LogIndex,
+    /// The current time by the wall clock.
+    pub now: UnixMs,
+    /// Proofs that expire by then may have been presented after the backup.
+    pub proofs_until: UnixMs,
+    /// Tenants for which the operator waives the cutoff.
+    pub keep: BTreeSet<TenantId>,
+}
+
+/// Why a backup can't be restored.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// New positions would not be larger than old ones.
+    #[error(
+        "the restore's position {new} would not be above the backup's {old}: this machine's \
+         clock is behind; set it right and try again"
+    )]
+    NotAbove {
+        /// First position of the restored cluster.
+        new: Position,
+        /// Position of the backup.
+        old: Position,
+    },
+    /// The clock is behind that of the backed-up cluster.
+    #[error(
+        "this machine's clock is {behind_ms} ms behind the backup's: set it right and try again"
+    )]
+    ClockBehind {
+        /// The difference.
+        behind_ms: u64,
+    },
+    /// The operator named a tenant that the backup does not contain.
+    #[error("the backup has no tenant {0}")]
+    NoTenant(TenantId),
+    /// The rows can't be read or written.
+    #[error(transparent)]
+    Tables(#[from] TablesError),
+}
+
+/// How far a clock may be behind the backup's before it counts as wrong.
+const CLOCK_BEHIND_MAX: DurationMs = DurationMs::from_secs(10);
+
+/// Checks whether a backup can be restored with this plan, before anything is written.
+///
+/// # Errors
+/// [`RestoreError`].
+pub fn admit(header: &Header, survey: &Survey, plan: &Plan) -> Result<(), RestoreError> {
+    let (new, old) = (Position::new(plan.base, plan.index, 0), header.meta.position);
+    if new <= old || plan.base <= header.meta.base {
+        return Err(RestoreError::NotAbove { new, old });
+    }
+    let behind = header.meta.clock.since(plan.now);
+    if behind > CLOCK_BEHIND_MAX {
+        return Err(RestoreError::ClockBehind { behind_ms: behind.0 });
+    }
+    let missing = plan.keep.iter().find(|tenant| !survey.tenants.contains(*tenant));
+    missing.map_or(Ok(()), |tenant| Err(RestoreError::NoTenant(tenant.clone())))
+}
+
+/// A restore sends no replies and events. Watchers receive it later, from the feed.
+struct Nobody;
+
+impl Replies for Nobody {
+    fn wanted(&self) -> bool {
+        false
+    }
+    fn reply(&mut self, _: usize, _: Reply) {}
+    fn event(&mut self, _: Event) {}
+}
+
+/// Marks every tenant as restored: the first change of the new cluster. Returns the counters of the
+/// new cluster, with the digest of the changed rows.
+///
+/// # Errors
+/// [`RestoreError`].
+pub fn restore<T: Tables>(
+    tables: &mut T,
+    header: &Header,
+    survey: &Survey,
+    plan: &Plan,
+) -> Result<Meta, RestoreError> {
+    admit(header, survey, plan)?;
+    let mut meta = Meta {
+        base: plan.base,
+        clock: header.meta.clock.max(plan.now),
+        rows: survey.digest,
+        position: Position::new(plan.base, plan.index, 0),
+        ..header.meta.clone()
+    };
+    let level = Level::in_force(tables)?;
+    let mut turn = Turn {
+        tables,
+        replies: &mut Nobody,
+        tenants: &mut TenantCache::new(),
+        rows: &mut meta.rows,
+        now: meta.clock,
+        lease_now: meta.lease_clock,
+        level,
+        position: meta.position,
+        erases: false,
+        changes: Vec::new(),
+    };
+    let mut tenants = Pages::new(keys::all(kind::TENANT), PAGE);
+    while let Some(page) = tenants.next(turn.tables)? {
+        for (key, row) in &page {
+            let Some(id) = keys::tenant_of(key) else { continue };
+            mark(&mut turn, &id, decode_row(row)?, survey, plan)?;
+            tracked::restore(&mut turn, &id, header.meta.clock)?;
+        }
+    }
+    Ok(meta)
+}
+
+fn mark<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    id: &TenantId,
+    tenant: TenantRow,
+    survey: &Survey,
+    plan: &Plan,
+) -> Result<(), TablesError> {
+    let kept = plan.keep.contains(id);
+    let one_time = survey.one_time.get(id).cloned().unwrap_or_default();
+    let one_time = (one_time.len() <= ONE_TIME_KINDS_MAX).then(|| one_time.into_iter().collect());
+    let restored = Restored {
+        position: turn.position,
+        at: turn.now,
+        kept,
+        proofs_until: plan.proofs_until,
+        one_time,
+    };
+    let until = tenant.tokens_end(turn.now);
+    // If this restore revokes nothing, the mark of an earlier restore stays.
+    let restored = match tenant.restored.clone().filter(|earlier| kept && !earlier.kept) {
+        Some(earlier) => Restored { at: turn.now, ..earlier },
+        None => restored,
+    };
+    tenant::store(turn, id, &TenantRow { restored: Some(restored), ..tenant })?;
+    if kept {
+        return Ok(());
+    }
+    redis::flush::begin_all(turn, id)?;
+    // Watchers, and callers that read a snapshot, must receive the cutoff.
+    let cut = Change::Cutoff {
+        subject: None,
+        client: None,
+        device: None,
+        session: None,
+        except: Except::default(),
+    };
+    feed::write(turn, id, until, vec![cut])
+}

@@ -1,0 +1,313 @@
+//! Sets the clock back after a jump. The instants in rows that were written since the jump are
+//! corrected.
+//!
+//! In rows that were created since the jump, all instants are corrected. In older rows, only the
+//! instants of later events, and those derived from them, are corrected; the row's own expiry
+//! stays. Instants from an authorization server (`exp` claims) also stay, because that server has
+//! its own clock.
+//!
+//! Entries of the expiry index are corrected together with the rows that they were created with.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::codec::{decode_row, encode, read_row};
+use crate::command::SetClockBack;
+use crate::context::clock::Jump;
+use crate::context::{Turn, expiry};
+use crate::error::Outcome;
+use crate::family::FamilyRow;
+use crate::family::opaque::Ancestor;
+use crate::ids::{DurationMs, Position, UnixMs};
+use crate::limits;
+use crate::maintenance::dispatch;
+use crate::record::{self, RecordPath, RecordRow};
+use crate::redis::StoredKey;
+use crate::reply::{Done, Refusal};
+use crate::revocation::predicate::Predicate;
+use crate::rows::keys::{self, kind};
+use crate::session::SessionRow;
+use crate::signals::issuer::Issuer;
+use crate::tables::{Pages, ReadTables, RowsResult, Tables};
+use crate::tenant::TenantRow;
+
+/// Number of rows in one read.
+const PAGE: usize = 1_000;
+
+/// A row with corrected instants; `None` if they were correct already.
+type CorrectedRow = RowsResult<Option<Vec<u8>>>;
+
+/// How far the clock is set back, and since when it was wrong.
+#[derive(Clone, Copy)]
+pub(crate) struct ClockCorrection {
+    /// The first wrong instant.
+    from: UnixMs,
+    /// Position of the first entry with a wrong clock.
+    since: Position,
+    by: DurationMs,
+    /// The correct time now.
+    to: UnixMs,
+}
+
+/// Sets the clock back, and corrects everything that was written since it jumped.
+pub(crate) fn set_clock_back<T: Tables>(turn: &mut Turn<'_, T>, command: SetClockBack) -> Outcome {
+    let Some(jump) = Jump::last(turn.tables)? else {
+        let problem = "it has not jumped since it was last set back: there is nothing to take back";
+        return Err(Refusal::invalid("clock", problem).into());
+    };
+    let to = command.to.max(jump.without(turn.now));
+    if to >= turn.now {
+        let problem = "it is not ahead of the time that it is to be set back to";
+        return Err(Refusal::invalid("clock", problem).into());
+    }
+    let by = turn.now.since(to);
+    ClockCorrection { from: jump.to, since: jump.since, by, to }.move_rows(turn)?;
+    turn.remove(&keys::clock_jump())?;
+    turn.now = to;
+    Ok(Done::ClockSetBack(by))
+}
+
+impl ClockCorrection {
+    /// Corrects all rows with wrong instants, and their entries in the expiry index.
+    fn move_rows<T: Tables>(&self, turn: &mut Turn<'_, T>) -> RowsResult<()> {
+        let mut made = BTreeSet::new();
+        // The expiry index is between these two ranges. It is processed afterwards.
+        for (from, to) in [(kind::TENANT, kind::EXPIRY), (kind::EXPIRY + 1, u8::MAX)] {
+            each(turn, (vec![from], vec![to]), |turn, key, bytes| {
+                if key[0] == kind::RECORD {
+                    return self.record(turn, key, bytes);
+                }
+                let mut whole = true;
+                if let Some(row) = dispatch::correct(self, turn.tables, key, bytes, &mut whole)? {
+                    turn.put(key.to_vec(), Some(bytes), row);
+                    made.extend(whole.then(|| key.clone()));
+                }
+                Ok(())
+            })?;
+        }
+        let due = (keys::expiry_from(self.from), vec![kind::EXPIRY + 1]);
+        each(turn, due, |turn, entry, mark| {
+            if let Some((mut due, target)) =
+                keys::due_target(entry).map(|(at, key)| (UnixMs(at), key))
+                && (made.contains(target) || self.made_without_instants(target))
+                && self.instant(&mut due)
+            {
+                expiry::remove(turn, entry, mark)?;
+                expiry::lead(turn, target, due)?;
+            }
+            Ok(())
+        })?;
+        turn.tenants.clear();
+        Ok(())
+    }
+
+    /// Corrects an instant if it is wrong. Returns whether it was.
+    pub(crate) fn instant(&self, at: &mut UnixMs) -> bool {
+        let never_was = *at >= self.from;
+        if never_was {
+            *at = at.minus(self.by);
+        }
+        never_was
+    }
+
+    fn perhaps(&self, at: Option<&mut UnixMs>) -> bool {
+        at.is_some_and(|at| self.instant(at))
+    }
+
+    /// Whether something was created since the jump.
+    pub(crate) fn made(&self, at: Position) -> bool {
+        at >= self.since
+    }
+
+    /// Whether a row without instants, but with an entry in the expiry index, was created since the
+    /// jump.
+    fn made_without_instants(&self, key: &[u8]) -> bool {
+        matches!(key[0], kind::RECORD_CUT | kind::REDIS_FLUSH | kind::SUBJECT_BACKFILL)
+            || keys::chain_of(key).is_some_and(|(.., at)| self.made(at))
+    }
+
+    pub(crate) fn family(
+        &self,
+        tables: &impl ReadTables,
+        key: &[u8],
+        bytes: &Bytes,
+        whole: &mut bool,
+    ) -> CorrectedRow {
+        let mut row = FamilyRow::decode(bytes)?;
+        *whole = self.made(row.created);
+        let fixed = self.ends_with_older_root(tables, key, &row)?;
+        Ok(self.instants_of_family(&mut row, fixed).then(|| row.encode()))
+    }
+
+    pub(crate) fn session(
+        &self,
+        _: &impl ReadTables,
+        _: &[u8],
+        bytes: &Bytes,
+        whole: &mut bool,
+    ) -> CorrectedRow {
+        let mut row: SessionRow = decode_row(bytes)?;
+        *whole = self.made(row.created);
+        Ok(self.instants_of_session(&mut row).then(|| encode(&row)))
+    }
+
+    /// Only the rows that lead from a digest have an instant.
+    pub(crate) fn ancestor(
+        &self,
+        _: &impl ReadTables,
+        key: &[u8],
+        bytes: &Bytes,
+        _: &mut bool,
+    ) -> CorrectedRow {
+        match keys::is_ancestor(key) {
+            true => change(bytes, |row: &mut Ancestor| self.instant(&mut row.at)),
+            false => Ok(None),
+        }
+    }
+
+    /// An end by the client's own clock stays. The entry in the expiry index moves with the end.
+    pub(crate) fn redis_key(
+        &self,
+        _: &impl ReadTables,
+        _: &[u8],
+        bytes: &Bytes,
+        whole: &mut bool,
+    ) -> CorrectedRow {
+        change(bytes, |row: &mut StoredKey| {
+            let end = row.end.as_mut().filter(|end| self.made(end.set));
+            *whole = self.perhaps(end.map(|end| &mut end.at));
+            if *whole {
+                self.perhaps(row.due.as_mut());
+            }
+            *whole
+        })
+    }
+
+    pub(crate) fn tenant(&self, row: &mut TenantRow) -> bool {
+        let mut moved = self.instant(&mut row.created_at);
+        // An access token that was issued before now expires by then, whichever clock was used.
+        let last = self.to.plus(limits::ACCESS_TTL_MAX);
+        if row.older_tokens_until > last {
+            (row.older_tokens_until, moved) = (last, true);
+        }
+        moved
+    }
+
+    pub(crate) fn revocation(&self, row: &mut Predicate) -> bool {
+        let done = self.perhaps(row.progress.done_at.as_mut());
+        self.instant(&mut row.at) | done
+    }
+
+    pub(crate) fn issuer(&self, issuer: &mut Issuer) -> bool {
+        let mut moved = false;
+        for key in &mut issuer.keys {
+            moved |= self.instant(&mut key.signs_from) | self.perhaps(key.ends_at.as_mut());
+        }
+        moved
+    }
+
+    /// Whether a family's absolute expiry is that of a session or family from before the jump.
+    fn ends_with_older_root(
+        &self,
+        tables: &impl ReadTables,
+        key: &[u8],
+        row: &FamilyRow,
+    ) -> RowsResult<bool> {
+        let Some((id, _)) = keys::family_of(key) else { return Ok(false) };
+        if let Some(parent) = row.links.parent
+            && let Some(parent) = tables.get(&keys::family(&id, parent))?
+        {
+            let parent = FamilyRow::decode(&parent)?;
+            if !self.made(parent.created) && parent.expires_at == row.expires_at {
+                return Ok(true);
+            }
+        }
+        let Some(name) = &row.session else { return Ok(false) };
+        let session: Option<SessionRow> = read_row(tables, &keys::session(&id, name))?;
+        Ok(session.is_some_and(|it| !self.made(it.created) && it.expires_at == row.expires_at))
+    }
+
+    fn instants_of_family(&self, row: &mut FamilyRow, fixed_end: bool) -> bool {
+        let mut moved = self.instant(&mut row.arrival);
+        moved |= self.perhaps(row.head.confirmed_at.as_mut());
+        moved |= self.perhaps(row.dead.as_mut().map(|by| &mut by.at));
+        moved |= self.perhaps(row.suspended.as_mut().map(|suspended| &mut suspended.at));
+        for spent in &mut row.ring {
+            moved |= self.instant(&mut spent.rotated_at);
+        }
+        if self.made(row.created) {
+            moved |= self.instant(&mut row.created_at);
+            moved |= !fixed_end && self.instant(&mut row.expires_at);
+        }
+        if self.instant(&mut row.head.made_at) {
+            row.idle_expires_at = row.head.made_at.plus(row.idle).min(row.expires_at);
+            moved = true;
+        }
+        row.check();
+        moved
+    }
+
+    fn instants_of_session(&self, row: &mut SessionRow) -> bool {
+        let mut moved = self.perhaps(row.dead.as_mut().map(|by| &mut by.at));
+        moved |= self.perhaps(row.proof.as_mut().and_then(|proof| proof.at.as_mut()));
+        if self.made(row.created) {
+            moved |= self.instant(&mut row.created_at) | self.instant(&mut row.expires_at);
+        }
+        if self.instant(&mut row.touched_at) {
+            row.idle_expires_at = row.touched_at.plus(row.idle).min(row.expires_at);
+            moved = true;
+        }
+        row.check();
+        moved
+    }
+
+    /// A record's expiry is also in its index entries.
+    fn record<T: Tables>(
+        &self,
+        turn: &mut Turn<'_, T>,
+        key: &[u8],
+        bytes: &Bytes,
+    ) -> RowsResult<()> {
+        let Some((id, kind, name)) = keys::record::record_of(key) else { return Ok(()) };
+        let old: RecordRow = decode_row(bytes)?;
+        let mut new = old.clone();
+        let mut moved = self.instant(&mut new.created_at);
+        moved |= self.perhaps(new.consumed_at.as_mut());
+        // Every write restarts the record's lifetime.
+        if self.made(new.rooted) {
+            moved |= self.perhaps(new.expires_at.as_mut()) | self.perhaps(new.last.as_mut());
+        }
+        if moved {
+            let place = RecordPath { id: &id, kind: &kind, key: &name };
+            record::write(turn, place, Some((bytes, &old)), Some(&new))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the changed row; `None` if nothing changed.
+pub(crate) fn change<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    change: impl FnOnce(&mut T) -> bool,
+) -> CorrectedRow {
+    let mut row: T = decode_row(bytes)?;
+    Ok(change(&mut row).then(|| encode(&row)))
+}
+
+/// Visits all rows between two keys. A visit may change its row.
+fn each<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    range: (Vec<u8>, Vec<u8>),
+    mut visit: impl FnMut(&mut Turn<'_, T>, &Bytes, &Bytes) -> RowsResult<()>,
+) -> RowsResult<()> {
+    let mut pages = Pages::new(range, PAGE);
+    while let Some(page) = pages.next(turn.tables)? {
+        for (key, bytes) in &page {
+            visit(turn, key, bytes)?;
+        }
+    }
+    Ok(())
+}

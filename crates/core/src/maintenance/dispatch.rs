@@ -1,0 +1,270 @@
+//! Implements the [table](crate::rows::kinds) of all kinds of rows. The functions that the table names
+//! are in `clock_correction.rs`, `subject/rows.rs`, `backup.rs`, and next to the type of each row.
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::inspect::key::Reader;
+use crate::admin::{identity, oauth_client};
+use crate::codec::decode_row;
+use crate::context::Turn;
+use crate::context::expiry::Fate;
+use crate::ids::Position;
+use crate::maintenance::backup;
+use crate::maintenance::clock_correction::{ClockCorrection, change};
+use crate::maintenance::personal_data::{Candidate, Remainder, rows as personal};
+use crate::rows::keys::{self, kind};
+use crate::rows::kinds::every_kind;
+use crate::tables::{ReadTables, RowsResult, Tables, TablesError};
+
+/// Decodes a row of a type.
+pub(crate) type Read<T> = fn(&[u8]) -> RowsResult<T>;
+
+/// An operation on a row whose type is known.
+pub(crate) trait Look {
+    type Seen;
+    fn at<T: Serialize>(self, read: Read<T>) -> Self::Seen;
+}
+
+/// The kind of a row is not known to this release.
+#[derive(Debug, thiserror::Error)]
+#[error("this release doesn't know its kind: a newer release wrote it, and can read it")]
+struct UnknownKind;
+
+macro_rules! key {
+    ([$($what:ident $($name:ident)?),*] $reader:ident) => {{
+        $($reader.$what($(stringify!($name))?)?;)*
+        Some(())
+    }};
+}
+
+macro_rules! value {
+    ([by $which:ident] $key:ident $look:ident) => {
+        which::$which($key, $look)
+    };
+    ([own $type:ty] $key:ident $look:ident) => {
+        $look.at(<$type>::decode)
+    };
+    ([$type:ty] $key:ident $look:ident) => {
+        $look.at(decode_row::<$type>)
+    };
+}
+
+macro_rules! clock {
+    ([stays $why:literal] $value:tt $correction:ident $row:tt) => {
+        Ok(None)
+    };
+    ([by $method:ident] $value:tt $correction:ident ($($argument:ident)*)) => {
+        $correction.$method($($argument),*)
+    };
+    ([moves |$by:ident, $row:ident| $moved:expr] [$type:ty] $correction:ident
+        ($tables:ident $key:ident $bytes:ident $whole:ident)) => {
+        change($bytes, |$row: &mut $type| {
+            let $by = $correction;
+            $moved
+        })
+    };
+}
+
+macro_rules! found {
+    ([nobody] ($($argument:ident)*)) => { Ok(false) };
+    ([named $($position:tt)*] ($($argument:ident)*)) => { Ok(true) };
+    ([shown $found:ident] ($($argument:ident)*)) => { personal::$found($($argument),*) };
+    ([by $found:ident $left:ident] ($($argument:ident)*)) => { personal::$found($($argument),*) };
+}
+
+macro_rules! left {
+    ([nobody] $value:tt ($($argument:ident)*)) => { Ok(Remainder::Unchanged) };
+    ([shown $found:ident] $value:tt ($($argument:ident)*)) => { Ok(Remainder::Unchanged) };
+    ([named |$row:ident| $position:expr] [$type:ty] ($turn:ident $found:ident $cutoff:ident)) => {{
+        let $row: $type = decode_row($found.bytes)?;
+        Ok(if $position < $cutoff { Remainder::Nothing } else { Remainder::Unchanged })
+    }};
+    ([by $found:ident $left:ident] $value:tt ($($argument:ident)*)) => {
+        personal::$left($($argument),*)
+    };
+}
+
+macro_rules! kept {
+    ([kept] $key:ident $value:ident) => {
+        Ok(Some($value.clone()))
+    };
+    ([out] $key:ident $value:ident) => {
+        Ok(None)
+    };
+    ([by $kept:ident] $key:ident $value:ident) => {
+        backup::$kept($key, $value)
+    };
+}
+
+macro_rules! is_out {
+    ([out]) => {
+        true
+    };
+    ($other:tt) => {
+        false
+    };
+}
+
+macro_rules! fate {
+    ([by $visit:path] $value:tt ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {
+        $visit($turn, $key, $bytes)
+    };
+    ([in_steps $visit:path] $value:tt ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {
+        $visit($turn, $key, $rows_max)
+    };
+    ([ends |$row:ident| $at:expr] [$type:ty]
+        ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {{
+        let $row: $type = decode_row($bytes)?;
+        Ok(Fate::at($at, $turn.now))
+    }};
+    ([never] $value:tt ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {
+        unreachable!("no row of kind {} is ever scheduled", $key[0])
+    };
+    ([with_others] $value:tt ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {
+        unreachable!("rows of kind {} are visited with others", $key[0])
+    };
+}
+
+macro_rules! dispatch {
+    ($(
+        $(#[$says:meta])* $number:literal $name:ident $called:ident $fields:tt $value:tt
+            clock $clock:tt person $person:tt backup $backup:tt due $due:tt
+    )*) => {
+        /// All kinds, in the order of their rows.
+        pub(super) const KINDS: &[(u8, &str)] = &[$((kind::$name, stringify!($called))),*];
+
+        /// Reads the rest of a key after its kind.
+        pub(super) fn read_key(reader: &mut Reader<'_>, kind: u8) -> Option<()> {
+            match kind {
+                $(kind::$name => key!($fields reader),)*
+                _ => None,
+            }
+        }
+
+        /// Finds the type of a row by its key.
+        pub(super) fn look<L: Look>(key: &[u8], look: L) -> L::Seen {
+            match key.first() {
+                $(Some(&kind::$name) => value!($value key look),)*
+                _ => look.at(|_| Err::<(), _>(TablesError(Box::new(UnknownKind)))),
+            }
+        }
+
+        /// Returns the corrected row when the clock is set back; `None` if it does not change. Sets
+        /// `whole` to `false` if the row is older than the jump.
+        pub(crate) fn correct(
+            correction: &ClockCorrection,
+            tables: &impl ReadTables,
+            key: &[u8],
+            bytes: &Bytes,
+            whole: &mut bool,
+        ) -> RowsResult<Option<Vec<u8>>> {
+            match key[0] {
+                $(kind::$name => clock!($clock $value correction (tables key bytes whole)),)*
+                _ => Ok(None),
+            }
+        }
+
+        /// Whether a row contains data about a person.
+        pub(crate) fn is_about(
+            tables: &impl ReadTables,
+            row: Candidate<'_>,
+        ) -> RowsResult<bool> {
+            match row.key[0] {
+                $(kind::$name => found!($person (tables row)),)*
+                _ => Ok(false),
+            }
+        }
+
+        /// What remains of a row when a person is erased, as of a cutoff.
+        pub(crate) fn erase<T: Tables>(
+            turn: &mut Turn<'_, T>,
+            row: Candidate<'_>,
+            cutoff: Position,
+        ) -> RowsResult<Remainder> {
+            match row.key[0] {
+                $(kind::$name => left!($person $value (turn row cutoff)),)*
+                _ => Ok(Remainder::Unchanged),
+            }
+        }
+
+        /// Returns the row for a backup; `None` if the backup omits it.
+        pub(crate) fn keep(key: &[u8], value: &Bytes) -> RowsResult<Option<Bytes>> {
+            match key.first() {
+                $(Some(&kind::$name) => kept!($backup key value),)*
+                _ => Ok(Some(value.clone())),
+            }
+        }
+
+        /// Whether backups omit all rows of a kind.
+        pub(crate) fn is_left_out(kind: u8) -> bool {
+            match kind {
+                $(kind::$name => is_out!($backup),)*
+                _ => false,
+            }
+        }
+
+        /// Decides what the sweep does with a row that is due. If the row must be removed, this
+        /// removes its entries in the index by subject.
+        pub(crate) fn fate<T: Tables>(
+            turn: &mut Turn<'_, T>,
+            key: &[u8],
+            bytes: &Bytes,
+            rows_max: u32,
+        ) -> RowsResult<Fate> {
+            let fate = match key[0] {
+                $(kind::$name => fate!($due $value (turn key bytes rows_max)),)*
+                other => unreachable!("no row of kind {other} is ever scheduled"),
+            }?;
+            if let Fate::Remove = fate {
+                personal::unlist(turn, key, bytes)?;
+            }
+            Ok(fate)
+        }
+    };
+}
+every_kind!(dispatch);
+
+/// Kinds whose type of row depends on the key.
+mod which {
+    use super::{Look, decode_row, identity, keys, oauth_client};
+    use crate::family::cap::Roster;
+    use crate::family::opaque::Ancestor;
+    use crate::signals::tracked::{Places, Tracked};
+
+    pub(crate) fn identity<L: Look>(key: &[u8], look: L) -> L::Seen {
+        match *key == keys::identity_changes() {
+            true => look.at(decode_row::<u64>),
+            false => look.at(decode_row::<identity::KeptIdentity>),
+        }
+    }
+
+    pub(crate) fn oauth_client<L: Look>(key: &[u8], look: L) -> L::Seen {
+        match *key == keys::oauth_client_count() {
+            true => look.at(decode_row::<u64>),
+            false => look.at(decode_row::<oauth_client::KeptOauthClient>),
+        }
+    }
+
+    pub(crate) fn family_index<L: Look>(key: &[u8], look: L) -> L::Seen {
+        match keys::family_index_of(key) {
+            Some(keys::index::KEPT) => look.at(decode_row::<u64>),
+            Some(keys::index::ROSTER | keys::index::ROSTER_CLIENT) => look.at(decode_row::<Roster>),
+            _ => look.at(decode_row::<()>),
+        }
+    }
+
+    pub(crate) fn ancestor<L: Look>(key: &[u8], look: L) -> L::Seen {
+        match keys::is_ancestor(key) {
+            true => look.at(decode_row::<Ancestor>),
+            false => look.at(decode_row::<()>),
+        }
+    }
+
+    pub(crate) fn tracked<L: Look>(key: &[u8], look: L) -> L::Seen {
+        match keys::tracked_index(key) {
+            Some(_) => look.at(decode_row::<Tracked>),
+            None => look.at(decode_row::<Places>),
+        }
+    }
+}

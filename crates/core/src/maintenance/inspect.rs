@@ -1,0 +1,172 @@
+//! Describes rows for tools that inspect them: the name of each kind, whether a value is readable,
+//! and key and value as JSON.
+//!
+//! A dump never contains secrets. All byte values (digests, seals, keys, values, payloads) are
+//! replaced with their length. Identifiers, times, positions, attributes and reasons are printed.
+
+pub(super) mod key;
+
+use std::io;
+
+use bytes::Bytes;
+use serde::ser::SerializeMap as _;
+use serde::{Serialize, Serializer};
+
+use crate::codec::decode_row;
+use crate::family::FamilyRow;
+use crate::ids::TenantId;
+use crate::maintenance::dispatch::{KINDS, Look, Read, look};
+use crate::record::RecordRow;
+use crate::redis::{KeyValue, StoredKey};
+use crate::rows::keys::{self, kind};
+use crate::session::SessionRow;
+use crate::tables::TablesError;
+
+/// The name for all kinds that this release doesn't support.
+const OTHER: &str = "other";
+
+/// The names of all kinds, in the order of their rows.
+pub fn kinds() -> impl Iterator<Item = &'static str> {
+    KINDS.iter().map(|(_, name)| *name)
+}
+
+/// The name of a row's kind; `other` if this release doesn't support it.
+#[must_use]
+pub fn kind_name(key: &[u8]) -> &'static str {
+    let named = KINDS.iter().find(|(kind, _)| key.first() == Some(kind));
+    named.map_or(OTHER, |(_, name)| *name)
+}
+
+/// The range of all rows of a kind; `None` if there is no such kind.
+#[must_use]
+pub fn range_of(kind: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (kind, _) = KINDS.iter().find(|(_, name)| *name == kind)?;
+    Some((vec![*kind], vec![kind + 1]))
+}
+
+/// The tenant of a row. For an entry of an index by due time, the tenant of the row it leads to.
+#[must_use]
+pub fn tenant_of(key: &[u8]) -> Option<TenantId> {
+    let target = match key.first() {
+        Some(&(kind::EXPIRY | kind::LEASE_DUE)) => keys::due_target(key)?.1,
+        Some(&kind::OAUTH_CLIENT) => return keys::oauth_client_of(key).map(|(tenant, _)| tenant),
+        _ => key,
+    };
+    keys::tenant_of(target)
+}
+
+/// Checks whether a value can be decoded as its key requires.
+///
+/// # Errors
+/// [`TablesError`] if this release did not write it.
+pub fn check(key: &[u8], value: &Bytes) -> Result<(), TablesError> {
+    struct Check<'a>(&'a Bytes);
+    impl Look for Check<'_> {
+        type Seen = Result<(), TablesError>;
+        fn at<T: Serialize>(self, read: Read<T>) -> Self::Seen {
+            read(self.0).map(drop)
+        }
+    }
+    look(key, Check(value))
+}
+
+/// A row as one JSON object on one line: the fields of its key, its size, and its content (`row`)
+/// or why it can't be decoded (`damaged`). Secrets are omitted, as described at the top of this
+/// file.
+#[must_use]
+pub fn json(key: &[u8], value: &Bytes) -> String {
+    let mut line = Vec::new();
+    let mut to = serde_json::Serializer::with_formatter(&mut line, Lengths);
+    // Writing to a vector can't fail, and all our map keys are text.
+    match (Shown { key, value }).serialize(&mut to) {
+        Ok(()) => String::from_utf8_lossy(&line).into_owned(),
+        Err(error) => serde_json::json!({ "damaged": error.to_string() }).to_string(),
+    }
+}
+
+/// The caller's opaque data in a row: a payload or a value.
+///
+/// # Errors
+/// [`TablesError`] if this release did not write the row.
+pub fn payload(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
+    Ok(match key.first() {
+        Some(&kind::FAMILY) => Some(FamilyRow::decode(value)?.payload),
+        Some(&kind::SESSION) => Some(decode_row::<SessionRow>(value)?.payload),
+        Some(&kind::RECORD) => Some(decode_row::<RecordRow>(value)?.value),
+        Some(&kind::REDIS_KEY) => match decode_row::<StoredKey>(value)?.value {
+            KeyValue::Text(text) => Some(text),
+            _ => None,
+        },
+        _ => None,
+    })
+}
+
+/// Prints the length of bytes instead of the bytes.
+struct Lengths;
+
+impl serde_json::ser::Formatter for Lengths {
+    fn write_byte_array<W: ?Sized + io::Write>(
+        &mut self,
+        writer: &mut W,
+        value: &[u8],
+    ) -> io::Result<()> {
+        write!(writer, "\"({} bytes)\"", value.len())
+    }
+}
+
+struct Shown<'a> {
+    key: &'a [u8],
+    value: &'a Bytes,
+}
+
+impl Serialize for Shown<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        struct Value<'a, M>(&'a Bytes, &'a mut M);
+        impl<M: serde::ser::SerializeMap> Look for Value<'_, M> {
+            type Seen = Result<(), M::Error>;
+            fn at<T: Serialize>(self, read: Read<T>) -> Self::Seen {
+                match read(self.0) {
+                    Ok(row) => self.1.serialize_entry("row", &row),
+                    Err(error) => self.1.serialize_entry("damaged", &error.to_string()),
+                }
+            }
+        }
+        let mut map = to.serialize_map(None)?;
+        for (name, field) in key::fields(self.key) {
+            map.serialize_entry(name, &field)?;
+        }
+        map.serialize_entry("bytes", &self.value.len())?;
+        look(self.key, Value(self.value, &mut map))?;
+        map.end()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_stand_in_the_order_of_their_rows() {
+        assert!(KINDS.is_sorted_by(|(a, _), (b, _)| a < b));
+        for (kind, name) in KINDS {
+            assert_eq!(kind_name(&[*kind, 0, 0]), *name);
+            assert_eq!(range_of(name), Some((vec![*kind], vec![kind + 1])));
+        }
+        assert_eq!(kind_name(&[0xff]), "other");
+        assert_eq!(range_of("other"), None);
+    }
+
+    #[test]
+    fn an_unreadable_row_is_marked_as_damaged() {
+        let nonsense = Bytes::from_static(&[1, 2, 3]);
+        for (kind, _) in KINDS {
+            for key in [&[*kind][..], &[*kind, 0, 9, b'a'], &[*kind, 0, 1, b'a', 77, 0xff, 0xff]] {
+                let line = json(key, &nonsense);
+                let row: serde_json::Value = serde_json::from_str(&line).unwrap();
+                assert_eq!(row["kind"], kind_name(key), "{line}");
+                let readable = check(key, &nonsense).is_ok();
+                assert_eq!(row.get("damaged").is_none(), readable, "{line}");
+            }
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Decodes a row's key into fields, with the words from the [table](crate::rows::kinds).
+
+use serde::{Serialize, Serializer};
+
+use super::kind_name;
+use crate::admin::audit::ChainId;
+use crate::ids::{FamilyId, RequestId};
+use crate::maintenance::dispatch::read_key;
+use crate::revocation::{self, suspension};
+use crate::rows::keys::index;
+
+/// A field of a key.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Field {
+    Text(String),
+    Millis(u64),
+    /// A digest. Contains only its number of bytes.
+    Hidden(usize),
+    /// The row that an index entry leads to.
+    Row(Fields),
+}
+
+pub(crate) type Fields = Vec<(&'static str, Field)>;
+
+impl Serialize for Field {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Text(text) => to.serialize_str(text),
+            Self::Millis(number) => to.serialize_u64(*number),
+            Self::Hidden(bytes) => to.collect_str(&format_args!("({bytes} bytes)")),
+            Self::Row(fields) => to.collect_map(fields.iter().map(|(name, field)| (name, field))),
+        }
+    }
+}
+
+/// The fields of a key, starting with the name of its kind. If this release did not write the key,
+/// the last field is `damaged_key`.
+pub(crate) fn fields(key: &[u8]) -> Fields {
+    let mut reader = Reader { rest: key.get(1..).unwrap_or_default(), fields: Vec::new() };
+    reader.push("kind", Field::Text(kind_name(key).to_owned()));
+    let read = key.first().and_then(|kind| read_key(&mut reader, *kind));
+    if read.is_none() || !reader.rest.is_empty() {
+        reader.push("damaged_key", Field::Text("the key is none of this release".to_owned()));
+    }
+    reader.fields
+}
+
+pub(crate) struct Reader<'k> {
+    rest: &'k [u8],
+    fields: Fields,
+}
+
+impl Reader<'_> {
+    fn push(&mut self, name: &'static str, field: Field) -> Option<()> {
+        self.fields.push((name, field));
+        Some(())
+    }
+
+    fn word(&mut self, name: &'static str, word: impl ToString) -> Option<()> {
+        self.push(name, Field::Text(word.to_string()))
+    }
+
+    fn bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (bytes, rest) = self.rest.split_first_chunk::<N>()?;
+        self.rest = rest;
+        Some(*bytes)
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.bytes::<1>().map(|[byte]| byte)
+    }
+
+    pub(crate) fn text(&mut self, name: &'static str) -> Option<()> {
+        let len = u16::from_be_bytes(self.bytes()?);
+        let (text, rest) = self.rest.split_at_checked(usize::from(len))?;
+        self.rest = rest;
+        self.word(name, std::str::from_utf8(text).ok()?)
+    }
+
+    /// The rest of the key, if it is not empty.
+    pub(crate) fn rest(&mut self, name: &'static str) -> Option<()> {
+        let text = std::mem::take(&mut self.rest);
+        if text.is_empty() { Some(()) } else { self.word(name, std::str::from_utf8(text).ok()?) }
+    }
+
+    /// Positions and generations are strings in JSON.
+    pub(crate) fn number(&mut self, name: &'static str) -> Option<()> {
+        let number = u64::from_be_bytes(self.bytes()?);
+        self.word(name, number)
+    }
+
+    pub(crate) fn millis(&mut self, name: &'static str) -> Option<()> {
+        let number = u64::from_be_bytes(self.bytes()?);
+        self.push(name, Field::Millis(number))
+    }
+
+    pub(crate) fn digest(&mut self, name: &'static str) -> Option<()> {
+        let bytes: [u8; 16] = self.bytes()?;
+        self.push(name, Field::Hidden(bytes.len()))
+    }
+
+    pub(crate) fn family(&mut self) -> Option<()> {
+        let family = FamilyId(self.bytes()?);
+        self.word("family", family)
+    }
+
+    /// For rows without a tenant.
+    pub(crate) fn no_tenant(&mut self) -> Option<()> {
+        self.bytes().filter(|none| *none == [0; 2]).map(|_| ())
+    }
+
+    pub(crate) fn tenant(&mut self) -> Option<()> {
+        self.text("tenant")
+    }
+
+    /// The row that an entry of an index by due time leads to.
+    pub(crate) fn target(&mut self) -> Option<()> {
+        let target = fields(std::mem::take(&mut self.rest));
+        self.push("of", Field::Row(target))
+    }
+
+    pub(crate) fn request(&mut self) -> Option<()> {
+        let request = RequestId(self.bytes()?);
+        self.word("request_id", request)
+    }
+
+    pub(crate) fn chain(&mut self) -> Option<()> {
+        let chain = ChainId(self.bytes()?);
+        self.word("chain", chain)
+    }
+
+    /// The key of the row that counts the others ends here.
+    fn unless_counted(&mut self, read: impl FnOnce(&mut Self) -> Option<()>) -> Option<()> {
+        if self.rest.is_empty() { Some(()) } else { read(self) }
+    }
+
+    pub(crate) fn oauth_client(&mut self) -> Option<()> {
+        self.unless_counted(|it| it.text("client").and_then(|()| it.rest("tenant")))
+    }
+
+    pub(crate) fn place(&mut self) -> Option<()> {
+        self.unless_counted(|it| it.number("index"))
+    }
+
+    pub(crate) fn guesser(&mut self) -> Option<()> {
+        self.unless_counted(|it| it.digest("guesser"))
+    }
+
+    pub(crate) fn record_index(&mut self) -> Option<()> {
+        match self.byte()? {
+            0 => self.digest("index_key")?,
+            1 => self.millis("expires_unix_ms")?,
+            _ => return None,
+        }
+        self.digest("key")
+    }
+
+    pub(crate) fn database(&mut self) -> Option<()> {
+        let number = self.byte()?;
+        self.word("database", number)
+    }
+
+    /// The place and the name of a Redis key. The name of a session is a secret.
+    pub(crate) fn redis_name(&mut self) -> Option<()> {
+        self.bytes::<6>()?;
+        let name = std::mem::take(&mut self.rest);
+        self.push("name", Field::Hidden(name.len()))
+    }
+
+    pub(crate) fn cutoff(&mut self) -> Option<()> {
+        let mask = self.byte()?;
+        for (bit, name) in revocation::NAMED {
+            if mask & bit != 0 {
+                self.text(name)?;
+            }
+        }
+        Some(())
+    }
+
+    pub(crate) fn suspension(&mut self) -> Option<()> {
+        match self.byte()? {
+            suspension::SUBJECT => self.text("subject"),
+            suspension::CLIENT => self.text("client"),
+            // Its name is empty, because the whole tenant is suspended.
+            suspension::TENANT => self.bytes().filter(|len| *len == [0; 2]).map(|_| ()),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn session_index(&mut self) -> Option<()> {
+        match self.byte()? {
+            1 => self.text("subject").and_then(|()| self.text("session")),
+            2 => self.text("session").and_then(|()| self.text("client")),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn family_index(&mut self) -> Option<()> {
+        let (what, names): (&str, &[&'static str]) = match self.byte()? {
+            index::KEPT => return self.word("index", "kept"),
+            index::SUBJECT => ("subject", &["subject"]),
+            index::CLIENT => ("client", &["client"]),
+            index::SUBJECT_CLIENT => ("subject_client", &["subject", "client"]),
+            index::DEVICE => ("device", &["device"]),
+            index::SESSION => ("session", &["session"]),
+            index::GRANT => ("grant", &["grant"]),
+            index::ROSTER => ("roster", &["subject"]),
+            index::ROSTER_CLIENT => ("roster_client", &["subject", "client"]),
+            _ => return None,
+        };
+        self.word("index", what)?;
+        for name in names {
+            self.text(name)?;
+        }
+        if what.starts_with("roster") {
+            return Some(());
+        }
+        self.number("created").and_then(|()| self.family())
+    }
+
+    pub(crate) fn ancestor(&mut self) -> Option<()> {
+        match self.byte()? {
+            0 => self.word("index", "by_digest")?,
+            1 => {
+                self.word("index", "of_family")?;
+                self.family()?;
+                self.number("created")?;
+                self.number("generation")?;
+            }
+            2 => {
+                self.word("index", "chain")?;
+                self.family()?;
+                return self.number("created");
+            }
+            _ => return None,
+        }
+        self.digest("digest")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Position, TenantId, UnixMs};
+    use crate::rows::keys;
+
+    fn shown(key: &[u8]) -> String {
+        serde_json::to_string(&Field::Row(fields(key))).unwrap()
+    }
+
+    #[test]
+    fn keys_are_shown_with_named_fields() {
+        let id = TenantId::new("acme").unwrap();
+        let family = keys::family(&id, FamilyId([0xab; 16]));
+        let hex = "ab".repeat(16);
+        let expected = format!(r#"{{"kind":"family","tenant":"acme","family":"{hex}"}}"#);
+        assert_eq!(shown(&family), expected);
+        let due = keys::expiry(UnixMs(7), &family);
+        assert_eq!(shown(&due), format!(r#"{{"kind":"expiry","due_unix_ms":7,"of":{expected}}}"#));
+        let cutoff = keys::cutoff(&id, 9, [Some("alice"), None, None, Some("sid")]);
+        let expected = r#"{"kind":"cutoff","tenant":"acme","subject":"alice","session":"sid"}"#;
+        assert_eq!(shown(&cutoff), expected);
+        let feed = keys::feed(&id, Position(u64::MAX));
+        assert!(shown(&feed).ends_with(r#""position":"18446744073709551615"}"#));
+    }
+
+    #[test]
+    fn a_key_of_the_wrong_length_is_marked_as_damaged() {
+        let key = keys::family(&TenantId::new("acme").unwrap(), FamilyId([1; 16]));
+        assert!(shown(&key[..key.len() - 1]).contains("damaged_key"));
+        assert!(shown(&[&key[..], &[0]].concat()).contains("damaged_key"));
+        assert!(!shown(&key).contains("damaged_key"));
+        assert!(shown(&[]).contains("damaged_key"));
+    }
+}

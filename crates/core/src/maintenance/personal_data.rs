@@ -1,0 +1,242 @@
+//! Personal data: finds, returns and erases everything about a subject.
+//!
+//! ```text
+//!  place ─▶ sources, one after the other ─▶ rows that are about the subject ─▶ returned, or erased
+//! ```
+//!
+//! An erasure begins with a cutoff: from its position on, nothing of the subject is active. The
+//! older rows are then erased in steps. Records are removed. Rows of families and sessions stay
+//! until their end, marked as revoked and without the subject's name. So the answers about them,
+//! and about their access tokens, stay the same.
+//!
+//! Indexes lead to the subject's rows, so the work depends on these rows alone. Each step is one
+//! command of limited work. A crash leaves it either undone or done, and it can be repeated.
+//!
+//! The cutoff must remain for access tokens that contain only the subject. So it is kept as long as
+//! the feed contains it. Then it is removed together with a mark of its own.
+
+pub(crate) mod backfill;
+pub(crate) mod rows;
+mod sources;
+mod step;
+mod unindexed;
+mod walk;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{decode_row, read_row, read_rows};
+use crate::command::{Criteria, Suspendable};
+use crate::context::expiry::{self, Fate};
+use crate::context::level::Level;
+use crate::context::{Turn, subject_index};
+use crate::error::Outcome;
+use crate::ids::{Position, SubjectId, TenantId, UnixMs};
+use crate::maintenance::dispatch;
+use crate::reply::{Done, EventKind, Refusal};
+use crate::revocation::{self, Cutoff, feed, suspension};
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tenant::Tenant;
+use rows::names_in;
+use step::Step;
+use walk::Walk;
+
+pub use crate::command::personal_data::{EraseSubject, Place};
+pub use crate::context::subject_index::nobody;
+
+/// The mark of an erased subject: what remains of it, and until when.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename = "Erased")]
+pub(crate) struct Erased {
+    /// The cutoff that is removed with this mark.
+    pub(crate) cutoff: Position,
+    pub(crate) until: UnixMs,
+    /// Whether steps are missing. The cutoff then stays, as what it revokes may still be there.
+    pub(crate) open: bool,
+}
+
+/// A row, by its key.
+pub type Row = (Vec<u8>, Bytes);
+
+/// What the index entries of an erased row count in a step: they are read and removed with it.
+const ENTRIES_BYTES: usize = 8 * 1024;
+
+/// Returns the next rows about a subject, and where to continue if there are more. It visits up to
+/// `rows_max` rows, so it may return none.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn page<T: ReadTables>(
+    tables: &T,
+    id: &TenantId,
+    subject: &SubjectId,
+    place: Option<&Place>,
+    rows_max: usize,
+) -> Result<(Vec<Row>, Option<Place>), TablesError> {
+    let (step, mut walk) = (Step::new(rows_max), Walk::of_export(tables, id, subject, place)?);
+    let mut found = Vec::new();
+    while let Some(row) = walk.next(tables, &step)? {
+        found.push(row);
+    }
+    Ok((found, walk.into_place()))
+}
+
+/// Performs one step of an erasure.
+pub(crate) fn erase<T: Tables>(turn: &mut Turn<'_, T>, command: &EraseSubject) -> Outcome {
+    if turn.level < Level::OF_OAUTH_CLIENTS {
+        let problem = "not every member can erase subjects yet: upgrade all of them first";
+        return Err(Refusal::invalid("subject", problem).into());
+    }
+    let EraseSubject { tenant: id, subject, place, .. } = command;
+    let tenant = turn.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
+    let mark = keys::erased(id, subject);
+    if place.is_none() {
+        turn.erases = true;
+        let matching = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
+        revocation::cut_at_once(turn, &tenant, matching)?;
+        resume(turn, &tenant, subject)?;
+        turn.erases = false;
+        let until = tenant.tokens_end(turn.now);
+        let until = feed::kept_until(turn.now, until);
+        let open = turn.level >= Level::OF_LASTING_REVOCATIONS;
+        let erased = Erased { cutoff: turn.position, until, open };
+        expiry::write(turn, mark.clone(), &erased, until)?;
+    }
+    let Some(Erased { cutoff, until, open }) = read_row(turn.tables, &mark)? else {
+        let problem = "is of another time: begin anew";
+        return Err(Refusal::invalid("page_token", problem).into());
+    };
+    let (erased, next) = if turn.level < Level::OF_BUDGETS {
+        unindexed::erase(turn, command, cutoff)?
+    } else if backfill::resume(turn, command.rows_max)? {
+        (0, Some(Place::default()))
+    } else {
+        erase_indexed(turn, command, cutoff)?
+    };
+    if open && next.is_none() {
+        turn.write(mark, &Erased { cutoff, until, open: false })?;
+    }
+    Ok(Done::SubjectErased { next, erased, until })
+}
+
+/// Erases the next rows that the indexes lead to. Returns their number, and where to continue.
+fn erase_indexed<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
+    cutoff: Position,
+) -> Result<(u32, Option<Place>), TablesError> {
+    let step = Step::new(*rows_max as usize);
+    let (mut walk, mut erased) = (Walk::of_erasure(id, subject, place.as_ref()), 0);
+    while let Some((key, bytes)) = &walk.next(turn.tables, &step)? {
+        if remove(turn, Candidate { id, subject, key, bytes }, cutoff)? {
+            // What is written in its place is not larger than the row.
+            step.count_bytes(bytes.len() + ENTRIES_BYTES);
+            erased += 1;
+        }
+    }
+    Ok((erased, walk.into_place()))
+}
+
+/// Watchers may know a suspension that is about to be removed, so this raises an event for its end.
+fn resume<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    tenant: &Tenant,
+    subject: &SubjectId,
+) -> Result<(), TablesError> {
+    if tenant.suspensions & suspension::SUBJECT == 0 {
+        return Ok(());
+    }
+    turn.remove(&keys::suspension(&tenant.id, suspension::SUBJECT, subject.as_str()))?;
+    let what = Suspendable::Subject(subject.clone());
+    turn.event(&tenant.id, None, EventKind::Resumed { what });
+    Ok(())
+}
+
+/// A row that may contain data about a subject.
+#[derive(Clone, Copy)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) id: &'a TenantId,
+    pub(crate) subject: &'a SubjectId,
+    pub(crate) key: &'a [u8],
+    pub(crate) bytes: &'a Bytes,
+}
+
+/// What remains of a row after an erasure.
+pub(crate) enum Remainder {
+    /// The whole row: it is newer than the cutoff, or expires soon.
+    Unchanged,
+    Nothing,
+    /// Nothing, and the row was already removed together with its index entries.
+    AlreadyRemoved,
+    Row(Vec<u8>),
+}
+
+/// Erases the subject's data from a row that is older than the cutoff. Returns whether it did.
+fn remove<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    row: Candidate<'_>,
+    cutoff: Position,
+) -> Result<bool, TablesError> {
+    match dispatch::erase(turn, row, cutoff)? {
+        Remainder::Unchanged => return Ok(false),
+        Remainder::AlreadyRemoved => {}
+        Remainder::Nothing => {
+            rows::unlist(turn, row.key, row.bytes)?;
+            turn.delete(row.key, row.bytes);
+        }
+        Remainder::Row(left) => {
+            let before = names_in(turn.tables, row.key, row.bytes)?;
+            let after = names_in(turn.tables, row.key, &left)?;
+            subject_index::update(turn, row.key, &before, &after)?;
+            turn.put(row.key.to_vec(), Some(row.bytes), left);
+        }
+    }
+    Ok(true)
+}
+
+/// An erased subject, and the position of its erasure.
+pub type Erasure = ((TenantId, SubjectId), Position);
+
+/// Returns up to `rows_max` of the erasures that the store still remembers, after `after`.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn erased<T: ReadTables>(
+    tables: &T,
+    after: Option<&Erasure>,
+    rows_max: usize,
+) -> Result<Vec<Erasure>, TablesError> {
+    let (first, to) = keys::all(kind::ERASED);
+    let from = after.map_or(first, |((id, subject), _)| keys::behind(&keys::erased(id, subject)));
+    let marks = read_rows::<_, Erased>(tables, (from, to), rows_max, keys::erased_of)?;
+    Ok(marks.into_iter().map(|(whose, mark)| (whose, mark.cutoff)).collect())
+}
+
+/// The key of the cutoff that an erasure begins with.
+fn cutoff_of(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
+    keys::cutoff(id, revocation::SUBJECT, [Some(subject.as_str()), None, None, None])
+}
+
+/// Called by the sweep for the mark of an erased subject.
+pub(crate) fn visit<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    key: &[u8],
+    value: &Bytes,
+) -> Result<Fate, TablesError> {
+    let Erased { cutoff, until, open } = decode_row(value)?;
+    if turn.now < until {
+        return Ok(Fate::Later(until, None));
+    }
+    let (id, subject) = keys::erased_of(key).expect("only keys of the erased are of their kind");
+    let key = cutoff_of(&id, &subject);
+    if let Some(row) = turn.tables.get(&key)? {
+        let found: Cutoff = decode_row(&row)?;
+        match found.position == cutoff && !open {
+            true => turn.delete(&key, &row),
+            // It must stay, or a later one has replaced it: it needs an entry in the expiry index.
+            false => expiry::lead(turn, &key, found.ends_at())?,
+        }
+    }
+    Ok(Fate::Remove)
+}

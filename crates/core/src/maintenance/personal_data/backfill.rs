@@ -1,0 +1,114 @@
+//! Adds the rows from before [`Level::OF_BUDGETS`] to the [index by subject](crate::context::subject_index).
+//!
+//! The command that raises the level takes the first step, which is enough for a new cluster. If
+//! rows remain, one row records the progress, and the sweep continues. So does every erasure, which
+//! needs the whole index. The last step removes that row.
+//!
+//! A step is one command: a crash leaves it either undone or done, together with its progress. Rows
+//! may change between steps. A row behind the progress has its entries and keeps them up to date,
+//! and a row ahead of it is still visited.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::rows::names_in;
+use super::step::{RowCursor, Step};
+use crate::codec::{FORMAT, decode_row, encode};
+use crate::context::Turn;
+use crate::context::expiry::{self, Fate};
+use crate::context::level::Level;
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::{family, limits};
+
+/// The kinds that the index lists, in the order of their rows.
+const INDEXED: [u8; 7] = [
+    kind::FAMILY,
+    kind::EXPIRY,
+    kind::RECORD,
+    kind::FEED,
+    kind::REVOCATION,
+    kind::TRACKED,
+    kind::REDIS_KEY,
+];
+
+/// The progress of the backfill.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Backfill {
+    /// The key of the last row that was visited.
+    after: Bytes,
+}
+
+/// Whether the index lists all rows.
+pub(super) fn is_complete(tables: &impl ReadTables) -> RowsResult<bool> {
+    let has_index = Level::in_force(tables)? >= Level::OF_BUDGETS;
+    Ok(has_index && tables.get(&keys::subject::backfill())?.is_none())
+}
+
+/// Takes the first step if the level has just risen from `before` to one with the index.
+pub(crate) fn begin<T: Tables>(turn: &mut Turn<'_, T>, before: Level) -> RowsResult<()> {
+    if before < Level::OF_BUDGETS
+        && turn.level >= Level::OF_BUDGETS
+        && let Some(progress) = step(turn, Backfill::default(), limits::SWEEP_ROWS_MAX)?
+    {
+        expiry::put(turn, keys::subject::backfill().to_vec(), None, &progress, turn.now)?;
+    }
+    Ok(())
+}
+
+/// Takes another step if one is missing. Returns whether it did.
+pub(super) fn resume<T: Tables>(turn: &mut Turn<'_, T>, rows_max: u32) -> RowsResult<bool> {
+    let key = keys::subject::backfill();
+    let Some(old) = turn.tables.get(&key)? else { return Ok(false) };
+    if let Fate::Bulk { next: None, .. } = visit(turn, &key, rows_max)? {
+        // The sweep removes its entry in the expiry index, which is due.
+        turn.delete(&key, &old);
+    }
+    Ok(true)
+}
+
+/// Called by the sweep: takes another step.
+pub(crate) fn visit<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    key: &[u8],
+    rows_max: u32,
+) -> RowsResult<Fate> {
+    let old = turn.tables.get(key)?.expect("the caller has found it");
+    let progress = step(turn, decode_row(&old)?, rows_max)?;
+    if let Some(progress) = &progress {
+        turn.put(key.to_vec(), Some(&old), encode(progress));
+    }
+    Ok(Fate::Bulk { rows: 0, next: progress.map(|_| turn.now) })
+}
+
+/// Writes the missing entries of the next rows. Returns the new progress; `None` at the end.
+fn step<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    Backfill { mut after }: Backfill,
+    rows_max: u32,
+) -> RowsResult<Option<Backfill>> {
+    let step = Step::new(rows_max as usize);
+    for kind in INDEXED {
+        let mut rows = RowCursor::new(keys::all(kind), Some(&after));
+        while let Some((key, value)) = rows.next(&step.counting(turn.tables))? {
+            let names = match kind {
+                kind::FAMILY => {
+                    let tables = step.counting(turn.tables);
+                    family::index::retired_name(&tables, &key, &value)?.into_iter().collect()
+                }
+                _ => names_in(turn.tables, &key, &value)?,
+            };
+            for entry in names.into_iter().map(|name| keys::subject::entry(name, &key)) {
+                if step.counting(turn.tables).get(&entry)?.is_none() {
+                    step.count_bytes(entry.len());
+                    turn.put(entry, None, vec![FORMAT]);
+                }
+            }
+            after = key;
+            if !step.admits_row(turn.tables) {
+                return Ok(Some(Backfill { after }));
+            }
+        }
+    }
+    Ok(None)
+}

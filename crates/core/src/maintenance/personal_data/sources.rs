@@ -1,0 +1,139 @@
+//! Where the rows of a subject are searched, with and without the index by subject.
+
+use crate::context::level::Level;
+use crate::context::subject_index::NameDigest;
+use crate::ids::{SubjectId, TenantId};
+use crate::revocation::{self, suspension};
+use crate::rows::keys::{self, SessionIndex, kind, range};
+use crate::rows::kinds::every_kind;
+
+/// The first key of some rows, and the key after them.
+pub(super) type KeyRange = (Vec<u8>, Vec<u8>);
+
+/// Rows that may be about a subject.
+pub(super) enum Source {
+    /// The rows in a range.
+    Rows(KeyRange),
+    /// The rows that the index entries with this prefix lead to.
+    Index(Vec<u8>),
+}
+
+/// The kinds that may contain personal data, in the order in which they are searched. The order
+/// must never change within a level, because a `Place` contains the index of a source.
+const SEARCHED: &[u8] = &[
+    kind::FEED,
+    // Before sessions and families, which are needed to find out whose record it is.
+    kind::RECORD,
+    kind::FAMILY,
+    kind::SESSION,
+    kind::SESSION_INDEX,
+    kind::REVOCATION,
+    kind::PREDICATE,
+    kind::SUSPENSION,
+    kind::REAUTHENTICATION,
+    kind::FAMILY_INDEX,
+    kind::CUTOFF,
+    kind::REDIS_KEY,
+    kind::TRACKED,
+    // Only during an erasure, for entries whose rows were removed.
+    kind::EXPIRY,
+];
+
+const fn is_searched(kind: u8) -> bool {
+    let mut at = 0;
+    while at < SEARCHED.len() && SEARCHED[at] != kind {
+        at += 1;
+    }
+    at < SEARCHED.len()
+}
+
+macro_rules! finds {
+    ([nobody] $name:ident) => {
+        true
+    };
+    ($person:tt $name:ident) => {
+        is_searched(kind::$name)
+    };
+}
+
+macro_rules! finds_all {
+    ($(
+        $(#[$says:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
+            clock $clock:tt person $person:tt backup $backup:tt due $due:tt
+    )*) => {
+        $(const _: () = assert!(
+            finds!($person $name),
+            concat!("add ", stringify!($name), " to SEARCHED: erasures would skip its rows"),
+        );)*
+    };
+}
+every_kind!(finds_all);
+
+/// The sources without the index by subject. They contain the rows of other subjects, too.
+pub(super) fn unindexed(
+    id: &TenantId,
+    subject: &SubjectId,
+    erases: bool,
+    level: Level,
+) -> Vec<KeyRange> {
+    let is_searched = |kind: &&u8| match **kind {
+        kind::REDIS_KEY => level >= Level::OF_KEYS,
+        // Access tokens are kept until they expire, which is soon: the claims are needed to keep
+        // them revoked.
+        kind::TRACKED => !erases,
+        kind::EXPIRY => erases,
+        _ => true,
+    };
+    SEARCHED.iter().filter(is_searched).flat_map(|kind| ranges(id, subject, *kind)).collect()
+}
+
+/// The sources with the index by subject. The records of a family or session are found through it.
+pub(super) fn indexed(id: &TenantId, subject: &SubjectId, erases: bool) -> Vec<Source> {
+    let name = subject.as_str();
+    let listed =
+        |kind| Source::Index(keys::subject::entries(id, NameDigest::of_subject(name), kind));
+    let of_kind = |kind: &u8| match *kind {
+        // An erasure changes none of these rows.
+        kind::REVOCATION | kind::PREDICATE | kind::TRACKED if erases => Vec::new(),
+        kind::EXPIRY if !erases => Vec::new(),
+        // In this order, because the sweep may move a family from the first index to the second.
+        kind::FAMILY => {
+            let recent = keys::family_index(id, keys::index::SUBJECT, &[name]);
+            vec![Source::Index(recent), listed(kind::FAMILY)]
+        }
+        kind::SESSION => {
+            vec![Source::Index(keys::session_index(id, SessionIndex::OfSubject, name))]
+        }
+        kind::FEED
+        | kind::RECORD
+        | kind::REVOCATION
+        | kind::REDIS_KEY
+        | kind::TRACKED
+        | kind::EXPIRY => vec![listed(*kind)],
+        // Their keys begin with the subject, or there are few of them: `limits::PREDICATES_MAX`.
+        other => ranges(id, subject, other).into_iter().map(Source::Rows).collect(),
+    };
+    SEARCHED.iter().flat_map(of_kind).collect()
+}
+
+/// The ranges that contain all rows of a kind that may be about a subject.
+fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
+    let name = subject.as_str();
+    match kind {
+        kind::SESSION_INDEX => vec![range(keys::session_index(id, SessionIndex::OfSubject, name))],
+        kind::SUSPENSION => vec![range(keys::suspension(id, suspension::SUBJECT, name))],
+        kind::REAUTHENTICATION => vec![range(keys::reauthentication(id, name))],
+        kind::FAMILY_INDEX => {
+            let rosters = [keys::index::ROSTER, keys::index::ROSTER_CLIENT];
+            rosters.map(|roster| range(keys::family_index(id, roster, &[name]))).into()
+        }
+        kind::CUTOFF => {
+            let masks = (0..revocation::MASKS).filter(|mask| mask & revocation::SUBJECT != 0);
+            let names = [Some(name), None, None, None];
+            masks.map(|mask| range(keys::cutoff(id, mask, names))).collect()
+        }
+        kind::EXPIRY => vec![keys::all(kind::EXPIRY)],
+        // Not for `named` kinds: all rows in their sources count as the subject's.
+        other => vec![keys::all_of_tenant(other, id)],
+    }
+}

@@ -1,0 +1,96 @@
+//! Limits one step of an erasure, an export or the backfill, in rows and in bytes.
+//!
+//! The work is counted from the rows alone, so all replicas end a step at the same row.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+
+use crate::budget::Budget;
+use crate::limits;
+use crate::rows::keys::{self, kind};
+use crate::tables::{Pages, ReadTables, RowsResult};
+
+/// The work that one step has done, and may still do.
+pub(super) struct Step {
+    rows_max: usize,
+    rows: Cell<usize>,
+    bytes: Cell<usize>,
+}
+
+impl Step {
+    /// A step that visits up to `rows_max` rows, and at least one.
+    pub(super) fn new(rows_max: usize) -> Self {
+        let rows_max = rows_max.min(limits::SWEEP_ROWS_MAX as usize);
+        Self { rows_max, rows: Cell::new(0), bytes: Cell::new(0) }
+    }
+
+    /// Counts a visit to another row. Returns `false` instead if the step is full, or if the budget
+    /// of its command is spent.
+    pub(super) fn admits_row(&self, tables: &impl ReadTables) -> bool {
+        let rows = self.rows.get();
+        self.rows.set(rows + 1);
+        let is_full = rows >= self.rows_max || self.bytes.get() >= limits::SUBJECT_STEP_BYTES;
+        rows == 0 || !is_full && !tables.is_spent()
+    }
+
+    pub(super) fn count_bytes(&self, bytes: usize) {
+        self.bytes.update(|counted| counted + bytes);
+    }
+
+    /// The same rows, but all bytes that are read count for this step.
+    pub(super) fn counting<'a, T>(&'a self, tables: &'a T) -> CountedReads<'a, T> {
+        CountedReads { step: self, tables }
+    }
+}
+
+/// See [`Step::counting`].
+pub(super) struct CountedReads<'a, T> {
+    step: &'a Step,
+    tables: &'a T,
+}
+
+impl<T: ReadTables> ReadTables for CountedReads<'_, T> {
+    fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
+        let value = self.tables.get(key)?;
+        self.step.count_bytes(key.len() + value.as_ref().map_or(0, Bytes::len));
+        Ok(value)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], rows_max: usize) -> RowsResult<Vec<(Bytes, Bytes)>> {
+        let rows = self.tables.scan(from, to, rows_max)?;
+        self.step.count_bytes(rows.iter().map(|(key, value)| key.len() + value.len()).sum());
+        Ok(rows)
+    }
+
+    fn budget(&self) -> Option<&Budget> {
+        self.tables.budget()
+    }
+}
+
+/// Returns the rows of a range one by one. It reads so few rows ahead that they have less than
+/// [`limits::SUBJECT_STEP_BYTES`] together, however large they are.
+pub(super) struct RowCursor {
+    pages: Pages,
+    page: std::vec::IntoIter<(Bytes, Bytes)>,
+}
+
+impl RowCursor {
+    /// The rows of one kind in a range, after the key `after`.
+    pub(super) fn new((begin, to): (Vec<u8>, Vec<u8>), after: Option<&[u8]>) -> Self {
+        let rows = match begin[0] {
+            kind::FEED | kind::RECORD | kind::REDIS_KEY => 3,
+            kind::FAMILY | kind::SESSION => 8,
+            _ => 16,
+        };
+        let from = after.map(keys::behind).unwrap_or_default().max(begin);
+        Self { pages: Pages::new((from, to), rows), page: Vec::new().into_iter() }
+    }
+
+    pub(super) fn next(&mut self, tables: &impl ReadTables) -> RowsResult<Option<(Bytes, Bytes)>> {
+        if self.page.as_slice().is_empty() {
+            self.page = self.pages.next(tables)?.unwrap_or_default().into_iter();
+        }
+        Ok(self.page.next())
+    }
+}

@@ -1,0 +1,93 @@
+//! The sweep: reclaims rows that no answer depends on any more.
+//!
+//! Every answer evaluates retention by the machine's clock. The sweep only removes what has already
+//! expired, so it changes no answer. The expiry index has exactly one entry for each row that can
+//! expire. It is created with the row, and only the sweep moves it: rotations never write one.
+//!
+//! A sweep is a normal entry of the log. It visits a limited number of rows in the order in which
+//! they were due. It can be repeated: a crash leaves it either undone or done.
+
+use crate::command::Sweep;
+use crate::context::Turn;
+use crate::context::clock::Jump;
+use crate::context::expiry::{self, Fate, lead};
+use crate::error::Outcome;
+use crate::ids::{DurationMs, UnixMs};
+use crate::limits;
+use crate::maintenance::dispatch;
+use crate::record::reclaim;
+use crate::reply::Done;
+use crate::rows::keys::{self, kind};
+use crate::tables::Tables;
+
+/// Visits rows that are due, at most `rows_max`, until the budget is spent.
+pub(crate) fn sweep<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outcome {
+    if Jump::last(turn.tables)?.is_some_and(|jump| jump.is_doubted(turn.now)) {
+        return Ok(Done::Swept { visited: 0, reclaimed: 0, more: false });
+    }
+    let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
+    let (from, to) =
+        (keys::expiry_from(UnixMs(0)), keys::expiry_from(turn.now.plus(DurationMs(1))));
+    // Read one more than may be visited, to find out whether more rows are due.
+    let mut due = turn.tables.scan(&from, &to, rows_max as usize + 1)?;
+    let mut more = due.len() > rows_max as usize;
+    due.truncate(rows_max as usize);
+    let (mut visited, mut reclaimed) = (0, 0);
+    for (entry, value) in &due {
+        if visited >= rows_max || turn.tables.is_spent() {
+            more = true;
+            break;
+        }
+        visited += 1;
+        // An earlier visit may have removed this row and its entry: a cut removes all matching
+        // records.
+        if turn.tables.get(entry)?.is_none() {
+            continue;
+        }
+        let target = keys::expiry_target(entry);
+        // A visit to a record, or to a cut on an index key, may read more rows than the one that is
+        // due.
+        if let Some(target) = target.filter(|at| matches!(at[0], kind::RECORD | kind::RECORD_CUT)) {
+            let visit = reclaim::visit(turn, entry, target)?;
+            visited += visit.looked;
+            reclaimed += visit.reclaimed;
+            if visit.looked > 0 && visited >= rows_max {
+                more = true;
+                break;
+            }
+            continue;
+        }
+        expiry::remove(turn, entry, value)?;
+        let Some(target) = target else { continue };
+        let Some(row) = turn.tables.get(target)? else { continue };
+        match dispatch::fate(turn, target, &row, rows_max - visited)? {
+            Fate::Remove => {
+                turn.delete(target, &row);
+                reclaimed += 1;
+            }
+            Fate::Later(due, changed) => {
+                assert!(due > turn.now, "a sweep must not come back to the same row at once");
+                if let Some(value) = changed {
+                    turn.put(target.to_vec(), Some(&row), value);
+                }
+                lead(turn, target, due)?;
+            }
+            Fate::Bulk { rows, next } => {
+                visited += rows;
+                reclaimed += rows;
+                match next {
+                    Some(due) => {
+                        lead(turn, target, due)?;
+                        more = true;
+                    }
+                    None => {
+                        turn.delete(target, &row);
+                        reclaimed += 1;
+                    }
+                }
+            }
+        }
+    }
+    // The last visit may have left something for the next sweep.
+    Ok(Done::Swept { visited, reclaimed, more: more || turn.tables.is_spent() })
+}

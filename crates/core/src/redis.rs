@@ -1,0 +1,40 @@
+//! Keys of the Redis protocol: strings, hashes, lists, sets and sorted sets that may end.
+//!
+//! ```text
+//!                       ┌── apply: RunKeys ──► rows
+//!  KeyCommand ──► Draft ┼── reads, after a barrier
+//!                       └── scripts, on a node ──► RunKeys with guards
+//! ```
+//!
+//! All commands run over a [`Draft`], and nowhere else. It reads keys when they are needed, and
+//! collects the changes. So each key is written at most once for each entry, and a script can run
+//! outside of the state machine.
+//!
+//! A draft has a [budget](crate::budget). It pays for each key that it reads or changes, and each
+//! command pays for the elements and patterns that it works through, before it does.
+//!
+//! A key has one row, which contains its whole value. `changed` is the position of its last change.
+//! No two changes have the same, so a guard can't confuse a key with a later one of the same name.
+//!
+//! A key may belong to a subject. Then it is gone when the subject is revoked, like its families.
+
+mod any;
+mod apply;
+mod draft;
+pub(crate) mod flush;
+mod hash;
+mod head;
+mod list;
+mod number;
+pub mod pattern;
+mod read;
+mod row;
+mod set;
+mod sorted_set;
+mod string;
+
+pub(crate) use apply::{remove, run, visit};
+pub use draft::{Draft, Source};
+pub(crate) use head::KeyHead;
+pub use read::{Page, answer, find, guard, holds, page};
+pub use row::{Found, KeyEnd, KeyOwner, KeyType, KeyValue, StoredKey};

@@ -1,0 +1,88 @@
+//! `FLUSHDB`: deletes all keys of a database with one row.
+//!
+//! From its position on, readers ignore all keys whose last change is older. The sweep then removes
+//! their rows, and after the last one the row of the flush.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::apply::remove;
+use super::head::KeyHead;
+use crate::codec::{decode_row, encode, read_row};
+use crate::context::Turn;
+use crate::context::expiry::{self, Fate};
+use crate::ids::{DurationMs, Position, TenantId};
+use crate::limits;
+use crate::rows::keys;
+use crate::tables::{ReadTables, RowsResult, Tables};
+
+/// Keys that a sweep reads at once.
+const PAGE_ROWS: usize = 8;
+
+/// The deletion of all keys of a database.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Flush {
+    position: Position,
+    /// The last row that the sweep has visited.
+    swept: Option<Bytes>,
+}
+
+/// Keys whose last change is older than this position were flushed.
+pub(super) fn position(tables: &impl ReadTables, id: &TenantId, db: u8) -> RowsResult<Position> {
+    let flush: Option<Flush> = read_row(tables, &keys::redis::flush(id, db))?;
+    Ok(flush.map_or(Position::default(), |flush| flush.position))
+}
+
+/// Deletes all keys of a database that are older than this command.
+pub(super) fn begin<T: Tables>(turn: &mut Turn<'_, T>, id: &TenantId, db: u8) -> RowsResult<()> {
+    let (from, to) = keys::range(keys::redis::database(id, db));
+    if turn.tables.scan(&from, &to, 1)?.is_empty() {
+        return Ok(());
+    }
+    let flush = Flush { position: turn.position, swept: None };
+    expiry::write(turn, keys::redis::flush(id, db), &flush, turn.now)
+}
+
+/// Deletes all keys of a tenant. A restore from a backup does this, too: sessions may have ended
+/// after the backup.
+pub(crate) fn begin_all<T: Tables>(turn: &mut Turn<'_, T>, id: &TenantId) -> RowsResult<()> {
+    (0..limits::KEY_DATABASES).try_for_each(|db| begin(turn, id, db))
+}
+
+/// Called by the sweep: removes some of the flushed rows.
+pub(crate) fn visit<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    key: &[u8],
+    rows_max: u32,
+) -> RowsResult<Fate> {
+    let (id, db) = keys::redis::flush_of(key).expect("only flushes of their kind are due");
+    let bytes = turn.tables.get(key)?.expect("the sweep has found it");
+    let mut flush: Flush = decode_row(&bytes)?;
+    let (mut from, to) = keys::range(keys::redis::database(&id, db));
+    if let Some(swept) = &flush.swept {
+        from = keys::behind(swept);
+    }
+    let rows_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
+    let (mut rows, mut left) = (0, rows_max);
+    let more = loop {
+        // Keys may be large, so no more are read than the budget lets this step visit.
+        let page = left.min(PAGE_ROWS);
+        let found = turn.tables.scan(&from, &to, page)?;
+        for (key, bytes) in &found {
+            if KeyHead::decode(turn.tables, bytes)?.changed < flush.position {
+                remove(turn, key, bytes)?;
+                rows += 2;
+            }
+        }
+        let Some((last, _)) = found.last().filter(|_| found.len() == page) else { break false };
+        (from, flush.swept, left) = (keys::behind(last), Some(last.clone()), left - page);
+        if left == 0 || turn.tables.is_spent() {
+            break true;
+        }
+    };
+    if !more {
+        return Ok(Fate::Bulk { rows, next: None });
+    }
+    turn.put(key.to_vec(), Some(&bytes), encode(&flush));
+    Ok(Fate::Bulk { rows, next: Some(turn.now.plus(DurationMs(1))) })
+}

@@ -1,0 +1,118 @@
+//! The row of a key without its value. Decoding it skips the elements of a collection instead of
+//! building them, so guards, scans and sweeps stay cheap however large the values are.
+
+use std::fmt;
+
+use serde::de::Visitor;
+use serde::{Deserialize, Deserializer};
+
+use super::row::{KeyEnd, KeyOwner, KeyType};
+use crate::budget::Work;
+use crate::codec::decode_row;
+use crate::ids::{Position, UnixMs};
+use crate::tables::{ReadTables, RowsResult};
+
+/// The fields of a [`super::StoredKey`], in their order.
+#[derive(Deserialize)]
+#[serde(rename = "StoredKey")]
+pub(crate) struct KeyHead {
+    value: SkippedValue,
+    pub(crate) end: Option<KeyEnd>,
+    pub(crate) changed: Position,
+    pub(crate) owner: Option<KeyOwner>,
+    pub(crate) due: Option<UnixMs>,
+}
+
+/// The variants of a [`super::KeyValue`], in their order.
+#[derive(Deserialize)]
+#[serde(rename = "KeyValue")]
+enum SkippedValue {
+    Text(SkippedBytes),
+    Hash(Vec<(SkippedBytes, SkippedBytes)>),
+    List(Vec<SkippedBytes>),
+    Set(Vec<SkippedBytes>),
+    Sorted(Vec<(SkippedBytes, f64)>),
+}
+
+struct SkippedBytes;
+
+impl<'de> Deserialize<'de> for SkippedBytes {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_bytes(Self)
+    }
+}
+
+impl Visitor<'_> for SkippedBytes {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("bytes")
+    }
+
+    fn visit_bytes<E>(self, _: &[u8]) -> Result<Self, E> {
+        Ok(Self)
+    }
+}
+
+impl KeyHead {
+    /// Decodes a row, and pays for the elements that it skips.
+    pub(crate) fn decode(tables: &impl ReadTables, row: &[u8]) -> RowsResult<Self> {
+        let head: Self = decode_row(row)?;
+        tables.spend(Work::visited(head.elements()));
+        Ok(head)
+    }
+
+    fn elements(&self) -> usize {
+        match &self.value {
+            SkippedValue::Text(_) => 0,
+            SkippedValue::Hash(pairs) => 2 * pairs.len(),
+            SkippedValue::List(all) | SkippedValue::Set(all) => all.len(),
+            SkippedValue::Sorted(pairs) => pairs.len(),
+        }
+    }
+
+    /// The type of the value.
+    pub(super) fn kind(&self) -> KeyType {
+        match self.value {
+            SkippedValue::Text(_) => KeyType::Text,
+            SkippedValue::Hash(_) => KeyType::Hash,
+            SkippedValue::List(_) => KeyType::List,
+            SkippedValue::Set(_) => KeyType::Set,
+            SkippedValue::Sorted(_) => KeyType::Sorted,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::codec::encode;
+    use crate::ids::SubjectId;
+    use crate::redis::{KeyValue, StoredKey};
+    use crate::tables::MemTables;
+
+    #[test]
+    fn a_head_has_all_of_a_row_but_its_value() {
+        let (one, two) = (Bytes::from("one"), Bytes::from("two"));
+        for value in [
+            KeyValue::Text(one.clone()),
+            KeyValue::Hash([(one.clone(), two.clone())].into()),
+            KeyValue::List([one.clone(), two.clone()].into()),
+            KeyValue::Set([one.clone(), two.clone()].into()),
+            KeyValue::Sorted([(one, 1.5), (two, -2.0)].into()),
+        ] {
+            let end = Some(KeyEnd { at: UnixMs(5), set: Position(6) });
+            let owner =
+                Some(KeyOwner { subject: SubjectId::new("alice").unwrap(), since: Position(3) });
+            let row = StoredKey { value, end, changed: Position(7), owner, due: Some(UnixMs(9)) };
+            let head = KeyHead::decode(&MemTables::new(), &encode(&row)).unwrap();
+            assert_eq!((head.kind(), head.elements()), (row.value.kind(), row.value.elements()));
+            assert_eq!(
+                (head.end, head.changed, head.owner, head.due),
+                (row.end, row.changed, row.owner, row.due)
+            );
+        }
+    }
+}

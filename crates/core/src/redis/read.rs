@@ -1,0 +1,250 @@
+//! Reads keys from rows, for apply and for nodes.
+
+use bytes::Bytes;
+
+use super::draft::{Draft, Source};
+use super::flush;
+use super::head::KeyHead;
+use super::row::{Found, KeyEnd, KeyOwner, KeyType, State, StoredKey};
+use crate::budget::Work;
+use crate::codec::decode_row;
+use crate::command::{KeyCommand, KeyGuard};
+use crate::error::Error;
+use crate::ids::{Position, TenantId, UnixMs};
+use crate::limits;
+use crate::reply::{KeyAnswer, Refusal};
+use crate::revocation::roots::{self, Itself, Roots};
+use crate::rows::keys;
+use crate::rows::keys::redis::RedisKey;
+use crate::tables::{ReadTables, RowsResult, TablesError};
+use crate::tenant::{Tenant, TenantRows};
+
+/// The rows of a database at one moment.
+pub(super) struct Rows<'a, T> {
+    rows: TenantRows<'a, T>,
+    db: u8,
+    /// Keys whose last change is older were deleted together.
+    flushed: Position,
+}
+
+impl<T> Clone for Rows<'_, T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Rows<'_, T> {}
+
+impl<'a, T: ReadTables> Rows<'a, T> {
+    pub(super) fn open(rows: TenantRows<'a, T>, db: u8) -> RowsResult<Self> {
+        let flushed = flush::position(rows.tables, rows.id(), db)?;
+        Ok(Self { rows, db, flushed })
+    }
+
+    pub(super) fn state(&self, key: &StoredKey) -> RowsResult<State> {
+        self.state_of(key.changed, key.end, key.owner.as_ref())
+    }
+
+    /// The head of a row, if its key exists.
+    fn existing(&self, row: &[u8]) -> RowsResult<Option<KeyHead>> {
+        let head = KeyHead::decode(self.rows.tables, row)?;
+        let state = self.state_of(head.changed, head.end, head.owner.as_ref())?;
+        Ok((state == State::Exists).then_some(head))
+    }
+
+    fn state_of(
+        &self,
+        changed: Position,
+        end: Option<KeyEnd>,
+        owner: Option<&KeyOwner>,
+    ) -> RowsResult<State> {
+        if changed < self.flushed || end.is_some_and(|end| self.rows.now >= end.at) {
+            return Ok(State::Over);
+        }
+        let Some(owner) = owner else { return Ok(State::Exists) };
+        let roots = Roots {
+            itself: Itself::Record,
+            subject: Some(&owner.subject),
+            client: None,
+            device: None,
+            session: None,
+            family: None,
+            grant: None,
+            origin: owner.since,
+            created: owner.since,
+            authenticated_at: Some(owner.since),
+            cut_by_restore: false,
+        };
+        Ok(match roots::dead_by(self.rows, &roots)? {
+            None => State::Exists,
+            Some(by) if by.is_for_ever() => State::Revoked(by.at),
+            Some(_) => State::Suspended,
+        })
+    }
+
+    /// The position of a key's last change, if the key exists.
+    fn changed(&self, name: &[u8]) -> Result<Option<Position>, Error> {
+        if self.rows.tables.is_spent() {
+            return Err(Refusal::too_costly().into());
+        }
+        let key = keys::redis::key(self.rows.id(), self.db, name);
+        let Some(row) = self.rows.tables.get(&key)? else { return Ok(None) };
+        Ok(self.existing(&row)?.map(|head| head.changed))
+    }
+
+    /// Whether nothing has changed since these guards were made.
+    pub(super) fn hold(&self, guards: &[KeyGuard]) -> Result<bool, Error> {
+        for guard in guards {
+            if self.changed(&guard.name)? != guard.changed {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl<T: ReadTables> Source for Rows<'_, T> {
+    fn find(&self, name: &[u8]) -> Result<Option<Found>, TablesError> {
+        let key = keys::redis::key(self.rows.id(), self.db, name);
+        let Some(bytes) = self.rows.tables.get(&key)? else { return Ok(None) };
+        let key: StoredKey = decode_row(&bytes)?;
+        let state = self.state(&key)?;
+        Ok(Some(Found { key, state }))
+    }
+}
+
+/// Answers commands that only read, in order. If the answers or the values take much memory, only
+/// the first ones, but at least one. The same after a step's work, unless they are wanted `whole`.
+///
+/// # Errors
+/// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::LimitReached`] for their cost.
+/// Failed if the rows can't be read.
+pub fn answer<T: ReadTables>(
+    tables: &T,
+    now: UnixMs,
+    (tenant, db): (&TenantId, u8),
+    commands: &[KeyCommand],
+    whole: bool,
+) -> Result<Vec<KeyAnswer>, Error> {
+    let known = Tenant::known(tables, tenant)?;
+    let rows = Rows::open(known.rows(tables, now), db)?;
+    let (mut answers, mut bytes) = (Vec::with_capacity(commands.len()), 0);
+    // One for all: a large value that many commands read is decoded once.
+    let mut draft = Draft::new(rows, now, Position::default());
+    for command in commands {
+        let answer = draft.run(command)?;
+        if !answers.is_empty() && draft.has_no_room(&answer) {
+            break;
+        }
+        bytes += answer.bytes();
+        answers.push(answer);
+        if bytes >= limits::PAGE_BYTES_MAX || !whole && draft.budget().spent() > Work::STEP {
+            break;
+        }
+    }
+    pay_for_draft(tables, draft.budget().spent());
+    if whole && draft.budget().is_spent() {
+        return Err(Refusal::too_costly().into());
+    }
+    Ok(answers)
+}
+
+/// Makes the budget of the rows pay for a draft's work. Both have counted the rows that the draft
+/// has read and written, so the budget pays the difference.
+pub(super) fn pay_for_draft(tables: &impl ReadTables, work: Work) {
+    if let Some(budget) = tables.budget() {
+        budget.spend(work - budget.spent());
+    }
+}
+
+/// Returns a guard that holds as long as a key stays as it is.
+///
+/// # Errors
+/// As [`answer`].
+pub fn guard<T: ReadTables>(
+    tables: &T,
+    now: UnixMs,
+    (tenant, db): (&TenantId, u8),
+    name: &[u8],
+) -> Result<KeyGuard, Error> {
+    let known = Tenant::known(tables, tenant)?;
+    let changed = Rows::open(known.rows(tables, now), db)?.changed(name)?;
+    Ok(KeyGuard { name: Bytes::copy_from_slice(name), changed })
+}
+
+/// Finds a key, for a [`Draft`] on a node.
+///
+/// # Errors
+/// As [`answer`].
+pub fn find<T: ReadTables>(
+    tables: &T,
+    now: UnixMs,
+    (tenant, db): (&TenantId, u8),
+    name: &[u8],
+) -> Result<Option<Found>, Error> {
+    let known = Tenant::known(tables, tenant)?;
+    Ok(Rows::open(known.rows(tables, now), db)?.find(name)?)
+}
+
+/// Whether nothing has changed since these guards were made.
+///
+/// # Errors
+/// As [`answer`].
+pub fn holds<T: ReadTables>(
+    tables: &T,
+    now: UnixMs,
+    (tenant, db): (&TenantId, u8),
+    guards: &[KeyGuard],
+) -> Result<bool, Error> {
+    let known = Tenant::known(tables, tenant)?;
+    Rows::open(known.rows(tables, now), db)?.hold(guards)
+}
+
+/// A part of all keys of a database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page {
+    /// Names and types.
+    pub keys: Vec<(Bytes, KeyType)>,
+    /// Where the next page begins; 0: this was the last one.
+    pub next: u64,
+}
+
+/// Names that can share a place. Places have 48 bits, so hardly any two names do.
+const NEIGHBOURS_MAX: usize = 1_000;
+
+/// Returns the keys from a place on. It reads about `rows_max` rows, so the page may have fewer
+/// keys. Keys that exist during the whole scan are on at least one of its pages.
+///
+/// # Errors
+/// As [`answer`].
+pub fn page<T: ReadTables>(
+    tables: &T,
+    now: UnixMs,
+    (tenant, db): (&TenantId, u8),
+    cursor: u64,
+    rows_max: usize,
+) -> Result<Page, Error> {
+    let known = Tenant::known(tables, tenant)?;
+    let rows = Rows::open(known.rows(tables, now), db)?;
+    let (_, end) = keys::range(keys::redis::database(tenant, db));
+    let mut page = Page { keys: Vec::new(), next: 0 };
+    let Some(from) = keys::redis::from_place(tenant, db, cursor) else { return Ok(page) };
+    let mut found = tables.scan(&from, &end, rows_max)?;
+    if let Some((last, _)) = found.last().filter(|_| found.len() >= rows_max)
+        && let Some(RedisKey { place, .. }) = RedisKey::of(last)
+    {
+        // All names of one place are on one page, since the cursor can't point between them.
+        let next = keys::redis::from_place(tenant, db, place + 1);
+        page.next = if next.is_some() { place + 1 } else { 0 };
+        let to = next.unwrap_or(end);
+        found.extend(tables.scan(&keys::behind(last), &to, NEIGHBOURS_MAX)?);
+    }
+    for (key, bytes) in &found {
+        let Some(RedisKey { name, .. }) = RedisKey::of(key) else { continue };
+        if let Some(head) = rows.existing(bytes)? {
+            // A part of the key would keep all that was read with it in memory.
+            page.keys.push((Bytes::copy_from_slice(name), head.kind()));
+        }
+    }
+    Ok(page)
+}

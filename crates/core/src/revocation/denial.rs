@@ -1,0 +1,139 @@
+//! `RevokeAccessToken` (RFC 7009): revokes access tokens before their expiry, by `jti`.
+//!
+//! A denial is one row with the key (jti, client). It is in force until the token has expired on
+//! the clocks of all servers that check it. With another client's `jti`, a caller revokes nothing.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{decode_row, read_row};
+use crate::command::RevokeAccessToken;
+use crate::context::level::Level;
+use crate::context::{Turn, clock, expiry};
+use crate::error::Outcome;
+use crate::ids::{FamilyId, Position, TenantId, UnixMs};
+use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy};
+use crate::revocation::access::Mark;
+use crate::rows::keys::{self, Root};
+use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tenant::{Tenant, TenantRows};
+use crate::{family, limits, session};
+
+/// A denied access token.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Denial {
+    /// The command that denied the token, or changed the end of the denial.
+    pub(crate) position: Position,
+    pub(crate) at: UnixMs,
+    /// When the token has expired anyway.
+    pub(crate) until: UnixMs,
+}
+
+impl Denial {
+    pub(crate) fn mark(&self, cause: RevocationCause) -> Mark {
+        Mark { cause, position: self.position, at: self.at }
+    }
+
+    /// The revocation that this denial stands for.
+    pub(crate) fn killed_by(&self, cause: RevocationCause) -> RevokedBy {
+        RevokedBy { cause, position: self.position, at: self.at, reason: None }
+    }
+}
+
+/// Returns the denial under this key, if it is in force.
+pub(crate) fn in_force(
+    rows: TenantRows<'_, impl ReadTables>,
+    key: &[u8],
+) -> RowsResult<Option<Denial>> {
+    let denial: Option<Denial> = read_row(rows.tables, key)?;
+    Ok(denial.filter(|denial| rows.now < denial.until))
+}
+
+/// Denies all access tokens of a family that was never created in this store.
+pub(crate) fn deny_family<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    tenant: &Tenant,
+    family: FamilyId,
+) -> RowsResult<()> {
+    let key = keys::denied_family(&tenant.id, family);
+    if turn.tables.get(&key)?.is_none() {
+        let until = tenant.tokens_end(turn.now);
+        let denial = Denial { position: turn.position, at: turn.now, until };
+        expiry::write(turn, key, &denial, until)?;
+        let cause = RevocationCause::CodeReplay;
+        turn.event(&tenant.id, Some(family), EventKind::FamilyRevoked { cause });
+    }
+    Ok(())
+}
+
+/// Access tokens may last longer than the row of their family or session, which expired at
+/// `ended_at`. If the family or session was revoked, this returns a denial until the last token has
+/// expired.
+pub(crate) fn outliving(
+    rows: TenantRows<'_, impl ReadTables>,
+    root: Root<'_>,
+    ended_at: UnixMs,
+) -> RowsResult<Option<Denial>> {
+    if rows.now >= rows.tenant.tokens_end(ended_at) {
+        return Ok(None);
+    }
+    let killed = match root {
+        Root::Family(family) => family::killed(rows, family)?,
+        Root::Session(session) => session::killed(rows, session, Position(u64::MAX))?,
+    };
+    let denial = killed.map(|by| {
+        let until = rows.tenant.tokens_end(by.at.min(ended_at));
+        Denial { position: by.position, at: by.at, until }
+    });
+    Ok(denial.filter(|denial| rows.now < denial.until))
+}
+
+/// Saves that denial before the row of a family or session is removed.
+pub(crate) fn outlive<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    id: &TenantId,
+    root: Root<'_>,
+    ended_at: UnixMs,
+) -> RowsResult<()> {
+    let Some(tenant) = turn.tenant(id)? else { return Ok(()) };
+    if turn.level >= Level::OF_SIGNALS
+        && let Some(denial) = outliving(turn.rows_of(&tenant), root, ended_at)?
+    {
+        expiry::write(turn, keys::denied_root(id, root), &denial, denial.until)?;
+    }
+    Ok(())
+}
+
+/// Returns when an access token has expired on all clocks. No access token may expire after `last`.
+pub(crate) fn until(expires_at: Option<UnixMs>, last: UnixMs) -> Result<UnixMs, Refusal> {
+    let expires_at = expires_at.unwrap_or(last);
+    if expires_at > last.plus(limits::ACCESS_SKEW) {
+        let problem = "beyond the tenant's access_ttl_max: no access token may live so long; raise \
+                       the setting, or correct the expiry";
+        return Err(Refusal::invalid("expires_at", problem));
+    }
+    Ok(expires_at.plus(limits::ACCESS_SKEW))
+}
+
+pub(crate) fn revoke_access_token<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    tenant: &Tenant,
+    command: &RevokeAccessToken,
+) -> Outcome {
+    let last = tenant.last_token(turn.now);
+    let until = until(command.expires_at, last)?;
+    if until <= turn.now && until <= clock::surely(turn.tables, turn.now)? {
+        return Ok(Done::NothingToRevoke);
+    }
+    let key = keys::denied(&tenant.id, command.jti.as_str(), command.client.as_str());
+    let old = turn.tables.get(&key)?;
+    let known: Option<Denial> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+    let known = known.filter(|known| turn.now < known.until);
+    if known.as_ref().is_some_and(|known| until <= known.until) {
+        return Ok(Done::Revoked { already: true });
+    }
+    let denial = Denial { position: turn.position, at: turn.now, until };
+    expiry::put(turn, key, old.as_ref(), &denial, until)?;
+    let (jti, client) = (command.jti.clone(), command.client.clone());
+    turn.event(&tenant.id, None, EventKind::AccessTokenRevoked { jti, client, until });
+    Ok(Done::Revoked { already: known.is_some() })
+}

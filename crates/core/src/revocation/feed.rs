@@ -1,0 +1,349 @@
+//! The feed: all changes that a resource server's view of revocations needs, in order and without
+//! gaps.
+//!
+//! ```text
+//!  FEED ‖ tenant ‖ position  ──►  time, end of relevance, changes
+//! ```
+//!
+//! Every command that revokes something writes one row with its own position, together with its
+//! other changes. Rotations write none. So the feed is part of the replicated state, and a reader
+//! can continue at any node from its last position. A row is kept for at least
+//! [`limits::FEED_KEPT`], and until all access tokens that were issued before it have expired. So
+//! the kept rows and the suspensions are a complete snapshot of everything in force.
+//!
+//! Whether the feed still reaches back to a position depends only on that position's time. So a
+//! sweep changes no answer.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{decode_row, read_rows};
+use crate::command::{Except, Suspendable};
+use crate::context::Turn;
+use crate::context::subject_index::{self, NameDigest};
+use crate::context::{clock, expiry};
+use crate::ids::{
+    ClientId, DeviceId, FamilyId, Jti, Position, SessionId, SubjectId, TenantId, UnixMs,
+};
+use crate::limits;
+use crate::planted::Fault;
+use crate::reply::{EventKind, RevocationCause};
+pub use crate::revocation::Ended;
+use crate::revocation::suspension::{self, Suspended};
+use crate::rows::keys::{self, kind};
+use crate::rows::meta::Meta;
+use crate::signals::signal::Signal;
+use crate::tables::{ReadTables, Tables, TablesError};
+
+/// The revocations and resumptions of one command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedEntry {
+    /// Its position. Entries are sorted by position, without duplicates.
+    pub position: Position,
+    /// When the command was applied.
+    pub at: UnixMs,
+    /// When all access tokens that it could affect have expired.
+    pub until: UnixMs,
+    /// What changed, in order.
+    pub changes: Vec<Change>,
+}
+
+/// A change to the revocations in force.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Change {
+    /// A family was revoked.
+    FamilyRevoked {
+        /// The family that was revoked.
+        family: FamilyId,
+        /// Why it is revoked.
+        cause: RevocationCause,
+    },
+    /// A session was ended.
+    SessionEnded {
+        /// The session that was ended.
+        session: SessionId,
+    },
+    /// Everything that matches and is older was revoked.
+    Cutoff {
+        /// The subject, if named.
+        subject: Option<SubjectId>,
+        /// The client, if named.
+        client: Option<ClientId>,
+        /// The device, if named.
+        device: Option<DeviceId>,
+        /// The session, if named.
+        session: Option<SessionId>,
+        /// What it spares.
+        except: Except,
+    },
+    /// A subject must authenticate again.
+    Reauthentication {
+        /// The subject concerned.
+        subject: SubjectId,
+    },
+    /// An access token was revoked.
+    AccessTokenRevoked {
+        /// The token's `jti`.
+        jti: Jti,
+        /// The client that it was issued to.
+        client: ClientId,
+    },
+    /// A root was suspended.
+    Suspended {
+        /// What was suspended.
+        what: Suspendable,
+    },
+    /// A root is no longer suspended.
+    Resumed {
+        /// What is no longer suspended.
+        what: Suspendable,
+    },
+    /// An event that is not a revocation, for the receivers of streams.
+    Signal(Box<Signal>),
+    /// The sessions and families that the preceding cutoff ended, for the receivers of streams.
+    Ended(Box<Ended>),
+    /// What the next change concerns had already ended for another reason, which receivers already
+    /// know.
+    WasOver {
+        /// Whether OAuth clients that receive logouts know it, too.
+        clients_know: bool,
+    },
+}
+
+impl FeedEntry {
+    /// Whether the entry contains a revocation.
+    #[must_use]
+    pub fn is_of_revocations(&self) -> bool {
+        self.changes.iter().any(Change::is_revocation)
+    }
+
+    /// When the entry can be removed.
+    pub(crate) fn ends_at(&self) -> UnixMs {
+        kept_until(self.at, self.until)
+    }
+}
+
+/// When an entry from `at` can be removed, if it is relevant until `until`.
+pub(crate) fn kept_until(at: UnixMs, until: UnixMs) -> UnixMs {
+    until.max(at.plus(limits::FEED_KEPT))
+}
+
+impl Change {
+    /// Converts an event to a change in the feed, if it has one.
+    pub(crate) fn of(family: Option<FamilyId>, kind: &EventKind) -> Option<Self> {
+        Some(match kind {
+            EventKind::FamilyRevoked { cause } => {
+                Self::FamilyRevoked { family: family?, cause: *cause }
+            }
+            EventKind::SessionEnded { session, .. } => {
+                Self::SessionEnded { session: session.clone() }
+            }
+            EventKind::Cutoff { subject, client, device, session, except } => Self::Cutoff {
+                subject: subject.clone(),
+                client: client.clone(),
+                device: device.clone(),
+                session: session.clone(),
+                except: except.clone(),
+            },
+            EventKind::Reauthentication { subject } => {
+                Self::Reauthentication { subject: subject.clone() }
+            }
+            EventKind::AccessTokenRevoked { jti, client, .. } => {
+                Self::AccessTokenRevoked { jti: jti.clone(), client: client.clone() }
+            }
+            EventKind::Suspended { what } => Self::Suspended { what: what.clone() },
+            EventKind::Resumed { what } => Self::Resumed { what: what.clone() },
+            EventKind::Signal(signal) => Self::Signal(signal.clone()),
+            _ => return None,
+        })
+    }
+
+    /// Whether the change matters for checks of access tokens. Watchers of revocations receive no
+    /// others.
+    #[must_use]
+    pub fn is_revocation(&self) -> bool {
+        !matches!(self, Self::Signal(_) | Self::Ended(_) | Self::WasOver { .. })
+    }
+
+    /// The subject that the change names.
+    pub(crate) fn subject(&self) -> Option<&SubjectId> {
+        match self {
+            Self::Cutoff { subject, .. } => subject.as_ref(),
+            Self::Signal(signal) => signal.subject.as_ref(),
+            Self::Ended(ended) => ended.subject.as_ref(),
+            Self::Reauthentication { subject }
+            | Self::Suspended { what: Suspendable::Subject(subject) }
+            | Self::Resumed { what: Suspendable::Subject(subject) } => Some(subject),
+            _ => None,
+        }
+    }
+
+    /// Whether the feed contains an event.
+    #[must_use]
+    pub fn is_in(family: Option<FamilyId>, kind: &EventKind) -> bool {
+        Self::of(family, kind).is_some()
+    }
+}
+
+/// The value of a row. Its key contains the position.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FeedRow {
+    pub(crate) at: UnixMs,
+    pub(crate) until: UnixMs,
+    pub(crate) changes: Vec<Change>,
+}
+
+impl FeedRow {
+    pub(crate) fn ends_at(&self) -> UnixMs {
+        kept_until(self.at, self.until)
+    }
+
+    /// The names under which the index by subject lists it.
+    pub(crate) fn names(&self) -> Vec<NameDigest> {
+        let subjects = self.changes.iter().filter_map(Change::subject);
+        let mut names: Vec<_> = subjects.map(NameDigest::of_subject).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+}
+
+/// Writes the changes of the current command, if any.
+pub(crate) fn record<T: Tables>(turn: &mut Turn<'_, T>) -> Result<(), TablesError> {
+    let mut changed = std::mem::take(&mut turn.changes);
+    if Fault::MissedNotice.is_planted() && turn.now.0.is_multiple_of(8) {
+        changed.clear();
+    }
+    while let Some((id, _)) = changed.first() {
+        let id = id.clone();
+        let (here, rest): (Vec<_>, Vec<_>) = changed.into_iter().partition(|(of, _)| *of == id);
+        changed = rest;
+        let Some(tenant) = turn.tenant(&id)? else { continue };
+        let until = tenant.tokens_end(turn.now);
+        let changes = here.into_iter().map(|(_, change)| change).collect();
+        write(turn, &id, until, changes)?;
+    }
+    Ok(())
+}
+
+/// Writes the row with the current command's changes in a tenant.
+pub(crate) fn write<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    id: &TenantId,
+    until: UnixMs,
+    changes: Vec<Change>,
+) -> Result<(), TablesError> {
+    let (key, row) = (keys::feed(id, turn.position), FeedRow { at: turn.now, until, changes });
+    subject_index::update(turn, &key, &[], &row.names())?;
+    expiry::put(turn, key, None, &row, row.ends_at())
+}
+
+/// Whether the feed still contains everything after a position that was reached at `at`.
+#[must_use]
+pub fn reaches_back_to(at: UnixMs, now: UnixMs) -> bool {
+    !is_undone(at, now) && !at.passed(limits::FEED_KEPT, now)
+}
+
+/// Whether a position's time is wrong, because the clock was set back since. A reader with that
+/// time may have removed revocations that are still in force.
+#[must_use]
+pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
+    at > now.plus(clock::DOUBTED)
+}
+
+/// Returns up to `rows_max` entries after `after`, in order.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn entries<T: ReadTables>(
+    tables: &T,
+    tenant: &TenantId,
+    after: Position,
+    rows_max: usize,
+) -> Result<Vec<FeedEntry>, TablesError> {
+    let (_, to) = keys::all_of_tenant(kind::FEED, tenant);
+    let from = keys::feed(tenant, Position(after.0.saturating_add(1)));
+    let rows: Vec<(_, FeedRow)> = read_rows(tables, (from, to), rows_max, keys::feed_position)?;
+    let entry =
+        |(position, FeedRow { at, until, changes })| FeedEntry { position, at, until, changes };
+    Ok(rows.into_iter().map(entry).collect())
+}
+
+/// Reads all revocations in force in several parts, while other commands are applied. Suspensions
+/// come first, then the rows of the feed in order. Changes that are made meanwhile come last. So
+/// the result is the state at one position: that of the last part.
+///
+/// The reader must finish within [`limits::FEED_KEPT`].
+#[derive(Debug, Default)]
+pub struct Snapshot {
+    /// Position and time of the first part. All parts use this time. Otherwise the snapshot could
+    /// contain a suspension, but not its end.
+    began: Option<(Position, UnixMs)>,
+    /// Where to continue with the suspensions.
+    cursor: Option<Vec<u8>>,
+    suspensions_done: bool,
+    after: Position,
+}
+
+impl Snapshot {
+    /// Returns the next part, and whether it is the last one. It visits up to `rows_max` rows, so a
+    /// part may be empty.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below failed.
+    pub fn part<T: ReadTables>(
+        &mut self,
+        tables: &T,
+        meta: &Meta,
+        tenant: &TenantId,
+        rows_max: usize,
+    ) -> Result<(Vec<FeedEntry>, bool), TablesError> {
+        let (began, clock) = *self.began.get_or_insert((meta.position, meta.clock));
+        if !self.suspensions_done {
+            let (found, next) = suspensions(tables, tenant, self.cursor.as_deref(), rows_max)?;
+            self.suspensions_done = next.is_none();
+            self.cursor = next;
+            return Ok((found, false));
+        }
+        let mut found = entries(tables, tenant, self.after, rows_max)?;
+        let last = found.len() < rows_max;
+        self.after = found.last().map_or(self.after, |entry| entry.position);
+        // If the settings have changed, a resumption may expire before its suspension does.
+        let takes_back = |change: &Change| matches!(change, Change::Resumed { .. });
+        found.retain(|entry| {
+            let matters = entry.position > began || clock < entry.until;
+            entry.is_of_revocations() && (matters || entry.changes.iter().any(takes_back))
+        });
+        Ok((found, last))
+    }
+}
+
+/// Returns up to `rows_max` suspensions of subjects, clients and the tenant after `after`, and the
+/// cursor to continue from.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn suspensions<T: ReadTables>(
+    tables: &T,
+    tenant: &TenantId,
+    after: Option<&[u8]>,
+    rows_max: usize,
+) -> Result<(Vec<FeedEntry>, Option<Vec<u8>>), TablesError> {
+    let (first, to) = keys::all_of_tenant(kind::SUSPENSION, tenant);
+    let from = after.map_or(first, keys::behind);
+    let rows = tables.scan(&from, &to, rows_max)?;
+    let next = (rows.len() == rows_max).then(|| rows.last().map(|(key, _)| key.to_vec())).flatten();
+    let mut found = Vec::new();
+    for (key, row) in rows {
+        let Some(what) =
+            keys::suspended(&key).and_then(|(kind, name)| suspension::what(kind, name))
+        else {
+            continue;
+        };
+        let by = decode_row::<Suspended>(&row)?.by();
+        let changes = vec![Change::Suspended { what }];
+        let until = UnixMs(u64::MAX);
+        found.push(FeedEntry { position: by.position, at: by.at, until, changes });
+    }
+    Ok((found, next))
+}

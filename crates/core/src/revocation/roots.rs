@@ -1,0 +1,124 @@
+//! Roots: what a family, session or record depends on, and what revoked it first.
+//!
+//! ```text
+//!   tenant ── subject, client, device ──► cutoffs, compared with the thing's origin
+//!                 └──────────────────────► re-authentication, compared with authenticated_at
+//!   grant ───────────────────────────────► its cutoff, compared with the thing's origin
+//!   session, family ─────────────────────► their own rows, and so their own roots
+//! ```
+//!
+//! Families, sessions and records name their roots. [`dead_by`] is the only rule that evaluates
+//! them. A revocation writes one row, and no code enumerates what depends on a root. A revocation
+//! is permanent. A suspension is not, and starts no retention.
+//!
+//! An **origin** is the oldest position that something was created from: that of the consumed code
+//! or record, of its session, or of the check of the user's credentials; without any, its own
+//! creation. So a thief with a session or a code from before a revocation can't create anything
+//! that is still active after it.
+//!
+//! A tenant's row contains the kinds of revocations that were ever made in it. Only those are
+//! looked up, in memory.
+
+use crate::ids::{ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, UnixMs};
+use crate::reply::{Refusal, RevocationCause, RevokedBy};
+use crate::revocation::{self, suspension};
+use crate::tables::{ReadTables, RowsResult};
+use crate::tenant::TenantRows;
+use crate::{family, session};
+
+/// The roots of a family, session or record. Roots that are `None` can't revoke it; its tenant
+/// always can.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Roots<'a> {
+    /// What these roots belong to.
+    pub(crate) itself: Itself,
+    pub(crate) subject: Option<&'a SubjectId>,
+    pub(crate) client: Option<&'a ClientId>,
+    pub(crate) device: Option<&'a DeviceId>,
+    /// The session that it is bound to.
+    pub(crate) session: Option<&'a SessionId>,
+    /// The family that created it, or that it was created for. For a family, this is not itself,
+    /// but the one whose token was exchanged for it.
+    pub(crate) family: Option<FamilyId>,
+    pub(crate) grant: Option<&'a GrantId>,
+    /// The position that cutoffs are compared with: the oldest that it was created from.
+    pub(crate) origin: Position,
+    /// Position of its creation. A session or family that was created later with the same id is a
+    /// different one.
+    pub(crate) created: Position,
+    /// Position at which the user's credentials were checked, if known. `RequireReauthentication`
+    /// is compared with it.
+    pub(crate) authenticated_at: Option<Position>,
+    /// Whether a restore from a backup revokes it. This applies to families and sessions, not to
+    /// records.
+    pub(crate) cut_by_restore: bool,
+}
+
+/// What the roots belong to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Itself {
+    Family(FamilyId),
+    /// The session that the roots name.
+    Session,
+    Record,
+}
+
+/// Returns the first of two causes. Revocations come before suspensions, which may end. Otherwise
+/// the clock decides, because an expiry has no position. The clock has the same order as the
+/// positions, since it never runs back.
+pub(crate) fn first(one: Option<RevokedBy>, other: Option<RevokedBy>) -> Option<RevokedBy> {
+    let causes = one.into_iter().chain(other);
+    causes.min_by_key(|by| (!by.is_for_ever(), by.at, by.position))
+}
+
+/// Returns what revoked something with these roots: the first cause in the order of positions, or
+/// else what suspends it. `None` if it is active.
+pub(crate) fn dead_by(
+    rows: TenantRows<'_, impl ReadTables>,
+    roots: &Roots<'_>,
+) -> RowsResult<Option<RevokedBy>> {
+    let mut dead = revocation::cut_by(rows, roots)?;
+    if let Some(session) = roots.session {
+        let ended = session::ended(rows, session, roots.created)?;
+        dead = first(dead, ended);
+    }
+    if let Some(family) = roots.family {
+        dead = first(dead, family_dead(rows, family, roots.created)?);
+    }
+    Ok(first(dead, suspended_by(rows, roots)?))
+}
+
+/// Returns the first suspension of these roots. A session is only suspended through its subject or
+/// tenant, and everything that is bound to it has the same ones.
+pub(crate) fn suspended_by(
+    rows: TenantRows<'_, impl ReadTables>,
+    roots: &Roots<'_>,
+) -> RowsResult<Option<RevokedBy>> {
+    let (subject, client) =
+        (roots.subject.map(SubjectId::as_str), roots.client.map(ClientId::as_str));
+    suspension::suspended_by(rows, subject, client)
+}
+
+/// Why a family is not active, for what depends on it: revoked, suspended, expired or forgotten.
+fn family_dead(
+    rows: TenantRows<'_, impl ReadTables>,
+    family: FamilyId,
+    bound_at: Position,
+) -> RowsResult<Option<RevokedBy>> {
+    let by_itself = |at| RevokedBy {
+        cause: RevocationCause::Family,
+        position: Position::default(),
+        at,
+        reason: None,
+    };
+    let loaded = family::load(rows, family)?;
+    let Some(loaded) = loaded.filter(|loaded| loaded.row.created <= bound_at) else {
+        return Ok(Some(by_itself(UnixMs::default())));
+    };
+    Ok(match loaded.liveness(rows.now, rows.now).refusal() {
+        None => None,
+        Some(Refusal::Revoked(by)) => Some(by),
+        Some(Refusal::Expired { idle, .. }) => Some(by_itself(idle)),
+        Some(_) => Some(by_itself(UnixMs::default())),
+    })
+}

@@ -1,0 +1,157 @@
+//! `Suspend` and `Resume`: deactivate a root for a while.
+//!
+//! A suspension is evaluated like a revocation, with three differences: it does not compare
+//! origins, it starts no retention, and it can end. Lifetimes continue meanwhile. Resuming does not
+//! reactivate anything that was also revoked.
+//!
+//! The suspension of a subject, client or tenant is a pinned row. It is only looked up if the
+//! tenant's row says that such a suspension was ever made. The suspension of a family is in the
+//! family's own row.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{decode_row, encode};
+use crate::command::{Resume, Suspend, Suspendable};
+use crate::context::Turn;
+use crate::error::Outcome;
+use crate::family;
+use crate::ids::{ClientId, FamilyId, Position, SubjectId, TenantId, UnixMs};
+use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy};
+use crate::revocation::roots;
+use crate::rows::keys;
+use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tenant::{self, Tenant, TenantRow, TenantRows};
+
+/// A suspension in force: since when, and why.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Suspended {
+    position: Position,
+    pub(crate) at: UnixMs,
+    reason: Option<Arc<str>>,
+}
+
+impl Suspended {
+    /// The suspension in the form that refusals contain.
+    pub(crate) fn by(self) -> RevokedBy {
+        let Self { position, at, reason } = self;
+        RevokedBy { cause: RevocationCause::Suspension, position, at, reason }
+    }
+}
+
+/// Kinds of roots whose suspension has a row of its own, as bits in the tenant's row.
+pub(crate) const SUBJECT: u8 = 1;
+pub(crate) const CLIENT: u8 = 2;
+pub(crate) const TENANT: u8 = 4;
+
+/// Returns the first suspension of the named roots.
+pub(crate) fn suspended_by(
+    rows: TenantRows<'_, impl ReadTables>,
+    subject: Option<&str>,
+    client: Option<&str>,
+) -> RowsResult<Option<RevokedBy>> {
+    let mut first = None;
+    let named = [(SUBJECT, subject), (CLIENT, client), (TENANT, Some(""))];
+    for (kind, name) in named {
+        let (true, Some(name)) = (rows.tenant.suspensions & kind != 0, name) else { continue };
+        if let Some(row) = rows.tables.get(&keys::suspension(rows.id(), kind, name))? {
+            let suspended: Suspended = decode_row(&row)?;
+            first = roots::first(first, Some(suspended.by()));
+        }
+    }
+    Ok(first)
+}
+
+/// `Suspend`: writes one row, in force from its position on. If the root is already suspended, the
+/// first suspension stays.
+pub(crate) fn suspend<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    tenant: &Tenant,
+    command: &Suspend,
+) -> Outcome {
+    command.check()?;
+    let reason = command.reason.clone();
+    let suspended = Suspended { position: turn.position, at: turn.now, reason };
+    let (kind, key) = match &command.what {
+        Suspendable::Family(family) => {
+            return change_family(turn, tenant, *family, &command.what, Some(suspended));
+        }
+        what => named(&tenant.id, what),
+    };
+    if turn.tables.get(&key)?.is_some() {
+        return Ok(Done::Suspended { already: true });
+    }
+    turn.put(key, None, encode(&suspended));
+    if tenant.suspensions & kind == 0 {
+        let suspensions = tenant.suspensions | kind;
+        tenant::store(turn, &tenant.id, &TenantRow { suspensions, ..tenant.row.clone() })?;
+    }
+    turn.event(&tenant.id, None, EventKind::Suspended { what: command.what.clone() });
+    Ok(Done::Suspended { already: false })
+}
+
+/// `Resume`: removes the row. Everything that was not also revoked is active again.
+pub(crate) fn resume<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    tenant: &Tenant,
+    command: &Resume,
+) -> Outcome {
+    let key = match &command.what {
+        Suspendable::Family(family) => {
+            return change_family(turn, tenant, *family, &command.what, None);
+        }
+        what => named(&tenant.id, what).1,
+    };
+    let Some(old) = turn.tables.get(&key)? else {
+        return Ok(Done::Resumed { already: true });
+    };
+    turn.delete(&key, &old);
+    turn.event(&tenant.id, None, EventKind::Resumed { what: command.what.clone() });
+    Ok(Done::Resumed { already: false })
+}
+
+/// The kind and key of a root whose suspension has a row of its own.
+fn named(id: &TenantId, what: &Suspendable) -> (u8, Vec<u8>) {
+    let (kind, name) = match what {
+        Suspendable::Subject(subject) => (SUBJECT, subject.as_str()),
+        Suspendable::Client(client) => (CLIENT, client.as_str()),
+        Suspendable::Tenant => (TENANT, ""),
+        Suspendable::Family(_) => unreachable!("a family's suspension stands in its own row"),
+    };
+    (kind, keys::suspension(id, kind, name))
+}
+
+/// The root that a suspension's row belongs to.
+pub(crate) fn what(kind: u8, name: &str) -> Option<Suspendable> {
+    match kind {
+        SUBJECT => SubjectId::new(name).ok().map(Suspendable::Subject),
+        CLIENT => ClientId::new(name).ok().map(Suspendable::Client),
+        TENANT => Some(Suspendable::Tenant),
+        _ => None,
+    }
+}
+
+/// A family that is revoked or expired can't be suspended or resumed: the reply contains its state.
+fn change_family<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    tenant: &Tenant,
+    family: FamilyId,
+    what: &Suspendable,
+    suspended: Option<Suspended>,
+) -> Outcome {
+    let loaded = family::load(turn.rows_of(tenant), family)?;
+    let mut loaded = loaded.ok_or(Refusal::NotFound)?.without_suspension();
+    loaded.liveness(turn.now, turn.now).alive()?;
+    let (already, suspends) =
+        (loaded.row.suspended.is_some() == suspended.is_some(), suspended.is_some());
+    if !already {
+        loaded.row.suspended = suspended;
+        turn.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
+        let what = what.clone();
+        let kind =
+            if suspends { EventKind::Suspended { what } } else { EventKind::Resumed { what } };
+        turn.event(&tenant.id, Some(family), kind);
+    }
+    Ok(if suspends { Done::Suspended { already } } else { Done::Resumed { already } })
+}

@@ -1,0 +1,536 @@
+//! Keys of rows.
+//!
+//! ```text
+//!  kind (1) │ length of tenant (2, big endian) │ tenant │ rest
+//! ```
+//!
+//! The length makes every key unambiguous, so kinds and tenants never share a namespace.
+//! [`crate::rows::kinds`] lists all kinds. The store keeps kinds below [`crate::tables::PINNED_END`] in
+//! memory. Rows without a tenant have the length 0, which no tenant has.
+
+pub(crate) mod record;
+pub(crate) mod redis;
+pub(crate) mod revocation;
+pub(crate) mod subject;
+
+use crate::budget::LOGIN_KINDS;
+use crate::command::admin::audit::ChainId;
+use crate::ids::{
+    ClientId, FamilyId, Generation, IdentityName, KeyDigest, LeaseMs, LockName, Position,
+    RequestId, SecretDigest, SessionId, StreamId, SubjectId, TenantId, UnixMs,
+};
+use crate::rows::kinds::every_kind;
+use crate::tables::PINNED_END;
+
+pub(crate) use crate::rows::kinds::kind;
+
+const _: () = assert!(kind::REDIS_FLUSH < PINNED_END && kind::FAMILY >= PINNED_END);
+const _: () = assert!(matches!(LOGIN_KINDS, [kind::FAMILY, kind::SESSION, kind::RECORD]));
+
+fn start(kind: u8, tenant: &TenantId, more: usize) -> Vec<u8> {
+    let tenant = tenant.as_str().as_bytes();
+    let mut key = Vec::with_capacity(3 + tenant.len() + more);
+    key.push(kind);
+    push_text(&mut key, tenant);
+    key
+}
+
+/// Appends the length of a text, then the text. Identifiers have at most 256 bytes, so it fits.
+fn push_text(key: &mut Vec<u8>, text: &[u8]) {
+    key.extend_from_slice(&(text.len() as u16).to_be_bytes());
+    key.extend_from_slice(text);
+}
+
+/// A value in a key.
+pub(crate) trait Part {
+    fn push(self, key: &mut Vec<u8>);
+}
+
+impl<T: AsRef<str> + ?Sized> Part for &T {
+    fn push(self, key: &mut Vec<u8>) {
+        push_text(key, self.as_ref().as_bytes());
+    }
+}
+
+impl Part for &KeyDigest {
+    fn push(self, key: &mut Vec<u8>) {
+        key.extend_from_slice(&self.0);
+    }
+}
+
+impl Part for Position {
+    fn push(self, key: &mut Vec<u8>) {
+        key.extend_from_slice(&self.0.to_be_bytes());
+    }
+}
+
+/// Defines the function that makes the key of a kind, if its fields are texts, numbers and digests.
+/// The others are below.
+macro_rules! key {
+    ($kind:ident $made:ident [tenant $(, $type:ident $field:ident)*]) => {
+        pub(crate) fn $made(tenant: &TenantId $(, $field: impl Part)*) -> Vec<u8> {
+            #[allow(unused_mut, reason = "some keys end with the tenant")]
+            let mut key = start(kind::$kind, tenant, 64);
+            $($field.push(&mut key);)*
+            key
+        }
+    };
+    ($kind:ident $made:ident $fields:tt) => {};
+}
+
+macro_rules! keys {
+    ($(
+        $(#[$says:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
+            clock $clock:tt person $person:tt backup $backup:tt due $due:tt
+    )*) => {
+        $(key!($name $called $key);)*
+    };
+}
+every_kind!(keys);
+
+/// The range of all keys that begin with `prefix`.
+pub(crate) fn range(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    let mut end = prefix.clone();
+    while end.pop_if(|byte| *byte == 0xff).is_some() {}
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    (prefix, end)
+}
+
+/// The range of all rows of a kind.
+pub(crate) fn all(kind: u8) -> (Vec<u8>, Vec<u8>) {
+    range(vec![kind])
+}
+
+/// The range of a tenant's rows of a kind.
+pub(crate) fn all_of_tenant(kind: u8, tenant: &TenantId) -> (Vec<u8>, Vec<u8>) {
+    range(start(kind, tenant, 0))
+}
+
+/// The smallest key after this one.
+pub(crate) fn behind(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+fn take_text(bytes: &[u8]) -> Option<(&str, &[u8])> {
+    let (len, rest) = bytes.split_first_chunk::<2>()?;
+    let (text, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*len)))?;
+    Some((std::str::from_utf8(text).ok()?, rest))
+}
+
+fn take_number(bytes: &[u8]) -> Option<u64> {
+    bytes.try_into().ok().map(u64::from_be_bytes)
+}
+
+/// Returns the tenant of a key, and the rest of the key.
+pub(crate) fn split_tenant(key: &[u8]) -> Option<(TenantId, &[u8])> {
+    let (tenant, rest) = take_text(key.get(1..)?)?;
+    Some((TenantId::new(tenant).ok()?, rest))
+}
+
+/// Returns the tenant of a key.
+pub(crate) fn tenant_of(key: &[u8]) -> Option<TenantId> {
+    split_tenant(key).map(|(tenant, _)| tenant)
+}
+
+/// Returns the tenant and the name that follows it.
+pub(crate) fn name_of(key: &[u8]) -> Option<(TenantId, &str)> {
+    let (tenant, rest) = split_tenant(key)?;
+    Some((tenant, take_text(rest)?.0))
+}
+
+/// The key of the only row of kind [`kind::LEVEL`].
+pub(crate) fn level() -> [u8; 3] {
+    [kind::LEVEL, 0, 0]
+}
+
+pub(crate) fn clock_jump() -> [u8; 3] {
+    [kind::CLOCK_JUMP, 0, 0]
+}
+
+pub(crate) fn identity_changes() -> [u8; 3] {
+    [kind::IDENTITY, 0, 0]
+}
+
+pub(crate) fn identity(name: &IdentityName) -> Vec<u8> {
+    [&identity_changes()[..], name.as_str().as_bytes()].concat()
+}
+
+/// The range of all identities.
+pub(crate) fn all_identities() -> (Vec<u8>, Vec<u8>) {
+    (behind(&identity_changes()), vec![kind::IDENTITY + 1])
+}
+
+/// Returns the identity in a key.
+pub(crate) fn identity_of(key: &[u8]) -> Option<IdentityName> {
+    let name = key.strip_prefix(&identity_changes())?;
+    IdentityName::new(std::str::from_utf8(name).ok()?).ok()
+}
+
+pub(crate) fn member_name(member: u64) -> Vec<u8> {
+    [&[kind::MEMBER_NAME, 0, 0][..], &member.to_be_bytes()].concat()
+}
+
+/// Returns the member in a key of kind [`kind::MEMBER_NAME`].
+pub(crate) fn member_of(key: &[u8]) -> Option<u64> {
+    take_number(key.strip_prefix(&[kind::MEMBER_NAME, 0, 0])?)
+}
+
+pub(crate) fn audit_chain(chain: ChainId) -> Vec<u8> {
+    [&[kind::AUDIT, 0, 0][..], &chain.0].concat()
+}
+
+/// Returns the audit chain in a key.
+pub(crate) fn audit_chain_of(key: &[u8]) -> Option<ChainId> {
+    let id = key.strip_prefix(&[kind::AUDIT, 0, 0])?;
+    id.try_into().ok().map(ChainId)
+}
+
+/// The key of the row that counts OAuth clients.
+pub(crate) fn oauth_client_count() -> [u8; 3] {
+    [kind::OAUTH_CLIENT, 0, 0]
+}
+
+/// The prefix of the keys of all OAuth clients with an id, in all tenants.
+pub(crate) fn oauth_id(id: &ClientId) -> Vec<u8> {
+    let mut key = oauth_client_count().to_vec();
+    push_text(&mut key, id.as_str().as_bytes());
+    key
+}
+
+pub(crate) fn oauth_client(tenant: &TenantId, id: &ClientId) -> Vec<u8> {
+    [&oauth_id(id)[..], tenant.as_str().as_bytes()].concat()
+}
+
+/// The range of all OAuth clients.
+pub(crate) fn all_oauth_clients() -> (Vec<u8>, Vec<u8>) {
+    (behind(&oauth_client_count()), vec![kind::OAUTH_CLIENT + 1])
+}
+
+/// Returns the tenant and the id of an OAuth client from its key.
+pub(crate) fn oauth_client_of(key: &[u8]) -> Option<(TenantId, ClientId)> {
+    let (id, tenant) = take_text(key.strip_prefix(&oauth_client_count())?)?;
+    let tenant = std::str::from_utf8(tenant).ok()?;
+    Some((TenantId::new(tenant).ok()?, ClientId::new(id).ok()?))
+}
+
+/// The key of a cutoff: which roots it names (`mask`), and their names.
+pub(crate) fn cutoff(tenant: &TenantId, mask: u8, names: [Option<&str>; 4]) -> Vec<u8> {
+    let mut key = start(kind::CUTOFF, tenant, 64);
+    key.push(mask);
+    for name in names.into_iter().flatten() {
+        push_text(&mut key, name.as_bytes());
+    }
+    key
+}
+
+/// Returns the names in the key of a cutoff, in the order subject, client, device, session.
+pub(crate) fn cut_names(key: &[u8]) -> Option<[Option<&str>; 4]> {
+    let (mask, mut rest) = split_tenant(key)?.1.split_first()?;
+    let mut names = [None; 4];
+    for (bit, name) in names.iter_mut().enumerate() {
+        if mask & (1 << bit) == 0 {
+            continue;
+        }
+        let (text, more) = take_text(rest)?;
+        (*name, rest) = (Some(text), more);
+    }
+    Some(names)
+}
+
+/// Returns the tenant and the subject in a key of kind [`kind::ERASED`].
+pub(crate) fn erased_of(key: &[u8]) -> Option<(TenantId, SubjectId)> {
+    let (tenant, subject) = name_of(key)?;
+    Some((tenant, SubjectId::new(subject).ok()?))
+}
+
+/// Returns the stream in a key of kind [`kind::STREAM`].
+pub(crate) fn stream_of(key: &[u8]) -> Option<StreamId> {
+    StreamId::new(name_of(key)?.1).ok()
+}
+
+/// The key of the row that counts a tenant's access tokens in status lists.
+pub(crate) fn tracked_count(tenant: &TenantId) -> Vec<u8> {
+    start(kind::TRACKED, tenant, 0)
+}
+
+/// The key of the access token at a place in the status lists. Sorted by place.
+pub(crate) fn tracked(tenant: &TenantId, index: u64) -> Vec<u8> {
+    [&tracked_count(tenant)[..], &index.to_be_bytes()].concat()
+}
+
+/// Returns the place in such a key; `None` for the key of the count.
+pub(crate) fn tracked_index(key: &[u8]) -> Option<u64> {
+    take_number(split_tenant(key)?.1)
+}
+
+/// The key of a suspension: the kind of root, and its name.
+pub(crate) fn suspension(tenant: &TenantId, what: u8, name: &str) -> Vec<u8> {
+    let mut key = start(kind::SUSPENSION, tenant, 64);
+    key.push(what);
+    push_text(&mut key, name.as_bytes());
+    key
+}
+
+/// Returns the kind of root and its name in the key of a suspension.
+pub(crate) fn suspended(key: &[u8]) -> Option<(u8, &str)> {
+    let (what, name) = split_tenant(key)?.1.split_first()?;
+    Some((*what, take_text(name)?.0))
+}
+
+pub(crate) fn family(tenant: &TenantId, family: FamilyId) -> Vec<u8> {
+    let mut key = start(kind::FAMILY, tenant, 16);
+    key.extend_from_slice(&family.0);
+    key
+}
+
+/// Returns the tenant and the family in a key of kind [`kind::FAMILY`].
+pub(crate) fn family_of(key: &[u8]) -> Option<(TenantId, FamilyId)> {
+    let (tenant, rest) = split_tenant(key)?;
+    Some((tenant, FamilyId::from_slice(rest).ok()?))
+}
+
+/// Returns the session in a key of kind [`kind::SESSION`].
+pub(crate) fn session_of(key: &[u8]) -> Option<SessionId> {
+    SessionId::new(name_of(key)?.1).ok()
+}
+
+/// The types of rows of kind [`kind::FAMILY_INDEX`]. In the key, names follow the type. In an
+/// index, the creation and id of a family follow the names.
+pub(crate) mod index {
+    /// The number of family rows of the tenant.
+    pub(crate) const KEPT: u8 = 0;
+    pub(crate) const SUBJECT: u8 = 1;
+    pub(crate) const CLIENT: u8 = 2;
+    pub(crate) const SUBJECT_CLIENT: u8 = 3;
+    pub(crate) const DEVICE: u8 = 4;
+    pub(crate) const SESSION: u8 = 5;
+    pub(crate) const GRANT: u8 = 6;
+    /// Families that count towards a subject's caps.
+    pub(crate) const ROSTER: u8 = 0x10;
+    /// Families that count towards the caps of a subject and a client.
+    pub(crate) const ROSTER_CLIENT: u8 = 0x11;
+}
+
+/// Returns the index or roster that a key belongs to.
+pub(crate) fn family_index_of(key: &[u8]) -> Option<u8> {
+    split_tenant(key)?.1.first().copied()
+}
+
+/// The prefix of all keys of one index, or the whole key of a roster.
+pub(crate) fn family_index(tenant: &TenantId, what: u8, names: &[&str]) -> Vec<u8> {
+    let more = names.iter().map(|name| 2 + name.len()).sum::<usize>();
+    let mut key = start(kind::FAMILY_INDEX, tenant, 1 + more + INDEX_TAIL);
+    key.push(what);
+    names.iter().for_each(|name| push_text(&mut key, name.as_bytes()));
+    key
+}
+
+/// Bytes after the names in the key of an index: created, family.
+const INDEX_TAIL: usize = 24;
+
+/// The key of a family's index entry. Sorted by creation.
+pub(crate) fn index_entry(mut index: Vec<u8>, created: Position, family: FamilyId) -> Vec<u8> {
+    index.extend_from_slice(&created.0.to_be_bytes());
+    index.extend_from_slice(&family.0);
+    index
+}
+
+/// Returns the position of creation and the family in an index entry.
+pub(crate) fn index_target(entry: &[u8]) -> Option<(Position, FamilyId)> {
+    let tail = entry.last_chunk::<INDEX_TAIL>()?;
+    let (created, family) = tail.split_first_chunk::<8>()?;
+    Some((Position(u64::from_be_bytes(*created)), FamilyId::from_slice(family).ok()?))
+}
+
+/// An index of sessions.
+#[derive(Clone, Copy)]
+pub(crate) enum SessionIndex {
+    /// The sessions of a subject.
+    OfSubject = 1,
+    /// The clients of a session.
+    Clients = 2,
+}
+
+/// The prefix of all entries under one name in a session index.
+pub(crate) fn session_index(tenant: &TenantId, index: SessionIndex, name: &str) -> Vec<u8> {
+    let mut key = start(kind::SESSION_INDEX, tenant, 128);
+    key.push(index as u8);
+    push_text(&mut key, name.as_bytes());
+    key
+}
+
+/// The key of an entry in a session index: `entry` is a session or a client.
+pub(crate) fn session_entry(mut prefix: Vec<u8>, entry: &str) -> Vec<u8> {
+    push_text(&mut prefix, entry.as_bytes());
+    prefix
+}
+
+/// Returns the session or client in an entry under `prefix`.
+pub(crate) fn session_entry_of<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
+    Some(take_text(key.strip_prefix(prefix)?)?.0)
+}
+
+/// The types of rows of kind [`kind::ANCESTOR`].
+mod ancestor {
+    /// Leads from a digest to its family and generation.
+    pub(crate) const BY_DIGEST: u8 = 0;
+    /// Leads from a family and generation to a digest, so that the digest can be removed.
+    pub(crate) const OF_FAMILY: u8 = 1;
+    /// The sweep visits this row to remove all rows of a family.
+    pub(crate) const CHAIN: u8 = 2;
+}
+
+/// The key of the row that leads from an opaque token to its family.
+pub(crate) fn ancestor(tenant: &TenantId, digest: SecretDigest) -> Vec<u8> {
+    let mut key = start(kind::ANCESTOR, tenant, 17);
+    key.push(ancestor::BY_DIGEST);
+    key.extend_from_slice(&digest.0);
+    key
+}
+
+/// Whether a key of kind [`kind::ANCESTOR`] is one of [`ancestor`].
+pub(crate) fn is_ancestor(key: &[u8]) -> bool {
+    split_tenant(key).is_some_and(|(_, rest)| rest.first() == Some(&ancestor::BY_DIGEST))
+}
+
+/// The key of the row that the sweep visits when it may remove a family's chain. `created`
+/// distinguishes families that had the same id one after the other.
+pub(crate) fn chain(tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
+    of_life(ancestor::CHAIN, tenant, family, created)
+}
+
+/// Returns the tenant, family and creation in a key of [`chain`].
+pub(crate) fn chain_of(key: &[u8]) -> Option<(TenantId, FamilyId, Position)> {
+    let (tenant, rest) = split_tenant(key)?;
+    let (family, created) = rest.get(1..)?.split_at_checked(16)?;
+    Some((tenant, FamilyId::from_slice(family).ok()?, Position(take_number(created)?)))
+}
+
+fn of_life(what: u8, tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
+    let mut key = start(kind::ANCESTOR, tenant, 49);
+    key.push(what);
+    key.extend_from_slice(&family.0);
+    key.extend_from_slice(&created.0.to_be_bytes());
+    key
+}
+
+/// The prefix of the keys of all digests of a family that was created at `created`.
+pub(crate) fn links(tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
+    of_life(ancestor::OF_FAMILY, tenant, family, created)
+}
+
+/// The prefix of the keys of one generation's digests; `links` is the family's prefix.
+pub(crate) fn links_of(mut links: Vec<u8>, generation: Generation) -> Vec<u8> {
+    links.extend_from_slice(&generation.0.to_be_bytes());
+    links
+}
+
+/// The key of one such digest, after the prefix of its `generation`.
+pub(crate) fn link(mut generation: Vec<u8>, digest: SecretDigest) -> Vec<u8> {
+    generation.extend_from_slice(&digest.0);
+    generation
+}
+
+/// Returns the digest in the key of a link.
+pub(crate) fn link_target(key: &[u8]) -> Option<SecretDigest> {
+    Some(SecretDigest(*key.last_chunk::<16>()?))
+}
+
+pub(crate) fn reply(tenant: &TenantId, request: RequestId) -> Vec<u8> {
+    let mut key = start(kind::REPLY, tenant, 16);
+    key.extend_from_slice(&request.0);
+    key
+}
+
+/// The key of a denial of all access tokens of a family. No client has an empty name.
+pub(crate) fn denied_family(tenant: &TenantId, family: FamilyId) -> Vec<u8> {
+    denied(tenant, &family.to_string(), "")
+}
+
+/// The key of a denial of all access tokens of a family or session that has ended, and of which no
+/// other row remains. No `jti` and no id of a family that was never created looks like this.
+pub(crate) fn denied_root(tenant: &TenantId, root: Root<'_>) -> Vec<u8> {
+    match root {
+        Root::Family(family) => denied(tenant, &format!("family {family}"), ""),
+        Root::Session(session) => denied(tenant, &format!("session {session}"), ""),
+    }
+}
+
+/// What an access token is bound to.
+#[derive(Clone, Copy)]
+pub(crate) enum Root<'a> {
+    Family(FamilyId),
+    Session(&'a SessionId),
+}
+
+/// Returns the position in a key of the feed.
+pub(crate) fn feed_position(key: &[u8]) -> Option<Position> {
+    take_number(split_tenant(key)?.1).map(Position)
+}
+
+/// The start of the entries due at `due` or later, in an index by due time.
+fn due_from(kind: u8, due: u64) -> Vec<u8> {
+    let mut key = Vec::with_capacity(11 + 64);
+    key.extend_from_slice(&[kind, 0, 0]);
+    key.extend_from_slice(&due.to_be_bytes());
+    key
+}
+
+/// Returns the due time of such an entry, and the key of its row.
+pub(crate) fn due_target(key: &[u8]) -> Option<(u64, &[u8])> {
+    let (due, target) = key.get(3..)?.split_first_chunk::<8>()?;
+    (!target.is_empty()).then_some((u64::from_be_bytes(*due), target))
+}
+
+/// The key of an entry in the expiry index: the sweep visits the row `target` at `due`. Sorted by
+/// due time.
+pub(crate) fn expiry(due: UnixMs, target: &[u8]) -> Vec<u8> {
+    let mut key = expiry_from(due);
+    key.extend_from_slice(target);
+    key
+}
+
+/// The start of the entries due at `due` or later.
+pub(crate) fn expiry_from(due: UnixMs) -> Vec<u8> {
+    due_from(kind::EXPIRY, due.0)
+}
+
+/// Returns the key of the row that an entry of the expiry index leads to.
+pub(crate) fn expiry_target(key: &[u8]) -> Option<&[u8]> {
+    due_target(key).map(|(_, target)| target)
+}
+
+/// The key of an entry in the index by lease time: the row `target` is visited at `due`.
+pub(crate) fn lease_due(due: LeaseMs, target: &[u8]) -> Vec<u8> {
+    let mut key = lease_due_from(due);
+    key.extend_from_slice(target);
+    key
+}
+
+/// The start of the entries due at `due` or later.
+pub(crate) fn lease_due_from(due: LeaseMs) -> Vec<u8> {
+    due_from(kind::LEASE_DUE, due.0)
+}
+
+/// Returns the tenant and the lock in the key of any kind of lock row, and a waiter's place.
+pub(crate) fn lock_of(key: &[u8]) -> Option<(TenantId, LockName, Option<Position>)> {
+    let (tenant, rest) = split_tenant(key)?;
+    let (lock, rest) = take_text(rest)?;
+    Some((tenant, LockName::new(lock).ok()?, take_number(rest).map(Position)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::range;
+
+    /// One in 256 digests ends with 0xff.
+    #[test]
+    fn a_range_ends_before_the_next_prefix() {
+        let end = |prefix: &[u8]| range(prefix.to_vec()).1;
+        assert_eq!(end(&[0x47, 0x01]), [0x47, 0x02]);
+        assert_eq!(end(&[0x47, 0x01, 0xff, 0xff]), [0x47, 0x02]);
+        assert_eq!(end(&[0x47, 0xff]), [0x48]);
+    }
+}

@@ -1,0 +1,70 @@
+//! Keys of rows for keys of the Redis protocol.
+//!
+//! ```text
+//!  REDIS_KEY │ tenant │ database (1) │ place (6) │ name
+//! ```
+//!
+//! The place is a hash of the name. `SCAN` follows it, and its cursor is the next place: a number
+//! that all clients can represent, and that every node understands.
+
+use super::{kind, split_tenant, start};
+use crate::ids::TenantId;
+use crate::tables::digest::bytes_digest;
+
+/// Bits of a place.
+const PLACE_BITS: u32 = 48;
+const PLACE_BYTES: usize = PLACE_BITS as usize / 8;
+
+/// The prefix of the keys of all rows of a database.
+pub(crate) fn database(tenant: &TenantId, db: u8) -> Vec<u8> {
+    let mut key = start(kind::REDIS_KEY, tenant, 64);
+    key.push(db);
+    key
+}
+
+/// The start of all rows at a place or later. `None`: there is no such place.
+pub(crate) fn from_place(tenant: &TenantId, db: u8, place: u64) -> Option<Vec<u8>> {
+    let bytes = place.to_be_bytes();
+    let (none, place) = bytes.split_at(bytes.len() - PLACE_BYTES);
+    let is_place = none.iter().all(|byte| *byte == 0);
+    is_place.then(|| [&database(tenant, db), place].concat())
+}
+
+pub(crate) fn key(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
+    let place = (bytes_digest(name) >> (u128::BITS - PLACE_BITS)) as u64;
+    let mut key = from_place(tenant, db, place).expect("it has as many bits as a place");
+    key.extend_from_slice(name);
+    key
+}
+
+/// A key of kind [`kind::REDIS_KEY`].
+pub(crate) struct RedisKey<'a> {
+    pub(crate) tenant: TenantId,
+    pub(crate) db: u8,
+    pub(crate) place: u64,
+    pub(crate) name: &'a [u8],
+}
+
+impl<'a> RedisKey<'a> {
+    pub(crate) fn of(key: &'a [u8]) -> Option<Self> {
+        let (tenant, rest) = split_tenant(key)?;
+        let (db, rest) = rest.split_first()?;
+        let (place, name) = rest.split_first_chunk::<PLACE_BYTES>()?;
+        let place = place.iter().fold(0, |place, byte| place << 8 | u64::from(*byte));
+        Some(Self { tenant, db: *db, place, name })
+    }
+}
+
+/// The key of the row that deletes all keys of a database.
+pub(crate) fn flush(tenant: &TenantId, db: u8) -> Vec<u8> {
+    let mut key = start(kind::REDIS_FLUSH, tenant, 1);
+    key.push(db);
+    key
+}
+
+/// Returns the tenant and the database in such a key.
+pub(crate) fn flush_of(key: &[u8]) -> Option<(TenantId, u8)> {
+    let (tenant, rest) = split_tenant(key)?;
+    let [db] = rest else { return None };
+    Some((tenant, *db))
+}

@@ -1,0 +1,207 @@
+//! All kinds of rows, and how each is treated by code that processes all rows. A kind that leaves a
+//! column empty does not compile. `rows/dispatch.rs` implements the answers.
+//!
+//! | column | question |
+//! |---|---|
+//! | first | which fields does its key contain? `jeton inspect` prints them (`rows/key.rs`) |
+//! | second | what does its value contain? `own`: a layout of its own |
+//! | `clock` | what changes if a wrong clock is set back (`clock_correction.rs`)? Why not? |
+//! | `person` | is it a person's data, and what remains after erasure (`subject.rs`)? |
+//! | `backup` | does a backup contain it (`backup.rs`)? |
+//! | `due` | what does the sweep do when the row is due (`sweep.rs`)? |
+//!
+//! The function that makes its key is `keys::`, followed by its name.
+//!
+//! `by` names the function that does it, if one word is not enough.
+
+/// Passes the table to another macro.
+macro_rules! every_kind {
+    ($then:ident) => {
+        $then! {
+            /// The level in force. Pinned, and before all others: code that reads rows in their
+            /// order first learns whether this release can read them.
+            0x00 LEVEL level [no_tenant] [crate::context::level::Level]
+                clock [stays "no instant"] person [nobody] backup [kept] due [never]
+            /// A tenant's settings. Pinned.
+            0x01 TENANT tenant [tenant] [crate::tenant::TenantRow]
+                clock [moves |by, row| by.tenant(row)] person [nobody] backup [kept] due [never]
+            /// A tenant's keys. Pinned.
+            0x02 TENANT_KEYS tenant_keys [tenant] [crate::tenant::KeysRow]
+                clock [stays "an old key is kept longer"] person [nobody] backup [kept] due [never]
+            /// A cutoff. Pinned.
+            0x03 CUTOFF cutoff [tenant, cutoff] [crate::revocation::Cutoff]
+                clock [moves |by, row| by.instant(&mut row.at)]
+                person [named |row| row.position] backup [kept] due [ends |row| row.ends_at()]
+            /// The suspension of a subject, client or tenant. Pinned.
+            0x04 SUSPENSION suspension [tenant, suspension] [crate::revocation::suspension::Suspended]
+                clock [moves |by, row| by.instant(&mut row.at)]
+                person [named |row| row.by().position] backup [kept] due [never]
+            /// The newest `RequireReauthentication` of a subject. Pinned.
+            0x05 REAUTHENTICATION reauthentication [tenant, text subject]
+                [crate::revocation::Cutoff]
+                clock [moves |by, row| by.instant(&mut row.at)]
+                person [named |row| row.position] backup [kept] due [ends |row| row.ends_at()]
+            /// The last jump of the clock. Pinned.
+            0x06 CLOCK_JUMP clock_jump [no_tenant] [crate::context::clock::Jump]
+                clock [stays "it goes with the jump"] person [nobody] backup [out] due [never]
+            /// The deletion of all records with an index key, until the sweep has removed them.
+            /// Pinned.
+            0x08 RECORD_CUT record_cut [tenant, text record_kind, digest index_key]
+                [crate::record::delete::RecordCut]
+                clock [stays "no instant"] person [nobody] backup [kept] due [with_others]
+            /// The settings of a kind of records. Pinned.
+            0x09 RECORD_KIND record_kind [tenant, text record_kind]
+                [crate::command::RecordKindSettings]
+                clock [stays "no instant"] person [nobody] backup [kept] due [never]
+            /// A predicate whose sweep has not finished. Pinned.
+            0x0a PREDICATE predicate [tenant, number revocation]
+                [crate::revocation::predicate::Predicate]
+                clock [moves |by, row| by.revocation(row)]
+                person [shown is_revocation_of] backup [kept] due [never]
+            /// An identity that may call the store, and the number of changes to identities.
+            /// Pinned.
+            0x0b IDENTITY identity [no_tenant, rest identity] [by identity]
+                clock [stays "shown to operators, or named by them"]
+                person [nobody] backup [kept] due [never]
+            /// The name in a member's certificate. Pinned.
+            0x0c MEMBER_NAME member_name [no_tenant, number member] [std::sync::Arc<str>]
+                clock [stays "no instant"] person [nobody] backup [out] due [never]
+            /// The progress of an audit log. Pinned.
+            0x0d AUDIT audit [no_tenant, chain] [crate::admin::audit::Chain]
+                clock [stays "shown to operators"] person [nobody] backup [kept] due [never]
+            /// A client of the OAuth endpoints, and the number of clients. Pinned.
+            0x0e OAUTH_CLIENT oauth_client [no_tenant, oauth_client] [by oauth_client]
+                clock [stays "shown to operators, or named by them"]
+                person [nobody] backup [kept] due [never]
+            /// The issuer that signs for a tenant. Pinned.
+            0x0f ISSUER issuer [tenant] [crate::signals::issuer::KeptIssuer]
+                clock [moves |by, row| by.issuer(&mut row.issuer)]
+                person [nobody] backup [kept] due [never]
+            /// A stream of a tenant's revocation events to one receiver. Pinned.
+            0x10 STREAM stream [tenant, text stream] [crate::signals::stream::KeptStream]
+                clock [stays "no instant"] person [nobody] backup [kept] due [never]
+
+            /// The deletion of all Redis keys of a database, until the sweep has removed them.
+            /// Pinned.
+            0x11 REDIS_FLUSH redis_flush [tenant, database] [crate::redis::flush::Flush]
+                clock [stays "no instant"] person [nobody] backup [kept]
+                due [in_steps crate::redis::flush::visit]
+
+            /// A family of refresh tokens.
+            0x40 FAMILY family [tenant, family] [own crate::family::FamilyRow]
+                clock [by family] person [by is_family_of without_name] backup [by unsealed]
+                due [by crate::family::reclaim::visit]
+            /// A remembered reply.
+            0x41 REPLY reply [tenant, request] [crate::request::Remembered]
+                clock [moves |by, row| by.instant(&mut row.reply.at)]
+                person [nobody] backup [out] due [ends |row| row.forgotten_at()]
+            /// An entry of the expiry index.
+            0x42 EXPIRY expiry [no_tenant, millis due_unix_ms, target] [()]
+                clock [stays "moves with its target"]
+                person [by led_to_subject nothing] backup [by led_to] due [never]
+            /// A session.
+            0x43 SESSION session [tenant, text session] [crate::session::SessionRow]
+                clock [by session] person [by is_session_of session_without_name] backup [kept]
+                due [by crate::session::visit]
+            /// Entries that find families by their roots, rosters of caps, and the number of family
+            /// rows.
+            0x44 FAMILY_INDEX family_index [tenant, family_index] [by family_index]
+                clock [stays "no instant"] person [by is_named roster] backup [kept]
+                due [by crate::family::cap::visit]
+            /// Digests of opaque tokens, and which of them each family has had.
+            0x45 ANCESTOR ancestor [tenant, ancestor] [by ancestor]
+                clock [by ancestor] person [nobody] backup [kept]
+                due [in_steps crate::family::opaque::visit]
+            /// An entry of a session's indexes: by subject, and its clients.
+            0x46 SESSION_INDEX session_index [tenant, session_index] [crate::session::IndexRow]
+                clock [moves |by, row| by.made(row.session) && by.instant(&mut row.forgotten_at)]
+                person [named |row| row.session] backup [kept] due [ends |row| row.forgotten_at()]
+            /// A record.
+            0x47 RECORD record [tenant, text record_kind, digest key]
+                [crate::record::RecordRow]
+                clock [stays "moved before, with its entries of indexes"]
+                person [by is_record_of no_record] backup [kept] due [with_others]
+            /// An entry of an index of records.
+            0x48 RECORD_INDEX record_index [tenant, text record_kind, record_index] [()]
+                clock [stays "moves with its record"] person [nobody] backup [kept] due [never]
+            /// Look-ups that found nothing.
+            0x49 ATTEMPTS attempts [tenant, text record_kind, guesser]
+                [crate::record::attempts::Misses]
+                clock [moves |by, row| by.instant(&mut row.ends_at)]
+                person [nobody] backup [kept] due [ends |row| row.ends_at]
+            /// A proof that was seen.
+            0x4a SEEN seen [tenant, text record_kind, text issuer, digest key]
+                [crate::record::seen::Seen]
+                clock [stays "named by its issuer"]
+                person [nobody] backup [kept] due [ends |row| row.expires_at]
+            /// A lock that is held or waited for.
+            0x4b LOCK lock [tenant, text lock] [crate::lock::LockRow]
+                clock [stays "in lease time"] person [nobody] backup [out] due [never]
+            /// A caller that waits for a lock.
+            0x4c LOCK_WAITER lock_waiter [tenant, text lock, number since] [crate::lock::Waiter]
+                clock [stays "in lease time"] person [nobody] backup [out] due [never]
+            /// The published result of a single flight.
+            0x4d LOCK_RESULT lock_result [tenant, text lock] [crate::lock::Landed]
+                clock [stays "in lease time"] person [nobody] backup [out] due [never]
+            /// An access token that is denied.
+            0x4e DENIED denied [tenant, text jti, text client] [crate::revocation::denial::Denial]
+                clock [moves |by, row| by.instant(&mut row.at)]
+                person [nobody] backup [kept] due [ends |row| row.until]
+            /// What a command revoked, for watchers.
+            0x4f FEED feed [tenant, number position] [crate::revocation::feed::FeedRow]
+                clock [moves |by, row| by.instant(&mut row.at) && by.instant(&mut row.until)]
+                person [by is_change_of without_changes] backup [kept]
+                due [ends |row| row.ends_at()]
+            /// An entry of the expiry index in lease time.
+            0x50 LEASE_DUE lease_due [no_tenant, millis due_lease_ms, target] [()]
+                clock [stays "in lease time"] person [nobody] backup [out] due [never]
+            /// A predicate whose sweep has finished.
+            0x51 REVOCATION revocation [tenant, number revocation]
+                [crate::revocation::predicate::Predicate]
+                clock [moves |by, row| by.revocation(row)]
+                person [shown is_revocation_of] backup [kept] due [ends |row| row.forgotten_at()]
+            /// The newest cutoff of a grant.
+            0x52 GRANT_CUT grant_cut [tenant, text grant] [crate::revocation::Cutoff]
+                clock [moves |by, row| by.instant(&mut row.at)]
+                person [nobody] backup [kept] due [ends |row| row.ends_at()]
+            /// A subject that was erased.
+            0x53 ERASED erased [tenant, text subject] [crate::maintenance::personal_data::Erased]
+                clock [moves |by, row| by.made(row.cutoff) && by.instant(&mut row.until)]
+                person [nobody] backup [kept] due [by crate::maintenance::personal_data::visit]
+            /// The delivery progress of a stream.
+            0x54 HEARD heard [tenant, text stream] [crate::signals::stream::Acknowledged]
+                clock [moves |by, row| by.instant(&mut row.at)]
+                person [nobody] backup [kept] due [never]
+            /// An access token with a place in a status list, and the number of places given so
+            /// far.
+            0x55 TRACKED tracked [tenant, place] [by tracked]
+                clock [stays "its bit lasts longer"] person [shown is_token_of] backup [kept]
+                due [by crate::signals::tracked::visit]
+            /// A key of the Redis protocol.
+            0x56 REDIS_KEY redis_key [tenant, database, redis_name] [crate::redis::StoredKey]
+                clock [by redis_key] person [by is_key_of no_key] backup [kept]
+                due [by crate::redis::visit]
+            /// An entry of the index by subject.
+            0x57 SUBJECT_INDEX subject_index [tenant, digest name, target] [()]
+                clock [stays "moves with its target"] person [nobody] backup [kept] due [never]
+            /// How far older rows were added to the index by subject, until all of them are.
+            0x58 SUBJECT_BACKFILL subject_backfill [no_tenant] [crate::maintenance::personal_data::backfill::Backfill]
+                clock [stays "no instant"] person [nobody] backup [kept]
+                due [in_steps crate::maintenance::personal_data::backfill::visit]
+        }
+    };
+}
+pub(crate) use every_kind;
+
+macro_rules! numbers {
+    ($(
+        $(#[$says:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
+            clock $clock:tt person $person:tt backup $backup:tt due $due:tt
+    )*) => {
+        /// Kinds of rows: the first byte of their keys. Numbers are never reused.
+        pub(crate) mod kind {
+            $($(#[$says])* pub(crate) const $name: u8 = $number;)*
+        }
+    };
+}
+every_kind!(numbers);

@@ -1,0 +1,9 @@
+//! What the store publishes about revocations: signed events on streams (Shared Signals), and
+//! status lists of access tokens. A tenant's issuer signs both.
+
+pub mod issuer;
+pub(crate) mod shuffle;
+pub mod signal;
+pub mod status_list;
+pub mod stream;
+pub mod tracked;

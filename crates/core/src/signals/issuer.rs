@@ -1,0 +1,94 @@
+//! The issuer of a tenant, and its keys, which sign the events that are sent to receivers.
+//!
+//! The state machine neither creates nor uses keys; the nodes do. The row contains the times at
+//! which a key starts to sign and ends, so all nodes agree:
+//!
+//! ```text
+//!  published ──────────────▶ signs ──────────────▶ another key signs ────────▶ removed
+//!            (key sets are cached)                  (signatures are still verified)
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{read_row, read_rows};
+use crate::context::Turn;
+use crate::error::Outcome;
+use crate::ids::TenantId;
+use crate::limits;
+use crate::reply::{Done, Refusal};
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, Tables, TablesError};
+
+pub use crate::command::signals::issuer::{Hidden, Issuer, SetIssuer, SigningKey};
+
+/// Escapes a text for use as one segment of a path (RFC 3986 §3.3).
+#[must_use]
+pub fn escaped(text: &str) -> String {
+    let mut path = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
+                path.push(char::from(byte));
+            }
+            other => path.push_str(&format!("%{other:02X}")),
+        }
+    }
+    path
+}
+
+/// A stored issuer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptIssuer {
+    /// The issuer.
+    pub issuer: Issuer,
+    /// The number of its changes, from 1.
+    pub version: u64,
+}
+
+/// Returns the issuer of a tenant.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn of<T: ReadTables>(tables: &T, tenant: &TenantId) -> Result<Option<KeptIssuer>, TablesError> {
+    read_row(tables, &keys::issuer(tenant))
+}
+
+/// Returns the issuers of all tenants.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn all<T: ReadTables>(tables: &T) -> Result<Vec<(TenantId, KeptIssuer)>, TablesError> {
+    read_rows(tables, keys::all(kind::ISSUER), limits::TENANTS_MAX, keys::tenant_of)
+}
+
+pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetIssuer) -> Outcome {
+    command.check()?;
+    let key = keys::issuer(&command.tenant);
+    let kept: Option<KeptIssuer> = read_row(turn.tables, &key)?;
+    let version = kept.as_ref().map_or(0, |kept| kept.version);
+    if version != command.version {
+        return Err(Refusal::VersionMismatch { version }.into());
+    }
+    match (&command.issuer, kept) {
+        (None, None) => return Err(Refusal::NotFound.into()),
+        (None, Some(_)) => turn.remove(&key)?,
+        (Some(issuer), _) => {
+            if turn.tenant(&command.tenant)?.is_none() {
+                return Err(Refusal::TenantUnknown.into());
+            }
+            let same = |(tenant, kept): &(TenantId, KeptIssuer)| {
+                let found = kept.issuer.url.trim_end_matches('/');
+                *tenant != command.tenant && found == issuer.url.trim_end_matches('/')
+            };
+            if let Some((other, _)) = all(turn.tables)?.iter().find(|it| same(it)) {
+                let problem = format!(
+                    "belongs to the tenant {other} already: receivers tell issuers apart by it"
+                );
+                return Err(Refusal::invalid("url", &problem).into());
+            }
+            let kept = KeptIssuer { issuer: issuer.clone(), version: version + 1 };
+            turn.write(key, &kept)?;
+        }
+    }
+    Ok(Done::IssuerSet { version: command.issuer.as_ref().map_or(0, |_| version + 1) })
+}

@@ -1,0 +1,17 @@
+//! `SendSignal`: sends an event that is not a revocation to receivers, such as a changed password.
+//! The feed contains it, in the same order as the revocations. Watchers of revocations don't
+//! receive it.
+
+use crate::context::Turn;
+use crate::error::Outcome;
+use crate::ids::TenantId;
+use crate::reply::{Done, EventKind};
+use crate::tables::Tables;
+
+pub use crate::command::signals::signal::{Signal, event_type, types, word_of, words};
+
+pub(crate) fn send<T: Tables>(turn: &mut Turn<'_, T>, id: &TenantId, signal: &Signal) -> Outcome {
+    signal.check()?;
+    turn.event(id, None, EventKind::Signal(Box::new(signal.clone())));
+    Ok(Done::SignalSent)
+}

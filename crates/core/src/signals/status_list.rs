@@ -1,0 +1,315 @@
+//! A status list: one bit for each of its access tokens, set if `CheckAccess` would deny the token.
+//! See [`crate::signals::tracked`].
+//!
+//! ```text
+//!  feed since the last update ─▶ News ─┐
+//!  tokens of the list ─────────────────┴▶ judge ─▶ bits
+//! ```
+//!
+//! An update only checks new tokens, and known tokens that a recent change may affect. To find
+//! these, the list remembers hashes of the names in each token, so the other tokens are not even
+//! read. Tokens that also depend on something that they don't name are always checked.
+
+use std::collections::HashSet;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+
+use crate::command::Suspendable;
+use crate::ids::{
+    ClientId, DeviceId, FamilyId, Jti, Position, SessionId, SubjectId, TenantId, UnixMs,
+};
+use crate::limits::STATUS_LIST_LEN;
+use crate::revocation::access::{self, Access};
+use crate::revocation::feed::{self, Change, FeedEntry};
+use crate::rows::meta::Meta;
+use crate::signals::shuffle::ListOrder;
+use crate::signals::tracked::{self, Tracked};
+use crate::tables::{ReadTables, TablesError};
+use crate::tenant::{Tenant, TenantRows};
+
+/// The bits of one list, and the position up to which they are correct.
+#[derive(Debug)]
+pub struct StatusList {
+    number: u64,
+    /// The order in which the bits show the places; `None`: that of the places.
+    order: Option<ListOrder>,
+    bits: Vec<u8>,
+    /// How often a bit changed.
+    changes: u64,
+    /// The names in the checked tokens, by place.
+    names: Vec<Names>,
+    /// The state up to which the feed is included; `None` before the first update.
+    seen: Option<Moment>,
+    round: Option<Round>,
+}
+
+/// The state at the beginning of an update.
+#[derive(Debug, Clone, Copy)]
+struct Moment {
+    position: Position,
+    clock: UnixMs,
+    /// Changes whenever other predicates are active. The feed only contains what a predicate
+    /// revoked after its sweep.
+    predicates: u64,
+}
+
+/// An update of the whole list, in several parts.
+#[derive(Debug)]
+struct Round {
+    begun: Moment,
+    news: News,
+    /// Where to continue in the feed; `None` if all of it was read.
+    after: Option<Position>,
+    /// Tokens before this place were known when the update began.
+    known: usize,
+    /// Where to continue with the known tokens.
+    compared: usize,
+}
+
+/// Number of known tokens that one part compares with the recent changes.
+const COMPARED_A_PART: usize = 8 * 1_024;
+
+impl StatusList {
+    /// An empty list, before its first update.
+    ///
+    /// # Panics
+    /// If the number is too large for any list.
+    #[must_use]
+    pub fn new(number: u64) -> Self {
+        let bytes = (STATUS_LIST_LEN / 8) as usize;
+        let (bits, names) = (vec![0; bytes], Vec::new());
+        Self { number, order: None, bits, changes: 0, names, seen: None, round: None }
+    }
+
+    /// One bit for each index, starting with the lowest bit of the first byte: 1 if the token is
+    /// denied.
+    #[must_use]
+    pub fn bits(&self) -> &[u8] {
+        &self.bits
+    }
+
+    /// The number of changes. If it is the same, so are the bits.
+    #[must_use]
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Checks up to `rows_max` tokens, or reads as many entries of the feed. Returns whether the
+    /// update is complete. Then the list is correct as of the beginning of the update, or later.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below failed.
+    pub fn part<T: ReadTables>(
+        &mut self,
+        tables: &T,
+        meta: &Meta,
+        id: &TenantId,
+        rows_max: usize,
+    ) -> Result<bool, TablesError> {
+        let Some(tenant) = Tenant::load(tables, id)? else { return Ok(true) };
+        let round = self.round.take();
+        let mut round = round.unwrap_or_else(|| self.begin(meta, &tenant));
+        if let Some(after) = round.after {
+            let found = feed::entries(tables, id, after, rows_max)?;
+            found.iter().for_each(|entry| round.news.add(entry));
+            let last = found.last().map(|entry| entry.position);
+            round.after = last.filter(|_| found.len() == rows_max);
+            round.compared = if round.news.is_empty() { round.known } else { 0 };
+            self.round = Some(round);
+            return Ok(false);
+        }
+        let rows = tenant.rows(tables, meta.clock);
+        let begin = self.number * STATUS_LIST_LEN;
+        let end = begin + STATUS_LIST_LEN;
+        if round.compared < round.known {
+            for (place, token) in self.hit(&mut round, rows, rows_max)? {
+                let access = access::judge(&rows, &token.claims.as_claims())?;
+                self.set(place, access != Access::Active);
+            }
+            self.round = Some(round);
+            return Ok(false);
+        }
+        if self.names.is_empty() {
+            let places = tracked::places(tables, id)?;
+            if places.has_lost(self.number) {
+                self.bits.fill(u8::MAX);
+                self.changes = 1;
+                self.seen = Some(round.begun);
+                return Ok(true);
+            }
+            self.order = places.order(self.number);
+        }
+        let page = tracked::page(tables, id, (begin + self.names.len() as u64, end), rows_max)?;
+        for (place, token) in &page {
+            let access = access::judge(&rows, &token.claims.as_claims())?;
+            self.set(*place, access != Access::Active);
+            // Expired tokens leave gaps.
+            self.names.resize((*place - begin) as usize, Names::default());
+            self.names.push(Names::of(token));
+        }
+        if page.len() == rows_max {
+            self.round = Some(round);
+            return Ok(false);
+        }
+        // Only a restore adds to these.
+        if self.seen.is_none() {
+            for (from, to) in tracked::places(tables, id)?.lost {
+                (from.max(begin)..to.min(end)).for_each(|place| self.set(place, true));
+            }
+        }
+        self.seen = Some(round.begun);
+        Ok(true)
+    }
+
+    /// Returns the next known tokens that a recent change may affect.
+    fn hit<T: ReadTables>(
+        &self,
+        round: &mut Round,
+        rows: TenantRows<'_, T>,
+        rows_max: usize,
+    ) -> Result<Vec<(u64, Tracked)>, TablesError> {
+        let end = round.known.min(round.compared + COMPARED_A_PART);
+        let mut places = Vec::new();
+        while round.compared < end && places.len() < rows_max {
+            if round.news.may_hit(&self.names[round.compared]) {
+                places.push(self.number * STATUS_LIST_LEN + round.compared as u64);
+            }
+            round.compared += 1;
+        }
+        let (Some(first), Some(last)) = (places.first(), places.last()) else {
+            return Ok(Vec::new());
+        };
+        if last - first < 2 * places.len() as u64 {
+            // It is faster to read neighbours together. Checking a few more tokens does no harm.
+            let range = (*first, last + 1);
+            return tracked::page(rows.tables, rows.id(), range, 2 * places.len());
+        }
+        let mut found = Vec::with_capacity(places.len());
+        for place in places {
+            found.extend(tracked::page(rows.tables, rows.id(), (place, place + 1), 1)?);
+        }
+        Ok(found)
+    }
+
+    fn begin(&self, meta: &Meta, tenant: &Tenant) -> Round {
+        let predicates = tenant.active.iter().map(|it| it.position.0);
+        let predicates = predicates.fold(0, |sum: u64, it| sum.wrapping_mul(31).wrapping_add(it));
+        let begun = Moment { position: meta.position, clock: meta.clock, predicates };
+        let mut news = News::default();
+        if let Some(seen) = self.seen {
+            let is_known = feed::reaches_back_to(seen.clock, meta.clock);
+            news.all = !is_known || seen.predicates != predicates;
+        }
+        let after = self.seen.map(|seen| seen.position);
+        Round { begun, news, after, known: self.names.len(), compared: self.names.len() }
+    }
+
+    fn set(&mut self, place: u64, denied: bool) {
+        let place = (place % STATUS_LIST_LEN) as u32;
+        let index = self.order.as_ref().map_or(place, |order| order.index(place)) as usize;
+        let (byte, bit) = (&mut self.bits[index / 8], 1 << (index % 8));
+        let new = if denied { *byte | bit } else { *byte & !bit };
+        self.changes += u64::from(new != *byte);
+        *byte = new;
+    }
+}
+
+/// A name in a token or in a change.
+#[derive(Clone, Copy)]
+enum Name<'a> {
+    Subject(&'a SubjectId),
+    Client(&'a ClientId),
+    Device(&'a DeviceId),
+    Session(&'a SessionId),
+    Family(&'a FamilyId),
+    Token(&'a Jti),
+}
+
+impl Name<'_> {
+    /// Returns the type of the name, and its hash. Two names may have the same hash.
+    fn number(self) -> (usize, u32) {
+        fn hashed(name: &impl Hash) -> u32 {
+            let mut hasher = DefaultHasher::new();
+            name.hash(&mut hasher);
+            (hasher.finish() as u32).max(1)
+        }
+        match self {
+            Self::Subject(it) => (0, hashed(it)),
+            Self::Client(it) => (1, hashed(it)),
+            Self::Device(it) => (2, hashed(it)),
+            Self::Session(it) => (3, hashed(it)),
+            Self::Family(it) => (4, hashed(it)),
+            Self::Token(it) => (5, hashed(it)),
+        }
+    }
+}
+
+/// The names in a token as hashes: 28 bytes for each token.
+#[derive(Debug, Clone, Copy, Default)]
+struct Names {
+    /// By type; 0 if the token has no such name.
+    numbers: [u32; 6],
+    /// See [`Tracked`].
+    hangs_elsewhere: bool,
+}
+
+impl Names {
+    fn of(Tracked { claims, hangs_elsewhere, .. }: &Tracked) -> Self {
+        let names = [
+            claims.subject.as_ref().map(Name::Subject),
+            claims.client.as_ref().map(Name::Client),
+            claims.device.as_ref().map(Name::Device),
+            claims.session.as_ref().map(Name::Session),
+            claims.family.as_ref().map(Name::Family),
+            claims.jti.as_ref().map(Name::Token),
+        ];
+        let numbers = names.map(|name| name.map_or(0, |name| name.number().1));
+        Self { numbers, hangs_elsewhere: *hangs_elsewhere }
+    }
+}
+
+/// The changes since the last update, by their names.
+#[derive(Debug, Default)]
+struct News {
+    /// Whether any token may be affected.
+    all: bool,
+    numbers: [HashSet<u32>; 6],
+}
+
+impl News {
+    fn is_empty(&self) -> bool {
+        !self.all && self.numbers.iter().all(HashSet::is_empty)
+    }
+
+    fn add(&mut self, entry: &FeedEntry) {
+        for change in &entry.changes {
+            let name = match change {
+                Change::FamilyRevoked { family, .. } => Name::Family(family),
+                Change::SessionEnded { session } => Name::Session(session),
+                Change::Reauthentication { subject } => Name::Subject(subject),
+                Change::AccessTokenRevoked { jti, .. } => Name::Token(jti),
+                // One of the names is enough, because every affected token contains all of them.
+                Change::Cutoff { subject: Some(it), .. } => Name::Subject(it),
+                Change::Cutoff { session: Some(it), .. } => Name::Session(it),
+                Change::Cutoff { device: Some(it), .. } => Name::Device(it),
+                Change::Cutoff { client: Some(it), .. } => Name::Client(it),
+                Change::Suspended { what } | Change::Resumed { what } => match what {
+                    Suspendable::Subject(it) => Name::Subject(it),
+                    Suspendable::Client(it) => Name::Client(it),
+                    Suspendable::Family(it) => Name::Family(it),
+                    Suspendable::Tenant => return self.all = true,
+                },
+                Change::Cutoff { .. } => return self.all = true,
+                Change::Signal(_) | Change::Ended(_) | Change::WasOver { .. } => continue,
+            };
+            let (kind, number) = name.number();
+            self.numbers[kind].insert(number);
+        }
+    }
+
+    fn may_hit(&self, names: &Names) -> bool {
+        let mut kinds = self.numbers.iter().zip(&names.numbers);
+        self.all
+            || names.hangs_elsewhere
+            || kinds.any(|(news, name)| !news.is_empty() && news.contains(name))
+    }
+}

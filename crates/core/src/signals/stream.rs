@@ -1,0 +1,151 @@
+//! Streams: who receives a tenant's revocation events, how, and how far delivery has come.
+//!
+//! ```text
+//!  FEED:  e1  e2  e3  e4  e5  e6
+//!                  ▲       ▲
+//!            through     ahead      acknowledged: everything up to e3, and e5
+//! ```
+//!
+//! The events come from the feed (see [`crate::revocation::feed`]), so the store only keeps each receiver's
+//! progress. This is part of the replicated state, so any node can continue the delivery. A
+//! receiver that is unreachable for as long as the feed is kept costs only that row.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{decode_row, encode, read_row, read_rows};
+use crate::context::Turn;
+use crate::error::{Error, Outcome};
+use crate::ids::{StreamId, TenantId, UnixMs};
+use crate::limits;
+use crate::reply::{Done, Refusal};
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, Tables, TablesError};
+
+pub use crate::command::signals::stream::{
+    AcknowledgeEvents, Acknowledged, Delivery, EventPosition, SetStream, Status, Stream,
+};
+
+/// A stored stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptStream {
+    /// The stream.
+    pub stream: Stream,
+    /// The number of its changes, from 1.
+    pub version: u64,
+}
+
+/// Returns a stream of a tenant, and its delivery progress.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn of<T: ReadTables>(
+    tables: &T,
+    tenant: &TenantId,
+    id: &StreamId,
+) -> Result<Option<(KeptStream, Acknowledged)>, TablesError> {
+    let Some(stream) = read_row(tables, &keys::stream(tenant, id))? else { return Ok(None) };
+    Ok(Some((stream, read_row(tables, &keys::heard(tenant, id))?.unwrap_or_default())))
+}
+
+/// Whether a tenant has any stream.
+pub(crate) fn are_there(tables: &impl ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
+    has_at_least(tables, tenant, 1)
+}
+
+fn has_at_least(
+    tables: &impl ReadTables,
+    tenant: &TenantId,
+    count: usize,
+) -> Result<bool, TablesError> {
+    let (from, to) = keys::all_of_tenant(kind::STREAM, tenant);
+    Ok(tables.scan(&from, &to, count)?.len() == count)
+}
+
+/// Returns all streams of a tenant, by id: at most [`limits::STREAMS_MAX`].
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn of_tenant<T: ReadTables>(
+    tables: &T,
+    tenant: &TenantId,
+) -> Result<Vec<(StreamId, KeptStream)>, TablesError> {
+    let all = keys::all_of_tenant(kind::STREAM, tenant);
+    read_rows(tables, all, limits::STREAMS_MAX, keys::stream_of)
+}
+
+pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetStream) -> Outcome {
+    command.check()?;
+    let SetStream { tenant, id, stream, version } = command;
+    let key = keys::stream(tenant, id);
+    let kept: Option<KeptStream> = read_row(turn.tables, &key)?;
+    let found = kept.as_ref().map_or(0, |kept| kept.version);
+    if found != *version {
+        return Err(Refusal::VersionMismatch { version: found }.into());
+    }
+    let place = keys::heard(tenant, id);
+    match (stream, &kept) {
+        (None, None) => return Err(Refusal::NotFound.into()),
+        (None, Some(_)) => {
+            turn.remove(&key)?;
+            turn.remove(&place)?;
+        }
+        (Some(stream), _) => {
+            if turn.tenant(tenant)?.is_none() {
+                return Err(Refusal::TenantUnknown.into());
+            }
+            if kept.is_none() && has_at_least(turn.tables, tenant, limits::STREAMS_MAX)? {
+                end_abandoned(turn, tenant)?;
+            }
+            let was = kept.map_or(Status::Disabled, |kept| kept.stream.status);
+            let kept = KeptStream { stream: stream.clone(), version: version + 1 };
+            turn.write(key, &kept)?;
+            if was == Status::Disabled {
+                let through = EventPosition::all_of(turn.position);
+                turn.write(place, &Acknowledged { through, at: turn.now, ahead: Vec::new() })?;
+            }
+        }
+    }
+    Ok(Done::StreamSet { version: stream.as_ref().map_or(0, |_| version + 1) })
+}
+
+/// Deletes the stream without acknowledgements for the longest time, if it counts as abandoned.
+/// Some receivers create a stream at every start and never delete it.
+fn end_abandoned<T: Tables>(turn: &mut Turn<'_, T>, tenant: &TenantId) -> Result<(), Error> {
+    let mut oldest: Option<(UnixMs, StreamId)> = None;
+    for (id, kept) in of_tenant(turn.tables, tenant)? {
+        // Operators create the streams for logouts, so these are never deleted.
+        if !matches!(kept.stream.delivery, Delivery::Logout { .. })
+            && let Some((_, acknowledged)) = of(turn.tables, tenant, &id)?
+            && acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, turn.now)
+            && oldest.as_ref().is_none_or(|(at, _)| acknowledged.at < *at)
+        {
+            oldest = Some((acknowledged.at, id));
+        }
+    }
+    let Some((_, id)) = oldest else {
+        return Err(Refusal::limit("STREAMS_MAX", limits::STREAMS_MAX).into());
+    };
+    turn.remove(&keys::stream(tenant, &id))?;
+    Ok(turn.remove(&keys::heard(tenant, &id))?)
+}
+
+pub(crate) fn note<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    AcknowledgeEvents { tenant, id, acknowledged }: &AcknowledgeEvents,
+) -> Outcome {
+    let key = keys::heard(tenant, id);
+    let Some(old) = turn.tables.get(&key)? else { return Err(Refusal::NotFound.into()) };
+    let known: Acknowledged = decode_row(&old)?;
+    let (through, at) = (known.through, known.at).max((acknowledged.through, acknowledged.at));
+    let mut ahead = [&known.ahead[..], &acknowledged.ahead[..]].concat();
+    ahead.retain(|event| *event > through);
+    ahead.sort_unstable();
+    ahead.dedup();
+    // Acknowledgements above the limit are dropped, and those events are resent.
+    ahead.truncate(limits::ACKNOWLEDGED_AHEAD_MAX);
+    let new = Acknowledged { through, at, ahead };
+    if new != known {
+        turn.put(key, Some(&old), encode(&new));
+    }
+    Ok(Done::Acknowledged)
+}

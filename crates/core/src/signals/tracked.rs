@@ -1,0 +1,278 @@
+//! `TrackAccessToken`: gives an access token a place in a status list. The list has one bit for
+//! each token, which says whether it is usable (OAuth's Token Status List).
+//!
+//! ```text
+//!  place │ 0 1 2 … 1048575 │ 1048576 …    one after the other, in the order of issue
+//!  list  │        0        │     1        shows its tokens in a secret order: [`Shuffle`]
+//! ```
+//!
+//! A place is never reused. Its row contains the token's claims until the token expires. So its bit
+//! can always be computed again, by the same rule as for `CheckAccess`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{decode_row, encode, read_row, read_rows};
+use crate::context::Turn;
+use crate::context::expiry::{self, Fate};
+use crate::context::level::Level;
+use crate::context::subject_index::{self, NameDigest};
+use crate::error::{Error, Outcome};
+use crate::ids::{TenantId, UnixMs};
+use crate::reply::{Done, Refusal};
+use crate::revocation::access::AccessClaims;
+use crate::revocation::denial;
+use crate::rows::keys;
+use crate::signals::issuer;
+use crate::signals::shuffle::{ListOrder, Shuffle};
+use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tenant::Tenant;
+use crate::{family, limits, session};
+
+pub use crate::command::access::{StatusPlace, TrackAccessToken};
+
+/// An access token with a place.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tracked {
+    /// The claims of the token.
+    pub claims: AccessClaims,
+    /// When it has expired on all clocks.
+    pub until: UnixMs,
+    /// Whether it also depends on something that it does not name, like an exchanged token.
+    pub hangs_elsewhere: bool,
+}
+
+impl Tracked {
+    /// The name under which the index by subject lists it.
+    pub(crate) fn name(&self) -> Option<NameDigest> {
+        self.claims.subject.as_ref().map(NameDigest::of_subject)
+    }
+}
+
+/// The places that were given to access tokens.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "Places")]
+pub struct Places {
+    /// The next free place.
+    pub next: u64,
+    /// Ranges of places that may have been given after a backup that was then restored. Their
+    /// tokens are unknown, so they are denied. Newest last.
+    pub lost: Vec<(u64, u64)>,
+    /// The base URLs of the lists, each with the first list that uses it, oldest first. Tokens
+    /// contain the URL of their list, so it must not change until they expire.
+    pub homes: Vec<(u64, Arc<str>)>,
+    /// The order in which newer lists show their tokens.
+    pub(crate) shuffle: Option<Shuffle>,
+}
+
+/// The number of base URLs to remember. They don't change more often than this within a token's
+/// lifetime.
+const HOMES_MAX: usize = 16;
+
+impl Places {
+    /// The places of a tenant that has no row for them. If the tenant was restored from a backup,
+    /// it may have given places after the backup. So this skips one list for each second since the
+    /// tenant was created, because no list fills in one second.
+    fn first(tenant: &Tenant) -> Self {
+        let Some(restored) = &tenant.restored else { return Self::default() };
+        let lists = restored.at.since(tenant.created_at).0 / 1_000 + 2;
+        let next = lists * limits::STATUS_LIST_LEN;
+        Self { next, lost: vec![(0, next)], ..Self::default() }
+    }
+
+    /// Starts a new list for the next place if the base URL has changed.
+    fn at_home(&mut self, endpoints: &Arc<str>) {
+        if self.homes.last().is_none_or(|(_, home)| home != endpoints) {
+            let list = self.new_list();
+            self.homes.push((list, Arc::clone(endpoints)));
+            self.homes.drain(..self.homes.len().saturating_sub(HOMES_MAX));
+        }
+    }
+
+    /// Leaves the remaining places of the last list empty. Returns the number of the next one.
+    fn new_list(&mut self) -> u64 {
+        let list = self.next.div_ceil(limits::STATUS_LIST_LEN);
+        self.next = list * limits::STATUS_LIST_LEN;
+        list
+    }
+
+    /// The order in which a list shows its tokens; `None`: that of issue.
+    pub(crate) fn order(&self, list: u64) -> Option<ListOrder> {
+        let shuffle = self.shuffle.as_ref().filter(|it| it.from <= list)?;
+        Some(shuffle.of_list(list))
+    }
+
+    /// Returns the list that contains a place, and the place's index in it.
+    #[must_use]
+    pub fn index(&self, place: u64) -> (u64, u32) {
+        let list = place / limits::STATUS_LIST_LEN;
+        let place = (place % limits::STATUS_LIST_LEN) as u32;
+        let shuffle = self.shuffle.as_ref().filter(|it| it.from <= list);
+        (list, shuffle.map_or(place, |it| it.index(list, place)))
+    }
+
+    /// The URL of a list. `endpoints` is the current base URL.
+    #[must_use]
+    pub fn uri(&self, tenant: &TenantId, list: u64, endpoints: &str) -> String {
+        let from = self.homes.iter().rev().find(|(from, _)| *from <= list);
+        let home = from.map_or(endpoints, |(_, home)| home);
+        format!("{home}/t/{}/status-lists/{list}", issuer::escaped(tenant.as_str()))
+    }
+
+    /// Whether a list with this number exists.
+    #[must_use]
+    pub fn has_list(&self, number: u64) -> bool {
+        number < self.next.div_ceil(limits::STATUS_LIST_LEN)
+    }
+
+    /// Whether all tokens of a list are unknown.
+    #[must_use]
+    pub fn has_lost(&self, number: u64) -> bool {
+        let begin = number * limits::STATUS_LIST_LEN;
+        self.lost.iter().any(|(from, to)| *from <= begin && begin + limits::STATUS_LIST_LEN <= *to)
+    }
+}
+
+/// The number of restores whose unknown places are remembered. Tokens from before have expired by
+/// then.
+const RESTORES_MAX: usize = 16;
+
+/// Returns the places that a tenant gave to access tokens.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn places<T: ReadTables>(tables: &T, tenant: &TenantId) -> Result<Places, TablesError> {
+    if let Some(places) = read_row(tables, &keys::tracked_count(tenant))? {
+        return Ok(places);
+    }
+    Ok(Tenant::load(tables, tenant)?.as_ref().map(Places::first).unwrap_or_default())
+}
+
+/// Skips all places that may have been given since the backup was created at `made`: one list for
+/// each second, because no list fills in one second.
+pub(crate) fn restore<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    id: &TenantId,
+    made: UnixMs,
+) -> Result<(), TablesError> {
+    let key = keys::tracked_count(id);
+    let Some(old) = turn.tables.get(&key)? else { return Ok(()) };
+    let mut places: Places = decode_row(&old)?;
+    let list = places.next / limits::STATUS_LIST_LEN + turn.now.since(made).0 / 1_000 + 2;
+    let begin = list * limits::STATUS_LIST_LEN;
+    places.lost.push((places.next, begin));
+    places.lost.drain(..places.lost.len().saturating_sub(RESTORES_MAX));
+    places.next = begin;
+    turn.put(key, Some(&old), encode(&places));
+    Ok(())
+}
+
+/// Returns up to `rows_max` tokens with a place from `from` on and before `to`, in order.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn page<T: ReadTables>(
+    tables: &T,
+    tenant: &TenantId,
+    (from, to): (u64, u64),
+    rows_max: usize,
+) -> Result<Vec<(u64, Tracked)>, TablesError> {
+    let places = (keys::tracked(tenant, from), keys::tracked(tenant, to));
+    read_rows(tables, places, rows_max, keys::tracked_index)
+}
+
+/// Called by the sweep for a token.
+pub(crate) fn visit<T: Tables>(
+    turn: &Turn<'_, T>,
+    _: &[u8],
+    bytes: &Bytes,
+) -> Result<Fate, TablesError> {
+    let row: Tracked = decode_row(bytes)?;
+    Ok(Fate::at(row.until, turn.now))
+}
+
+pub(crate) fn track<T: Tables>(
+    turn: &mut Turn<'_, T>,
+    tenant: &Tenant,
+    command: &TrackAccessToken,
+) -> Outcome {
+    let Some(issuer) = issuer::of(turn.tables, &tenant.id)? else {
+        let problem = "has no issuer yet, and nobody could sign its list: an operator names one \
+                       with `jeton issuer set`";
+        return Err(Refusal::invalid("tenant", problem).into());
+    };
+    let last = turn.now.plus(tenant.settings.access_ttl_max);
+    let until = denial::until(command.expires_at, last)?;
+    if until <= turn.now {
+        let problem = "has passed: send the token's exp in milliseconds";
+        return Err(Refusal::invalid("expires_at", problem).into());
+    }
+    let (claims, hangs_elsewhere) = completed(turn, tenant, &command.claims)?;
+    if claims.jti.is_some() && claims.client.is_none() {
+        let problem = "is missing, and its family is not known: a jti is denied together with the \
+                       client that it was issued to";
+        return Err(Refusal::invalid("claims.client", problem).into());
+    }
+    let key = keys::tracked_count(&tenant.id);
+    let old = turn.tables.get(&key)?;
+    let places: Option<Places> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+    let mut places = places.unwrap_or_else(|| Places::first(tenant));
+    places.at_home(&issuer.issuer.endpoints);
+    if places.shuffle.is_none() && turn.level >= Level::OF_SHUFFLED_LISTS {
+        let from = places.new_list();
+        places.shuffle = Some(Shuffle::new(from, &issuer.issuer, turn.position));
+    }
+    let place = places.next;
+    places.next += 1;
+    turn.put(key, old.as_ref(), encode(&places));
+    let token = Tracked { claims, until, hangs_elsewhere };
+    let key = keys::tracked(&tenant.id, place);
+    subject_index::update(turn, &key, &[], token.name().as_slice())?;
+    expiry::put(turn, key, None, &token, until)?;
+    let (list, index) = places.index(place);
+    let uri = Arc::from(places.uri(&tenant.id, list, &issuer.issuer.endpoints));
+    Ok(Done::AccessTokenTracked(Box::new(StatusPlace { uri, index })))
+}
+
+/// Returns the token's claims, completed with those of its family.
+fn completed<T: Tables>(
+    turn: &Turn<'_, T>,
+    tenant: &Tenant,
+    claims: &AccessClaims,
+) -> Result<(AccessClaims, bool), Error> {
+    let mut claims = claims.clone();
+    // A family or session that does not exist yet may be created later, with names that the token
+    // lacks.
+    let mut hangs_elsewhere = claims.family.is_some() || claims.session.is_some();
+    // If the token was not created from an earlier reply, it is created from this one.
+    if claims.issued_at.is_none() {
+        claims.position.get_or_insert(turn.position);
+    }
+    let rows = turn.rows_of(tenant);
+    if let Some(family) = claims.family
+        && let Some(loaded) = family::load(rows, family)?
+    {
+        let row = loaded.row;
+        claims.subject.get_or_insert(row.subject.clone());
+        claims.client.get_or_insert(row.client.clone());
+        claims.device = claims.device.or(row.device.clone());
+        claims.session = claims.session.or(row.session.clone());
+        let named = claims.subject.as_ref() == Some(&row.subject)
+            && claims.client.as_ref() == Some(&row.client)
+            && row.device.is_none_or(|it| claims.device.as_ref() == Some(&it))
+            && row.session.is_none_or(|it| claims.session.as_ref() == Some(&it));
+        hangs_elsewhere = row.links.parent.is_some() || !named;
+    }
+    if let Some(session) = &claims.session {
+        let loaded = session::load(rows, session)?;
+        let named = loaded.is_some_and(|loaded| {
+            let device = loaded.row.device;
+            claims.subject.as_ref() == Some(&loaded.row.subject)
+                && device.is_none_or(|it| claims.device.as_ref() == Some(&it))
+        });
+        hangs_elsewhere |= !named;
+    }
+    Ok((claims, hangs_elsewhere))
+}

@@ -1,0 +1,328 @@
+//! Keys of the Redis protocol: their bytes, and what holds of every history.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jeton_core::command::*;
+use jeton_core::ids::*;
+use jeton_core::level::Level;
+use jeton_core::reply::*;
+use jeton_core::text::hex;
+use jeton_core::{codec, inspect, redis};
+use proptest::prelude::*;
+
+use crate::fixture::{State, acme};
+use crate::golden::{entry, golden};
+use crate::story::redis::parse;
+
+/// Every command, at least once.
+const LINES: &[&str] = &[
+    "EXISTS a b",
+    "TOUCH a",
+    "DEL a b",
+    "UNLINK a",
+    "TYPE a",
+    "TTL a",
+    "PTTL a",
+    "EXPIRETIME a",
+    "PEXPIRETIME a",
+    "EXPIRE a 10 NX",
+    "PEXPIRE a 10 XX LT",
+    "EXPIREAT a 1800000100 GT",
+    "PEXPIREAT a 1800000100000",
+    "EXPIRE a -1",
+    "EXPIRE a 9 XX",
+    "EXPIRE a 9 LT",
+    "PERSIST a",
+    "RENAME a b",
+    "RENAMENX a b",
+    "COPY a b REPLACE",
+    "FLUSHDB",
+    "FLUSHALL ASYNC",
+    "GET a",
+    "MGET a b",
+    "STRLEN a",
+    "GETRANGE a 0 -1",
+    "SUBSTR a 0 -1",
+    "SET a v",
+    "SET a v EX 10 NX GET",
+    "SET a v XX KEEPTTL",
+    "SET a v PXAT 1800000100000",
+    "SETNX a v",
+    "SETEX a 10 v",
+    "PSETEX a 10 v",
+    "GETSET a v",
+    "MSET a v b w",
+    "MSETNX a v",
+    "GETDEL a",
+    "GETEX a EX 10",
+    "GETEX a PERSIST",
+    "GETEX a",
+    "APPEND a v",
+    "SETRANGE a 1 v",
+    "INCR a",
+    "DECR a",
+    "INCRBY a 5",
+    "DECRBY a 5",
+    "INCRBYFLOAT a 1.5",
+    "HGET h f",
+    "HMGET h f g",
+    "HGETALL h",
+    "HKEYS h",
+    "HVALS h",
+    "HEXISTS h f",
+    "HLEN h",
+    "HSTRLEN h f",
+    "HSCAN h 0 MATCH f*",
+    "HRANDFIELD h",
+    "HRANDFIELD h -2 WITHVALUES",
+    "HSET h f v g w",
+    "HMSET h f v",
+    "HSETNX h f v",
+    "HDEL h f",
+    "HINCRBY h n 1",
+    "HINCRBYFLOAT h n 1.5",
+    "LLEN l",
+    "LINDEX l 0",
+    "LRANGE l 0 -1",
+    "LPOS l v RANK -1 COUNT 2 MAXLEN 9",
+    "LPUSH l v w",
+    "RPUSH l v",
+    "LPUSHX l v",
+    "RPUSHX l v",
+    "LPOP l",
+    "RPOP l 2",
+    "LMOVE l m LEFT RIGHT",
+    "RPOPLPUSH l m",
+    "LSET l 0 v",
+    "LINSERT l BEFORE v w",
+    "LREM l -1 v",
+    "LTRIM l 0 5",
+    "SMEMBERS s",
+    "SISMEMBER s v",
+    "SMISMEMBER s v",
+    "SCARD s",
+    "SSCAN s 0",
+    "SRANDMEMBER s",
+    "SRANDMEMBER s 2",
+    "SINTER s t",
+    "SUNION s t",
+    "SDIFF s t",
+    "SINTERSTORE u s t",
+    "SUNIONSTORE u s t",
+    "SDIFFSTORE u s t",
+    "SINTERCARD 2 s t LIMIT 5",
+    "SADD s v w",
+    "SREM s v",
+    "SPOP s",
+    "SPOP s 2",
+    "SMOVE s t w",
+    "ZCARD z",
+    "ZSCORE z v",
+    "ZMSCORE z v",
+    "ZRANK z v",
+    "ZREVRANK z v",
+    "ZCOUNT z -inf (5",
+    "ZLEXCOUNT z [a (b",
+    "ZRANGE z 0 -1 WITHSCORES",
+    "ZRANGE z 5 1 BYSCORE REV LIMIT 1 2",
+    "ZREVRANGE z 0 -1",
+    "ZRANGEBYSCORE z 0 5",
+    "ZREVRANGEBYSCORE z 5 0",
+    "ZRANGEBYLEX z - +",
+    "ZREVRANGEBYLEX z + -",
+    "ZRANGEBYLEX z + -",
+    "ZSCAN z 0",
+    "ZADD z 1.5 v 2 w",
+    "ZADD z GT CH 5 v",
+    "ZADD z NX INCR 5 v",
+    "ZINCRBY z 1 v",
+    "ZREM z v",
+    "ZREMRANGEBYRANK z 0 1",
+    "ZREMRANGEBYSCORE z 0 1",
+    "ZREMRANGEBYLEX z [a [b",
+    "ZPOPMIN z",
+    "ZPOPMAX z 2",
+];
+
+fn run(steps: Vec<KeyCommand>) -> Operation {
+    let (guards, owners) = (Vec::new(), Vec::new());
+    Operation::RunKeys(Box::new(RunKeys { db: 0, guards, steps, whole: false, owners }))
+}
+
+#[test]
+fn commands_and_keys_keep_their_bytes() {
+    for spoken in Spoken::all() {
+        let named = |line: &&&str| line.split(' ').next().unwrap().to_lowercase() == spoken.name;
+        assert!(LINES.iter().any(|line| named(&line)), "{} is not in the list", spoken.name);
+    }
+    let all: Vec<_> = LINES.iter().map(|line| (*line, parse(line, 7).0.unwrap())).collect();
+    let mut lines: Vec<_> = all
+        .iter()
+        .map(|(line, command)| ((*line).to_owned(), hex::encode(&codec::encode(command))))
+        .collect();
+
+    let mut state = State::new();
+    state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+    let keys = [
+        "SET a text EX 10",
+        "SET forever 1",
+        "HSET h f v g w",
+        "RPUSH l a b",
+        "SADD s a b",
+        "ZADD z 1.5 a -inf b",
+        "EXPIREAT l 1900000000",
+    ];
+    let guard = KeyGuard { name: Bytes::from_static(b"nothing"), changed: None };
+    let owner = (Bytes::from_static(b"a"), SubjectId::new("alice").unwrap());
+    let whole = RunKeys {
+        db: 3,
+        guards: vec![guard, KeyGuard { name: Bytes::new(), changed: None }],
+        steps: keys.iter().map(|line| parse(line, 0).0.unwrap()).collect(),
+        whole: true,
+        owners: vec![owner],
+    };
+    let whole = entry(1, Operation::RunKeys(Box::new(whole)));
+    lines.push(("run keys".to_owned(), hex::encode(&codec::encode_entry(&whole))));
+    state.enter(whole.commands.clone());
+    let more = ["SET b v", "FLUSHDB"].map(|line| parse(line, 0).0.unwrap());
+    state.ask(run(more[..1].to_vec())).unwrap();
+    state.ask(run(more[1..].to_vec())).unwrap();
+    let ours = |key: &[u8]| inspect::kind_name(key).starts_with("redis");
+    let stored = state.tables.rows().filter(|(key, _)| ours(key));
+    let stored: Vec<_> = stored.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect();
+    assert_eq!(stored.len(), keys.len() + 1, "six keys, another, and a flush");
+    let commands = lines.len();
+    lines.extend(stored);
+
+    let kept = golden("keys-1.txt", &lines);
+    for ((_, command), (line, bytes)) in all.iter().zip(&kept) {
+        let decoded: KeyCommand = codec::decode(&hex::decode(bytes).unwrap(), 1_000).unwrap();
+        assert_eq!(decoded, *command, "{line}");
+    }
+    let bytes = hex::decode(&kept[commands - 1].1).unwrap();
+    assert_eq!(codec::decode_entry(&bytes).unwrap(), whole);
+    for (key, row) in &kept[commands..] {
+        let (key, row) = (hex::decode(key).unwrap(), hex::decode(row).unwrap().into());
+        let shown = inspect::json(&key, &row);
+        assert!(!shown.contains("damaged") && !shown.contains("text"), "{shown}");
+    }
+}
+
+/// What one key has lost must be in the other one.
+#[test]
+fn a_refused_command_changes_nothing() {
+    let mut state = State::new();
+    state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+    let mut ask =
+        |line: &str| answers(state.ask(run(vec![parse(line, 0).0.unwrap()]))).swap_remove(0);
+    let (half, name) = ("x".repeat(200_000), "x".repeat(2_000));
+    for line in ["SET a v".to_owned(), format!("RPUSH l {half}"), format!("RPUSH m {half}")] {
+        assert!(!matches!(ask(&line), KeyAnswer::Error(_)));
+    }
+    let (rename, set) = (format!("RENAME a {name}"), format!("MSET a w {name} w"));
+    for line in [rename, set, "LMOVE l m LEFT LEFT".to_owned()] {
+        assert!(matches!(ask(&line), KeyAnswer::Error(_)));
+    }
+    assert_eq!(ask("GET a"), KeyAnswer::Text(Bytes::from_static(b"v")));
+    assert_eq!(ask("LLEN l"), KeyAnswer::Int(1));
+}
+
+/// What may happen: one of the commands, or time passes.
+fn steps() -> impl Strategy<Value = Vec<(usize, u64, u64)>> {
+    let pause = prop_oneof![6 => Just(0_u64), 3 => 0_u64..20_000, 1 => 20_000_u64..59_000];
+    prop::collection::vec((0..LINES.len(), pause, any::<u64>()), 1..80)
+}
+
+fn answers(done: Result<Done, Refusal>) -> Vec<KeyAnswer> {
+    match done {
+        Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn of_keys(state: &State) -> usize {
+    let ours = |key: &[u8]| {
+        let shown = inspect::json(key, &Bytes::from_static(&[1]));
+        shown.contains("\"redis_key\"") || shown.contains("\"redis_flush\"")
+    };
+    state.tables.rows().filter(|(key, _)| ours(key)).count()
+}
+
+proptest! {
+    #![proptest_config(crate::properties::config())]
+
+    /// The sweep changes no answer, reads agree with entries, and nothing is left in the end: also
+    /// no entry of the expiry index.
+    #[test]
+    fn every_history_of_keys_keeps_its_promises(steps in steps(), rows_max in 1_u32..9) {
+        let (mut swept, mut unswept) = (State::new(), State::new());
+        for state in [&mut swept, &mut unswept] {
+            state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+            // Until then a sweep removes nothing: the first clock might be wrong.
+            for _ in 0..11 {
+                state.now = state.now.plus(DurationMs(59_000));
+                state.ask(Operation::DigestAt).unwrap();
+            }
+        }
+        for (line, pause, seed) in &steps {
+            let (command, writes) = parse(LINES[*line], *seed);
+            let command = command.unwrap();
+            for state in [&mut swept, &mut unswept] {
+                state.now = state.now.plus(DurationMs(*pause));
+            }
+            let maintenance = Command {
+                tenant: None, request: None, operation: Operation::Sweep(Sweep { rows_max }),
+            };
+            swept.enter(vec![Arc::new(maintenance)]);
+            unswept.ask(Operation::DigestAt).unwrap();
+            if !writes {
+                let space = (&acme(), 0);
+                let steps = std::slice::from_ref(&command);
+                let read = redis::answer(&swept.tables, swept.now, space, steps, false).unwrap();
+                prop_assert_eq!(&read, &answers(unswept.ask(run(vec![command.clone()]))));
+                prop_assert_eq!(read, answers(swept.ask(run(vec![command]))));
+            } else {
+                let ran = [&mut swept, &mut unswept]
+                    .map(|it| answers(it.ask(run(vec![command.clone()]))));
+                prop_assert_eq!(&ran[0], &ran[1], "{}", LINES[*line]);
+            }
+            let rows = swept.tables.rows();
+            let digest = rows.map(|(key, row)| jeton_core::tables::digest::row_digest(key, row));
+            prop_assert_eq!(digest.fold(0, u128::wrapping_add), swept.machine.meta().rows);
+        }
+        for state in [&mut swept, &mut unswept] {
+            state.ask(run(vec![parse("FLUSHALL", 0).0.unwrap()])).unwrap();
+            for _ in 0..99 {
+                state.now = state.now.plus(DurationMs(1_000));
+                state.ask(Operation::Sweep(Sweep { rows_max })).unwrap();
+            }
+            prop_assert_eq!(of_keys(state), 0);
+        }
+    }
+}
+
+/// A key whose subject is erased leaves nothing.
+#[test]
+fn the_keys_of_an_erased_subject_are_removed() {
+    let mut state = State::new();
+    state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+    for name in ["alice", "bob"] {
+        let steps = vec![parse(&format!("SET {name} v EX 1000"), 0).0.unwrap()];
+        let owners = vec![(Bytes::from(name), SubjectId::new(name).unwrap())];
+        let run = RunKeys { db: 0, guards: Vec::new(), steps, whole: false, owners };
+        state.ask(Operation::RunKeys(Box::new(run))).unwrap();
+    }
+    assert_eq!(of_keys(&state), 4, "two keys, and when they end");
+    let (mut place, subject) = (None, SubjectId::new("alice").unwrap());
+    loop {
+        let tenant = acme();
+        let step = EraseSubject { tenant, subject: subject.clone(), place, rows_max: 100 };
+        match state.ask(Operation::EraseSubject(Box::new(step))).unwrap() {
+            Done::SubjectErased { next: Some(next), .. } => place = Some(next),
+            Done::SubjectErased { next: None, .. } => break,
+            other => panic!("{other:?}"),
+        }
+    }
+    assert_eq!(of_keys(&state), 2, "those of the other one");
+}

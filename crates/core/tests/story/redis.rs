@@ -1,0 +1,150 @@
+//! Keys of the Redis protocol, in its own words.
+//!
+//! ```text
+//! redis SET a 1 EX 10                    one command
+//! redis SET a 1 ; INCR a                 a pipeline: one entry
+//! redis db=1 id=x age=5s whole=yes …     another database; a name and an age; all or nothing
+//! redis watch=a                          the next line with `guard=yes` needs it unchanged
+//! redis owner=a:alice SET a 1            the key belongs to a subject
+//! redis scan=2                           all names, two rows at a time
+//! ```
+//!
+//! `""` is an empty text, `x*300` as many letters. Commands that only read need no entry.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use jeton_core::command::*;
+use jeton_core::ids::SubjectId;
+use jeton_core::redis;
+use jeton_core::reply::{KeyAnswer, KeysRan};
+
+use super::words::{self, Words};
+use super::{Store, Story};
+
+fn text(word: &str) -> Bytes {
+    if let Some((letter, times)) = word.split_once('*')
+        && let (1, Ok(times)) = (letter.len(), times.parse())
+    {
+        return letter.repeat(times).into();
+    }
+    Bytes::from(if word == "\"\"" { String::new() } else { word.to_owned() })
+}
+
+/// A command, and whether it may change something.
+pub fn parse(line: &str, seed: u64) -> (Result<KeyCommand, String>, bool) {
+    let words: Vec<_> = line.split_whitespace().map(text).collect();
+    let name = String::from_utf8(words[0].to_ascii_lowercase()).unwrap();
+    let spoken = Spoken::find(&name).unwrap_or_else(|| panic!("no such command: {name}"));
+    (spoken.parse(&words[1..], seed).map_err(|error| error.to_string()), spoken.writes)
+}
+
+impl<S: Store> Story<S> {
+    pub(super) fn redis(&mut self, line: &str) -> String {
+        let (options, line): (Vec<_>, Vec<_>) =
+            line.split(' ').partition(|word| word.contains('=') && word.is_ascii());
+        let options = Words::new(&format!("redis {}", options.join(" ")));
+        let db = options.number("db").unwrap_or_default() as u8;
+        let space = (&self.tenant.clone(), db);
+        if let Some(name) = options.get("watch") {
+            let found = redis::find(&self.store, self.now, space, name.as_bytes()).unwrap();
+            let changed = found.as_ref().and_then(|it| it.key()).map(|key| key.changed);
+            self.watched.push(KeyGuard { name: text(name), changed });
+            return String::new();
+        }
+        if let Some(rows) = options.number("scan") {
+            return self.scan(space, rows as usize);
+        }
+        let (mut steps, mut writes) = (Vec::new(), false);
+        for (seed, part) in (1..).zip(line.join(" ").split(" ; ")) {
+            match parse(part, seed) {
+                (Ok(step), changes) => {
+                    steps.push(step);
+                    writes |= changes;
+                }
+                (Err(error), _) => return format!("{error}\n"),
+            }
+        }
+        let mut out = String::new();
+        if !writes && options.get("whole").is_none() {
+            match redis::answer(&self.store, self.now, space, &steps, false) {
+                Ok(answers) => show_all(&mut out, &answers),
+                Err(error) => words::refusal(&mut out, &super::store::refused(error)),
+            }
+            return out;
+        }
+        let owners = options.get("owner").map(|owner| {
+            let (name, subject) = owner.split_once(':').unwrap();
+            (text(name), SubjectId::new(subject).unwrap())
+        });
+        let guards = options.get("guard").map(|_| std::mem::take(&mut self.watched));
+        let run = RunKeys {
+            db,
+            guards: guards.unwrap_or_default(),
+            steps,
+            whole: options.get("whole").is_some(),
+            owners: owners.into_iter().collect(),
+        };
+        let request = self.request(&options);
+        let (tenant, operation) = (Some(self.tenant.clone()), Operation::RunKeys(Box::new(run)));
+        self.enter(vec![(Command { tenant, request, operation }, options)])
+    }
+
+    fn scan(&self, space: (&jeton_core::ids::TenantId, u8), rows: usize) -> String {
+        let (mut names, mut cursor) = (Vec::new(), 0);
+        loop {
+            let page = redis::page(&self.store, self.now, space, cursor, rows).unwrap();
+            let found = page.keys.iter();
+            let named = found
+                .map(|(name, kind)| format!("{} ({})", String::from_utf8_lossy(name), kind.name()));
+            names.extend(named);
+            cursor = page.next;
+            if cursor == 0 {
+                names.sort();
+                return match names.is_empty() {
+                    true => "no keys\n".to_owned(),
+                    false => format!("{}\n", names.join(", ")),
+                };
+            }
+        }
+    }
+}
+
+/// What came of an entry.
+pub fn ran(out: &mut String, ran: &KeysRan) -> std::fmt::Result {
+    match &ran.answers {
+        Some(answers) => show_all(out, answers),
+        None => writeln!(out, "a guard failed").unwrap(),
+    }
+    Ok(())
+}
+
+fn show_all(out: &mut String, answers: &[KeyAnswer]) {
+    let answers: Vec<_> = answers.iter().map(show).collect();
+    let all = if answers.is_empty() { "(nothing)".to_owned() } else { answers.join(" ; ") };
+    writeln!(out, "{all}").unwrap();
+}
+
+/// An answer in its shortest form.
+pub fn show(answer: &KeyAnswer) -> String {
+    let all = |answers: &[KeyAnswer]| answers.iter().map(show).collect::<Vec<_>>().join(" ");
+    let pairs = |pairs: &[(KeyAnswer, KeyAnswer)]| {
+        let pairs = pairs.iter().map(|(key, value)| format!("{}: {}", show(key), show(value)));
+        pairs.collect::<Vec<_>>().join(", ")
+    };
+    match answer {
+        KeyAnswer::Ok => "OK".to_owned(),
+        KeyAnswer::Nil => "nil".to_owned(),
+        KeyAnswer::NilList => "no list".to_owned(),
+        KeyAnswer::Int(number) => number.to_string(),
+        KeyAnswer::Float(number) => format!("float {number}"),
+        KeyAnswer::Text(text) if text.len() > 60 => format!("({} bytes)", text.len()),
+        KeyAnswer::Text(text) => format!("{:?}", String::from_utf8_lossy(text)),
+        KeyAnswer::Word(word) => word.to_string(),
+        KeyAnswer::List(answers) => format!("[{}]", all(answers)),
+        KeyAnswer::Set(answers) => format!("{{{}}}", all(answers)),
+        KeyAnswer::Map(of) => format!("{{{}}}", pairs(of)),
+        KeyAnswer::Pairs(of) => format!("[{}]", pairs(of)),
+        KeyAnswer::Error(error) => error.to_string(),
+    }
+}

@@ -1,0 +1,341 @@
+//! A disk whose files are encrypted: nothing that is written to it reaches the disk below in clear.
+//!
+//! ```text
+//!   magic 8 ‖ version u32 ‖ 0 20 ‖ id 28 ‖ crc u32       the head, little endian
+//!   chunks of 4 KiB, the last one 1 byte to 4 KiB, each encrypted with its number
+//! ```
+//!
+//! Reads decrypt only the chunks that they need, and fail with `InvalidData` if one has changed.
+//! The formats above notice a missing end. Files can only be appended to, or emptied. An append
+//! encrypts the last chunk anew, so a crash before the next sync may damage up to 4 KiB that were
+//! synced before. That is harmless for files that have their final name only when they are whole,
+//! as all of the state have.
+//!
+//! The log can't afford that. It takes the disk below and the keys from [`EncryptedDisk`], and
+//! encrypts its records one by one: what was synced never changes.
+//!
+//! Files that were written in clear are read as they are. Nothing is added to them while new files
+//! are encrypted.
+
+use std::any::Any;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use parking_lot::RwLock;
+
+use crate::disk::{Disk, DiskFile, Lock};
+use crate::encryption::{
+    Change, FileCipher, FileId, HEAD_BYTES, Keyring, SEAL_BYTES, finish_head, id_of,
+};
+
+const MAGIC: [u8; 8] = *b"JETONCRY";
+const VERSION: u32 = 1;
+/// Content of a full chunk.
+const CHUNK_BYTES: usize = 4096;
+const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + SEAL_BYTES;
+
+/// See the module.
+pub struct EncryptedDisk {
+    below: Arc<dyn Disk>,
+    keyring: Arc<Keyring>,
+    change: Option<Change>,
+}
+
+impl fmt::Debug for EncryptedDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EncryptedDisk").field("below", &self.below).finish_non_exhaustive()
+    }
+}
+
+impl EncryptedDisk {
+    /// Encrypts files on the disk `below`.
+    #[must_use]
+    pub fn new(below: Arc<dyn Disk>, keyring: Arc<Keyring>) -> Self {
+        Self { below, keyring, change: None }
+    }
+
+    pub(crate) fn with_change(self, change: Change) -> Self {
+        Self { change: Some(change), ..self }
+    }
+
+    /// The disk that contains the encrypted files.
+    pub(crate) fn below(&self) -> &dyn Disk {
+        self.below.as_ref()
+    }
+
+    pub(crate) fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    /// How far a data directory is encrypted as its operator wants. `None` for copies.
+    #[must_use]
+    pub fn change(&self) -> Option<&Change> {
+        self.change.as_ref()
+    }
+
+    fn file(&self, below: Arc<dyn DiskFile>) -> io::Result<Arc<dyn DiskFile>> {
+        let form = RwLock::new(Form::of(below.as_ref(), &self.keyring)?);
+        Ok(Arc::new(EncryptedFile { below, keyring: Arc::clone(&self.keyring), form }))
+    }
+}
+
+impl dyn Disk {
+    /// Returns this disk if it encrypts files, for the log, which does that by itself.
+    #[must_use]
+    pub fn encryption(&self) -> Option<&EncryptedDisk> {
+        (self as &dyn Any).downcast_ref()
+    }
+}
+
+impl Disk for EncryptedDisk {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.below.create_dir_all(dir)
+    }
+
+    fn make_private(&self, dir: &Path) -> io::Result<()> {
+        self.below.make_private(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.below.list(dir)
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        self.below.exists(path)
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.file(self.below.open(path)?)
+    }
+
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.file(self.below.open_to_read(path)?)
+    }
+
+    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.file(self.below.create_new(path)?)
+    }
+
+    fn create_new_readable(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.file(self.below.create_new_readable(path)?)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.below.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.below.remove(path)
+    }
+
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.below.remove_dir_all(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.below.sync_dir(dir)
+    }
+
+    fn free(&self, dir: &Path) -> io::Result<u64> {
+        self.below.free(dir)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
+        self.below.lock(path)
+    }
+}
+
+#[derive(Debug)]
+struct EncryptedFile {
+    below: Arc<dyn DiskFile>,
+    keyring: Arc<Keyring>,
+    form: RwLock<Form>,
+}
+
+/// How the bytes of a file are stored.
+#[derive(Debug)]
+enum Form {
+    /// Without bytes yet.
+    Empty,
+    /// As they are.
+    Clear,
+    Encrypted(Chunks),
+}
+
+impl Form {
+    fn of(file: &dyn DiskFile, keyring: &Keyring) -> io::Result<Self> {
+        let end = file.len()?;
+        if end == 0 {
+            return Ok(Self::Empty);
+        }
+        let mut head = [0; HEAD_BYTES];
+        if end >= HEAD_BYTES as u64 {
+            file.read_exact_at(&mut head, 0)?;
+        }
+        // Another beginning, or a damaged one, is for the formats above to judge.
+        let id = id_of(&head).filter(|_| head.starts_with(&MAGIC));
+        let Some(id) = id else { return Ok(Self::Clear) };
+        if head[8..12] != VERSION.to_le_bytes() {
+            let words = "a newer release has encrypted it in another way";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, words));
+        }
+        let (body, sealed) = (end - HEAD_BYTES as u64, SEALED_CHUNK_BYTES as u64);
+        // Reading the rest of a chunk that was cut off must fail, however short it is.
+        let rest = match body % sealed {
+            0 => 0,
+            rest => rest.saturating_sub(SEAL_BYTES as u64).max(1),
+        };
+        let len = body / sealed * CHUNK_BYTES as u64 + rest;
+        Ok(Self::Encrypted(Chunks { id, cipher: keyring.cipher(&id)?, len, end, last: None }))
+    }
+}
+
+/// The chunks of an encrypted file.
+#[derive(Debug)]
+struct Chunks {
+    id: FileId,
+    cipher: FileCipher,
+    /// Length of the content.
+    len: u64,
+    /// Length of the file.
+    end: u64,
+    /// Content of the last chunk if it is not full; `None`: not read yet.
+    last: Option<Vec<u8>>,
+}
+
+/// Where a chunk begins in the file.
+fn place(chunk: u64) -> u64 {
+    HEAD_BYTES as u64 + chunk * SEALED_CHUNK_BYTES as u64
+}
+
+impl Chunks {
+    /// Decrypts the content from `from` to `to`, which must not be empty.
+    fn read(&self, file: &dyn DiskFile, from: u64, to: u64) -> io::Result<Vec<u8>> {
+        let chunk_bytes = CHUNK_BYTES as u64;
+        let (first, behind) = (from / chunk_bytes, to.div_ceil(chunk_bytes));
+        let (start, end) = (place(first), place(behind).min(self.end));
+        let mut sealed = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
+        file.read_exact_at(&mut sealed, start)?;
+        let mut content = Vec::with_capacity((to - first * chunk_bytes) as usize);
+        for (nth, chunk) in (first..).zip(sealed.chunks_mut(SEALED_CHUNK_BYTES)) {
+            let opened = self.cipher.open(&nth.to_be_bytes(), chunk).ok_or_else(|| {
+                let (from, to) = (place(nth), place(nth + 1).min(self.end));
+                let words = format!("bytes {from} to {to} of {} are damaged or altered", self.end);
+                io::Error::new(io::ErrorKind::InvalidData, words)
+            })?;
+            content.extend_from_slice(&chunk[opened]);
+        }
+        content.drain(..(from - first * chunk_bytes) as usize);
+        content.truncate((to - from) as usize);
+        Ok(content)
+    }
+
+    fn append(&mut self, file: &dyn DiskFile, bytes: &[u8]) -> io::Result<()> {
+        let full = self.len / CHUNK_BYTES as u64;
+        let full_bytes = full * CHUNK_BYTES as u64;
+        let mut content = match self.last.take() {
+            Some(last) => last,
+            None if self.len == full_bytes => Vec::new(),
+            None => self.read(file, full_bytes, self.len)?,
+        };
+        content.extend_from_slice(bytes);
+        let chunks = content.len().div_ceil(CHUNK_BYTES);
+        let mut sealed = Vec::with_capacity(HEAD_BYTES + chunks * SEALED_CHUNK_BYTES);
+        let mut start = place(full);
+        if self.len == 0 {
+            sealed.extend_from_slice(&head(&self.id));
+            start = 0;
+        }
+        for (nth, chunk) in (full..).zip(content.chunks(CHUNK_BYTES)) {
+            self.cipher.seal(&nth.to_be_bytes(), chunk, &mut sealed);
+        }
+        file.write_at(&sealed, start)?;
+        self.len += bytes.len() as u64;
+        self.end = start + sealed.len() as u64;
+        content.drain(..content.len() - content.len() % CHUNK_BYTES);
+        self.last = Some(content);
+        Ok(())
+    }
+}
+
+fn head(id: &FileId) -> [u8; HEAD_BYTES] {
+    let mut head = [0; HEAD_BYTES];
+    head[..8].copy_from_slice(&MAGIC);
+    head[8..12].copy_from_slice(&VERSION.to_le_bytes());
+    finish_head(&mut head, Some(id));
+    head
+}
+
+fn unsupported(words: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, words)
+}
+
+impl DiskFile for EncryptedFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let form = self.form.read();
+        let Form::Encrypted(chunks) = &*form else { return self.below.read_at(buffer, offset) };
+        let to = chunks.len.min(offset.saturating_add(buffer.len() as u64));
+        if offset >= to {
+            return Ok(0);
+        }
+        let content = chunks.read(self.below.as_ref(), offset, to)?;
+        buffer[..content.len()].copy_from_slice(&content);
+        Ok(content.len())
+    }
+
+    /// Only at the end, unless the file is in clear.
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        let mut form = self.form.write();
+        if let Form::Empty = *form {
+            *form = match self.keyring.new_file() {
+                Some((id, cipher)) => {
+                    Form::Encrypted(Chunks { id, cipher, len: 0, end: 0, last: None })
+                }
+                None => Form::Clear,
+            };
+        }
+        match &mut *form {
+            Form::Encrypted(chunks) if chunks.len == offset => {
+                chunks.append(self.below.as_ref(), bytes)
+            }
+            Form::Encrypted(_) => Err(unsupported("an encrypted file only grows at its end")),
+            _ if self.keyring.is_outdated(None) => {
+                Err(unsupported("the file was begun before its directory was encrypted"))
+            }
+            _ => self.below.write_at(bytes, offset),
+        }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.below.sync()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        match &*self.form.read() {
+            Form::Encrypted(chunks) => Ok(chunks.len),
+            _ => self.below.len(),
+        }
+    }
+
+    /// Only to 0, unless the file is in clear.
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        let mut form = self.form.write();
+        match *form {
+            _ if len == 0 => {
+                self.below.set_len(0)?;
+                *form = Form::Empty;
+                Ok(())
+            }
+            Form::Clear => self.below.set_len(len),
+            _ => Err(unsupported("an encrypted file can only be emptied")),
+        }
+    }
+
+    fn preallocate(&self, _: u64) -> io::Result<()> {
+        Err(unsupported("only the log does that, on the disk below"))
+    }
+}
