@@ -1,4 +1,34 @@
-//! Macros for the methods that several builders share.
+//! What several builders share: the checks of their fields, and macros for their methods.
+
+use std::time::Duration;
+
+use jeton_core::ids::DurationMs;
+use jeton_wire::Violation;
+
+use crate::error::Error;
+use crate::id::IntoId;
+
+/// Collects the errors in a builder's fields until the call is made.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Checks(pub(crate) Vec<Violation>);
+
+impl Checks {
+    pub(crate) fn id<T>(&mut self, field: &str, id: impl IntoId<T>) -> Option<T> {
+        id.into_id().map_err(|error| self.0.push(Violation::new(field, error.to_string()))).ok()
+    }
+
+    /// Returns `checked` if there were no errors.
+    pub(crate) fn done<T>(&self, checked: Option<T>) -> Result<T, Error> {
+        match checked {
+            Some(checked) if self.0.is_empty() => Ok(checked),
+            _ => Err(Error::InvalidArgument { violations: self.0.clone() }),
+        }
+    }
+}
+
+pub(crate) fn millis(duration: Duration) -> DurationMs {
+    DurationMs(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+}
 
 /// Defines methods that change a builder and return it, one line each.
 macro_rules! setters {

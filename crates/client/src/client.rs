@@ -1,6 +1,7 @@
 //! The client. Create one for the whole process. It is cheap to clone.
 
-pub(crate) mod renewer;
+pub(crate) mod hold;
+mod renewer;
 pub(crate) mod tenant;
 
 use std::sync::Arc;
@@ -13,7 +14,6 @@ use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
 use tokio::time::Instant;
 
-use crate::admin::Admin;
 use crate::client::renewer::Keeper;
 use crate::client::tenant::Tenant;
 use crate::config::Config;
@@ -104,12 +104,6 @@ impl Client {
     /// [`Error::InvalidArgument`] if the name is not valid for a tenant.
     pub fn tenant(&self, tenant: impl IntoId<TenantId>) -> Result<Tenant, Error> {
         Ok(Tenant::new(self.clone(), checked("tenant", tenant)?))
-    }
-
-    /// Returns the operators' calls: the cluster, its members, its tenants.
-    #[must_use]
-    pub fn admin(&self) -> Admin {
-        Admin::new(self.clone())
     }
 
     /// Returns the configuration.

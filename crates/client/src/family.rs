@@ -12,35 +12,13 @@ use jeton_core::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, GrantId, Position, RequestId, SecretDigest,
     SessionId, SubjectId,
 };
-use jeton_wire::Violation;
 use jeton_wire::decode::Consistency;
 
+use crate::builder::{Checks, millis};
 use crate::builder::{carries, proves_keys, replaces, request_id, setters};
 use crate::error::Error;
 use crate::id::IntoId;
 use crate::record::Consumption;
-
-/// Collects the errors in a builder's fields until the call is made.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Checks(pub(crate) Vec<Violation>);
-
-impl Checks {
-    pub(crate) fn id<T>(&mut self, field: &str, id: impl IntoId<T>) -> Option<T> {
-        id.into_id().map_err(|error| self.0.push(Violation::new(field, error.to_string()))).ok()
-    }
-
-    /// Returns `checked` if there were no errors.
-    pub(crate) fn done<T>(&self, checked: Option<T>) -> Result<T, Error> {
-        match checked {
-            Some(checked) if self.0.is_empty() => Ok(checked),
-            _ => Err(Error::InvalidArgument { violations: self.0.clone() }),
-        }
-    }
-}
-
-pub(crate) fn millis(duration: Duration) -> DurationMs {
-    DurationMs(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
-}
 
 /// A family to create: the refresh tokens of one authorization.
 #[derive(Debug, Clone)]

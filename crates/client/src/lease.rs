@@ -22,19 +22,15 @@ use std::time::Duration;
 
 use jeton_core::command::LeaseName;
 use jeton_core::ids::Fence;
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::client::Deadline;
+use crate::client::hold::Hold;
 use crate::client::tenant::Tenant;
 use crate::error::Error;
 
-/// Largest error of a monotonic clock's rate, in percent.
-const RATE_ERROR_PERCENT: u32 = 2;
-/// A lease is renewed after this fraction (1/n) of its duration.
-const RENEW_PART: u32 = 3;
 /// Time limit for releasing a lock whose lease was dropped.
 const DROP_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -42,65 +38,6 @@ const DROP_DEADLINE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the lease was lost: another holder may have the lock")]
 pub struct LeaseLost;
-
-/// The state of a lease, shared with the [`Keeper`](crate::client::renewer::Keeper).
-pub(crate) struct Hold {
-    pub(crate) tenant: Tenant,
-    pub(crate) name: LeaseName,
-    pub(crate) ttl: Duration,
-    /// The holder's own deadline.
-    until: watch::Sender<Instant>,
-    /// When the lease is to be renewed next.
-    due: Mutex<Instant>,
-}
-
-impl Hold {
-    /// Returns when the lease is to be renewed next.
-    pub(crate) fn due(&self) -> Instant {
-        *self.due.lock()
-    }
-
-    pub(crate) fn set_due(&self, due: Instant) {
-        *self.due.lock() = due;
-    }
-
-    /// Returns until when the holder may act on the lease.
-    pub(crate) fn until(&self) -> Instant {
-        *self.until.borrow()
-    }
-
-    /// Records that the cluster has granted or renewed the lease on a request sent at `sent`. A
-    /// lease that was lost meanwhile stays lost.
-    pub(crate) fn renewed(&self, sent: Instant) {
-        let now = Instant::now();
-        self.until.send_if_modified(|until| {
-            let later = own_deadline(sent, self.ttl);
-            let extends = now < *until && later > *until;
-            if extends {
-                *until = later;
-            }
-            extends
-        });
-        self.set_due(sent + self.ttl / RENEW_PART);
-    }
-
-    /// Ends the lease now, whatever its deadline was.
-    pub(crate) fn lose(&self) {
-        let now = Instant::now();
-        self.until.send_if_modified(|until| {
-            let earlier = *until > now;
-            if earlier {
-                *until = now;
-            }
-            earlier
-        });
-    }
-}
-
-/// Returns when a holder that sent its request at `sent` must stop.
-fn own_deadline(sent: Instant, ttl: Duration) -> Instant {
-    sent + ttl * (100 - 2 * RATE_ERROR_PERCENT) / 100
-}
 
 /// A lock that is held. The client renews it together with all its other leases, and releases it
 /// when this is dropped. [`Lease::release`] also releases it, and returns whether that succeeded.
@@ -126,13 +63,7 @@ impl std::fmt::Debug for Lease {
 impl Lease {
     /// A grant that was requested at `sent`. It isn't renewed before [`Lease::keep`].
     pub(crate) fn new(tenant: Tenant, name: LeaseName, ttl: Duration, sent: Instant) -> Self {
-        let hold = Hold {
-            tenant,
-            name,
-            ttl,
-            until: watch::Sender::new(own_deadline(sent, ttl)),
-            due: Mutex::new(sent + ttl / RENEW_PART),
-        };
+        let hold = Hold::new(tenant, name, ttl, sent);
         Self { hold: Arc::new(hold), releases: AtomicBool::new(true) }
     }
 
@@ -148,9 +79,7 @@ impl Lease {
             return Ok(false);
         }
         // The renewal sets the deadline anew, whatever was left of the grant.
-        let later = own_deadline(sent, hold.ttl);
-        hold.until.send_replace(later);
-        hold.set_due(sent + hold.ttl / RENEW_PART);
+        hold.restart(sent);
         Ok(self.is_held())
     }
 

@@ -61,6 +61,7 @@ mod client;
 mod access;
 pub mod admin;
 mod envelope;
+mod families;
 mod family;
 mod lease;
 mod listing;

@@ -7,11 +7,10 @@ use jeton_wire::token::count_families::{self, Count};
 use jeton_wire::token::list_families;
 
 use crate::answer::Read;
-use crate::builder::setters;
+use crate::builder::{Checks, setters};
 use crate::client::Deadline;
 use crate::client::tenant::{Tenant, read};
 use crate::error::Error;
-use crate::family::Checks;
 use crate::id::IntoId;
 
 /// A query for families that match *all* criteria: only active ones, unless

@@ -3,25 +3,24 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::command::{Acquire, LeaseName, Publish, Release, Renew, Withdraw};
+use jeton_core::command::{Acquire, LeaseName, Publish, Release, Withdraw};
 use jeton_core::ids::{Fence, HolderId, LockName, RequestId};
 use jeton_core::reply::{Flight, LockView, Refusal};
 use jeton_wire::answer::Answered;
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode::Header;
-use jeton_wire::lock::r#await::{self, FlightAsked};
-use jeton_wire::lock::get_lock;
+use jeton_wire::lock::{r#await, get_lock};
 use jeton_wire::operation::Mutation as _;
 use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::query::FlightAsked;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::answer::Read;
-use crate::builder::setters;
+use crate::builder::{Checks, millis, setters};
 use crate::client::Deadline;
 use crate::client::tenant::{Tenant, answer_to, decoded, read, unless_refused};
 use crate::error::Error;
-use crate::family::{Checks, millis};
 use crate::id::{IntoId, checked};
 use crate::lease::Lease;
 use crate::transport::retry::Repeat;
@@ -214,21 +213,6 @@ impl Tenant {
     ) -> Result<Vec<usize>, Error> {
         let pace = self.client().attempt_timeout();
         self.renew_paced(leases, pace, deadline.into()).await
-    }
-
-    /// Like [`Self::renew_leases`], but one node may take `pace` before the client asks another.
-    pub(crate) async fn renew_paced(
-        &self,
-        leases: &[LeaseName],
-        pace: Duration,
-        deadline: Deadline,
-    ) -> Result<Vec<usize>, Error> {
-        let renew = Renew { leases: leases.to_vec() };
-        let header = self.header(None)?;
-        let make = || renew.request(header);
-        let response = self.client().call_paced(Repeat::Named, pace, deadline, make).await?;
-        let lost = unless_refused(answer_to::<Renew>(response)?)?;
-        Ok(lost.into_iter().map(|place| place as usize).collect())
     }
 
     /// Releases a lock. Returns `false` if its lease had ended before; then nothing changed.

@@ -19,9 +19,8 @@ use jeton_core::reply::{ConsumedRecord, RecordView, Refusal};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use crate::builder::{request_id, setters};
+use crate::builder::{Checks, millis, request_id, setters};
 use crate::error::Error;
-use crate::family::{Checks, millis};
 use crate::id::IntoId;
 
 /// Returns the digest of a key that nobody can guess: the first 16 bytes of its SHA-256.

@@ -6,8 +6,9 @@ use std::io;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use jeton_core::command::KeyError;
 use jeton_core::ids::TenantId;
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::reply::KeyAnswer;
 use jeton_tls::{Dial, Dialed};
 use jeton_wire::resp::Version;
 use tokio::io::{

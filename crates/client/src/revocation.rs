@@ -13,11 +13,10 @@ use jeton_wire::revocation::get_revocation;
 use jeton_wire::revocation::revoke_where::{self, Hit};
 
 use crate::answer::Read;
-use crate::builder::{request_id, setters};
+use crate::builder::{Checks, request_id, setters};
 use crate::client::Deadline;
 use crate::client::tenant::{Tenant, answer_to, done, read, unless_refused};
 use crate::error::Error;
-use crate::family::Checks;
 use crate::id::IntoId;
 use crate::transport::retry::Repeat;
 
@@ -172,6 +171,19 @@ pub struct RevokedMatching {
 }
 
 impl Tenant {
+    /// Revokes everything that matches and was made before, in one step, however much it is.
+    /// Returns the position from which the revocation is in force.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn revoke_where(
+        &self,
+        cut: Cut,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        Ok(self.revoke_matching(cut, deadline).await?.revocation)
+    }
+
     /// Revokes like [`Tenant::revoke_where`], and also returns how much matched.
     ///
     /// # Errors

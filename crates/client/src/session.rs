@@ -15,11 +15,10 @@ use jeton_wire::decode::{Consistency, PAGE_DEFAULT};
 use jeton_wire::session::{end_session, get_session, list_session_clients, list_sessions};
 
 use crate::answer::{Read, Revocation};
-use crate::builder::{carries, replaces, request_id, setters};
+use crate::builder::{Checks, carries, millis, replaces, request_id, setters};
 use crate::client::Deadline;
 use crate::client::tenant::{Tenant, done, read};
 use crate::error::Error;
-use crate::family::{Checks, millis};
 use crate::id::{IntoId, checked};
 
 /// A session to create.

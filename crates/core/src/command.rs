@@ -68,9 +68,9 @@ pub use record::{
     SeenOnce, SetRecordKind, UpdateRecord,
 };
 pub use redis::{
-    AnyCommand, Combination, EndChange, EndWhen, HashCommand, KeyCommand, KeyGuard, ListCommand,
-    NewEnd, RunKeys, ScoreWhen, SetAnswer, SetCommand, SetText, SetWhen, SortedCommand,
-    SortedRange, SortedSpan, Spoken, TextCommand,
+    AnyCommand, Combination, EndChange, EndWhen, HashCommand, KeyCommand, KeyError, KeyGuard,
+    ListCommand, NewEnd, RunKeys, ScoreWhen, SetAnswer, SetCommand, SetText, SetWhen,
+    SortedCommand, SortedRange, SortedSpan, Spoken, TextCommand,
 };
 pub(crate) use redis::{float, integer};
 pub use revocation::{Criteria, Except, RevokeGrant, RevokeWhere, SweepRevocation};

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::budget::{Work, unmetered};
+use crate::budget::Work;
 use crate::codec::encode;
 use crate::context::level::Level;
 use crate::error::Outcome;
@@ -23,7 +23,7 @@ use crate::ids::{FamilyId, LeaseMs, Position, TenantId, UnixMs};
 use crate::reply::{Done, Event, EventKind, Refusal, Replies, Reply, RevocationCause, RevokedBy};
 use crate::revocation::feed::Change;
 use crate::tables::digest::row_digest;
-use crate::tables::{RowsResult, Tables};
+use crate::tables::{RowsResult, Tables, unmetered};
 use crate::tenant::{Tenant, TenantRows};
 
 /// A cache of decoded tenants. At most [`crate::limits::TENANTS_MAX`].

@@ -10,21 +10,23 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::limits;
 use crate::text::hex;
+
+/// Bytes of a text identifier.
+pub(crate) const TEXT_BYTES_MAX: usize = 256;
 
 /// Why a text identifier was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdError {
     /// Identifiers must not be empty.
-    #[error("{what} is empty: give 1 to {} bytes of UTF-8", limits::ID_BYTES_MAX)]
+    #[error("{what} is empty: give 1 to {TEXT_BYTES_MAX} bytes of UTF-8")]
     Empty {
         /// The kind of identifier, for example `subject`.
         what: &'static str,
     },
-    /// The identifier is longer than [`limits::ID_BYTES_MAX`].
-    #[error("{what} has {len} bytes: the limit is {}", limits::ID_BYTES_MAX)]
+    /// The identifier is longer than [`crate::limits::ID_BYTES_MAX`].
+    #[error("{what} has {len} bytes: the limit is {TEXT_BYTES_MAX}")]
     TooLong {
         /// The kind of identifier.
         what: &'static str,
@@ -129,7 +131,7 @@ fn check_text(what: &'static str, text: &str) -> Result<(), IdError> {
     if text.is_empty() {
         return Err(IdError::Empty { what });
     }
-    if text.len() > limits::ID_BYTES_MAX {
+    if text.len() > TEXT_BYTES_MAX {
         return Err(IdError::TooLong { what, len: text.len() });
     }
     if text.bytes().all(|b| (b' '..0x7f).contains(&b)) {
@@ -462,4 +464,11 @@ impl UnixMs {
     pub fn minus(self, by: DurationMs) -> Self {
         Self(self.0.saturating_sub(by.0))
     }
+}
+
+/// The first `N` bytes of a longer slice.
+pub(crate) fn first_bytes<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    let mut out = [0; N];
+    out.copy_from_slice(&bytes[..N]);
+    out
 }

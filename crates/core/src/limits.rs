@@ -1,10 +1,10 @@
 //! All limits, each with its unit in its name. A request that exceeds one is refused with an
 //! explanation.
 
-use crate::ids::DurationMs;
+use crate::ids::{self, DurationMs};
 
 /// Bytes of a text identifier: tenant, subject, client, device.
-pub const ID_BYTES_MAX: usize = 256;
+pub const ID_BYTES_MAX: usize = ids::TEXT_BYTES_MAX;
 /// Bytes of a family's opaque payload.
 pub const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 /// Attributes of a family.

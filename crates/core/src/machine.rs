@@ -5,7 +5,7 @@
 //! match the same entry. Applying the later entries again gives the same rows, replies and digest.
 
 use crate::admin::{audit, identity, member_name, oauth_client};
-use crate::budget::{Budget, Metered, Work};
+use crate::budget::{Budget, Work};
 use crate::command::{Command, Entry, Operation, RequestName};
 use crate::context::level::{self, BeyondLevel, Level};
 use crate::context::{TenantCache, Turn, clock};
@@ -18,7 +18,7 @@ use crate::reply::{Done, Refusal, Replies, Reply};
 use crate::request::{self, RecallOutcome, admission};
 use crate::revocation::{self, denial, feed, grant, suspension};
 use crate::signals::{issuer, signal, stream, tracked};
-use crate::tables::{RowsResult, Tables, TablesError};
+use crate::tables::{Metered, RowsResult, Tables, TablesError};
 use crate::tenant::{self, Tenant};
 use crate::{limits, record, redis, session, transact};
 

@@ -32,7 +32,7 @@ use crate::limits;
 pub use lock::{Flight, Granted, HeldView, LeaseNotice, LockView};
 pub use login::{LoginEvent, LoginEventKind};
 pub use record::{CodeRefusal, ConsumedRecord, RecordPage, RecordView};
-pub use redis::{KeyAnswer, KeyError, KeysRan, float_text};
+pub use redis::{KeyAnswer, KeysRan, float_text};
 pub use revocation::{MatchCount, RevocationView, RevokedWhere, SweepProgress};
 pub use rotation::{Adopted, FamilyCreated, Replayed, Rotated, Whence};
 pub use session::{SessionCreated, SessionEnded, SessionTouched, SessionView};

@@ -1,6 +1,7 @@
 //! The trait between the state machine and the store of its rows.
 
 pub mod digest;
+mod metered;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -8,6 +9,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::budget::{Budget, Work};
+
+pub use metered::Metered;
+pub(crate) use metered::{LOGIN_KINDS, unmetered};
 
 /// The row store failed: an I/O error, never a missing row. The machine stops on it.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +40,7 @@ pub trait ReadTables {
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError>;
 
-    /// The budget that pays for reads, if they are [metered](crate::budget::Metered).
+    /// The budget that pays for reads, if they are [metered](crate::tables::Metered).
     fn budget(&self) -> Option<&Budget> {
         None
     }

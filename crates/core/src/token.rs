@@ -20,6 +20,7 @@ use subtle::ConstantTimeEq as _;
 use zeroize::{ZeroizeOnDrop, Zeroizing};
 
 use crate::command::PresentedToken;
+use crate::ids::first_bytes;
 use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId};
 
 /// The prefix of every native token, by which secret scanners can find it.
@@ -41,7 +42,7 @@ pub const OPAQUE_BYTES_MAX: usize = 4_096;
 #[must_use]
 pub fn opaque_digest(text: &str) -> Option<SecretDigest> {
     let fits = (OPAQUE_BYTES_MIN..=OPAQUE_BYTES_MAX).contains(&text.len());
-    fits.then(|| SecretDigest(first(&Sha256::digest(text.as_bytes()))))
+    fits.then(|| SecretDigest(first_bytes(&Sha256::digest(text.as_bytes()))))
 }
 
 /// Why a text is not a native token. Never contains any part of the text.
@@ -89,7 +90,7 @@ impl Secret {
     /// First 16 bytes of its SHA-256. The store only has this digest.
     #[must_use]
     pub fn digest(&self) -> SecretDigest {
-        SecretDigest(first(&Sha256::digest(self.0)))
+        SecretDigest(first_bytes(&Sha256::digest(self.0)))
     }
 }
 
@@ -162,12 +163,12 @@ impl NativeToken {
             return Err(TokenError::Version { found: bytes[0] });
         }
         Ok(Self {
-            kid: Kid(u16::from_be_bytes(first(&bytes[1..]))),
-            tenant_tag: first(&bytes[3..]),
-            family: FamilyId(first(&bytes[7..])),
-            generation: Generation(u64::from_be_bytes(first(&bytes[23..]))),
-            secret: Secret(first(&bytes[31..])),
-            mac: Mac(first(&bytes[63..])),
+            kid: Kid(u16::from_be_bytes(first_bytes(&bytes[1..]))),
+            tenant_tag: first_bytes(&bytes[3..]),
+            family: FamilyId(first_bytes(&bytes[7..])),
+            generation: Generation(u64::from_be_bytes(first_bytes(&bytes[23..]))),
+            secret: Secret(first_bytes(&bytes[31..])),
+            mac: Mac(first_bytes(&bytes[63..])),
         })
     }
 
@@ -208,12 +209,5 @@ impl NativeToken {
 #[must_use]
 pub fn tenant_tag(tenant: &TenantId) -> [u8; 4] {
     let hash = Sha256::new().chain_update(b"jeton/tenant-tag/1").chain_update(tenant.as_str());
-    first(&hash.finalize())
-}
-
-/// The first `N` bytes of a longer slice.
-pub(crate) fn first<const N: usize>(bytes: &[u8]) -> [u8; N] {
-    let mut out = [0; N];
-    out.copy_from_slice(&bytes[..N]);
-    out
+    first_bytes(&hash.finalize())
 }

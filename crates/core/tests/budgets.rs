@@ -1,13 +1,14 @@
 //! The work of commands and entries is bounded, and all replicas count it alike.
 
 use bytes::Bytes;
-use jeton_core::budget::{Budget, Metered, Work};
+use jeton_core::budget::{Budget, Work};
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::machine::Machine;
 use jeton_core::read::{self, Counted, FamilyQuery, MatchWalk};
 use jeton_core::reply::*;
+use jeton_core::tables::Metered;
 use jeton_core::{clock, limits, redis};
 
 use crate::fixture::{State, acme, family, number};

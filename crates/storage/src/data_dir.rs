@@ -44,9 +44,6 @@ use jeton_core::ids::ClusterId;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{self, Disk, Lock};
-use crate::encryption::KEYS;
-use crate::init_plan::INIT;
-use crate::lives::LIVES;
 
 const LOCK: &str = "LOCK";
 const STAMP: &str = "STAMP";
@@ -56,6 +53,12 @@ const RESTORE: &str = "RESTORE";
 const PROMOTE: &str = "PROMOTE";
 /// Exists while the node refuses peers without TLS.
 const TLS: &str = "TLS";
+/// The data keys of an encrypted directory.
+pub(crate) const KEYS: &str = "KEYS";
+/// The plan of a `cluster init`.
+pub(crate) const INIT: &str = "INIT";
+/// The lives of this directory and of other members' directories.
+pub(crate) const LIVES: &str = "LIVES";
 /// The key of the node's audit log.
 pub(crate) const AUDIT: &str = "AUDIT";
 /// Names that may exist in a directory that no node has used yet.

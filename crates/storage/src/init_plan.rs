@@ -10,10 +10,9 @@ use std::io;
 use jeton_core::ids::ClusterId;
 
 use crate::data_dir::DataDir;
+use crate::data_dir::INIT;
 use crate::disk;
 
-/// Name of the file.
-pub(crate) const INIT: &str = "INIT";
 const MAGIC: [u8; 8] = *b"JETONINI";
 const FORMAT: u32 = 1;
 

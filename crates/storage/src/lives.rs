@@ -17,10 +17,10 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use crate::data_dir::LIVES;
 use crate::data_dir::{DataDir, Incarnation};
 use crate::disk;
 
-pub(crate) const LIVES: &str = "LIVES";
 const MAGIC: [u8; 8] = *b"JETONLIV";
 const FORMAT: u32 = 1;
 /// Older lives are forgotten. So if a member misses this many restarts of another one, it treats

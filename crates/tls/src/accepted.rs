@@ -25,8 +25,8 @@ use tonic::transport::server::Connected;
 
 use crate::material::revoked::RevokedCertificates;
 use crate::material::{Certificate, shown};
+use crate::mode::Callers;
 use crate::network;
-use crate::port::Callers;
 use crate::probation::Probation;
 
 /// First byte of a TLS handshake.

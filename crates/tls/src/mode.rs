@@ -80,3 +80,13 @@ impl fmt::Display for Oldest {
         })
     }
 }
+
+/// The kind of callers at a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Callers {
+    /// Clients. They may present a certificate, if authorities for clients are configured.
+    Clients,
+    /// Members of the cluster. They must present a certificate, and so must the members that this
+    /// node calls.
+    Members,
+}

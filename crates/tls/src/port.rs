@@ -13,18 +13,9 @@ use tokio::net::TcpStream;
 use crate::accepted::Accepted;
 use crate::material::revoked::RevokedCertificates;
 use crate::material::{Certificate, Files, Material, TlsError, provider, text_of};
+use crate::mode::Callers;
 use crate::mode::{Mode, Oldest};
 use crate::verify::OfAuthority;
-
-/// The kind of callers at a port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Callers {
-    /// Clients. They may present a certificate, if authorities for clients are configured.
-    Clients,
-    /// Members of the cluster. They must present a certificate, and so must the members that this
-    /// node calls.
-    Members,
-}
 
 /// A port that accepts connections with TLS, and with [`Mode::Prefer`] also without.
 pub struct Port {

@@ -5,27 +5,15 @@
 
 use std::time::Duration;
 
-use jeton_core::access::AccessClaims;
-use jeton_core::command::{
-    Binding, Command, Criteria, Except, Operation, Part, Presented, PresentedToken, RecordName,
-    RequestName,
-};
-use jeton_core::ids::{
-    ClientId, DurationMs, FamilyId, Generation, Kid, LockName, Mac, Position, RecordKind,
-    SecretDigest, SessionId, TenantId,
-};
+use jeton_core::command::{Command, Operation, Part, Presented, PresentedToken, RequestName};
+use jeton_core::ids::{DurationMs, Generation, Kid, Mac, Position, SecretDigest, TenantId};
 use jeton_core::limits;
-use jeton_core::read::FamilyQuery;
 use jeton_core::token::{NativeToken, opaque_digest};
 
 use crate::check::{self, Violation};
 use crate::field::read;
-use crate::lock::r#await::FlightAsked;
 use crate::pb::v1;
-use crate::record::find_records::RecordsAsked;
-use crate::session::list_session_clients::ClientsAsked;
-use crate::session::list_sessions::SessionsAsked;
-use crate::token::list_families::FamiliesAsked;
+use crate::query::Query;
 
 /// A checked request.
 #[derive(Debug, Clone, PartialEq)]
@@ -90,60 +78,6 @@ pub struct Read {
     pub query: Query,
     /// How fresh the answer must be.
     pub consistency: Consistency,
-}
-
-/// The question of a read.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Query {
-    /// Whether a token is the current head of an active family.
-    Validate {
-        /// The token.
-        token: Presented,
-        /// The mac of a native token. It must be verified first.
-        mac: Option<Mac>,
-        /// Checked if present.
-        client: Option<ClientId>,
-        /// Compared with the family's binding.
-        binding: Binding,
-    },
-    /// A family, whether it is active, revoked or expired.
-    Family(FamilyId),
-    /// The family of a token.
-    FamilyOf {
-        /// The token, which may be the newest or an old one.
-        token: Presented,
-        /// The mac of a native token. It must be verified first.
-        mac: Option<Mac>,
-    },
-    /// A page of families.
-    Families(FamiliesAsked),
-    /// The number of families that match.
-    FamilyCount(FamilyQuery),
-    /// Whether access tokens may still be used.
-    Access(Vec<AccessClaims>),
-    /// A session, whether it is active or has ended.
-    Session(SessionId),
-    /// A page of a subject's sessions.
-    Sessions(SessionsAsked),
-    /// A page of a session's clients.
-    SessionClients(ClientsAsked),
-    /// The result of a single flight.
-    Flight(FlightAsked),
-    /// The holder of a lock.
-    Lock(LockName),
-    /// How much a revocation with these exceptions would match.
-    Matching(Box<(Criteria, Except)>),
-    /// The state of a revocation.
-    Revocation(Position),
-    /// A record.
-    Record {
-        /// The record's kind.
-        kind: RecordKind,
-        /// The record's own key, or an index key, which selects the newest record.
-        by: RecordName,
-    },
-    /// A page of the records that have an index key.
-    Records(RecordsAsked),
 }
 
 /// How fresh a read must be.

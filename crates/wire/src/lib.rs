@@ -35,8 +35,10 @@ pub mod answer;
 pub mod decode;
 pub mod encode;
 mod field;
+pub mod query;
 pub mod refusal;
 pub mod reply;
+mod request;
 mod response;
 
 // The messages of each service.

@@ -381,7 +381,7 @@ macro_rules! table {
         /// # Errors
         /// [`Failure`] for refusals that the table in [`crate::refusal`] makes errors of.
         pub fn refuse(kind: Kind, at: v1::ReadMark, refusal: Refusal) -> Result<Response, Failure> {
-            let refusal = refusal::encode_for(kind, refusal)?;
+            let refusal = encode_refusal(kind, refusal)?;
             Ok(match kind {
                 $($(
                     Kind::$name => response_with(Response::$name, |response| {
@@ -405,6 +405,34 @@ macro_rules! table {
     };
 }
 operations!(table);
+
+/// Encodes a refusal with a message that fits the operation: for a record, a message about tokens
+/// or signing in would be wrong.
+fn encode_refusal(kind: Kind, refusal: Refusal) -> Result<v1::Refusal, Failure> {
+    let words = refusal_message(kind, &refusal);
+    let mut pb = refusal::encode(refusal)?;
+    if let Some(words) = words {
+        pb.message = words.to_owned();
+    }
+    Ok(pb)
+}
+
+/// Returns the message for an operation on records, if [`refusal::message`] would speak of
+/// tokens.
+#[must_use]
+pub fn refusal_message(kind: Kind, refusal: &Refusal) -> Option<&'static str> {
+    if !kind.path().starts_with("/jeton.v1.RecordService/") {
+        return None;
+    }
+    Some(match refusal {
+        Refusal::NotFound => "there is no such record, or it has ended",
+        Refusal::Revoked(_) => "what the record belongs to was revoked",
+        Refusal::Suspended(_) => "what the record belongs to is suspended: try again later",
+        Refusal::Expired { .. } => "the record or proof has expired",
+        Refusal::AlreadyExists => "there is a record under this key already",
+        _ => return None,
+    })
+}
 
 fn response_with<R: Default>(wrap: fn(R) -> Response, fill: impl FnOnce(&mut R)) -> Response {
     let mut response = R::default();

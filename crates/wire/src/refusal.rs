@@ -21,7 +21,6 @@ use tonic::Code;
 use crate::check::{self, Violation};
 use crate::failure::{Failure, reason};
 use crate::field::{Wire as _, choice, message as fields, read, stored, unknown_here};
-use crate::operation::Kind;
 use crate::pb::v1;
 use v1::refusal::Code as Pb;
 
@@ -36,36 +35,6 @@ pub fn encode(refusal: Refusal) -> Result<v1::Refusal, Failure> {
         }
         refusal => Ok(data(refusal)),
     }
-}
-
-/// The same, with a message that fits the operation: for a record, a message about tokens or
-/// signing in would be wrong.
-///
-/// # Errors
-/// As for [`encode`].
-pub fn encode_for(kind: Kind, refusal: Refusal) -> Result<v1::Refusal, Failure> {
-    let words = message_of(kind, &refusal);
-    let mut pb = encode(refusal)?;
-    if let Some(words) = words {
-        pb.message = words.to_owned();
-    }
-    Ok(pb)
-}
-
-/// Returns the message for an operation on records, if [`message`] would speak of tokens.
-#[must_use]
-pub fn message_of(kind: Kind, refusal: &Refusal) -> Option<&'static str> {
-    if !kind.path().starts_with("/jeton.v1.RecordService/") {
-        return None;
-    }
-    Some(match refusal {
-        Refusal::NotFound => "there is no such record, or it has ended",
-        Refusal::Revoked(_) => "what the record belongs to was revoked",
-        Refusal::Suspended(_) => "what the record belongs to is suspended: try again later",
-        Refusal::Expired { .. } => "the record or proof has expired",
-        Refusal::AlreadyExists => "there is a record under this key already",
-        _ => return None,
-    })
 }
 
 fn data(refusal: Refusal) -> v1::Refusal {

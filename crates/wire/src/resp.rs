@@ -266,7 +266,7 @@ fn plain(out: &mut Vec<u8>, kind: u8, text: &str) {
 
 #[cfg(test)]
 mod tests {
-    use jeton_core::reply::KeyError;
+    use jeton_core::command::KeyError;
     use proptest::prelude::*;
 
     use super::*;

@@ -96,11 +96,15 @@ pub struct Initialised {
     pub created: bool,
 }
 
-impl Admin {
-    pub(crate) fn new(client: Client) -> Self {
-        Self { client }
+impl Client {
+    /// Returns the operators' calls: the cluster, its members, its tenants.
+    #[must_use]
+    pub fn admin(&self) -> Admin {
+        Admin { client: self.clone() }
     }
+}
 
+impl Admin {
     /// Returns the cluster's status as the answering node sees it.
     ///
     /// # Errors

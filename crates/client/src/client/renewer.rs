@@ -8,14 +8,19 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use jeton_core::command::{LeaseName, Renew};
 use jeton_core::ids::TenantId;
 use jeton_core::limits;
+use jeton_wire::operation::Mutation as _;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::client::Deadline;
-use crate::lease::Hold;
+use crate::client::hold::Hold;
+use crate::client::tenant::{Tenant, answer_to, unless_refused};
+use crate::error::Error;
+use crate::transport::retry::Repeat;
 
 /// Leases that are due within this fraction (1/n) of their duration are renewed along with those
 /// that are due now.
@@ -118,5 +123,22 @@ async fn renew(batch: &[Arc<Hold>]) {
                 hold.set_due(now + hold.ttl / AGAIN_PART);
             }
         }
+    }
+}
+
+impl Tenant {
+    /// Like [`Self::renew_leases`], but one node may take `pace` before the client asks another.
+    pub(crate) async fn renew_paced(
+        &self,
+        leases: &[LeaseName],
+        pace: Duration,
+        deadline: Deadline,
+    ) -> Result<Vec<usize>, Error> {
+        let renew = Renew { leases: leases.to_vec() };
+        let header = self.header(None)?;
+        let make = || renew.request(header);
+        let response = self.client().call_paced(Repeat::Named, pace, deadline, make).await?;
+        let lost = unless_refused(answer_to::<Renew>(response)?)?;
+        Ok(lost.into_iter().map(|place| place as usize).collect())
     }
 }

@@ -8,8 +8,9 @@ use jeton_core::ids::{
 };
 use jeton_core::token::Secret;
 
-use crate::client::tenant::{NativeRotationParts, Tenant};
+use crate::client::tenant::Tenant;
 use crate::error::Error;
+use crate::families::NativeRotationParts;
 use crate::family::{FamilyUpdate, NewFamily, RotateContext};
 use crate::id::{IntoId, checked};
 use crate::opaque::{OpaqueRotationParts, OpaqueToken, Token};

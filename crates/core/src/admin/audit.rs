@@ -16,12 +16,12 @@ use crate::command::KeyMaterial;
 use crate::context::Turn;
 use crate::context::level::Level;
 use crate::error::Outcome;
+use crate::ids::first_bytes;
 use crate::ids::{Mac, UnixMs};
 use crate::limits;
 use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, Tables, TablesError};
-use crate::token::first;
 use crate::token::mac::hmac;
 
 pub use crate::command::admin::audit::{ChainId, NoteAudit};
@@ -32,7 +32,7 @@ const DOMAIN: &[u8] = b"jeton/audit/1";
 /// Returns the code of the line with this SHA-256.
 #[must_use]
 pub fn code(key: &KeyMaterial, line: &[u8; 32]) -> Mac {
-    Mac(first(&hmac(key, &[DOMAIN, line])))
+    Mac(first_bytes(&hmac(key, &[DOMAIN, line])))
 }
 
 /// A chain as the cluster stores it.

@@ -6,6 +6,7 @@
 
 mod any;
 mod args;
+mod error;
 mod hash;
 mod list;
 mod set;
@@ -20,11 +21,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{DurationMs, Position, SubjectId, UnixMs};
-use crate::reply::KeyError;
 
 pub use any::{AnyCommand, EndWhen};
 pub use args::Args;
 pub(crate) use args::{float, integer};
+pub use error::KeyError;
 pub use hash::HashCommand;
 pub use list::ListCommand;
 pub use set::{Combination, SetCommand};

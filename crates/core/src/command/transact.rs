@@ -12,7 +12,6 @@ use super::{
 };
 use crate::ids::{FamilyId, Fence, KeyDigest, LockName, Position, RecordKind};
 use crate::limits;
-use crate::reply::Refusal;
 
 /// See [`Operation::Transact`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -201,15 +200,9 @@ impl Part {
         Violation::new(&format!("{branch}[{at}].{}.{field}", self.name()), problem)
     }
 
-    /// Returns `refusal` with the field's full path in the transaction.
-    pub(crate) fn inside(&self, held: bool, at: usize, refusal: Refusal) -> Refusal {
-        let branch = if held { THEN } else { OTHERWISE };
-        match refusal {
-            Refusal::Invalid { field, problem } => {
-                self.invalid(branch, at, &field, &problem).into()
-            }
-            other => other,
-        }
+    /// A violation of this operation, with the field's full path in the transaction.
+    pub(crate) fn violation(&self, held: bool, at: usize, field: &str, problem: &str) -> Violation {
+        self.invalid(if held { THEN } else { OTHERWISE }, at, field, problem)
     }
 }
 

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::command::{AnyCommand, EndChange, EndWhen};
-use crate::ids::UnixMs;
-use crate::reply::{KeyAnswer, KeyError};
-
 use super::draft::{Draft, Key, Ran, Source, check};
+use crate::command::{AnyCommand, EndChange, EndWhen, KeyError};
+use crate::ids::UnixMs;
+use crate::reply::KeyAnswer;
 
 impl AnyCommand {
     pub(super) fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {

@@ -12,14 +12,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::row::{Found, KeyEnd, KeyOwner, KeyValue, State, StoredKey, Typed};
 use crate::budget::{Budget, Work};
-use crate::command::{EndChange, KeyCommand, KeyGuard, NewEnd};
+use crate::command::{EndChange, KeyCommand, KeyError, KeyGuard, NewEnd};
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
-use crate::reply::{KeyAnswer, KeyError};
+use crate::reply::KeyAnswer;
 use crate::tables::{RowsResult, TablesError};
-
-use super::row::{Found, KeyEnd, KeyOwner, KeyValue, State, StoredKey, Typed};
 
 /// Finds the keys of a database.
 pub trait Source {

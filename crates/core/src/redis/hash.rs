@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::budget::{Budget, Work};
-use crate::command::{HashCommand, integer};
-use crate::reply::{KeyAnswer, KeyError};
-
 use super::draft::{Draft, Ran, Source, Stop, growth};
 use super::number::{Dice, add_float};
 use super::pattern::matches;
 use super::row::Hash;
+use crate::budget::{Budget, Work};
+use crate::command::{HashCommand, KeyError, integer};
+use crate::reply::KeyAnswer;
 
 impl HashCommand {
     pub(super) fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {

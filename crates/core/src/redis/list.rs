@@ -4,12 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::budget::Work;
-use crate::command::ListCommand;
-use crate::reply::{KeyAnswer, KeyError};
-
 use super::draft::{Draft, Ran, Source, growth};
 use super::row::List;
+use crate::budget::Work;
+use crate::command::{KeyError, ListCommand};
+use crate::reply::KeyAnswer;
 
 /// The indexes from one to another, both included. Negative ones count from the end.
 pub(super) fn span(from: i64, to: i64, len: usize) -> Range<usize> {

@@ -2,12 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::budget::Work;
-use crate::command::float;
-use crate::limits;
-use crate::reply::KeyError;
-
 use super::draft::{Draft, Source, Stop};
+use crate::budget::Work;
+use crate::command::{KeyError, float};
+use crate::limits;
 
 /// Adds to the number in a text, which may have any number of digits. Without a text, it is 0.
 pub(super) fn add_float<S: Source>(

@@ -4,14 +4,13 @@ use std::ops::RangeBounds as _;
 
 use bytes::Bytes;
 
-use crate::budget::{Budget, Work};
-use crate::command::{ScoreWhen, SortedCommand, SortedRange, SortedSpan};
-use crate::reply::{KeyAnswer, KeyError, float_text};
-
 use super::draft::{Draft, Ran, Source, Stop, growth};
 use super::hash::{fits, page};
 use super::list::span;
 use super::row::Sorted;
+use crate::budget::{Budget, Work};
+use crate::command::{KeyError, ScoreWhen, SortedCommand, SortedRange, SortedSpan};
+use crate::reply::{KeyAnswer, float_text};
 
 /// Members with their scores.
 type Members<'a> = Vec<(&'a Bytes, f64)>;

@@ -2,15 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::budget::Work;
-use crate::command::{SetAnswer, SetText, SetWhen, TextCommand, integer};
-use crate::limits;
-use crate::reply::{KeyAnswer, KeyError};
-
 use super::draft::{Draft, Key, Ran, Source, Stop, check};
 use super::list::span;
 use super::number::add_float;
 use super::row::KeyValue;
+use crate::budget::Work;
+use crate::command::{KeyError, SetAnswer, SetText, SetWhen, TextCommand, integer};
+use crate::limits;
+use crate::reply::KeyAnswer;
 
 impl TextCommand {
     pub(super) fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {

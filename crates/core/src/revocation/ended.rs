@@ -12,7 +12,7 @@ use crate::context::level::Level;
 use crate::family::list::FamilyQuery;
 use crate::ids::{FamilyId, SessionId, SubjectId, TenantId};
 use crate::revocation::feed::Change;
-use crate::signals::stream;
+use crate::rows::keys::{self, kind};
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
 use crate::{family, limits, session};
@@ -34,7 +34,8 @@ pub struct Ended {
 
 /// Whether the tenant has any stream.
 pub(super) fn wants_to_know<T: Tables>(turn: &Turn<'_, T>, id: &TenantId) -> RowsResult<bool> {
-    Ok(turn.level >= Level::OF_SIGNALS && stream::are_there(turn.tables, id)?)
+    let (from, to) = keys::all_of_tenant(kind::STREAM, id);
+    Ok(turn.level >= Level::OF_SIGNALS && !turn.tables.scan(&from, &to, 1)?.is_empty())
 }
 
 /// Records that something matched by a sweep had already ended: another revocation ended it, or it

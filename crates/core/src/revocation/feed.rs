@@ -17,6 +17,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_rows};
+use crate::command::Signal;
 use crate::command::{Except, Suspendable};
 use crate::context::Turn;
 use crate::context::subject_index::{self, NameDigest};
@@ -31,7 +32,6 @@ pub use crate::revocation::Ended;
 use crate::revocation::suspension::{self, Suspended};
 use crate::rows::keys::{self, kind};
 use crate::rows::meta::Meta;
-use crate::signals::signal::Signal;
 use crate::tables::{ReadTables, Tables, TablesError};
 
 /// The revocations and resumptions of one command.

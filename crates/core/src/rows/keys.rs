@@ -13,14 +13,13 @@ pub(crate) mod redis;
 pub(crate) mod revocation;
 pub(crate) mod subject;
 
-use crate::budget::LOGIN_KINDS;
 use crate::command::admin::audit::ChainId;
 use crate::ids::{
     ClientId, FamilyId, Generation, IdentityName, KeyDigest, LeaseMs, LockName, Position,
     RequestId, SecretDigest, SessionId, StreamId, SubjectId, TenantId, UnixMs,
 };
 use crate::rows::kinds::every_kind;
-use crate::tables::PINNED_END;
+use crate::tables::{LOGIN_KINDS, PINNED_END};
 
 pub(crate) use crate::rows::kinds::kind;
 

@@ -47,18 +47,10 @@ pub fn of<T: ReadTables>(
     Ok(Some((stream, read_row(tables, &keys::heard(tenant, id))?.unwrap_or_default())))
 }
 
-/// Whether a tenant has any stream.
-pub(crate) fn are_there(tables: &impl ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
-    has_at_least(tables, tenant, 1)
-}
-
-fn has_at_least(
-    tables: &impl ReadTables,
-    tenant: &TenantId,
-    count: usize,
-) -> Result<bool, TablesError> {
+/// Whether a tenant has as many streams as it may have.
+fn has_no_room(tables: &impl ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
     let (from, to) = keys::all_of_tenant(kind::STREAM, tenant);
-    Ok(tables.scan(&from, &to, count)?.len() == count)
+    Ok(tables.scan(&from, &to, limits::STREAMS_MAX)?.len() == limits::STREAMS_MAX)
 }
 
 /// Returns all streams of a tenant, by id: at most [`limits::STREAMS_MAX`].
@@ -93,7 +85,7 @@ pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetStream) -> Out
             if turn.tenant(tenant)?.is_none() {
                 return Err(Refusal::TenantUnknown.into());
             }
-            if kept.is_none() && has_at_least(turn.tables, tenant, limits::STREAMS_MAX)? {
+            if kept.is_none() && has_no_room(turn.tables, tenant)? {
                 end_abandoned(turn, tenant)?;
             }
             let was = kept.map_or(Status::Disabled, |kept| kept.stream.status);

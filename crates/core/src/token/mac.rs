@@ -9,8 +9,8 @@ use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 
 use crate::command::{KeyMaterial, PresentedToken};
+use crate::ids::first_bytes;
 use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId};
-use crate::token::first;
 
 /// Separates these codes from any other use of a tenant's key.
 const DOMAIN: &[u8] = b"jeton/mac/1";
@@ -37,7 +37,7 @@ fn token_mac(
     let (tenant, generation) = (tenant.as_str().as_bytes(), generation.0.to_be_bytes());
     // Identifiers have at most 256 bytes, so the length fits.
     let len = (tenant.len() as u16).to_be_bytes();
-    Mac(first(&finish(key, &[DOMAIN, &len, tenant, &family.0, &generation, &digest.0])))
+    Mac(first_bytes(&finish(key, &[DOMAIN, &len, tenant, &family.0, &generation, &digest.0])))
 }
 
 /// Computes the HMAC-SHA256 of the concatenated parts.

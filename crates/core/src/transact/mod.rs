@@ -66,7 +66,12 @@ pub(crate) fn transact<T: Tables>(
             if let Err(refusal @ (Refusal::Invalid { .. } | Refusal::RateLimited { .. })) =
                 &answer.outcome
             {
-                return Err(parts[at].inside(held, at, refusal.clone()).into());
+                return Err(match refusal {
+                    Refusal::Invalid { field, problem } => {
+                        parts[at].violation(held, at, field, problem).into()
+                    }
+                    other => other.clone().into(),
+                });
             }
             drop(draft);
             let part = &parts[at];

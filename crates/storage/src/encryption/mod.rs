@@ -44,6 +44,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use zeroize::Zeroizing;
 
+use crate::data_dir::KEYS;
 use crate::data_dir::{AUDIT, DataDir, DataDirError};
 use crate::disk::{self, Disk, DiskFile as _, tmp_path};
 use crate::sealed::{Cost, Passphrase, SealedError, SealedFile, SealedWriter};
@@ -52,8 +53,6 @@ pub use keyring::Keyring;
 use keyring::{DataKey, Random};
 pub(crate) use keyring::{FileCipher, FileId, HEAD_BYTES, SEAL_BYTES, finish_head, id_of};
 
-/// Name of the file with the data keys.
-pub(crate) const KEYS: &str = "KEYS";
 /// First byte of its content.
 const VERSION: u8 = 1;
 const KEY_BYTES: usize = 32;

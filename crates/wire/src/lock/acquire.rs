@@ -3,8 +3,9 @@
 use jeton_core::command::Acquire;
 use jeton_core::reply::{Done, Granted};
 
-use crate::field::{message, request};
+use crate::field::message;
 use crate::pb::v1::acquire_response::Outcome;
+use crate::request::request;
 use crate::response::response;
 
 request!(Acquire = AcquireRequest { lock: lock, holder: holder, ttl: ttl_ms, wait: wait_ms });

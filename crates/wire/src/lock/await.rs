@@ -1,28 +1,18 @@
 //! `Await`: returns the result of a single flight, and may wait for it.
 
-use jeton_core::ids::{DurationMs, Fence, LockName, TenantId};
+use jeton_core::ids::{DurationMs, Fence, TenantId};
 use jeton_core::limits;
 use jeton_core::reply::Flight;
 
 use crate::answer::Seen;
 use crate::check::Violation;
-use crate::decode::{Consistency, Query};
+use crate::decode::Consistency;
 use crate::encode;
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::await_response::Outcome;
+use crate::query::{FlightAsked, Query};
 use crate::response::answer;
-
-/// The request for a result.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FlightAsked {
-    /// The lock of the flight.
-    pub lock: LockName,
-    /// Accept only the result of a later grant than this one.
-    pub after: Fence,
-    /// How long to wait while the lock's holder works.
-    pub wait: DurationMs,
-}
 
 /// Builds the request.
 #[must_use]

@@ -3,9 +3,10 @@
 use jeton_core::ids::LockName;
 use jeton_core::reply::LockView;
 
-use crate::decode::Query;
-use crate::field::{Wire as _, message, question};
+use crate::field::{Wire as _, message};
 use crate::pb::v1::get_lock_response::Outcome;
+use crate::query::Query;
+use crate::request::question;
 use crate::response::shown;
 
 question!(GetLockRequest { lock: &LockName } => Query::Lock);

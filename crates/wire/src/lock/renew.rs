@@ -3,7 +3,7 @@
 use jeton_core::command::Renew;
 use jeton_core::reply::Done;
 
-use crate::field::request;
+use crate::request::request;
 use crate::response::response;
 
 request!(Renew = RenewRequest { leases: leases });

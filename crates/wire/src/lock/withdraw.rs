@@ -4,7 +4,7 @@
 use jeton_core::command::Withdraw;
 use jeton_core::reply::Done;
 
-use crate::field::request;
+use crate::request::request;
 use crate::response::response;
 
 request!(Withdraw = WithdrawRequest { lock: lock, acquire: acquire_id } without { asked });

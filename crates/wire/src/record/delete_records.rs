@@ -3,7 +3,7 @@
 use jeton_core::command::DeleteRecords;
 use jeton_core::reply::Done;
 
-use crate::field::request;
+use crate::request::request;
 use crate::response::response;
 
 request!(DeleteRecords = DeleteRecordsRequest { kind: kind, index: index_key });

@@ -7,25 +7,13 @@ use jeton_core::text::hex;
 use super::view;
 use crate::answer::{Page, Seen, page};
 use crate::check::Violation;
-use crate::decode::{Consistency, Query, page_size};
+use crate::decode::{Consistency, page_size};
 use crate::encode;
 use crate::field::{Wire, read};
 use crate::pb::v1;
 use crate::pb::v1::find_records_response::Outcome;
+use crate::query::{Query, RecordsAsked};
 use crate::response::answer;
-
-/// The request for a page.
-#[derive(Debug, Clone, PartialEq)]
-pub struct RecordsAsked {
-    /// The kind of the records.
-    pub kind: RecordKind,
-    /// The index key.
-    pub index: KeyDigest,
-    /// The key of the last record of the page before; `None` for the first page.
-    pub after: Option<KeyDigest>,
-    /// Most records in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
-    pub records_max: u32,
-}
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]

@@ -8,11 +8,12 @@ use jeton_core::reply::RecordView;
 use super::view;
 use crate::answer::Seen;
 use crate::check::Violation;
-use crate::decode::{Consistency, Query};
+use crate::decode::Consistency;
 use crate::encode;
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::get_record_response::Outcome;
+use crate::query::Query;
 use crate::response::answer;
 
 /// Builds the request.

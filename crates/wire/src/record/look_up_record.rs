@@ -4,9 +4,10 @@ use jeton_core::command::{LookUpRecord, RecordName};
 use jeton_core::reply::{Done, RecordView};
 
 use crate::check::Violation;
-use crate::field::{Wire, read, request};
+use crate::field::{Wire, read};
 use crate::pb::v1::look_up_record_request::By;
 use crate::pb::v1::look_up_record_response::Outcome;
+use crate::request::request;
 use crate::response::response;
 
 request!(LookUpRecord = LookUpRecordRequest { by: by, kind: kind, guesser: guesser });

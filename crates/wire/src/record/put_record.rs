@@ -4,8 +4,9 @@ use jeton_core::command::{PutRecord, PutWhen, RecordKey};
 use jeton_core::reply::Done;
 
 use crate::check::Violation;
-use crate::field::{Wire, message, request};
+use crate::field::{Wire, message};
 use crate::pb::v1::put_record_request::When;
+use crate::request::request;
 use crate::response::response;
 
 request!(

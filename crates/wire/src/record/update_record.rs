@@ -5,8 +5,9 @@ use jeton_core::ids::KeyDigest;
 use jeton_core::reply::Done;
 
 use crate::check::Violation;
-use crate::field::{Wire, read, request};
+use crate::field::{Wire, read};
 use crate::pb::v1;
+use crate::request::request;
 use crate::response::response;
 
 request!(

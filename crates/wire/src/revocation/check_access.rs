@@ -6,9 +6,10 @@ use jeton_core::limits;
 
 use crate::answer::Seen;
 use crate::check::{self, Violation};
-use crate::decode::{Consistency, Query};
+use crate::decode::Consistency;
 use crate::field::{Wire, choice, message, read, unknown_here};
 use crate::pb::v1;
+use crate::query::Query;
 use crate::{encode, refusal};
 
 /// Builds the request.

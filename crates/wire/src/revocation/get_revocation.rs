@@ -6,10 +6,11 @@ use jeton_core::reply::{RevocationView, SweepProgress};
 use super::{criteria_of, excepted, kept};
 use crate::answer::Seen;
 use crate::check::{self, Violation};
-use crate::decode::Query;
-use crate::field::{Wire, message, question, read};
+use crate::field::{Wire, message, read};
 use crate::pb::v1;
 use crate::pb::v1::get_revocation_response::Outcome;
+use crate::query::Query;
+use crate::request::question;
 use crate::response::answer;
 
 question!(GetRevocationRequest { revocation: Position } => Query::Revocation);

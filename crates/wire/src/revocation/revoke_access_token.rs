@@ -4,8 +4,8 @@ use jeton_core::command::RevokeAccessToken;
 
 use super::revoked;
 use crate::answer::Revocation;
-use crate::field::request;
 use crate::pb::v1::revoke_access_token_response::Outcome;
+use crate::request::request;
 use crate::response::response;
 
 request!(

@@ -4,8 +4,8 @@ use jeton_core::command::RevokeFamily;
 
 use super::revoked;
 use crate::answer::Revocation;
-use crate::field::request;
 use crate::pb::v1::revoke_family_response::Outcome;
+use crate::request::request;
 use crate::response::response;
 
 request!(RevokeFamily = RevokeFamilyRequest { family: family_id, reason: reason });

@@ -8,10 +8,11 @@ use super::{criteria_of, except, excepted, kept};
 use crate::Failure;
 use crate::answer::{Answered, unless_refused};
 use crate::check::{self, Violation};
-use crate::decode::{Asked, Consistency, Query, Read, Write, name};
+use crate::decode::{Asked, Consistency, Read, Write, name};
 use crate::encode::Header;
 use crate::field::{Wire as _, message, read};
 use crate::pb::v1;
+use crate::query::Query;
 use crate::reply::misfit;
 
 /// The answer to a client.

@@ -3,7 +3,7 @@
 use jeton_core::command::Suspend;
 use jeton_core::reply::Done;
 
-use crate::field::request;
+use crate::request::request;
 use crate::response::response;
 
 request!(Suspend = SuspendRequest { what: what, reason: reason });

@@ -3,8 +3,9 @@
 use jeton_core::command::CreateSession;
 use jeton_core::reply::{Done, SessionCreated};
 
-use crate::field::{message, request};
+use crate::field::message;
 use crate::pb::v1::create_session_response::Outcome;
+use crate::request::request;
 use crate::response::response;
 
 request!(

@@ -7,10 +7,11 @@ use jeton_core::reply::Done;
 use super::{clients, token};
 use crate::Failure;
 use crate::answer::{Answered, Revocation, next};
-use crate::field::{Wire as _, read, request};
+use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::end_session_response::Outcome;
 use crate::reply::misfit;
+use crate::request::request;
 use crate::response::answer;
 
 /// The result of ending a session.

@@ -6,10 +6,11 @@ use jeton_core::reply::SessionView;
 use super::view;
 use crate::Failure;
 use crate::answer::Seen;
-use crate::decode::Query;
-use crate::field::{Wire as _, question};
+use crate::field::Wire as _;
 use crate::pb::v1;
 use crate::pb::v1::get_session_response::Outcome;
+use crate::query::Query;
+use crate::request::question;
 use crate::response::answer;
 
 question!(GetSessionRequest { session: &SessionId } => Query::Session);

@@ -6,23 +6,13 @@ use jeton_core::reply::Page as Rows;
 use super::{after, client, token};
 use crate::answer::{Page, Seen, page};
 use crate::check::Violation;
-use crate::decode::{Consistency, Query, page_size};
+use crate::decode::{Consistency, page_size};
 use crate::encode;
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_session_clients_response::Outcome;
+use crate::query::{ClientsAsked, Query};
 use crate::response::answer;
-
-/// The request for a page.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ClientsAsked {
-    /// The session.
-    pub session: SessionId,
-    /// The last client of the page before; `None` for the first page.
-    pub after: Option<ClientId>,
-    /// Most clients in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
-    pub rows_max: u32,
-}
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]

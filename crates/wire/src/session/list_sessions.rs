@@ -4,28 +4,15 @@ use jeton_core::ids::{SessionId, SubjectId, TenantId};
 use jeton_core::reply::{Page as Rows, SessionView};
 
 use super::{after, token, view};
-use crate::Failure;
 use crate::answer::{Page, Seen, page};
 use crate::check::Violation;
-use crate::decode::{Consistency, Query, page_size};
-use crate::encode;
+use crate::decode::{Consistency, page_size};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_sessions_response::Outcome;
+use crate::query::{Query, SessionsAsked};
 use crate::response::answer;
-
-/// The request for a page.
-#[derive(Debug, Clone, PartialEq)]
-pub struct SessionsAsked {
-    /// The subject.
-    pub subject: SubjectId,
-    /// Whether to include ended sessions.
-    pub ended: bool,
-    /// The last session of the page before; `None` for the first page.
-    pub after: Option<SessionId>,
-    /// Most sessions in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
-    pub rows_max: u32,
-}
+use crate::{Failure, encode};
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]

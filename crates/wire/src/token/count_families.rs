@@ -2,9 +2,10 @@
 
 use jeton_core::read::FamilyQuery;
 
-use crate::decode::Query;
-use crate::field::{Wire as _, message, question};
+use crate::field::{Wire as _, message};
 use crate::pb::v1::count_families_response::Outcome;
+use crate::query::Query;
+use crate::request::question;
 use crate::response::shown;
 
 /// The number of families.

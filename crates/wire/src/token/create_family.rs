@@ -7,10 +7,11 @@ use jeton_core::reply::Done;
 use crate::Failure;
 use crate::answer::{Answered, Issued, issued};
 use crate::check::{self, Violation};
-use crate::field::{Wire as _, request};
+use crate::field::Wire as _;
 use crate::pb::v1;
 use crate::pb::v1::create_family_response::Outcome;
 use crate::reply::{self, misfit};
+use crate::request::request;
 use crate::response::answer;
 
 /// A created family.

@@ -5,15 +5,15 @@ use jeton_core::ids::{FamilyId, TenantId};
 use jeton_core::read::FamilyView;
 
 use super::family;
-use crate::Failure;
 use crate::answer::Seen;
 use crate::check::Violation;
-use crate::decode::{Consistency, Query, presented};
-use crate::encode;
+use crate::decode::{Consistency, presented};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::get_family_response::Outcome;
+use crate::query::Query;
 use crate::response::answer;
+use crate::{Failure, encode};
 
 /// Builds the request with a family's id.
 #[must_use]

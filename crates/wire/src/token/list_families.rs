@@ -6,30 +6,18 @@
 use std::sync::Arc;
 
 use jeton_core::ids::{FamilyId, Position, TenantId};
-use jeton_core::read::FamilyView;
-use jeton_core::read::{FamilyCursor, FamilyQuery};
+use jeton_core::read::{FamilyCursor, FamilyQuery, FamilyView};
 
 use super::family;
-use crate::Failure;
 use crate::answer::{Page, Seen, page};
 use crate::check::{self, Violation};
-use crate::decode::{Consistency, Query, page_size};
-use crate::encode;
+use crate::decode::{Consistency, page_size};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_families_response::Outcome;
+use crate::query::{FamiliesAsked, Query};
 use crate::response::answer;
-
-/// The request for a page.
-#[derive(Debug, Clone, PartialEq)]
-pub struct FamiliesAsked {
-    /// The criteria.
-    pub query: FamilyQuery,
-    /// The last family of the page before; `None` for the first page.
-    pub after: Option<FamilyCursor>,
-    /// Most families in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
-    pub families_max: u32,
-}
+use crate::{Failure, encode};
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]

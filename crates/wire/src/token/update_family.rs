@@ -4,8 +4,8 @@ use jeton_core::command::UpdateFamily;
 use jeton_core::reply::Done;
 
 use crate::check::Violation;
-use crate::field::request;
 use crate::pb::v1;
+use crate::request::request;
 use crate::response::response;
 
 request!(UpdateFamily = UpdateFamilyRequest {

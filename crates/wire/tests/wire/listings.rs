@@ -5,10 +5,11 @@ use jeton_core::limits;
 use jeton_core::read::{FamilyCursor, FamilyQuery};
 use jeton_wire::answer::Page;
 use jeton_wire::check::Violation;
-use jeton_wire::decode::{Asked, Query};
+use jeton_wire::decode::Asked;
 use jeton_wire::operation::{self, mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::query::Query;
 use jeton_wire::token::count_families::{self, Count};
 use jeton_wire::token::list_families;
 

@@ -11,12 +11,12 @@ use jeton_core::limits;
 use jeton_core::reply::{Done, Flight, Granted, HeldView, LockView};
 use jeton_wire::answer::Answered;
 use jeton_wire::check::Violation;
-use jeton_wire::decode::{Asked, Consistency, Query, Read, Write};
-use jeton_wire::lock::r#await::{self, FlightAsked};
-use jeton_wire::lock::get_lock;
+use jeton_wire::decode::{Asked, Consistency, Read, Write};
+use jeton_wire::lock::{r#await, get_lock};
 use jeton_wire::operation::{self, Kind, mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::query::{FlightAsked, Query};
 
 use crate::arrival::{self, received, through_bytes};
 use crate::samples;

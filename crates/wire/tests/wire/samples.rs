@@ -20,16 +20,12 @@ use jeton_core::read::{FamilyCursor, FamilyQuery};
 use jeton_core::reply::Refusal;
 use jeton_core::signal;
 use jeton_wire::check::Violation;
-use jeton_wire::decode::{Asked, Consistency, Query, Read, Write};
+use jeton_wire::decode::{Asked, Consistency, Read, Write};
 use jeton_wire::encode::{self, Header};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
-use jeton_wire::record::find_records::RecordsAsked;
-use jeton_wire::session as sessions;
-use jeton_wire::session::list_session_clients::ClientsAsked;
-use jeton_wire::session::list_sessions::SessionsAsked;
-use jeton_wire::token::list_families::FamiliesAsked;
-use jeton_wire::{lock, record, revocation, token as tokens};
+use jeton_wire::query::{ClientsAsked, FamiliesAsked, Query, RecordsAsked, SessionsAsked};
+use jeton_wire::{lock, record, revocation, session as sessions, token as tokens};
 
 pub fn tenant() -> TenantId {
     TenantId::new("acme").expect("a good id")

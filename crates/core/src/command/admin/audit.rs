@@ -7,8 +7,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::command::KeyMaterial;
 use crate::ids::Mac;
+use crate::ids::first_bytes;
 use crate::text::hex;
-use crate::token::first;
 
 /// Identifies a chain: the first bytes of the SHA-256 of its key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -18,7 +18,7 @@ impl ChainId {
     /// The id of the chain with this key.
     #[must_use]
     pub fn of(key: &KeyMaterial) -> Self {
-        Self(first(&Sha256::digest(key.0)))
+        Self(first_bytes(&Sha256::digest(key.0)))
     }
 }
 

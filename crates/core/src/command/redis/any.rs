@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::KeyError;
 use super::{Args, NewEnd, Parsed, Spoken, spoken};
-use crate::reply::KeyError;
 
 /// Commands on keys of any type.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 
+use super::KeyError;
+use super::NewEnd;
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
-use crate::reply::KeyError;
-
-use super::NewEnd;
 
 /// The longest lifetime, in milliseconds. With the time of today it is still a number of 64 bits.
 const END_MAX: i64 = i64::MAX - 253_402_300_799_999;

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::KeyError;
 use super::{Args, Parsed, Spoken, spoken};
-use crate::reply::KeyError;
 
 /// Commands on sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -7,9 +7,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::KeyError;
 use super::args::float;
 use super::{Args, Parsed, Spoken, spoken};
-use crate::reply::KeyError;
 
 /// Commands on sorted sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

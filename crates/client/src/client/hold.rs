@@ -1,0 +1,87 @@
+//! The deadline of a lease and the time of its next renewal. `lease.rs` explains why the
+//! holder's deadline always comes before the cluster's.
+
+use std::time::Duration;
+
+use jeton_core::command::LeaseName;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::tenant::Tenant;
+
+/// Largest error of a monotonic clock's rate, in percent.
+const RATE_ERROR_PERCENT: u32 = 2;
+/// A lease is renewed after this fraction (1/n) of its duration.
+const RENEW_PART: u32 = 3;
+
+/// The state of a lease, shared with the [`Keeper`](crate::client::renewer::Keeper).
+pub(crate) struct Hold {
+    pub(crate) tenant: Tenant,
+    pub(crate) name: LeaseName,
+    pub(crate) ttl: Duration,
+    /// The holder's own deadline.
+    pub(crate) until: watch::Sender<Instant>,
+    /// When the lease is to be renewed next.
+    due: Mutex<Instant>,
+}
+
+impl Hold {
+    /// A grant that was requested at `sent`.
+    pub(crate) fn new(tenant: Tenant, name: LeaseName, ttl: Duration, sent: Instant) -> Self {
+        let until = watch::Sender::new(own_deadline(sent, ttl));
+        Self { tenant, name, ttl, until, due: Mutex::new(sent + ttl / RENEW_PART) }
+    }
+
+    /// Starts the lease anew from a renewal sent at `sent`, even if its deadline has passed.
+    pub(crate) fn restart(&self, sent: Instant) {
+        self.until.send_replace(own_deadline(sent, self.ttl));
+        self.set_due(sent + self.ttl / RENEW_PART);
+    }
+
+    /// Returns when the lease is to be renewed next.
+    pub(crate) fn due(&self) -> Instant {
+        *self.due.lock()
+    }
+
+    pub(crate) fn set_due(&self, due: Instant) {
+        *self.due.lock() = due;
+    }
+
+    /// Returns until when the holder may act on the lease.
+    pub(crate) fn until(&self) -> Instant {
+        *self.until.borrow()
+    }
+
+    /// Records that the cluster has granted or renewed the lease on a request sent at `sent`. A
+    /// lease that was lost meanwhile stays lost.
+    pub(crate) fn renewed(&self, sent: Instant) {
+        let now = Instant::now();
+        self.until.send_if_modified(|until| {
+            let later = own_deadline(sent, self.ttl);
+            let extends = now < *until && later > *until;
+            if extends {
+                *until = later;
+            }
+            extends
+        });
+        self.set_due(sent + self.ttl / RENEW_PART);
+    }
+
+    /// Ends the lease now, whatever its deadline was.
+    pub(crate) fn lose(&self) {
+        let now = Instant::now();
+        self.until.send_if_modified(|until| {
+            let earlier = *until > now;
+            if earlier {
+                *until = now;
+            }
+            earlier
+        });
+    }
+}
+
+/// Returns when a holder that sent its request at `sent` must stop.
+fn own_deadline(sent: Instant, ttl: Duration) -> Instant {
+    sent + ttl * (100 - 2 * RATE_ERROR_PERCENT) / 100
+}

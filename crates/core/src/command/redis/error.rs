@@ -1,0 +1,125 @@
+//! The errors of Redis commands, whether they are found while parsing or while running.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits;
+
+/// Why a command was refused, in Redis' words. Clients recognize errors by their first word.
+///
+/// Rows contain these errors for some seconds, so all releases must agree on them. Their words may
+/// change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum KeyError {
+    /// The key has a value of another type.
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// A value or argument is not an integer.
+    #[error("ERR value is not an integer or out of range")]
+    NotInteger,
+    /// A value or argument is not a number.
+    #[error("ERR value is not a valid float")]
+    NotFloat,
+    /// The number of elements is negative.
+    #[error("ERR value is out of range, must be positive")]
+    NotPositive,
+    /// The field of a hash is not an integer.
+    #[error("ERR hash value is not an integer")]
+    FieldNotInteger,
+    /// The field of a hash is not a number.
+    #[error("ERR hash value is not a float")]
+    FieldNotFloat,
+    /// The sum is too large.
+    #[error("ERR increment or decrement would overflow")]
+    Overflow,
+    /// The sum is not a number.
+    #[error("ERR increment would produce NaN or Infinity")]
+    NotFinite,
+    /// The new score is not a number.
+    #[error("ERR resulting score is not a number (NaN)")]
+    ScoreNotNumber,
+    /// There is no such key.
+    #[error("ERR no such key")]
+    NoSuchKey,
+    /// The list has no such element.
+    #[error("ERR index out of range")]
+    NoSuchIndex,
+    /// The arguments are in the wrong order, or unknown.
+    #[error("ERR syntax error")]
+    Syntax,
+    /// A key's name is too long.
+    #[error("ERR a key's name has at most {} bytes, this one {bytes}", limits::KEY_NAME_BYTES_MAX)]
+    NameTooLong {
+        /// Its length.
+        bytes: u64,
+    },
+    /// The value would be too large.
+    #[error(
+        "ERR a value has at most {} bytes, this one would have {bytes}: Jeton keeps sessions and \
+         tokens, no pages or files (an element of a hash, list or set counts with {} more)",
+        limits::KEY_VALUE_BYTES_MAX,
+        limits::KEY_ELEMENT_BYTES
+    )]
+    ValueTooLarge {
+        /// The size.
+        bytes: u64,
+    },
+    /// The command reads too much.
+    #[error(
+        "ERR the keys of one command or transaction have at most {} bytes together: read them in \
+         several",
+        limits::KEY_READ_BYTES_MAX
+    )]
+    TooMuch,
+    /// Any other error. Only nodes use it: no row contains one.
+    #[error("{0}")]
+    Said(Arc<str>),
+    /// The command needs more work than its budget.
+    #[error(
+        "ERR this is too much work for one command, transaction or script (WORK_MAX), and nothing \
+         was changed: split it, and use fewer or smaller values, or a simpler pattern"
+    )]
+    TooCostly,
+    /// A node refused the command for its size or cost. No row contains one.
+    #[error("{words}")]
+    OverLimit {
+        /// The limit's name in `docs/reference/limits.md`.
+        limit: Arc<str>,
+        /// The error, which begins with a code like `ERR`.
+        words: Arc<str>,
+    },
+}
+
+impl KeyError {
+    /// An error in these words, which begin with a code like `ERR`.
+    #[must_use]
+    pub fn new(words: &str) -> Self {
+        Self::Said(Arc::from(words))
+    }
+
+    /// A refusal for size or cost. Nodes count these by the name of the limit.
+    #[must_use]
+    pub fn over_limit(limit: &'static str, words: &str) -> Self {
+        Self::OverLimit { limit: limit.into(), words: words.into() }
+    }
+
+    /// The name of the limit, if the command was refused for its size or cost.
+    #[must_use]
+    pub fn limit(&self) -> Option<&str> {
+        match self {
+            Self::NameTooLong { .. } => Some("KEY_NAME_BYTES_MAX"),
+            Self::ValueTooLarge { .. } => Some("KEY_VALUE_BYTES_MAX"),
+            Self::TooMuch => Some("KEY_READ_BYTES_MAX"),
+            Self::TooCostly => Some("WORK_MAX"),
+            Self::OverLimit { limit, .. } => Some(limit),
+            _ => None,
+        }
+    }
+
+    /// The number of arguments is wrong.
+    #[must_use]
+    pub fn arity(command: &str) -> Self {
+        Self::new(&format!("ERR wrong number of arguments for '{command}' command"))
+    }
+}

@@ -1,0 +1,79 @@
+//! Pays for the reads of rows from a [budget](crate::budget).
+
+use std::ops::{Deref, DerefMut};
+
+use bytes::Bytes;
+
+use super::{ReadTables, Tables, TablesError};
+use crate::budget::{Budget, Work};
+
+/// Rows whose reads are paid from a budget. Writes are paid where they begin, in `Turn`, since a
+/// transaction collects them before they arrive here.
+pub struct Metered<'a, R> {
+    tables: R,
+    budget: &'a Budget,
+}
+
+impl<'a, R> Metered<'a, R> {
+    /// `tables` is a reference to rows.
+    pub fn new(tables: R, budget: &'a Budget) -> Self {
+        Self { tables, budget }
+    }
+}
+
+/// The first bytes of the keys of families, sessions and records.
+pub(crate) const LOGIN_KINDS: [u8; 3] = [0x40, 0x43, 0x47];
+
+/// What a large row costs beyond the reading of its bytes. It is unpacked from a frame of its own,
+/// and copied when it is decoded. Redis keys also pay by their elements, so theirs begins later.
+fn surcharge(key: &[u8], bytes: usize) -> Work {
+    let is_login = key.first().is_some_and(|kind| LOGIN_KINDS.contains(kind));
+    let usual_bytes = if is_login { 8 * 1024 } else { 64 * 1024 };
+    Work::read(3 * bytes.saturating_sub(usual_bytes))
+}
+
+impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {
+    #[inline]
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
+        let found = self.tables.get(key)?;
+        let bytes = found.as_ref().map_or(0, Bytes::len);
+        self.budget.spend(Work::rows(1) + Work::read(bytes) + surcharge(key, bytes));
+        Ok(found)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        rows_max: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
+        let found = self.tables.scan(from, to, rows_max)?;
+        let bytes = found.iter().map(|(key, value)| key.len() + value.len()).sum();
+        self.budget.spend(Work::rows(1 + found.len()) + Work::read(bytes));
+        Ok(found)
+    }
+
+    fn budget(&self) -> Option<&Budget> {
+        Some(self.budget)
+    }
+}
+
+impl<R: DerefMut<Target: Tables>> Tables for Metered<'_, R> {
+    fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.tables.put(key, value);
+    }
+
+    fn delete(&mut self, key: &[u8]) {
+        self.tables.delete(key);
+    }
+}
+
+/// Reads rows without paying for them, because not every replica does.
+pub(crate) fn unmetered<T: ReadTables, R>(tables: &T, read: impl FnOnce(&T) -> R) -> R {
+    let before = tables.budget().map(|budget| (budget, budget.spent()));
+    let found = read(tables);
+    if let Some((budget, spent)) = before {
+        budget.reset_to(spent);
+    }
+    found
+}

@@ -1,0 +1,122 @@
+//! The questions that reads ask, after they were decoded and checked.
+
+use jeton_core::access::AccessClaims;
+use jeton_core::command::{Binding, Criteria, Except, Presented, RecordName};
+use jeton_core::ids::{
+    ClientId, DurationMs, FamilyId, Fence, KeyDigest, LockName, Mac, Position, RecordKind,
+    SessionId, SubjectId,
+};
+use jeton_core::read::{FamilyCursor, FamilyQuery};
+
+/// The question of a read.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Query {
+    /// Whether a token is the current head of an active family.
+    Validate {
+        /// The token.
+        token: Presented,
+        /// The mac of a native token. It must be verified first.
+        mac: Option<Mac>,
+        /// Checked if present.
+        client: Option<ClientId>,
+        /// Compared with the family's binding.
+        binding: Binding,
+    },
+    /// A family, whether it is active, revoked or expired.
+    Family(FamilyId),
+    /// The family of a token.
+    FamilyOf {
+        /// The token, which may be the newest or an old one.
+        token: Presented,
+        /// The mac of a native token. It must be verified first.
+        mac: Option<Mac>,
+    },
+    /// A page of families.
+    Families(FamiliesAsked),
+    /// The number of families that match.
+    FamilyCount(FamilyQuery),
+    /// Whether access tokens may still be used.
+    Access(Vec<AccessClaims>),
+    /// A session, whether it is active or has ended.
+    Session(SessionId),
+    /// A page of a subject's sessions.
+    Sessions(SessionsAsked),
+    /// A page of a session's clients.
+    SessionClients(ClientsAsked),
+    /// The result of a single flight.
+    Flight(FlightAsked),
+    /// The holder of a lock.
+    Lock(LockName),
+    /// How much a revocation with these exceptions would match.
+    Matching(Box<(Criteria, Except)>),
+    /// The state of a revocation.
+    Revocation(Position),
+    /// A record.
+    Record {
+        /// The record's kind.
+        kind: RecordKind,
+        /// The record's own key, or an index key, which selects the newest record.
+        by: RecordName,
+    },
+    /// A page of the records that have an index key.
+    Records(RecordsAsked),
+}
+
+/// The request for a page.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FamiliesAsked {
+    /// The criteria.
+    pub query: FamilyQuery,
+    /// The last family of the page before; `None` for the first page.
+    pub after: Option<FamilyCursor>,
+    /// Most families in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
+    pub families_max: u32,
+}
+
+/// The request for a page.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SessionsAsked {
+    /// The subject.
+    pub subject: SubjectId,
+    /// Whether to include ended sessions.
+    pub ended: bool,
+    /// The last session of the page before; `None` for the first page.
+    pub after: Option<SessionId>,
+    /// Most sessions in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
+    pub rows_max: u32,
+}
+
+/// The request for a page.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ClientsAsked {
+    /// The session.
+    pub session: SessionId,
+    /// The last client of the page before; `None` for the first page.
+    pub after: Option<ClientId>,
+    /// Most clients in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
+    pub rows_max: u32,
+}
+
+/// The request for a page.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RecordsAsked {
+    /// The kind of the records.
+    pub kind: RecordKind,
+    /// The index key.
+    pub index: KeyDigest,
+    /// The key of the last record of the page before; `None` for the first page.
+    pub after: Option<KeyDigest>,
+    /// Most records in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
+    pub records_max: u32,
+}
+
+/// The request for a result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FlightAsked {
+    /// The lock of the flight.
+    pub lock: LockName,
+    /// Accept only the result of a later grant than this one.
+    pub after: Fence,
+    /// How long to wait while the lock's holder works.
+    pub wait: DurationMs,
+}
