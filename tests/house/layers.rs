@@ -1,0 +1,342 @@
+//! Inside each crate, imports go one way: from higher modules down to lower ones.
+//!
+//! Each `crates/*/src/lib.rs` declares its modules from the lowest layer up, and a blank line
+//! begins the next layer. A module may use the layers before its own. It may also use the modules
+//! of its own layer, as long as that makes no circle.
+//!
+//! A name that `lib.rs` re-exports counts as the module that it comes from. Comments, test code
+//! and the items that `lib.rs` itself defines are not checked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+/// The comment above the only layer that may contain a circle, which must be in core. Whether a
+/// family is active depends on its session and on revocations, and revocations visit both.
+const CIRCULAR_LAYER: &str = "// The rules that depend on each other.";
+
+/// A macro in core that names the type of each kind of rows. Only higher layers expand the types.
+const TABLE_OF_KINDS: &str = "rows/kinds.rs";
+
+/// How many names a crate may have at the top of `src`. `x.rs` with `x/` is one name.
+fn top_names_max(name: &str) -> Option<usize> {
+    match name {
+        "core" => Some(30),
+        _ if name == "raft" || name == "cli" || name.starts_with("server") => Some(16),
+        _ => None,
+    }
+}
+
+/// The Rust files of a crate, by their paths below `src`.
+type Sources = BTreeMap<String, String>;
+
+/// For each top-level module, the other ones that it uses, each with a file that does so.
+type Imports<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
+
+#[test]
+fn each_crate_keeps_the_layers_that_it_declares() {
+    let mut report = String::new();
+    let libraries = super::files(&super::root().join("crates"), "rs");
+    let libraries: Vec<_> = libraries.iter().filter(|path| path.ends_with("src/lib.rs")).collect();
+    assert!(libraries.len() >= 11, "only {libraries:?}: have the crates moved?");
+    for folder in libraries.iter().filter_map(|library| library.parent()) {
+        let name = folder.iter().nth_back(1).and_then(|name| name.to_str()).expect("a crate");
+        let faults = faults(name, &read_sources(folder));
+        if !faults.is_empty() {
+            report += &format!("\ncrates/{name}:\n  {}", faults.join("\n  "));
+        }
+    }
+    assert!(report.is_empty(), "{report}");
+}
+
+fn read_sources(folder: &Path) -> Sources {
+    let read = |path: &Path| {
+        let name = path.strip_prefix(folder).expect("a file of the folder").display().to_string();
+        (name, std::fs::read_to_string(path).expect("source is text"))
+    };
+    super::files(folder, "rs").iter().map(|path| read(path)).collect()
+}
+
+/// Everything that is wrong with the structure of a crate.
+fn faults(name: &str, sources: &Sources) -> Vec<String> {
+    let mut faults = Vec::new();
+    let top_names: BTreeSet<_> = sources.keys().map(|file| module_path(file)[0]).collect();
+    if let Some(max) = top_names_max(name).filter(|max| top_names.len() > *max) {
+        faults.push(format!("src has {} names, and may have {max}", top_names.len()));
+    }
+    let layers: Vec<&str> = sources["lib.rs"].split("\n\n").collect();
+    let layer_of: BTreeMap<&str, usize> = (layers.iter().enumerate())
+        .flat_map(|(at, layer)| layer.lines().filter_map(declared_module).map(move |m| (m, at)))
+        .collect();
+    let mut imports = imports(name, sources);
+    for (module, used) in &mut imports {
+        let layer = layer_of[module];
+        for (other, file) in used.iter() {
+            match layer_of.get(other) {
+                Some(other_layer) if *other_layer <= layer => {}
+                Some(_) => faults.push(format!("{file} uses {other}, which is in a higher layer")),
+                None => faults.push(format!("{file} imports all of lib.rs: name what it needs")),
+            }
+        }
+        // Any other circle contains an import that goes up, which is reported already.
+        let may_be_circular = name == "core" && layers[layer].contains(CIRCULAR_LAYER);
+        used.retain(|other, _| layer_of.get(other) == Some(&layer) && !may_be_circular);
+    }
+    let circles: BTreeSet<_> = imports.keys().filter_map(|start| circle(&imports, start)).collect();
+    faults.extend(circles);
+    faults
+}
+
+/// The module that a line such as `pub mod a;` declares.
+fn declared_module(line: &str) -> Option<&str> {
+    match tokens(line)[..] {
+        [.., "mod", name, ";"] => Some(name),
+        _ => None,
+    }
+}
+
+/// The module of a file: `a/b.rs` and `a/b/mod.rs` are both `["a", "b"]`.
+fn module_path(file: &str) -> Vec<&str> {
+    file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect()
+}
+
+/// Follows the `mod` declarations from `lib.rs`, and collects what each file uses. A glob import of
+/// the whole crate appears as `*`.
+fn imports<'a>(name: &str, sources: &'a Sources) -> Imports<'a> {
+    let library = production_tokens(&sources["lib.rs"]);
+    let modules = submodules(&library);
+    let mut owners = re_exports(&library, &modules);
+    owners.extend(modules.iter().chain(&["*"]).map(|module| (*module, *module)));
+
+    let mut imports = Imports::new();
+    let mut pending: Vec<Vec<&str>> = modules.iter().map(|module| vec![*module]).collect();
+    while let Some(path) = pending.pop() {
+        let found = sources.iter().find(|(file, _)| module_path(file) == path);
+        let (file, text) = found.unwrap_or_else(|| panic!("{name} has no file for {path:?}"));
+        let code = production_tokens(text);
+        pending.extend(submodules(&code).iter().map(|child| [&path[..], &[*child]].concat()));
+        if name == "core" && file == TABLE_OF_KINDS {
+            continue;
+        }
+        let used = imports.entry(path[0]).or_default();
+        for owner in names_from_root(&code, path.len()).iter().filter_map(|name| owners.get(name)) {
+            if *owner != path[0] {
+                used.entry(owner).or_insert(file);
+            }
+        }
+    }
+    imports
+}
+
+/// The modules that a file declares and that have files of their own.
+fn submodules<'a>(code: &[&'a str]) -> Vec<&'a str> {
+    code.windows(3).filter(|w| w[0] == "mod" && w[2] == ";").map(|w| w[1]).collect()
+}
+
+/// The names that `lib.rs` imports from its modules, each with its module.
+fn re_exports<'a>(library: &[&'a str], modules: &[&'a str]) -> BTreeMap<&'a str, &'a str> {
+    let mut owners = BTreeMap::new();
+    for statement in library.split(|token| *token == "use").skip(1) {
+        let end = statement.iter().position(|token| *token == ";").unwrap_or(0);
+        let Some(module) = statement[..end].iter().find(|token| modules.contains(token)) else {
+            continue;
+        };
+        if statement[0] == *module || ["crate", "self"].contains(&statement[0]) {
+            let names = statement[..=end].windows(2).filter(|w| [",", "}", ";"].contains(&w[1]));
+            owners.extend(names.filter(|w| is_word(w[0])).map(|w| (w[0], *module)));
+        }
+    }
+    owners
+}
+
+/// The names that a file takes from the root of its crate, through `crate::` or enough `super::`.
+/// `depth` is the number of modules between the root and the file's items.
+fn names_from_root<'a>(code: &[&'a str], depth: usize) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    // For each open brace, whether it belongs to a module inside the file.
+    let mut braces = Vec::new();
+    for (at, token) in code.iter().enumerate() {
+        match *token {
+            "{" => braces.push(at >= 2 && code[at - 2] == "mod"),
+            "}" => drop(braces.pop()),
+            "crate" if code.get(at + 1) == Some(&"::") => {
+                names.extend(first_names(&code[at + 2..]));
+            }
+            "super" => {
+                let depth = depth + braces.iter().filter(|is_module| **is_module).count();
+                if let Some(rest) = code[at..].strip_prefix(&["super", "::"].repeat(depth)[..]) {
+                    names.extend(first_names(rest));
+                }
+            }
+            _ => {}
+        }
+    }
+    names
+}
+
+/// The first name of a path, or of each path in a list such as `{a, b::{c, d}}`.
+fn first_names<'a>(path: &[&'a str]) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    let mut depth = 0;
+    for pair in path.windows(2) {
+        depth += i32::from(pair[0] == "{") - i32::from(pair[0] == "}");
+        match (depth, pair[0]) {
+            (0, "}") => break,
+            (0, name) => return vec![name],
+            (1, "{" | ",") => names.push(pair[1]),
+            _ => {}
+        }
+    }
+    names
+}
+
+/// Describes the shortest circle through a module. All modules of one circle give the same text.
+fn circle(imports: &Imports<'_>, start: &str) -> Option<String> {
+    let mut ways = std::collections::VecDeque::from([(start, Vec::new())]);
+    let mut reached = BTreeSet::new();
+    while let Some((module, steps)) = ways.pop_front() {
+        for (other, file) in &imports[module] {
+            let mut steps = [&steps[..], &[format!("{file} uses {other}")]].concat();
+            if *other == start {
+                let first = (0..steps.len()).min_by_key(|at| &steps[*at]).unwrap_or(0);
+                steps.rotate_left(first);
+                return Some(format!("a circle: {}", steps.join(", ")));
+            }
+            if reached.insert(other) {
+                ways.push_back((other, steps));
+            }
+        }
+    }
+    None
+}
+
+/// The tokens of a file, without whatever `#[cfg(test)]` marks.
+fn production_tokens(text: &str) -> Vec<&str> {
+    let all = tokens(text);
+    let (mut rest, mut kept) = (&all[..], Vec::new());
+    while let [token, after @ ..] = rest {
+        rest = match rest.strip_prefix(&["#", "[", "cfg", "(", "test", ")", "]"]) {
+            Some(marked) => &marked[item_length(marked)..],
+            None => {
+                kept.push(*token);
+                after
+            }
+        };
+    }
+    kept
+}
+
+/// The number of tokens in the item, statement or field at the beginning of `code`.
+fn item_length(code: &[&str]) -> usize {
+    let (mut depth, mut has_generics) = (0, false);
+    for (at, token) in code.iter().enumerate() {
+        match (*token, depth) {
+            ("fn" | "impl" | "struct" | "enum" | "type", 0) => has_generics = true,
+            ("(" | "[" | "{", _) => depth += 1,
+            (")" | "]" | "}", 0) => return at,
+            ("}", 1) | (";", 0) => return at + 1,
+            (",", 0) if !has_generics => return at + 1,
+            (")" | "]" | "}", _) => depth -= 1,
+            _ => {}
+        }
+    }
+    code.len()
+}
+
+/// Splits source text into words, `::` and single characters. It omits comments and literals of
+/// strings and characters.
+fn tokens(mut text: &str) -> Vec<&str> {
+    let mut tokens = Vec::new();
+    while let Some(first) = text.chars().next() {
+        if let Some(length) = comment_or_literal_length(text) {
+            text = &text[length..];
+            continue;
+        }
+        let word = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
+        let length = if text.starts_with("::") { 2 } else { word.max(first.len_utf8()) };
+        tokens.extend((!first.is_whitespace()).then_some(&text[..length]));
+        text = &text[length..];
+    }
+    tokens
+}
+
+fn is_word(token: &str) -> bool {
+    token.starts_with(|c: char| c.is_alphabetic() || c == '_')
+}
+
+/// The length in bytes of the comment, string or character that `text` begins with.
+fn comment_or_literal_length(text: &str) -> Option<usize> {
+    let through = |from: usize, end: &str| {
+        text[from..].find(end).map_or(text.len(), |at| from + at + end.len())
+    };
+    if let Some(raw) = text.strip_prefix("br").or_else(|| text.strip_prefix('r')) {
+        let content = raw.trim_start_matches('#').strip_prefix('"')?;
+        let hashes = &raw[..raw.len() - content.len() - 1];
+        return Some(through(text.len() - content.len(), &format!("\"{hashes}")));
+    }
+    let mut chars = text.char_indices();
+    match (chars.next()?.1, chars.clone().next()?.1) {
+        ('/', '/') => Some(through(0, "\n")),
+        ('/', '*') => Some(through(2, "*/")),
+        ('\'', '\\') => Some(through(3, "'")),
+        // Without a second quote, it is a lifetime.
+        ('\'', _) => chars.nth(1).filter(|(_, c)| *c == '\'').map(|(at, _)| at + 1),
+        ('"', _) => loop {
+            match chars.next()? {
+                (at, '"') => break Some(at + 1),
+                (_, '\\') => drop(chars.next()),
+                _ => {}
+            }
+        },
+        _ => None,
+    }
+}
+
+/// The faults of a crate with the layers `low`, `a` with `b`, and `high`, and with these files.
+fn faults_of_example(name: &str, files: &[(&str, &str)]) -> Vec<String> {
+    let library = format!(
+        "mod low;\n\n{CIRCULAR_LAYER}\nmod a;\npub mod b;\n\nmod high;\n\npub use high::{{X as Y}};"
+    );
+    let empty = ["low.rs", "a.rs", "b.rs", "high.rs"].map(|file| (file, ""));
+    let files = empty.iter().chain(files).copied().chain([("lib.rs", library.as_str())]);
+    faults(name, &files.map(|(file, text)| (file.to_owned(), text.to_owned())).collect())
+}
+
+#[test]
+fn an_import_from_a_higher_layer_is_found_however_it_is_written() {
+    for code in [
+        "use crate::high;",
+        "use crate::{low::{b, c}, high::X};",
+        "use crate::Y;",
+        "use super::super::high::X;",
+        "mod inner { use super::super::super::{high}; }",
+        "fn f<'a>() { g('\"', \"//\\\"\", crate::high::h()) }",
+        "#[cfg(test)]\nuse x::{y, z};\nuse crate::high;",
+    ] {
+        let faults = faults_of_example("x", &[("a.rs", "mod child;"), ("a/child.rs", code)]);
+        assert_eq!(faults, ["a/child.rs uses high, which is in a higher layer"], "{code}");
+    }
+}
+
+#[test]
+fn comments_texts_and_tests_import_nothing() {
+    let code = "//! See [`crate::high`].\nconst A: &str = r#\"\" crate::high\"#;\n\
+        mod inner { use super::high; }\n#[cfg(test)]\nmod tests;\n\
+        #[cfg(test)]\nfn f<A, B>() { crate::high::g(); }\nuse crate::{b, low};";
+    let faults = faults_of_example("x", &[("a.rs", code), ("a/tests.rs", "use crate::high;")]);
+    assert_eq!(faults, [""; 0]);
+}
+
+#[test]
+fn only_the_rules_of_core_may_form_a_circle() {
+    let files = [("a.rs", "use crate::b::B;"), ("b.rs", "use super::a::A;")];
+    assert_eq!(faults_of_example("x", &files), ["a circle: a.rs uses b, b.rs uses a"]);
+    assert_eq!(faults_of_example("core", &files), [""; 0]);
+}
+
+#[test]
+fn too_many_names_at_the_top_are_found() {
+    let names: Vec<_> = (0..12).map(|number| format!("folder{number}/mod.rs")).collect();
+    let files: Vec<_> = names.iter().map(|name| (name.as_str(), "")).collect();
+    assert_eq!(faults_of_example("server-api", &files), ["src has 17 names, and may have 16"]);
+    assert_eq!(faults_of_example("server-api", &files[1..]), [""; 0]);
+}
