@@ -5,8 +5,8 @@ use std::time::Duration;
 use jeton_core::ids::{Generation, Position};
 use jeton_core::read::FamilyView;
 use jeton_core::reply::Refusal;
+use jeton_wire::answer::ReadOutcome;
 pub use jeton_wire::answer::Revocation;
-use jeton_wire::answer::Seen;
 
 use crate::error::Error;
 use crate::token::Issued;
@@ -51,7 +51,7 @@ pub struct Read<T> {
 }
 
 impl<T> Read<T> {
-    pub(crate) fn of(seen: Seen<T>) -> Result<Self, Error> {
+    pub(crate) fn of(seen: ReadOutcome<T>) -> Result<Self, Error> {
         let value = seen.outcome.map_err(Error::Refused)?;
         Ok(Self { value, position: seen.position, age: seen.age })
     }

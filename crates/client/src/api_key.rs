@@ -146,7 +146,7 @@ impl Interceptor for ShowKey {
 }
 
 /// A connection on which each call carries the key.
-pub(crate) type Line = InterceptedService<Channel, ShowKey>;
+pub(crate) type KeyedChannel = InterceptedService<Channel, ShowKey>;
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
 use tokio::time::Instant;
 
-use crate::client::renewer::Keeper;
+use crate::client::renewer::Renewer;
 use crate::client::tenant::Tenant;
 use crate::config::Config;
 use crate::error::Error;
@@ -73,7 +73,7 @@ impl From<Instant> for Deadline {
 #[derive(Clone)]
 pub struct Client {
     router: Arc<Router>,
-    keeper: Arc<Keeper>,
+    renewer: Arc<Renewer>,
 }
 
 impl std::fmt::Debug for Client {
@@ -92,7 +92,7 @@ impl Client {
         Box::pin(async move {
             let config = config.checked()?;
             match Router::connect(config).await {
-                Ok(router) => Ok(Self { router, keeper: Arc::default() }),
+                Ok(router) => Ok(Self { router, renewer: Arc::default() }),
                 Err(why) => Err(Error::Unavailable { why }),
             }
         })
@@ -188,8 +188,8 @@ impl Client {
     }
 
     /// Returns the task that renews this client's leases.
-    pub(crate) fn keeper(&self) -> &Arc<Keeper> {
-        &self.keeper
+    pub(crate) fn renewer(&self) -> &Arc<Renewer> {
+        &self.renewer
     }
 
     /// Repeats `attempt` on one node after the other, as far as that is safe, until it is answered
@@ -226,8 +226,8 @@ impl Client {
                 Err(error) => error,
             };
             tracing::debug!(?error, "an attempt gave no answer");
-            let judged = retry.judge(error, Instant::now());
-            let (leader, pause) = self.turn(&mut retry, judged, node.as_ref(), deadline).await?;
+            let decision = retry.decide_retry(error, Instant::now());
+            let (leader, pause) = self.turn(&mut retry, decision, node.as_ref(), deadline).await?;
             place = leader;
             tokio::time::sleep(pause).await;
             now = Instant::now();
@@ -239,11 +239,11 @@ impl Client {
     async fn turn(
         &self,
         retry: &mut Retry<'_>,
-        judged: RetryDecision,
+        decision: RetryDecision,
         node: Option<&Arc<Node>>,
         deadline: Deadline,
     ) -> Result<(Option<Arc<str>>, Duration), Error> {
-        if let (Some(hop), Some(node)) = (judged.hop, node)
+        if let (Some(hop), Some(node)) = (decision.hop, node)
             && let Some(leader) = self.router.follow(&hop.address, node, deadline.0).await
         {
             retry.followed();
@@ -252,7 +252,7 @@ impl Client {
             }
             return Ok((Some(leader), hop.pause));
         }
-        match judged.next {
+        match decision.next {
             Next::Stop(error) => Err(self.router.explain(error)),
             Next::Again { pause, elsewhere } => {
                 if let Some(node) = node.filter(|_| elsewhere) {

@@ -6,7 +6,7 @@ use jeton_core::read::FamilyView;
 use jeton_core::token::Secret;
 use jeton_seal as seal;
 use jeton_seal::{NONCE_BYTES, SECRET_BYTES, SealContext};
-use jeton_wire::answer::{self, Answered};
+use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode;
 use jeton_wire::pb::v1::operation::Request;
@@ -55,7 +55,7 @@ impl Tenant {
         &self,
         family: FamilyId,
         secret: Secret,
-        answered: Answered<create_family::Created>,
+        answered: WriteOutcome<create_family::Created>,
     ) -> Result<Issued, Error> {
         let (created, position) = first(family, answered)?;
         let issued = Issued::new(&self.tenant, secret, &created.token, position)
@@ -69,7 +69,7 @@ impl Tenant {
         &self,
         create: &CreateFamily,
         deadline: Deadline,
-    ) -> Result<Answered<create_family::Created>, Error> {
+    ) -> Result<WriteOutcome<create_family::Created>, Error> {
         self.change(self.header(None)?, create, deadline).await
     }
 
@@ -133,9 +133,9 @@ impl Tenant {
     pub(crate) fn rotation(
         &self,
         minted: NativeRotationParts,
-        answered: Answered<rotate::Rotated>,
+        answered: WriteOutcome<rotate::Rotated>,
     ) -> Result<Rotation, Error> {
-        let Answered { position, outcome } = answered;
+        let WriteOutcome { position, outcome } = answered;
         let NativeRotationParts { token, client, successor } = minted;
         let native = token.native();
         let place = SealContext {

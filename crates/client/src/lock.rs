@@ -6,13 +6,13 @@ use bytes::Bytes;
 use jeton_core::command::{Acquire, LeaseName, Publish, Release, Withdraw};
 use jeton_core::ids::{Fence, HolderId, LockName, RequestId};
 use jeton_core::reply::{Flight, LockView, Refusal};
-use jeton_wire::answer::Answered;
+use jeton_wire::answer::WriteOutcome;
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode::Header;
 use jeton_wire::lock::{r#await, get_lock};
 use jeton_wire::operation::Mutation as _;
 use jeton_wire::pb::v1::operation::Request;
-use jeton_wire::query::FlightAsked;
+use jeton_wire::query::FlightQuery;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -181,7 +181,7 @@ impl Tenant {
         acquire: &Acquire,
         wait: Duration,
         deadline: Deadline,
-    ) -> Result<Answered<jeton_core::reply::Granted>, Error> {
+    ) -> Result<WriteOutcome<jeton_core::reply::Granted>, Error> {
         let name = self.name(None)?;
         let armed = Some((self.clone(), acquire.lock.clone(), name.id));
         let mut withdrawal = Withdrawal { armed };
@@ -273,7 +273,7 @@ impl Tenant {
         let deadline = Deadline::from(deadline.into().at() + wait);
         let make = || {
             let wait = millis(ends.saturating_duration_since(Instant::now()));
-            let asked = FlightAsked { lock: lock.clone(), after, wait };
+            let asked = FlightQuery { lock: lock.clone(), after, wait };
             Request::Await(r#await::encode(self.id(), &asked, Consistency::Linearizable))
         };
         let pace = wait + self.client().attempt_timeout();
@@ -302,7 +302,7 @@ impl Tenant {
 }
 
 /// Returns `false` if the lease had ended before.
-fn unless_lost(answered: Answered<()>) -> Result<bool, Error> {
+fn unless_lost(answered: WriteOutcome<()>) -> Result<bool, Error> {
     match answered.outcome {
         Ok(()) => Ok(true),
         Err(Refusal::Lost) => Ok(false),

@@ -11,7 +11,7 @@ use jeton_core::reply::Refusal;
 use jeton_core::token::{PREFIX, opaque_digest};
 use jeton_seal as seal;
 use jeton_seal::NONCE_BYTES;
-use jeton_wire::answer::{self, Answered};
+use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode;
 use jeton_wire::pb::v1::operation::Request;
@@ -255,7 +255,7 @@ impl Tenant {
         &self,
         family: FamilyId,
         first: &OpaqueToken,
-        answered: Answered<create_family::Created>,
+        answered: WriteOutcome<create_family::Created>,
     ) -> Result<Issued<OpaqueToken>, Error> {
         let (created, position) = tenant::first(family, answered)?;
         let issued = self.issued(first, &created.token, position)?;
@@ -312,9 +312,9 @@ impl Tenant {
     pub(crate) fn opaque_rotation(
         &self,
         brought: &OpaqueRotationParts,
-        answered: Answered<rotate::Rotated>,
+        answered: WriteOutcome<rotate::Rotated>,
     ) -> Result<OpaqueRotation, Error> {
-        let Answered { position, outcome } = answered;
+        let WriteOutcome { position, outcome } = answered;
         let OpaqueRotationParts { token, successor, client, losers } = brought;
         let issued = |token: &OpaqueToken, issued| self.issued(token, issued, position);
         Ok(match outcome {

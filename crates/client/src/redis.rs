@@ -6,9 +6,9 @@ use std::io;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use jeton_core::command::KeyError;
+use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
-use jeton_core::reply::KeyAnswer;
+use jeton_core::reply::RedisAnswer;
 use jeton_tls::{Dial, Dialed};
 use jeton_wire::resp::Version;
 use tokio::io::{
@@ -75,7 +75,7 @@ impl RedisConnection {
             let password = key.as_ref().map_or("none", |key| key.reveal());
             let answers = connection.ask(&[vec!["AUTH", tenant.as_str(), password]]).await?;
             match answers.into_iter().next() {
-                Some(KeyAnswer::Error(error)) => {
+                Some(RedisAnswer::Error(error)) => {
                     last = io::Error::new(io::ErrorKind::PermissionDenied, error.to_string());
                 }
                 _ => return Ok(connection),
@@ -93,12 +93,15 @@ impl RedisConnection {
     ///
     /// # Errors
     /// If the connection breaks, or the other side doesn't speak the protocol.
-    pub async fn ask<W: AsRef<[u8]>>(&mut self, commands: &[Vec<W>]) -> io::Result<Vec<KeyAnswer>> {
+    pub async fn ask<W: AsRef<[u8]>>(
+        &mut self,
+        commands: &[Vec<W>],
+    ) -> io::Result<Vec<RedisAnswer>> {
         let mut bytes = Vec::new();
         for words in commands {
             // A command is written like a list of texts.
             let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref()));
-            let words = KeyAnswer::List(words.map(KeyAnswer::Text).collect());
+            let words = RedisAnswer::List(words.map(RedisAnswer::Text).collect());
             Version::Two.write(&words, &mut bytes);
         }
         let Self { reader, writer } = self;
@@ -122,7 +125,7 @@ fn invalid(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, why.to_string())
 }
 
-fn answer(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<KeyAnswer>> {
+fn answer(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<RedisAnswer>> {
     Box::pin(async move {
         let foreign = || io::Error::new(io::ErrorKind::InvalidData, "this is no Redis protocol");
         let mut line = Vec::new();
@@ -134,28 +137,28 @@ fn answer(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<KeyAnsw
         let (kind, rest) = line.trim_end().split_at_checked(1).ok_or_else(foreign)?;
         let number = || rest.parse::<i64>().map_err(|_| foreign());
         Ok(match kind {
-            "+" if rest == "OK" => KeyAnswer::Ok,
-            "+" => KeyAnswer::Word(rest.into()),
-            "-" => KeyError::new(rest).into(),
-            ":" => KeyAnswer::Int(number()?),
+            "+" if rest == "OK" => RedisAnswer::Ok,
+            "+" => RedisAnswer::Word(rest.into()),
+            "-" => RedisError::new(rest).into(),
+            ":" => RedisAnswer::Int(number()?),
             "$" => match usize::try_from(number()?) {
-                Err(_) => KeyAnswer::Nil,
+                Err(_) => RedisAnswer::Nil,
                 Ok(bytes) if bytes <= TEXT_BYTES_MAX => {
                     let mut text = vec![0; bytes + 2];
                     reader.read_exact(&mut text).await?;
                     text.truncate(bytes);
-                    KeyAnswer::Text(text.into())
+                    RedisAnswer::Text(text.into())
                 }
                 Ok(_) => return Err(foreign()),
             },
             "*" => match usize::try_from(number()?) {
-                Err(_) => KeyAnswer::NilList,
+                Err(_) => RedisAnswer::NilList,
                 Ok(count) if depth < DEPTH_MAX => {
                     let mut answers = Vec::new();
                     for _ in 0..count {
                         answers.push(answer(reader, depth + 1).await?);
                     }
-                    KeyAnswer::List(answers)
+                    RedisAnswer::List(answers)
                 }
                 Ok(_) => return Err(foreign()),
             },

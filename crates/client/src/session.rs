@@ -10,7 +10,7 @@ use jeton_core::ids::{
 };
 use jeton_core::limits;
 use jeton_core::reply::{SessionCreated, SessionTouched, SessionView};
-use jeton_wire::answer::{Answered, Page};
+use jeton_wire::answer::{Page, WriteOutcome};
 use jeton_wire::decode::{Consistency, PAGE_DEFAULT};
 use jeton_wire::session::{end_session, get_session, list_session_clients, list_sessions};
 
@@ -142,21 +142,21 @@ impl SessionChange {
 }
 
 impl SessionMade {
-    pub(crate) fn of(answered: Answered<SessionCreated>) -> Result<Self, Error> {
+    pub(crate) fn of(answered: WriteOutcome<SessionCreated>) -> Result<Self, Error> {
         let (SessionCreated { expires_at, idle_expires_at }, position) = done(answered)?;
         Ok(Self { position, expires_at, idle_expires_at })
     }
 }
 
 impl SessionUsed {
-    pub(crate) fn of(answered: Answered<SessionTouched>) -> Result<Self, Error> {
+    pub(crate) fn of(answered: WriteOutcome<SessionTouched>) -> Result<Self, Error> {
         let (SessionTouched { version, idle_expires_at }, position) = done(answered)?;
         Ok(Self { position, version, idle_expires_at })
     }
 }
 
 impl SessionEnded {
-    pub(crate) fn of(answered: Answered<end_session::SessionEnded>) -> Result<Self, Error> {
+    pub(crate) fn of(answered: WriteOutcome<end_session::SessionEnded>) -> Result<Self, Error> {
         let (ended, position) = done(answered)?;
         let end_session::SessionEnded { revocation: outcome, clients, next } = ended;
         Ok(Self { position, outcome, clients, next })

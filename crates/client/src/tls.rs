@@ -39,7 +39,7 @@ impl Tls {
             return Err("has a certificate or a key, and needs both".to_owned());
         }
         let tls = ClientTls::new(self.files, self.server_name).oldest(self.oldest);
-        tls.check().map_err(|error| error_chain::in_words(&error))?;
+        tls.check().map_err(|error| error_chain(&error))?;
         Ok(Arc::new(tls))
     }
 }

@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use v1::watch_response::Response;
 
-use crate::api_key::Line;
+use crate::api_key::KeyedChannel;
 use crate::client::tenant::Tenant;
 use crate::entropy;
 use crate::transport::node;
@@ -219,7 +219,7 @@ impl Watcher {
 
     async fn take_snapshot(
         &self,
-        client: &mut WatchServiceClient<Line>,
+        client: &mut WatchServiceClient<KeyedChannel>,
     ) -> Result<(Vec<FeedEntry>, FeedPlace), String> {
         let tenant = self.tenant.tenant.as_str().to_owned();
         let request = v1::SnapshotRevocationsRequest { tenant };
@@ -239,7 +239,10 @@ impl Watcher {
         Err("the snapshot was cut off".to_owned())
     }
 
-    async fn start(&mut self, client: &mut WatchServiceClient<Line>) -> Result<OpenStream, Status> {
+    async fn start(
+        &mut self,
+        client: &mut WatchServiceClient<KeyedChannel>,
+    ) -> Result<OpenStream, Status> {
         let (requests, queued) = mpsc::channel(PROBES_MAX + 1);
         let tenant = self.tenant.tenant.as_str().to_owned();
         let from = self.place.as_ref().map(wire::place);

@@ -15,7 +15,7 @@
 //! [`unmetered`].
 //!
 //! [`Operation::budget`]: crate::command::Operation::budget
-//! [`Level::OF_BUDGETS`]: crate::context::level::Level::OF_BUDGETS
+//! [`Level::OF_BUDGETS`]: crate::level::Level::OF_BUDGETS
 
 use std::cell::Cell;
 use std::ops::{Add, AddAssign, Sub};

@@ -25,6 +25,7 @@ use serde::de::DeserializeOwned;
 use crate::command::level::Level;
 use crate::command::{Command, Entry};
 use crate::limits;
+use crate::tables::KeyRange;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 
 mod old;
@@ -219,11 +220,11 @@ pub(crate) fn read_row<T: DeserializeOwned>(
 /// `named` finds in its key. Rows without a name are omitted.
 pub(crate) fn read_rows<N, T: DeserializeOwned>(
     tables: &impl ReadTables,
-    (from, to): (Vec<u8>, Vec<u8>),
+    range: KeyRange,
     rows_max: usize,
     named: impl Fn(&[u8]) -> Option<N>,
 ) -> RowsResult<Vec<(N, T)>> {
-    let rows = tables.scan(&from, &to, rows_max)?;
+    let rows = tables.scan(&range.0, &range.1, rows_max)?;
     let named = rows.iter().filter_map(|(key, row)| Some((named(key)?, row)));
     named.map(|(name, row)| Ok((name, decode_row(row)?))).collect()
 }

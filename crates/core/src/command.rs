@@ -68,9 +68,9 @@ pub use record::{
     SeenOnce, SetRecordKind, UpdateRecord,
 };
 pub use redis::{
-    AnyCommand, Combination, EndChange, EndWhen, HashCommand, KeyCommand, KeyError, KeyGuard,
-    ListCommand, NewEnd, RunKeys, ScoreWhen, SetAnswer, SetCommand, SetText, SetWhen,
-    SortedCommand, SortedRange, SortedSpan, Spoken, TextCommand,
+    AnyCommand, Combination, EndChange, EndWhen, HashCommand, ListCommand, NewEnd, RedisCommand,
+    RedisCommandSpec, RedisError, RedisKeyGuard, RunKeys, ScoreWhen, SetAnswer, SetCommand,
+    SetText, SetWhen, SortedCommand, SortedRange, SortedSpan, TextCommand,
 };
 pub(crate) use redis::{float, integer};
 pub use revocation::{Criteria, Except, RevokeGrant, RevokeWhere, SweepRevocation};
@@ -96,8 +96,8 @@ pub struct Entry {
 
 /// Refuses too many commands before they take memory: one may have a single byte in an entry.
 fn few_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Command>>, D::Error> {
-    struct Few;
-    impl<'de> Visitor<'de> for Few {
+    struct CommandsVisitor;
+    impl<'de> Visitor<'de> for CommandsVisitor {
         type Value = Vec<Arc<Command>>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -116,7 +116,7 @@ fn few_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Command>>,
             Ok(commands)
         }
     }
-    from.deserialize_seq(Few)
+    from.deserialize_seq(CommandsVisitor)
 }
 
 /// One mutation: the tenant, the request's id and age, and the operation.

@@ -30,8 +30,9 @@ use crate::tenant::{Tenant, TenantRows};
 pub(crate) type TenantCache = BTreeMap<TenantId, Arc<Tenant>>;
 
 /// The context of one command.
-pub(crate) struct Turn<'a, T> {
-    /// The rows. Only [`Turn::put`], [`Turn::delete`] and the commit of a draft may write them.
+pub(crate) struct Context<'a, T> {
+    /// The rows. Only [`Context::put`], [`Context::delete`] and the commit of a draft may write
+    /// them.
     pub(crate) tables: &'a mut T,
     /// Receives replies and events.
     pub(crate) replies: &'a mut dyn Replies,
@@ -53,14 +54,14 @@ pub(crate) struct Turn<'a, T> {
     pub(crate) changes: Vec<(TenantId, Change)>,
 }
 
-impl<T> Turn<'_, T> {
+impl<T> Context<'_, T> {
     /// The rows of a tenant, as they are now.
     pub(crate) fn rows_of<'a>(&'a self, tenant: &'a Tenant) -> TenantRows<'a, T> {
         tenant.rows(self.tables, self.now)
     }
 }
 
-impl<T: Tables> Turn<'_, T> {
+impl<T: Tables> Context<'_, T> {
     /// Writes a row. `old` is its current value, which the caller has already read.
     pub(crate) fn put(&mut self, key: Vec<u8>, old: Option<&Bytes>, value: Vec<u8>) {
         self.check_old(&key, old);

@@ -8,7 +8,7 @@ use crate::admin::{audit, identity, member_name, oauth_client};
 use crate::budget::{Budget, Work};
 use crate::command::{Command, Entry, Operation, RequestName};
 use crate::context::level::{self, BeyondLevel, Level};
-use crate::context::{TenantCache, Turn, clock};
+use crate::context::{Context, TenantCache, clock};
 use crate::error::Outcome;
 use crate::family::{create, revoke, rotate, touch, update};
 use crate::ids::{LogIndex, Position, UnixMs};
@@ -116,9 +116,9 @@ impl Machine {
         assert!(fresh || first > self.meta.position, "entry {} was applied before", index.0);
         self.meta.lease_clock = self.meta.lease_clock.plus(entry.lease_advance);
         self.meta.position = first;
-        let mut turn = self.turn(tables, replies);
-        clock::advance(&mut turn, entry.stamp.min(CLOCK_MAX))?;
-        self.meta.clock = turn.now;
+        let mut ctx = self.ctx(tables, replies);
+        clock::advance(&mut ctx, entry.stamp.min(CLOCK_MAX))?;
+        self.meta.clock = ctx.now;
         let (has_budgets, mut spent) = (level >= Level::OF_BUDGETS, Work::NONE);
         for (place, command) in entry.commands.iter().enumerate() {
             if has_budgets && spent > Work::ENTRY {
@@ -163,15 +163,15 @@ impl Machine {
             replies.digest(position, digest);
             return Ok(Reply { position, at, outcome: Ok(Done::Digest(digest)) });
         }
-        let mut turn = self.turn(tables, replies);
-        let reply = judge(&mut turn, command)?;
-        feed::record(&mut turn)?;
-        (self.level, self.meta.clock) = (Some(turn.level), turn.now);
+        let mut ctx = self.ctx(tables, replies);
+        let reply = apply_command(&mut ctx, command)?;
+        feed::record(&mut ctx)?;
+        (self.level, self.meta.clock) = (Some(ctx.level), ctx.now);
         Ok(reply)
     }
 
-    fn turn<'a, T>(&'a mut self, tables: &'a mut T, replies: &'a mut dyn Replies) -> Turn<'a, T> {
-        Turn {
+    fn ctx<'a, T>(&'a mut self, tables: &'a mut T, replies: &'a mut dyn Replies) -> Context<'a, T> {
+        Context {
             tables,
             replies,
             tenants: &mut self.tenants,
@@ -187,86 +187,86 @@ impl Machine {
 }
 
 /// Applies one command: maintenance or a mutation.
-fn judge<T: Tables>(turn: &mut Turn<'_, T>, command: &Command) -> RowsResult<Reply> {
-    if turn.level < Level::OF_SIGNALS && command.operation.level() == Level::OF_SIGNALS {
+fn apply_command<T: Tables>(ctx: &mut Context<'_, T>, command: &Command) -> RowsResult<Reply> {
+    if ctx.level < Level::OF_SIGNALS && command.operation.level() == Level::OF_SIGNALS {
         let problem = "is new, and not every member knows it yet: upgrade all of them first";
-        return Ok(turn.reply(Err(Refusal::invalid("operation", problem))));
+        return Ok(ctx.reply(Err(Refusal::invalid("operation", problem))));
     }
     let ruled = match &command.operation {
-        Operation::Sweep(command) => sweep::sweep(turn, *command),
-        Operation::SweepRevocation(command) => revocation::sweep::sweep(turn, command),
-        Operation::ExpireLeases(command) => expire::expire(turn, *command),
-        Operation::Withdraw(withdraw) => acquire::withdraw(turn, command, withdraw),
-        Operation::RaiseLevel(level) => raise_level(turn, *level),
-        Operation::SetClockBack(command) => clock_correction::set_clock_back(turn, *command),
-        Operation::SetIdentity(command) => identity::set(turn, command),
-        Operation::NameMember(command) => member_name::set(turn, command),
-        Operation::NoteAudit(command) => audit::note(turn, command),
-        Operation::SetOauthClient(command) => oauth_client::set(turn, command),
-        Operation::EraseSubject(command) => personal_data::erase(turn, command),
-        Operation::SetIssuer(command) => issuer::set(turn, command),
-        Operation::SetStream(command) => stream::set(turn, command),
-        Operation::AcknowledgeEvents(command) => stream::note(turn, command),
-        _ => return mutate(turn, command),
+        Operation::Sweep(command) => sweep::sweep(ctx, *command),
+        Operation::SweepRevocation(command) => revocation::sweep::sweep(ctx, command),
+        Operation::ExpireLeases(command) => expire::expire(ctx, *command),
+        Operation::Withdraw(withdraw) => acquire::withdraw(ctx, command, withdraw),
+        Operation::RaiseLevel(level) => raise_level(ctx, *level),
+        Operation::SetClockBack(command) => clock_correction::set_clock_back(ctx, *command),
+        Operation::SetIdentity(command) => identity::set(ctx, command),
+        Operation::NameMember(command) => member_name::set(ctx, command),
+        Operation::NoteAudit(command) => audit::note(ctx, command),
+        Operation::SetOauthClient(command) => oauth_client::set(ctx, command),
+        Operation::EraseSubject(command) => personal_data::erase(ctx, command),
+        Operation::SetIssuer(command) => issuer::set(ctx, command),
+        Operation::SetStream(command) => stream::set(ctx, command),
+        Operation::AcknowledgeEvents(command) => stream::note(ctx, command),
+        _ => return mutate(ctx, command),
     };
-    turn.answer(ruled)
+    ctx.answer(ruled)
 }
 
 /// Puts a level in force, and begins to build the index that a new level needs.
-fn raise_level<T: Tables>(turn: &mut Turn<'_, T>, level: Level) -> Outcome {
-    let before = turn.level;
-    let done = level::raise(turn, level)?;
-    personal_data::backfill::begin(turn, before)?;
+fn raise_level<T: Tables>(ctx: &mut Context<'_, T>, level: Level) -> Outcome {
+    let before = ctx.level;
+    let done = level::raise(ctx, level)?;
+    personal_data::backfill::begin(ctx, before)?;
     Ok(done)
 }
 
 /// Applies a mutation. It checks the request id first, then looks for a remembered reply, then
 /// calls the operation's rule.
-fn mutate<T: Tables>(turn: &mut Turn<'_, T>, command: &Command) -> RowsResult<Reply> {
+fn mutate<T: Tables>(ctx: &mut Context<'_, T>, command: &Command) -> RowsResult<Reply> {
     let (name, id) = match admission::mutation(command) {
         Ok(named) => named,
-        Err(refusal) => return Ok(turn.reply(Err(refusal))),
+        Err(refusal) => return Ok(ctx.reply(Err(refusal))),
     };
-    let tenant = turn.tenant(id)?;
+    let tenant = ctx.tenant(id)?;
     // Replies from before a restore are not remembered, so such a request can't be applied safely.
     let restored = tenant.as_ref().and_then(|tenant| tenant.restored.as_ref());
-    if restored.is_some_and(|restored| turn.now.minus(name.age) < restored.at) {
-        return Ok(turn.reply(Err(Refusal::StaleRequest)));
+    if restored.is_some_and(|restored| ctx.now.minus(name.age) < restored.at) {
+        return Ok(ctx.reply(Err(Refusal::StaleRequest)));
     }
     let operation = &command.operation;
     match (operation, &tenant) {
         // The family's own row remembers rotations and touches.
         (Operation::Rotate(command), Some(tenant)) => {
-            return rotate::rotate(turn, tenant, name, command);
+            return rotate::rotate(ctx, tenant, name, command);
         }
         (Operation::Touch(command), Some(tenant)) => {
-            let ruled = touch::touch(turn, tenant, name, command);
-            return turn.answer(ruled);
+            let ruled = touch::touch(ctx, tenant, name, command);
+            return ctx.answer(ruled);
         }
         // Replies to acquires are remembered, but change while the caller waits.
         (Operation::Acquire(command), Some(_)) => {
-            return acquire::acquire(turn, id, name, operation, command);
+            return acquire::acquire(ctx, id, name, operation, command);
         }
         // Every renewal is evaluated again: an old reply says nothing about the lease's current
         // state.
         (Operation::Renew(command), Some(_)) => {
-            let ruled = hold::renew(turn, id, command);
-            return turn.answer(ruled);
+            let ruled = hold::renew(ctx, id, command);
+            return ctx.answer(ruled);
         }
         (Operation::CreateTenant(_), None) | (_, Some(_)) => {}
-        (_, None) => return Ok(turn.reply(Err(Refusal::TenantUnknown))),
+        (_, None) => return Ok(ctx.reply(Err(Refusal::TenantUnknown))),
     }
     let request = request::digest(operation);
-    let old = match request::recall(turn, id, name, request)? {
+    let old = match request::recall(ctx, id, name, request)? {
         RecallOutcome::Reply(reply) => return Ok(reply),
         RecallOutcome::Nothing(old) => old,
     };
     let ruled = match (operation, &tenant) {
-        (Operation::CreateTenant(command), _) => tenant::create(turn, id, command),
-        (_, Some(tenant)) => perform(turn, tenant, name, operation),
+        (Operation::CreateTenant(command), _) => tenant::create(ctx, id, command),
+        (_, Some(tenant)) => perform(ctx, tenant, name, operation),
         (_, None) => Err(Refusal::TenantUnknown.into()),
     };
-    let reply = turn.answer(ruled)?;
+    let reply = ctx.answer(ruled)?;
     // These replies changed nothing, so a retry is evaluated again: a look-up that found a record,
     // commands on keys with a guard that failed, and requests that came too fast or too early.
     let anew = match &reply.outcome {
@@ -277,53 +277,53 @@ fn mutate<T: Tables>(turn: &mut Turn<'_, T>, command: &Command) -> RowsResult<Re
         }
     };
     if !anew {
-        request::remember(turn, id, name, request, operation, &reply, old.as_ref())?;
+        request::remember(ctx, id, name, request, operation, &reply, old.as_ref())?;
     }
     Ok(reply)
 }
 
 /// Calls the rule of an operation whose reply is remembered by its request id.
 fn perform<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     name: RequestName,
     operation: &Operation,
 ) -> Outcome {
     let id = &tenant.id;
     match operation {
-        Operation::SetTenant(command) => tenant::set(turn, tenant, command),
-        Operation::RotateTenantKey(command) => tenant::rotate_key(turn, tenant, command),
-        Operation::MarkKeyCompromised(command) => tenant::mark_compromised(turn, tenant, command),
-        Operation::CreateFamily(command) => create::create(turn, tenant, command),
-        Operation::UpdateFamily(command) => update::update(turn, tenant, name, command),
-        Operation::RevokeFamily(command) => revoke::revoke_family(turn, tenant, command),
-        Operation::RevokeToken(command) => revoke::revoke_token(turn, tenant, command),
-        Operation::RevokeWhere(command) => revocation::revoke_where(turn, tenant, command),
-        Operation::RevokeGrant(command) => grant::revoke(turn, tenant, command),
+        Operation::SetTenant(command) => tenant::set(ctx, tenant, command),
+        Operation::RotateTenantKey(command) => tenant::rotate_key(ctx, tenant, command),
+        Operation::MarkKeyCompromised(command) => tenant::mark_compromised(ctx, tenant, command),
+        Operation::CreateFamily(command) => create::create(ctx, tenant, command),
+        Operation::UpdateFamily(command) => update::update(ctx, tenant, name, command),
+        Operation::RevokeFamily(command) => revoke::revoke_family(ctx, tenant, command),
+        Operation::RevokeToken(command) => revoke::revoke_token(ctx, tenant, command),
+        Operation::RevokeWhere(command) => revocation::revoke_where(ctx, tenant, command),
+        Operation::RevokeGrant(command) => grant::revoke(ctx, tenant, command),
         Operation::RequireReauthentication(command) => {
-            revocation::require_reauthentication(turn, tenant, command)
+            revocation::require_reauthentication(ctx, tenant, command)
         }
-        Operation::RevokeAccessToken(command) => denial::revoke_access_token(turn, tenant, command),
-        Operation::TrackAccessToken(command) => tracked::track(turn, tenant, command),
-        Operation::SendSignal(signal) => signal::send(turn, id, signal),
-        Operation::CreateSession(command) => session::create::create(turn, tenant, command),
-        Operation::TouchSession(command) => session::touch::touch(turn, tenant, command),
-        Operation::EndSession(command) => session::end::end(turn, tenant, command),
-        Operation::Suspend(command) => suspension::suspend(turn, tenant, command),
-        Operation::Resume(command) => suspension::resume(turn, tenant, command),
-        Operation::Release(command) => hold::release(turn, id, command),
-        Operation::Publish(command) => hold::publish(turn, id, command),
-        Operation::SetRecordKind(command) => record::kind::set(turn, id, command),
-        Operation::PutRecord(command) => record::put::put(turn, tenant, command),
-        Operation::UpdateRecord(command) => record::update::update(turn, tenant, command),
-        Operation::LookUpRecord(command) => record::attempts::look_up(turn, tenant, command),
-        Operation::DeleteRecord(command) => record::delete::delete(turn, tenant, command),
-        Operation::DeleteRecords(command) => record::delete::cut(turn, id, command),
-        Operation::CollectExpired(command) => record::collect::collect(turn, tenant, command),
-        Operation::Consume(command) => record::consume::consume(turn, tenant, command),
-        Operation::SeenOnce(command) => record::seen::seen_once(turn, tenant, command),
-        Operation::Transact(command) => transact::transact(turn, tenant, name, command),
-        Operation::RunKeys(command) => redis::run(turn, tenant, name, command),
+        Operation::RevokeAccessToken(command) => denial::revoke_access_token(ctx, tenant, command),
+        Operation::TrackAccessToken(command) => tracked::track(ctx, tenant, command),
+        Operation::SendSignal(signal) => signal::send(ctx, id, signal),
+        Operation::CreateSession(command) => session::create::create(ctx, tenant, command),
+        Operation::TouchSession(command) => session::touch::touch(ctx, tenant, command),
+        Operation::EndSession(command) => session::end::end(ctx, tenant, command),
+        Operation::Suspend(command) => suspension::suspend(ctx, tenant, command),
+        Operation::Resume(command) => suspension::resume(ctx, tenant, command),
+        Operation::Release(command) => hold::release(ctx, id, command),
+        Operation::Publish(command) => hold::publish(ctx, id, command),
+        Operation::SetRecordKind(command) => record::kind::set(ctx, id, command),
+        Operation::PutRecord(command) => record::put::put(ctx, tenant, command),
+        Operation::UpdateRecord(command) => record::update::update(ctx, tenant, command),
+        Operation::LookUpRecord(command) => record::attempts::look_up(ctx, tenant, command),
+        Operation::DeleteRecord(command) => record::delete::delete(ctx, tenant, command),
+        Operation::DeleteRecords(command) => record::delete::cut(ctx, id, command),
+        Operation::CollectExpired(command) => record::collect::collect(ctx, tenant, command),
+        Operation::Consume(command) => record::consume::consume(ctx, tenant, command),
+        Operation::SeenOnce(command) => record::seen::seen_once(ctx, tenant, command),
+        Operation::Transact(command) => transact::transact(ctx, tenant, name, command),
+        Operation::RunKeys(command) => redis::run(ctx, tenant, name, command),
         Operation::CreateTenant(_)
         | Operation::Rotate(_)
         | Operation::Touch(_)

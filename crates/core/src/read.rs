@@ -15,7 +15,7 @@ use crate::codec::{read_row, read_rows};
 use crate::command::{Binding, Presented, RecordKindSettings, RequestName, Rotate};
 use crate::error::Error;
 use crate::family::rotate::{self, Presentation};
-use crate::family::{self, Place, opaque};
+use crate::family::{self, ChainPlace, opaque};
 use crate::ids::{
     ClientId, FamilyId, KeyDigest, RecordKind, SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
@@ -35,14 +35,14 @@ pub use crate::family::FamilyView;
 pub use crate::family::list::{FamilyCursor, FamilyQuery, FamilySlice};
 pub use crate::lock::view::{flight, lock, next_lease_due, settled};
 pub use crate::revocation::view::{
-    Counted, DueSweep, MatchWalk, next_revocation_sweep, revocation,
+    DueSweep, MatchScope, MatchWalk, next_revocation_sweep, revocation,
 };
 pub use crate::session::list::{session, session_clients, sessions, signed_in};
 pub use crate::token::mac::TenantKeys;
 
 /// The result of evaluating a rotation as a read.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Judged {
+pub enum RotationRead {
     /// The final reply. It needs no change.
     Settled(Reply),
     /// The rotation changes rows or raises an event: propose the command, and return apply's reply.
@@ -51,7 +51,7 @@ pub enum Judged {
 
 /// A cache of decoded tenants, because every rotation needs its tenant.
 #[derive(Debug, Default)]
-pub struct Tenants {
+pub struct DecodedTenants {
     /// By id: the row, and the tenant decoded from it. At most [`limits::TENANTS_MAX`].
     seen: BTreeMap<TenantId, (Bytes, KnownTenant)>,
 }
@@ -60,14 +60,14 @@ pub struct Tenants {
 #[derive(Debug, Clone)]
 pub struct KnownTenant(pub(crate) Arc<Tenant>);
 
-impl Tenants {
+impl DecodedTenants {
     /// Returns the tenant in `tables`; `None` if there is none. It decodes the row again only if
     /// the row was written since. Whenever a predicate begins or ends, its number in this row
     /// changes too.
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn look<T: ReadTables>(
+    pub fn get<T: ReadTables>(
         &mut self,
         tables: &T,
         id: &TenantId,
@@ -214,9 +214,9 @@ pub fn validate<T: ReadTables>(
     }
     let head = row.head.generation;
     match row.place(&token) {
-        Place::Head => Ok(family::view(token.family, loaded, now)),
-        Place::Foreign => Err(Refusal::Integrity { head }.into()),
-        Place::Ring(_) | Place::Older => Err(Refusal::Spent { head }.into()),
+        ChainPlace::Head => Ok(family::view(token.family, loaded, now)),
+        ChainPlace::Foreign => Err(Refusal::Integrity { head }.into()),
+        ChainPlace::Ring(_) | ChainPlace::Older => Err(Refusal::Spent { head }.into()),
     }
 }
 
@@ -350,7 +350,7 @@ pub fn check_access<T: ReadTables>(
     }
     let known = Tenant::known(tables, tenant)?;
     let rows = known.rows(tables, now);
-    let judged = tokens.iter().map(|claims| access::judge(&rows, &claims.as_claims()));
+    let judged = tokens.iter().map(|claims| access::check_claims(&rows, &claims.as_claims()));
     Ok(judged.collect::<Result<_, _>>()?)
 }
 
@@ -400,28 +400,28 @@ pub fn tenant_keys<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn judge_rotation<T: ReadTables>(
+pub fn try_rotation<T: ReadTables>(
     tables: &T,
     meta: &Meta,
     now: UnixMs,
-    (_, known): (&TenantId, Option<&KnownTenant>),
+    known: Option<&KnownTenant>,
     request: &RequestName,
     rotate: &Rotate,
-) -> Result<Judged, TablesError> {
+) -> Result<RotationRead, TablesError> {
     let now = now.max(meta.clock);
     let plain = |outcome| Reply { position: meta.position, at: now, outcome };
     let request = match admission::request(Some(request)) {
         Ok(request) => request,
-        Err(refusal) => return Ok(Judged::Settled(plain(Err(refusal)))),
+        Err(refusal) => return Ok(RotationRead::Settled(plain(Err(refusal)))),
     };
     let Some(KnownTenant(known)) = known else {
-        return Ok(Judged::Settled(plain(Err(Refusal::TenantUnknown))));
+        return Ok(RotationRead::Settled(plain(Err(Refusal::TenantUnknown))));
     };
     let shown = Presentation { command: rotate, request, now };
     let rows = known.rows(tables, now);
-    let (case, verdict) = rotate::decide(rows, &shown)?;
-    if rotate::needs_entry(&verdict) {
-        return Ok(Judged::Enter);
+    let (case, decision) = rotate::decide(rows, &shown)?;
+    if rotate::needs_entry(&decision) {
+        return Ok(RotationRead::Enter);
     }
-    Ok(Judged::Settled(rotate::answer(case.as_ref(), verdict, plain)))
+    Ok(RotationRead::Settled(rotate::answer(case.as_ref(), decision, plain)))
 }

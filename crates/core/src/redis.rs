@@ -34,7 +34,7 @@ mod sorted_set;
 mod string;
 
 pub(crate) use apply::{remove, run, visit};
-pub use draft::{Draft, Source};
+pub use draft::{Draft, KeySource};
 pub(crate) use head::KeyHead;
-pub use read::{Page, answer, find, guard, holds, page};
-pub use row::{Found, KeyEnd, KeyOwner, KeyType, KeyValue, StoredKey};
+pub use read::{KeyPage, answer, find, guard, holds, page};
+pub use row::{FoundKey, KeyEnd, KeyOwner, KeyType, KeyValue, StoredKey};

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::budget::Work;
 use crate::command::access::StatusPlace;
 use crate::command::level::Level;
-use crate::command::personal_data::Place;
+use crate::command::personal_data::SubjectCursor;
 use crate::command::signals::signal::Signal;
 use crate::command::{Criteria, Except, Suspendable, TenantSettings, Violation};
 use crate::ids::{
@@ -32,11 +32,11 @@ use crate::limits;
 pub use lock::{Flight, Granted, HeldView, LeaseNotice, LockView};
 pub use login::{LoginEvent, LoginEventKind};
 pub use record::{CodeRefusal, ConsumedRecord, RecordPage, RecordView};
-pub use redis::{KeyAnswer, KeysRan, float_text};
+pub use redis::{KeysRan, RedisAnswer, float_text};
 pub use revocation::{MatchCount, RevocationView, RevokedWhere, SweepProgress};
-pub use rotation::{Adopted, FamilyCreated, Replayed, Rotated, Whence};
+pub use rotation::{Adopted, FamilyCreated, OriginMatch, Replayed, Rotated};
 pub use session::{SessionCreated, SessionEnded, SessionTouched, SessionView};
-pub use transact::{Ran, Transacted};
+pub use transact::{Transacted, TransactionRun};
 
 /// The answer to one command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -58,8 +58,8 @@ impl Reply {
             Ok(Done::RecordFound(record)) => record.value.len(),
             Ok(Done::Replayed(replayed)) => replayed.seal.len(),
             Ok(Done::Transacted(transacted)) => match &transacted.ran {
-                Ran::Through(replies) => replies.iter().map(Self::stored_bytes).sum(),
-                Ran::Stopped { .. } => 0,
+                TransactionRun::Through(replies) => replies.iter().map(Self::stored_bytes).sum(),
+                TransactionRun::Stopped { .. } => 0,
             },
             _ => 0,
         }
@@ -210,7 +210,7 @@ pub enum Done {
     /// Some of a subject's personal data was erased.
     SubjectErased {
         /// Where to continue; `None` if nothing is left to do.
-        next: Option<Place>,
+        next: Option<SubjectCursor>,
         /// Rows that were removed or changed.
         erased: u32,
         /// When the last remaining data will be deleted.

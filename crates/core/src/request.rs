@@ -20,12 +20,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::{Operation, Part, RequestName};
-use crate::context::{Turn, expiry};
+use crate::context::{Context, expiry};
 use crate::ids::{
     DurationMs, FamilyId, KeyDigest, RecordKind, RequestId, SessionId, TenantId, UnixMs,
 };
 use crate::planted::Fault;
-use crate::reply::{Done, Ran, Refusal, Reply, RevokedBy};
+use crate::reply::{Done, Refusal, Reply, RevokedBy, TransactionRun};
 use crate::rows::keys;
 use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult, Tables};
@@ -126,25 +126,25 @@ pub(crate) enum RecallOutcome {
 
 /// Looks for the reply to an earlier attempt.
 pub(crate) fn recall<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     name: RequestName,
     request: u128,
 ) -> RowsResult<RecallOutcome> {
-    let Some(row) = turn.tables.get(&keys::reply(id, name.id))? else {
+    let Some(row) = ctx.tables.get(&keys::reply(id, name.id))? else {
         return Ok(RecallOutcome::Nothing(None));
     };
     let remembered: Remembered = decode_row(&row)?;
-    if turn.now >= remembered.forgotten_at() || Fault::ForgottenReply.is_planted() {
+    if ctx.now >= remembered.forgotten_at() || Fault::ForgottenReply.is_planted() {
         return Ok(RecallOutcome::Nothing(Some(row)));
     }
     if remembered.request != request {
-        return Ok(RecallOutcome::Reply(turn.reply(Err(Refusal::NameReused))));
+        return Ok(RecallOutcome::Reply(ctx.reply(Err(Refusal::NameReused))));
     }
-    if let (false, Some(tenant)) = (remembered.alive.is_empty(), turn.tenant(id)?) {
+    if let (false, Some(tenant)) = (remembered.alive.is_empty(), ctx.tenant(id)?) {
         for alive in &remembered.alive {
-            if let Some(by) = alive.dead_by(turn.rows_of(&tenant))? {
-                return Ok(RecallOutcome::Reply(turn.reply(Err(Refusal::Revoked(by)))));
+            if let Some(by) = alive.dead_by(ctx.rows_of(&tenant))? {
+                return Ok(RecallOutcome::Reply(ctx.reply(Err(Refusal::Revoked(by)))));
             }
         }
     }
@@ -153,7 +153,7 @@ pub(crate) fn recall<T: Tables>(
 
 /// Saves the reply to this request. `old` is the row that [`recall`] found.
 pub(crate) fn remember<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     name: RequestName,
     request: u128,
@@ -161,17 +161,17 @@ pub(crate) fn remember<T: Tables>(
     reply: &Reply,
     old: Option<&Bytes>,
 ) -> RowsResult<()> {
-    let alive = reported_alive(turn, id, operation, reply)?;
+    let alive = reported_alive(ctx, id, operation, reply)?;
     let remembered = Remembered { request, alive, reply: reply.clone() };
     let key = keys::reply(id, name.id);
-    expiry::schedule_new(turn, &key, old, remembered.forgotten_at())?;
-    turn.put(key, old, encode(&remembered));
+    expiry::schedule_new(ctx, &key, old, remembered.forgotten_at())?;
+    ctx.put(key, old, encode(&remembered));
     Ok(())
 }
 
 /// What the reply to an operation reported as active.
 fn reported_alive<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     operation: &Operation,
     reply: &Reply,
@@ -180,14 +180,14 @@ fn reported_alive<T: Tables>(
     let (Operation::Transact(command), Done::Transacted(it)) = (operation, done) else {
         return Ok(Alive::reported_by(operation, reply).into_iter().collect());
     };
-    let (Ran::Through(answers), Some(tenant)) = (&it.ran, turn.tenant(id)?) else {
+    let (TransactionRun::Through(answers), Some(tenant)) = (&it.ran, ctx.tenant(id)?) else {
         return Ok(Vec::new());
     };
     let parts = command.branch(it.unmet.is_none()).iter().zip(answers);
     let mut reported = Vec::new();
     for alive in parts.filter_map(|(part, answer)| Alive::reported_by_part(part, answer)) {
         // Omit what a later operation of the same transaction revoked.
-        if alive.dead_by(turn.rows_of(&tenant))?.is_none() {
+        if alive.dead_by(ctx.rows_of(&tenant))?.is_none() {
             reported.push(alive);
         }
     }
@@ -215,13 +215,13 @@ pub(crate) fn remembered(
 
 /// Replaces a remembered reply after a wait has ended with a grant.
 pub(crate) fn amend<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     request: RequestId,
     reply: &Reply,
 ) -> RowsResult<()> {
     let key = keys::reply(id, request);
-    let remembered: Option<Remembered> = read_row(turn.tables, &key)?;
+    let remembered: Option<Remembered> = read_row(ctx.tables, &key)?;
     let Some(remembered) = remembered else { return Ok(()) };
-    turn.write(key, &Remembered { reply: reply.clone(), ..remembered })
+    ctx.write(key, &Remembered { reply: reply.clone(), ..remembered })
 }

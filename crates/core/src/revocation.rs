@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Except, RequireReauthentication, RevokeWhere};
-use crate::context::{Turn, expiry};
+use crate::context::{Context, expiry};
 use crate::error::Outcome;
 use crate::ids::{self, DurationMs, Position, UnixMs};
 use crate::limits;
@@ -92,15 +92,15 @@ pub(crate) fn masked(names: [Option<&str>; 4], mask: u8) -> Option<[Option<&str>
 
 /// Writes a cutoff under `key` and replaces the older one.
 fn put<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: Vec<u8>,
     reason: Option<&Arc<str>>,
     spared: Spared,
 ) -> RowsResult<()> {
-    let old: Option<Cutoff> = read_row(turn.tables, &key)?;
-    assert!(old.is_none_or(|old| old.position < turn.position), "cutoffs only move forward");
-    let cutoff = Cutoff { position: turn.position, at: turn.now, reason: reason.cloned(), spared };
-    expiry::write(turn, key, &cutoff, cutoff.ends_at())
+    let old: Option<Cutoff> = read_row(ctx.tables, &key)?;
+    assert!(old.is_none_or(|old| old.position < ctx.position), "cutoffs only move forward");
+    let cutoff = Cutoff { position: ctx.position, at: ctx.now, reason: reason.cloned(), spared };
+    expiry::write(ctx, key, &cutoff, cutoff.ends_at())
 }
 
 /// Returns the cutoff under this key if it is in force and does not spare a token with these
@@ -206,41 +206,41 @@ fn mask_of(names: [Option<&str>; 4]) -> u8 {
 
 /// `RevokeWhere`: writes one row that is in force from its position on.
 pub(crate) fn revoke_where<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &RevokeWhere,
 ) -> Outcome {
     let RevokeWhere { matching, except, .. } = command;
     command.check()?;
-    created(matching, turn.now)?;
+    created(matching, ctx.now)?;
     let predicate = !matching.is_exact();
     if predicate && usize::from(tenant.predicates) >= limits::PREDICATES_MAX {
         let retry_after = limits::PREDICATE_PAUSE;
         return Err(Refusal::SweepsPending { retry_after }.into());
     }
-    let spared = Spared::alive(turn.rows_of(tenant), matching, except)?;
+    let spared = Spared::alive(ctx.rows_of(tenant), matching, except)?;
     let kept = spared.names();
     if predicate {
-        predicate::begin(turn, tenant, command, spared)?;
+        predicate::begin(ctx, tenant, command, spared)?;
     } else {
-        cut(turn, tenant, command, spared)?;
+        cut(ctx, tenant, command, spared)?;
     }
     Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
 }
 
 /// Revokes everything that matches the exact keys, without exceptions.
 pub(crate) fn cut_at_once<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     matching: Criteria,
 ) -> RowsResult<()> {
     let command = RevokeWhere { matching, except: Except::default(), reason: None };
-    cut(turn, tenant, &command, Spared::default())
+    cut(ctx, tenant, &command, Spared::default())
 }
 
 /// Writes a cutoff for exact keys.
 fn cut<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &RevokeWhere,
     spared: Spared,
@@ -249,20 +249,20 @@ fn cut<T: Tables>(
     let (names, except) = (command.matching.keys(), spared.names());
     let mask = mask_of(names);
     let spares = except != Except::default();
-    let ended = ended::before(turn, tenant, &command.matching, spares)?;
-    put(turn, keys::cutoff(id, mask, names), command.reason.as_ref(), spared)?;
+    let ended = ended::before(ctx, tenant, &command.matching, spares)?;
+    put(ctx, keys::cutoff(id, mask, names), command.reason.as_ref(), spared)?;
     if tenant.cutoff_masks & (1 << mask) == 0 {
         let cutoff_masks = tenant.cutoff_masks | (1 << mask);
-        tenant::store(turn, id, &TenantRow { cutoff_masks, ..tenant.row.clone() })?;
+        tenant::store(ctx, id, &TenantRow { cutoff_masks, ..tenant.row.clone() })?;
     }
     let Criteria { subject, client, device, session, .. } = command.matching.clone();
-    turn.event(id, None, EventKind::Cutoff { subject, client, device, session, except });
-    ended::after(turn, id, ended)
+    ctx.event(id, None, EventKind::Cutoff { subject, client, device, session, except });
+    ended::after(ctx, id, ended)
 }
 
 /// `RequireReauthentication`: writes one row that is in force from its position on.
 pub(crate) fn require_reauthentication<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &RequireReauthentication,
 ) -> Outcome {
@@ -270,12 +270,12 @@ pub(crate) fn require_reauthentication<T: Tables>(
     command.check()?;
     let key = keys::reauthentication(id, command.subject.as_str());
     let matching = Criteria { subject: Some(command.subject.clone()), ..Criteria::default() };
-    let ended = ended::before(turn, tenant, &matching, false)?;
-    put(turn, key, command.reason.as_ref(), Spared::default())?;
+    let ended = ended::before(ctx, tenant, &matching, false)?;
+    put(ctx, key, command.reason.as_ref(), Spared::default())?;
     if !tenant.reauthentications {
-        tenant::store(turn, id, &TenantRow { reauthentications: true, ..tenant.row.clone() })?;
+        tenant::store(ctx, id, &TenantRow { reauthentications: true, ..tenant.row.clone() })?;
     }
-    turn.event(id, None, EventKind::Reauthentication { subject: command.subject.clone() });
-    ended::after(turn, id, ended)?;
+    ctx.event(id, None, EventKind::Reauthentication { subject: command.subject.clone() });
+    ended::after(ctx, id, ended)?;
     Ok(Done::Cut)
 }

@@ -75,6 +75,9 @@ pub trait Tables: ReadTables {
 /// First bytes of keys below this one are pinned in memory.
 pub const PINNED_END: u8 = 0x40;
 
+/// The first key of a range, and the key behind its last one.
+pub(crate) type KeyRange = (Vec<u8>, Vec<u8>);
+
 /// Reads all rows between two keys, page by page. Rows may change between pages.
 pub(crate) struct Pages {
     from: Vec<u8>,
@@ -85,8 +88,8 @@ pub(crate) struct Pages {
 
 impl Pages {
     /// Pages of `rows` rows each.
-    pub(crate) fn new((from, to): (Vec<u8>, Vec<u8>), rows: usize) -> Self {
-        Self { from, to, rows, over: false }
+    pub(crate) fn new(range: KeyRange, rows: usize) -> Self {
+        Self { from: range.0, to: range.1, rows, over: false }
     }
 
     /// The next page; `None` after the last one.

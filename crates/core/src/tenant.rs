@@ -13,7 +13,7 @@ use crate::codec::{decode_row, encode, read_row};
 use crate::command::{
     CreateTenant, KeyMaterial, MarkKeyCompromised, RotateTenantKey, SetTenant, TenantSettings,
 };
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::ids::{Kid, Position, RecordKind, TenantId, UnixMs};
@@ -113,7 +113,7 @@ impl Restored {
 
 /// A tenant's keys, newest last.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct KeysRow {
+pub(crate) struct TenantKeysRow {
     keys: Vec<KeyRow>,
 }
 
@@ -183,7 +183,7 @@ pub(crate) fn tenant_keys(
     tables: &impl ReadTables,
     id: &TenantId,
 ) -> RowsResult<Option<TenantKeys>> {
-    let row: Option<KeysRow> = read_row(tables, &keys::tenant_keys(id))?;
+    let row: Option<TenantKeysRow> = read_row(tables, &keys::tenant_keys(id))?;
     let Some(row) = row else { return Ok(None) };
     let current = row.keys.last().map_or(FIRST_KID, |key| key.kid);
     let keys = row.keys.into_iter().map(|key| (key.kid, key.material)).collect();
@@ -192,25 +192,25 @@ pub(crate) fn tenant_keys(
 
 /// Writes a tenant's row, and removes it from the cache.
 pub(crate) fn store<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     row: &TenantRow,
 ) -> RowsResult<()> {
-    turn.tenants.remove(id);
-    turn.write(keys::tenant(id), row)
+    ctx.tenants.remove(id);
+    ctx.write(keys::tenant(id), row)
 }
 
 pub(crate) fn create<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     command: &CreateTenant,
 ) -> Outcome {
     command.settings.check()?;
-    if turn.tenant(id)?.is_some() {
+    if ctx.tenant(id)?.is_some() {
         return Err(Refusal::AlreadyExists.into());
     }
     let (from, to) = keys::all(kind::TENANT);
-    if turn.tables.scan(&from, &to, limits::TENANTS_MAX)?.len() >= limits::TENANTS_MAX {
+    if ctx.tables.scan(&from, &to, limits::TENANTS_MAX)?.len() >= limits::TENANTS_MAX {
         return Err(Refusal::limit("TENANTS_MAX", limits::TENANTS_MAX).into());
     }
     let tenant = TenantRow {
@@ -222,18 +222,18 @@ pub(crate) fn create<T: Tables>(
         reauthentications: false,
         suspensions: 0,
         predicates: 0,
-        created_at: turn.now,
+        created_at: ctx.now,
         restored: None,
         older_tokens_until: UnixMs::default(),
     };
     let first = KeyRow { kid: FIRST_KID, material: command.key.clone(), retired_at: None };
-    store(turn, id, &tenant)?;
-    turn.put(keys::tenant_keys(id), None, encode(&KeysRow { keys: vec![first] }));
+    store(ctx, id, &tenant)?;
+    ctx.put(keys::tenant_keys(id), None, encode(&TenantKeysRow { keys: vec![first] }));
     Ok(Done::TenantCreated)
 }
 
 pub(crate) fn set<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &SetTenant,
 ) -> Outcome {
@@ -244,27 +244,27 @@ pub(crate) fn set<T: Tables>(
     let version = tenant.version + 1;
     let settings = command.changes.over(&tenant.settings);
     let mut changed = TenantRow { settings, version, ..tenant.row.clone() };
-    let last = tenant.last_token(turn.now);
-    let outlives = turn.now.plus(changed.settings.access_ttl_max) < last;
+    let last = tenant.last_token(ctx.now);
+    let outlives = ctx.now.plus(changed.settings.access_ttl_max) < last;
     // If it is not needed, the field stays empty, as in earlier releases.
-    changed.older_tokens_until = match outlives && turn.level >= Level::OF_SIGNALS {
+    changed.older_tokens_until = match outlives && ctx.level >= Level::OF_SIGNALS {
         true => last,
         false => UnixMs::default(),
     };
-    store(turn, &tenant.id, &changed)?;
+    store(ctx, &tenant.id, &changed)?;
     Ok(Done::TenantSet { version })
 }
 
 pub(crate) fn rotate_key<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &RotateTenantKey,
 ) -> Outcome {
     let key = keys::tenant_keys(&tenant.id);
-    let mut row: KeysRow = read_row(turn.tables, &key)?.unwrap_or_default();
+    let mut row: TenantKeysRow = read_row(ctx.tables, &key)?.unwrap_or_default();
     // A token is valid at most as long as its family, and answers about it need the key for one
     // more retention.
-    let now = turn.now;
+    let now = ctx.now;
     let useful = limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0;
     let useful = crate::ids::DurationMs(useful);
     row.keys.retain(|key| key.retired_at.is_none_or(|at| !at.passed(useful, now)));
@@ -280,25 +280,26 @@ pub(crate) fn rotate_key<T: Tables>(
     row.keys.push(KeyRow { kid, material: command.key.clone(), retired_at: None });
     let mut changed = TenantRow { kid, ..tenant.row.clone() };
     changed.compromised.retain(|kid| row.keys.iter().any(|key| key.kid == *kid));
-    turn.write(key, &row)?;
-    store(turn, &tenant.id, &changed)?;
+    ctx.write(key, &row)?;
+    store(ctx, &tenant.id, &changed)?;
     Ok(Done::TenantKeyRotated { kid })
 }
 
 pub(crate) fn mark_compromised<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &MarkKeyCompromised,
 ) -> Outcome {
-    let known: KeysRow = read_row(turn.tables, &keys::tenant_keys(&tenant.id))?.unwrap_or_default();
+    let known: TenantKeysRow =
+        read_row(ctx.tables, &keys::tenant_keys(&tenant.id))?.unwrap_or_default();
     if known.keys.iter().all(|key| key.kid != command.kid) {
         return Err(Refusal::NotFound.into());
     }
     if let Err(at) = tenant.compromised.binary_search(&command.kid) {
         let mut changed = tenant.row.clone();
         changed.compromised.insert(at, command.kid);
-        store(turn, &tenant.id, &changed)?;
-        turn.event(&tenant.id, None, EventKind::KeyCompromised { kid: command.kid });
+        store(ctx, &tenant.id, &changed)?;
+        ctx.event(&tenant.id, None, EventKind::KeyCompromised { kid: command.kid });
     }
     Ok(Done::KeyMarkedCompromised)
 }

@@ -1,5 +1,8 @@
 //! Converts bytes, durations and errors to text.
 
-pub mod duration;
-pub mod error_chain;
+mod duration;
+mod error_chain;
 pub mod hex;
+
+pub use duration::rounded_duration;
+pub use error_chain::error_chain;

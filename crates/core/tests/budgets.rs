@@ -6,7 +6,7 @@ use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::machine::Machine;
-use jeton_core::read::{self, Counted, FamilyQuery, MatchWalk};
+use jeton_core::read::{self, FamilyQuery, MatchScope, MatchWalk};
 use jeton_core::reply::*;
 use jeton_core::tables::Metered;
 use jeton_core::{clock, limits, redis};
@@ -70,23 +70,23 @@ fn too_costly() -> Result<Done, Refusal> {
     Err(Refusal::LimitReached { limit: "WORK_MAX".into(), max: limits::WORK_MAX as u64 })
 }
 
-fn steps(count: usize, line: impl Fn(usize) -> String) -> Vec<KeyCommand> {
+fn steps(count: usize, line: impl Fn(usize) -> String) -> Vec<RedisCommand> {
     (0..count).map(|at| parse(&line(at), 7).0.unwrap()).collect()
 }
 
-fn transaction(steps: Vec<KeyCommand>) -> Operation {
+fn transaction(steps: Vec<RedisCommand>) -> Operation {
     let run = RunKeys { db: 0, guards: Vec::new(), steps, whole: true, owners: Vec::new() };
     Operation::RunKeys(Box::new(run))
 }
 
-fn succeeds(state: &mut State, steps: Vec<KeyCommand>) {
+fn succeeds(state: &mut State, steps: Vec<RedisCommand>) {
     let (count, first) = (steps.len(), format!("{:.80}", format!("{:?}", steps[0])));
     let Ok(Done::KeysRan(ran)) = within_budget(state, transaction(steps)) else {
         panic!("{count} times {first} was refused")
     };
     let answers = ran.answers.unwrap();
     assert_eq!(answers.len(), count, "{first}");
-    assert!(!answers.iter().any(|answer| matches!(answer, KeyAnswer::Error(_))), "{first}");
+    assert!(!answers.iter().any(|answer| matches!(answer, RedisAnswer::Error(_))), "{first}");
 }
 
 fn words(count: usize, word: impl Fn(usize) -> String) -> String {
@@ -141,7 +141,7 @@ fn transactions_that_multiply_large_values_are_refused_and_change_nothing() {
             false => all.extend(vec![parse(line, 7).0.unwrap(); count]),
         }
         assert_eq!(within_budget(&mut state, transaction(all)), too_costly(), "{line:.40}");
-        let marker = redis::find(&state.tables, state.now, (&acme(), 0), b"marker").unwrap();
+        let marker = redis::find(&state.tables, state.now, &acme(), 0, b"marker").unwrap();
         assert!(marker.is_none(), "{line:.40}");
     }
 }
@@ -177,11 +177,11 @@ fn the_longest_transactions_of_ordinary_commands_fit() {
 #[test]
 fn a_read_is_refused_like_a_write() {
     let state = with_full_keys();
-    let read = |steps: &[KeyCommand], whole| {
-        redis::answer(&state.tables, state.now, (&acme(), 0), steps, whole).map_err(drop)
+    let read = |steps: &[RedisCommand], whole| {
+        redis::answer(&state.tables, state.now, &acme(), 0, steps, whole).map_err(drop)
     };
     let scan = steps(1, |_| format!("SSCAN long 0 MATCH *{}b", "a".repeat(125_000)));
-    assert_eq!(read(&scan, false), Ok(vec![KeyError::TooCostly.into()]));
+    assert_eq!(read(&scan, false), Ok(vec![RedisError::TooCostly.into()]));
     let ranks = steps(9_000, |_| "ZRANK sorted m5".to_owned());
     assert_eq!(read(&ranks, true), Err(()));
     assert!((1..100).contains(&read(&ranks, false).unwrap().len()), "a pipeline goes on later");
@@ -206,7 +206,7 @@ fn an_entry_ends_when_its_budget_is_spent_but_holds_a_full_batch_of_logins() {
     assert!((2..20).contains(&applied), "{applied}");
     let exists = |at: usize| {
         let name = format!("k{at}");
-        redis::find(&state.tables, state.now, (&acme(), 0), name.as_bytes()).unwrap().is_some()
+        redis::find(&state.tables, state.now, &acme(), 0, name.as_bytes()).unwrap().is_some()
     };
     assert!(exists(applied - 1) && !exists(applied));
 
@@ -316,10 +316,10 @@ fn listings_and_counts_find_everything_with_the_smallest_budget() {
         }
     }
     let matching = Criteria { subject, ..Criteria::default() };
-    let mut walk = MatchWalk::new(matching, Counted::Would(Except::default()));
+    let mut walk = MatchWalk::new(matching, MatchScope::Would(Except::default()));
     let mut looks = std::iter::repeat_with(|| {
         let budget = Budget::new(Work::NONE);
-        walk.look(&Metered::new(&state.tables, &budget), state.now, &acme(), 32).unwrap()
+        walk.count_more(&Metered::new(&state.tables, &budget), state.now, &acme(), 32).unwrap()
     });
     let count = looks.by_ref().take(1_000).flatten().next().unwrap();
     assert_eq!((listed, count.families, count.exact), (LARGE_FAMILIES, LARGE_FAMILIES, true));
@@ -392,7 +392,7 @@ fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     }
     let budget = Budget::new(Work::COMMAND);
     let rows = Metered::new(&state.tables, &budget);
-    let guard = redis::guard(&rows, state.now, (&acme(), 0), b"list").unwrap();
+    let guard = redis::guard(&rows, state.now, &acme(), 0, b"list").unwrap();
     assert!(budget.spent() < Work::built(28_000));
     let guards = vec![guard; 1_000];
     let run = RunKeys { db: 0, guards, steps: Vec::new(), whole: true, owners: Vec::new() };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
-use jeton_core::personal_data::{Place, erased, page};
+use jeton_core::personal_data::{SubjectCursor, erased, page};
 use jeton_core::reply::*;
 use jeton_core::{codec, inspect};
 
@@ -100,7 +100,12 @@ pub fn traces(state: &State, name: &str) -> BTreeMap<&'static str, usize> {
 }
 
 /// One step; where to go on.
-pub fn erase(state: &mut State, name: &str, place: Option<Place>, rows_max: u32) -> Option<Place> {
+pub fn erase(
+    state: &mut State,
+    name: &str,
+    place: Option<SubjectCursor>,
+    rows_max: u32,
+) -> Option<SubjectCursor> {
     let step = EraseSubject { tenant: acme(), subject: subject(name), place, rows_max };
     match state.ask(Operation::EraseSubject(Box::new(step))) {
         // As it travels to the caller, and back.
@@ -281,7 +286,7 @@ fn what_follows_after_an_erasure_has_begun_is_refused_if_it_is_older() {
     let done = state.ask(Operation::RevokeFamily(update)).unwrap();
     assert_eq!(done, Done::Revoked { already: true }, "dead from the first step on");
     let unknown = SubjectId::new("carol").unwrap();
-    let place = Some(Place::default());
+    let place = Some(SubjectCursor::default());
     let step = EraseSubject { tenant: acme(), subject: unknown, place, rows_max: 9 };
     assert!(state.ask(Operation::EraseSubject(Box::new(step))).is_err(), "it was never begun");
 }

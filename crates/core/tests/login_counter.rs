@@ -39,17 +39,17 @@ impl Counting {
         self.checks += 1;
         // Every third time, rows stay due, so that later writes meet them.
         let rows_max = if self.checks.is_multiple_of(3) { 1 } else { 10_000 };
-        if self.counter.look(tables, now, rows_max).unwrap() {
+        if self.counter.catch_up(tables, now, rows_max).unwrap() {
             assert_eq!(counted(&mut self.counter, now), all(tables, now));
         }
     }
 
     /// Compares the counts with those of a counter that begins now.
     pub fn check_anew(&mut self, tables: &MemTables, now: UnixMs) {
-        while !self.counter.look(tables, now, 3).unwrap() {}
+        while !self.counter.catch_up(tables, now, 3).unwrap() {}
         let mut anew = LoginCounter::default();
         anew.restart(tables).unwrap();
-        while !anew.look(tables, now, 2).unwrap() {}
+        while !anew.catch_up(tables, now, 2).unwrap() {}
         let position = Position(7);
         assert_eq!(anew.count(now, position), self.counter.count(now, position));
         assert_eq!(counted(&mut anew, now), all(tables, now));
@@ -116,7 +116,7 @@ fn what_depends_on_another_login_is_counted_with_it() {
     state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let web = |counting: &mut Counting, state: &State| {
         counting.follow(&state.tables, state.now);
-        while !counting.counter.look(&state.tables, state.now, 5).unwrap() {}
+        while !counting.counter.catch_up(&state.tables, state.now, 5).unwrap() {}
         assert_eq!(counted(&mut counting.counter, state.now), all(&state.tables, state.now));
         counting.counter.count(state.now, Position(1))[&acme()].families
     };

@@ -145,16 +145,16 @@ const LINES: &[&str] = &[
     "ZPOPMAX z 2",
 ];
 
-fn run(steps: Vec<KeyCommand>) -> Operation {
+fn run(steps: Vec<RedisCommand>) -> Operation {
     let (guards, owners) = (Vec::new(), Vec::new());
     Operation::RunKeys(Box::new(RunKeys { db: 0, guards, steps, whole: false, owners }))
 }
 
 #[test]
 fn commands_and_keys_keep_their_bytes() {
-    for spoken in Spoken::all() {
-        let named = |line: &&&str| line.split(' ').next().unwrap().to_lowercase() == spoken.name;
-        assert!(LINES.iter().any(|line| named(&line)), "{} is not in the list", spoken.name);
+    for spec in RedisCommandSpec::all() {
+        let named = |line: &&&str| line.split(' ').next().unwrap().to_lowercase() == spec.name;
+        assert!(LINES.iter().any(|line| named(&line)), "{} is not in the list", spec.name);
     }
     let all: Vec<_> = LINES.iter().map(|line| (*line, parse(line, 7).0.unwrap())).collect();
     let mut lines: Vec<_> = all
@@ -173,11 +173,11 @@ fn commands_and_keys_keep_their_bytes() {
         "ZADD z 1.5 a -inf b",
         "EXPIREAT l 1900000000",
     ];
-    let guard = KeyGuard { name: Bytes::from_static(b"nothing"), changed: None };
+    let guard = RedisKeyGuard { name: Bytes::from_static(b"nothing"), changed: None };
     let owner = (Bytes::from_static(b"a"), SubjectId::new("alice").unwrap());
     let whole = RunKeys {
         db: 3,
-        guards: vec![guard, KeyGuard { name: Bytes::new(), changed: None }],
+        guards: vec![guard, RedisKeyGuard { name: Bytes::new(), changed: None }],
         steps: keys.iter().map(|line| parse(line, 0).0.unwrap()).collect(),
         whole: true,
         owners: vec![owner],
@@ -197,7 +197,7 @@ fn commands_and_keys_keep_their_bytes() {
 
     let kept = golden("keys-1.txt", &lines);
     for ((_, command), (line, bytes)) in all.iter().zip(&kept) {
-        let decoded: KeyCommand = codec::decode(&hex::decode(bytes).unwrap(), 1_000).unwrap();
+        let decoded: RedisCommand = codec::decode(&hex::decode(bytes).unwrap(), 1_000).unwrap();
         assert_eq!(decoded, *command, "{line}");
     }
     let bytes = hex::decode(&kept[commands - 1].1).unwrap();
@@ -218,14 +218,14 @@ fn a_refused_command_changes_nothing() {
         |line: &str| answers(state.ask(run(vec![parse(line, 0).0.unwrap()]))).swap_remove(0);
     let (half, name) = ("x".repeat(200_000), "x".repeat(2_000));
     for line in ["SET a v".to_owned(), format!("RPUSH l {half}"), format!("RPUSH m {half}")] {
-        assert!(!matches!(ask(&line), KeyAnswer::Error(_)));
+        assert!(!matches!(ask(&line), RedisAnswer::Error(_)));
     }
     let (rename, set) = (format!("RENAME a {name}"), format!("MSET a w {name} w"));
     for line in [rename, set, "LMOVE l m LEFT LEFT".to_owned()] {
-        assert!(matches!(ask(&line), KeyAnswer::Error(_)));
+        assert!(matches!(ask(&line), RedisAnswer::Error(_)));
     }
-    assert_eq!(ask("GET a"), KeyAnswer::Text(Bytes::from_static(b"v")));
-    assert_eq!(ask("LLEN l"), KeyAnswer::Int(1));
+    assert_eq!(ask("GET a"), RedisAnswer::Text(Bytes::from_static(b"v")));
+    assert_eq!(ask("LLEN l"), RedisAnswer::Int(1));
 }
 
 /// What may happen: one of the commands, or time passes.
@@ -234,7 +234,7 @@ fn steps() -> impl Strategy<Value = Vec<(usize, u64, u64)>> {
     prop::collection::vec((0..LINES.len(), pause, any::<u64>()), 1..80)
 }
 
-fn answers(done: Result<Done, Refusal>) -> Vec<KeyAnswer> {
+fn answers(done: Result<Done, Refusal>) -> Vec<RedisAnswer> {
     match done {
         Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
         other => panic!("{other:?}"),
@@ -277,9 +277,9 @@ proptest! {
             swept.enter(vec![Arc::new(maintenance)]);
             unswept.ask(Operation::DigestAt).unwrap();
             if !writes {
-                let space = (&acme(), 0);
                 let steps = std::slice::from_ref(&command);
-                let read = redis::answer(&swept.tables, swept.now, space, steps, false).unwrap();
+                let read = redis::answer(&swept.tables, swept.now, &acme(), 0, steps, false);
+                let read = read.unwrap();
                 prop_assert_eq!(&read, &answers(unswept.ask(run(vec![command.clone()]))));
                 prop_assert_eq!(read, answers(swept.ask(run(vec![command]))));
             } else {

@@ -58,7 +58,7 @@ fn only_tokens_that_hang_on_more_than_they_name_are_always_judged() {
         });
         story.execute(&format!("track t {token}"));
         let tenant = TenantId::new("acme").unwrap();
-        let found = tracked::page(story.store(), &tenant, (0, 1), 1).unwrap();
+        let found = tracked::page(story.store(), &tenant, 0..1, 1).unwrap();
         assert_eq!(found[0].1.hangs_elsewhere, hangs_elsewhere, "{before}: {token}");
     }
 }

@@ -12,7 +12,7 @@ use jeton_core::ids::*;
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
 use jeton_core::level::Level;
 use jeton_core::machine::Machine;
-use jeton_core::personal_data::{Place, Row, page};
+use jeton_core::personal_data::{SubjectCursor, SubjectRow, page};
 use jeton_core::reply::*;
 use jeton_core::tables::{MemTables, ReadTables, Tables, TablesError};
 use jeton_core::text::hex;
@@ -166,7 +166,7 @@ fn counted_erasure(state: &mut State) -> Vec<Work> {
 }
 
 /// Exports alice. Returns her rows in the order of their keys, and the work of each page.
-fn counted_export(state: &mut State, rows_max: usize) -> (Vec<Row>, Vec<Work>) {
+fn counted_export(state: &mut State, rows_max: usize) -> (Vec<SubjectRow>, Vec<Work>) {
     let (mut place, mut all, mut pages) = (None, Vec::new(), Vec::new());
     loop {
         let tables = CountedTables::new(&mut state.tables);
@@ -175,7 +175,7 @@ fn counted_export(state: &mut State, rows_max: usize) -> (Vec<Row>, Vec<Work>) {
         all.extend(rows);
         pages.push(tables.work.get());
         let Some(next) = next else { break };
-        place = Some(codec::decode::<Place>(&codec::encode(&next), 2_048).unwrap());
+        place = Some(codec::decode::<SubjectCursor>(&codec::encode(&next), 2_048).unwrap());
     }
     all.sort();
     (all, pages)
@@ -323,7 +323,7 @@ fn an_export_that_began_before_the_index_was_complete_returns_each_row_once() {
     let mut state = state_at(UNINDEXED);
     full_life(&mut state, "alice", 1);
     let whole = counted_export(&mut state, 64).0;
-    let next = |state: &State, place: Option<&Place>| {
+    let next = |state: &State, place: Option<&SubjectCursor>| {
         page(&state.tables, &acme(), &subject("alice"), place, 8).unwrap()
     };
     let (mut all, mut place) = next(&state, None);

@@ -151,8 +151,8 @@ impl Cluster {
         let expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
         let pki = if spec.tls { Some(Pki::new(&dir)?) } else { None };
         let mut cluster = Self { spec, nodes: Vec::new(), dir, temporary, pki, how: None };
-        for address in addresses {
-            cluster.start_node(address, expect, &peers)?;
+        for (client, peer) in addresses {
+            cluster.start_node(client, peer, expect, &peers)?;
         }
         Ok(cluster)
     }
@@ -162,13 +162,14 @@ impl Cluster {
         let peers: Vec<String> =
             self.nodes.iter().map(|node| node.peer_address.to_string()).collect();
         let new = self.nodes.len();
-        self.start_node((address_on(&self.spec, new)?, address_on(&self.spec, new)?), 0, &peers)?;
+        self.start_node(address_on(&self.spec, new)?, address_on(&self.spec, new)?, 0, &peers)?;
         Ok(self.nodes.len() - 1)
     }
 
     fn start_node(
         &mut self,
-        (client_address, peer_address): (SocketAddr, SocketAddr),
+        client_address: SocketAddr,
+        peer_address: SocketAddr,
         expect: usize,
         peers: &[String],
     ) -> Result<()> {

@@ -17,7 +17,7 @@ use jeton_core::reply::RevocationCause;
 
 pub use codes::{CodeHistory, Redeemed, Redeemer, Redemption};
 pub use locks::{Guarded, GuardedWrite, Hold};
-pub use views::Look;
+pub use views::ViewDelay;
 
 /// Identifies a family across tenants.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -212,7 +212,7 @@ pub struct History {
     /// Writes that locks guard, in the order of their answers.
     pub guarded: Vec<GuardedWrite>,
     /// How acknowledged revocations reached local views.
-    pub looks: Vec<Look>,
+    pub view_delays: Vec<ViewDelay>,
 }
 
 /// What one node reports about one family after the run.

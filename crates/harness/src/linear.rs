@@ -61,7 +61,7 @@ pub struct Call<O> {
 
 /// Result of the search.
 #[derive(Debug, Clone)]
-pub enum Verdict<O> {
+pub enum Linearizability<O> {
     /// An order exists that explains all answers.
     Linearizable,
     /// No such order exists. Contains the shortest part of the history that shows it.
@@ -129,16 +129,16 @@ impl<O: Operation> Recording<O> {
 }
 
 /// Checks the operations on one object.
-pub fn check<O: Operation>(history: &History<O>) -> Verdict<O> {
+pub fn check<O: Operation>(history: &History<O>) -> Linearizability<O> {
     let verdict = search(history);
     export::write(history, &verdict);
     verdict
 }
 
-fn search<O: Operation>(history: &History<O>) -> Verdict<O> {
+fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
     match explains(&history.0) {
-        Some(true) => return Verdict::Linearizable,
-        None => return Verdict::Undecided,
+        Some(true) => return Linearizability::Linearizable,
+        None => return Linearizability::Undecided,
         Some(false) => {}
     }
     // If a part can't be explained, no longer one can. So binary search finds the shortest part.
@@ -155,7 +155,7 @@ fn search<O: Operation>(history: &History<O>) -> Verdict<O> {
             shortest = without;
         }
     }
-    Verdict::Contradiction(History(shortest))
+    Linearizability::Contradiction(History(shortest))
 }
 
 /// The history as known at tick `end`.

@@ -25,7 +25,7 @@ use crate::linear::record::{Record, Refused, When};
 use crate::linear::session::{Session, Sign};
 use crate::linear::subject::Subject;
 use crate::linear::watch::Watch;
-use crate::linear::{Operation, Recording, Verdict, check};
+use crate::linear::{Linearizability, Operation, Recording, check};
 
 /// How many kinds of objects there are.
 pub const KINDS: usize = 6;
@@ -164,9 +164,11 @@ async fn play<O: Operation>(
     }
     let history = play.recording.history();
     match check(&history) {
-        Verdict::Linearizable => Ok(history.0.len()),
-        Verdict::Contradiction(shortest) => bail!("object {object}: {shortest}"),
-        Verdict::Undecided => bail!("object {object}: undecided, {} calls", history.0.len()),
+        Linearizability::Linearizable => Ok(history.0.len()),
+        Linearizability::Contradiction(shortest) => bail!("object {object}: {shortest}"),
+        Linearizability::Undecided => {
+            bail!("object {object}: undecided, {} calls", history.0.len())
+        }
     }
 }
 
@@ -512,8 +514,10 @@ async fn watch(setup: Setup<'_>, object: u64) -> Result<usize> {
     received.into_iter().collect::<Result<Vec<()>>>()?;
     let history = recording.history();
     match check(&history) {
-        Verdict::Linearizable => Ok(history.0.len()),
-        Verdict::Contradiction(shortest) => bail!("object {object}: {shortest}"),
-        Verdict::Undecided => bail!("object {object}: undecided, {} calls", history.0.len()),
+        Linearizability::Linearizable => Ok(history.0.len()),
+        Linearizability::Contradiction(shortest) => bail!("object {object}: {shortest}"),
+        Linearizability::Undecided => {
+            bail!("object {object}: undecided, {} calls", history.0.len())
+        }
     }
 }

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::history::{
-    Call, Caller, CodeHistory, Creation, FamilyKey, GuardedWrite, History, Hold, Look, Redeemed,
-    Redeemer, Redemption, Revocation, Roots, Rotation, RotationSeen, Target, Tick,
+    Call, Caller, CodeHistory, Creation, FamilyKey, GuardedWrite, History, Hold, Redeemed,
+    Redeemer, Redemption, Revocation, Roots, Rotation, RotationSeen, Target, Tick, ViewDelay,
 };
 use jeton_core::ids::{Generation, Position};
 
@@ -179,13 +179,13 @@ impl Recorder {
     }
 
     /// Records how a revocation reached a local view, or that it did not.
-    pub fn look(&self, look: Look) {
-        if let Some(after) = look.denied_after {
+    pub fn view_delay(&self, delay: ViewDelay) {
+        if let Some(after) = delay.denied_after {
             let mut totals = self.0.totals.lock();
             totals.denied += 1;
             totals.slowest_denial = totals.slowest_denial.max(after);
         }
-        self.0.history.lock().looks.push(look);
+        self.0.history.lock().view_delays.push(delay);
     }
 
     /// Starts measuring the longest time without a successful write.

@@ -2,13 +2,14 @@
 //! Each has one connection, which goes to another node when that one fails.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use futures::future::try_join_all;
 use jeton_client::RedisConnection;
-use jeton_core::reply::KeyAnswer;
+use jeton_core::reply::RedisAnswer;
 use tokio::time::sleep;
 
 /// Apps that share all keys.
@@ -117,7 +118,7 @@ impl<'s> App<'s> {
     }
 
     /// Sends a command until a node accepts it. `None`: its outcome is unknown.
-    async fn ask(&mut self, words: &[&str]) -> Result<Option<KeyAnswer>> {
+    async fn ask(&mut self, words: &[&str]) -> Result<Option<RedisAnswer>> {
         loop {
             let Some(connection) = &mut self.connection else {
                 self.connection = self.connect().await;
@@ -126,7 +127,7 @@ impl<'s> App<'s> {
             self.commands += 1;
             let answer = connection.ask(&[words.to_vec()]).await.ok().and_then(|mut it| it.pop());
             match answer {
-                Some(KeyAnswer::Error(error)) => {
+                Some(RedisAnswer::Error(error)) => {
                     let error = error.to_string();
                     if error.starts_with("ERR outcome unknown") {
                         return Ok(None);
@@ -150,7 +151,7 @@ impl<'s> App<'s> {
         let node = &self.shared.nodes[self.tries % self.shared.nodes.len()];
         if let Ok(mut new) = RedisConnection::connect(node, None).await {
             let known = new.ask(&[vec!["AUTH", self.shared.tenant, "any"]]).await;
-            if known.is_ok_and(|it| it == [KeyAnswer::Ok]) {
+            if known.is_ok_and(|it| it == [RedisAnswer::Ok]) {
                 return Some(new);
             }
         }
@@ -162,7 +163,7 @@ impl<'s> App<'s> {
     async fn read(&mut self, key: &str) -> Result<Option<String>> {
         loop {
             match self.ask(&["GET", key]).await? {
-                Some(KeyAnswer::Text(text)) => {
+                Some(RedisAnswer::Text(text)) => {
                     return Ok(Some(String::from_utf8_lossy(&text).into_owned()));
                 }
                 Some(_) => return Ok(None),
@@ -177,7 +178,7 @@ impl<'s> App<'s> {
         let mut is_unsure = false;
         loop {
             match self.ask(&["SET", &name, token, "NX", "PX", "60000"]).await? {
-                Some(KeyAnswer::Ok) => break,
+                Some(RedisAnswer::Ok) => break,
                 Some(_) => sleep(Duration::from_millis(5)).await,
                 None => is_unsure = true,
             }
@@ -199,7 +200,7 @@ impl<'s> App<'s> {
         for round in 0..ROUNDS {
             shared.rounds.fetch_max(round, SeqCst);
             let session = format!("session:{}:{}:{round}", shared.object, self.number);
-            if self.ask(&["SET", &session, &session, "EX", "600"]).await? == Some(KeyAnswer::Ok) {
+            if self.ask(&["SET", &session, &session, "EX", "600"]).await? == Some(RedisAnswer::Ok) {
                 known.sessions.push(session.clone());
             }
             match self.ask(&["INCR", &shared.hits()]).await? {
@@ -207,7 +208,7 @@ impl<'s> App<'s> {
                 None => known.unsure += 1,
             }
             match self.ask(&["GETDEL", &shared.code(round)]).await? {
-                Some(KeyAnswer::Text(_)) => drop(known.won.insert(round)),
+                Some(RedisAnswer::Text(_)) => drop(known.won.insert(round)),
                 Some(_) => {}
                 None => drop(known.maybe_won.insert(round)),
             }

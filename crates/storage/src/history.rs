@@ -53,7 +53,7 @@ type Name = (u64, u32);
 /// An entry: its key and its value.
 pub type Entry = (Vec<u8>, Vec<u8>);
 
-/// See the module.
+/// The entries of the last days, in one database for each day.
 pub struct History {
     dir: PathBuf,
     days: u64,
@@ -599,7 +599,7 @@ mod tests {
         assert_eq!((values, since), (vec![b"3".to_vec(), b"0".to_vec()], Some(later(2))));
     }
 
-    /// What a crash during a change of day leaves: see the module.
+    /// A crash may interrupt the change from one day to the next at any step.
     #[test]
     fn a_crash_at_any_step_of_the_change_harms_no_other_day() {
         for step in 0..3 {

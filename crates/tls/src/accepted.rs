@@ -42,9 +42,9 @@ const TLS_ONLY: &str = "this port speaks TLS only";
 
 /// What is known of a caller from its handshake. Set before its first request is read.
 #[derive(Debug, Default)]
-pub struct Shown(OnceLock<Option<Certificate>>);
+pub struct Handshake(OnceLock<Option<Certificate>>);
 
-impl Shown {
+impl Handshake {
     /// Whether the connection is encrypted.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
@@ -64,7 +64,7 @@ pub struct Accepted {
     probation: Option<Arc<Probation>>,
     /// Runs until the probation is over, and returns whether it has failed.
     fails: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
-    shown: Arc<Shown>,
+    shown: Arc<Handshake>,
     callers: Callers,
     /// The certificates that are revoked now.
     revoked: Arc<ArcSwap<RevokedCertificates>>,
@@ -122,7 +122,7 @@ impl Accepted {
 
     /// What the handshake shows about the caller. Available once the first bytes were read.
     #[must_use]
-    pub fn shown(&self) -> Arc<Shown> {
+    pub fn shown(&self) -> Arc<Handshake> {
         Arc::clone(&self.shown)
     }
 
@@ -283,7 +283,7 @@ impl Drop for Accepted {
 #[derive(Clone)]
 pub struct ConnectionInfo {
     /// The result of its handshake.
-    pub shown: Arc<Shown>,
+    pub shown: Arc<Handshake>,
     /// Its probation, if the port has any.
     pub probation: Option<Arc<Probation>>,
 }

@@ -28,7 +28,7 @@ use crate::port::Port;
 use crate::waiting::aside;
 
 /// Checks the certificate of a node that accepted a connection to a member.
-pub trait Answerer: Send + Sync + 'static {
+pub trait PeerVerifier: Send + Sync + 'static {
     /// Accepts or rejects a node whose certificate has these names. `member` is the id of the
     /// expected member, taken from the path of the called address. `None`: any member is accepted.
     ///
@@ -120,7 +120,7 @@ pub struct Dial(Route);
 enum Route {
     Plain,
     Server(Arc<ClientTls>),
-    Member(Arc<Port>, Arc<dyn Answerer>),
+    Member(Arc<Port>, Arc<dyn PeerVerifier>),
     Simulated(Arc<dyn Network>),
 }
 
@@ -142,7 +142,7 @@ impl Dial {
     /// TLS is only preferred, a member without TLS is called without it. A member with a wrong
     /// certificate is never called.
     #[must_use]
-    pub fn members(port: Arc<Port>, answerer: Arc<dyn Answerer>) -> Self {
+    pub fn members(port: Arc<Port>, answerer: Arc<dyn PeerVerifier>) -> Self {
         Self(Route::Member(port, answerer))
     }
 

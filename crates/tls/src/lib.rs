@@ -31,8 +31,8 @@ mod accepted;
 mod dial;
 mod port;
 
-pub use accepted::{Accepted, ConnectionInfo, Shown};
-pub use dial::{Answerer, ClientTls, Dial, Dialed};
+pub use accepted::{Accepted, ConnectionInfo, Handshake};
+pub use dial::{ClientTls, Dial, Dialed, PeerVerifier};
 pub use material::{Certificate, Files, TlsError};
 pub use mode::Callers;
 pub use mode::{Mode, Oldest};

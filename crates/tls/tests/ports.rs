@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_pki::{Authority, Purpose};
-use jeton_tls::{Answerer, Callers, ClientTls, Dial, Files, Mode, Names, Oldest, Port, Shown};
+use jeton_tls::{
+    Callers, ClientTls, Dial, Files, Handshake, Mode, Names, Oldest, PeerVerifier, Port,
+};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
@@ -149,7 +151,7 @@ fn port(mode: Mode, callers: Callers, files: Files) -> Arc<Port> {
 }
 
 /// Takes one connection, answers `ping` with `pong`, and says what was shown.
-async fn answer(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<Shown>>>) {
+async fn answer(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<Handshake>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let port = Arc::clone(port);
@@ -328,7 +330,7 @@ async fn another_authority_is_not_believed_on_either_side() {
 
 struct Only(&'static str);
 
-impl Answerer for Only {
+impl PeerVerifier for Only {
     fn admit(&self, _: Option<u64>, names: &Names) -> Result<(), String> {
         names.covers(self.0).then_some(()).ok_or_else(|| format!("not {}", self.0))
     }

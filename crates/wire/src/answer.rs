@@ -12,14 +12,14 @@ use crate::refusal;
 
 /// The outcome of a mutation.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Answered<T> {
+pub struct WriteOutcome<T> {
     /// Position of the command that decided the outcome.
     pub position: Position,
     /// The result, or the refusal.
     pub outcome: Result<T, Refusal>,
 }
 
-impl<T> Answered<T> {
+impl<T> WriteOutcome<T> {
     pub(crate) fn of(position: u64, outcome: Result<T, Refusal>) -> Result<Self, Violation> {
         Ok(Self { position: Position(position), outcome })
     }
@@ -27,7 +27,7 @@ impl<T> Answered<T> {
 
 /// The outcome of a read.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Seen<T> {
+pub struct ReadOutcome<T> {
     /// The answer reflects everything up to this position.
     pub position: Position,
     /// How old the answer may be, by monotonic clocks; `None` if that is unknown.
@@ -36,7 +36,7 @@ pub struct Seen<T> {
     pub outcome: Result<T, Refusal>,
 }
 
-impl<T> Seen<T> {
+impl<T> ReadOutcome<T> {
     pub(crate) fn of(
         read: Option<v1::ReadMark>,
         outcome: Result<T, Refusal>,
@@ -125,12 +125,12 @@ pub(crate) fn unless_refused<T>(
     position: u64,
     refusal: Option<v1::Refusal>,
     done: T,
-) -> Result<Answered<T>, Violation> {
+) -> Result<WriteOutcome<T>, Violation> {
     let outcome = match refusal {
         None => Ok(done),
         Some(pb) => Err(refusal::decode(pb)?),
     };
-    Answered::of(position, outcome)
+    WriteOutcome::of(position, outcome)
 }
 
 /// Returns the token of the next page; `None` on the last one.

@@ -17,7 +17,7 @@ use crate::query::Query;
 
 /// A checked request.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Asked {
+pub enum CheckedRequest {
     /// The request changes something, so it goes through the log.
     Write(Write),
     /// The request changes nothing, so this node answers it from its rows.

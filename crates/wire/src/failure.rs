@@ -150,17 +150,6 @@ impl Failure {
         }
         self
     }
-
-    /// Creates the failure for a server's answer that violates the protocol.
-    #[must_use]
-    pub fn malformed_response(violation: Violation) -> Self {
-        let message = format!(
-            "the server's answer is malformed: {violation}; use a client of the server's version"
-        );
-        let mut failure = Self::new(Code::Internal, reason::MALFORMED_RESPONSE, message);
-        failure.violations.push(violation);
-        failure
-    }
 }
 
 impl From<Violation> for Failure {

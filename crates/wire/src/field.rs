@@ -293,7 +293,8 @@ impl Wire<(Option<u64>, bool)> for Option<Grace> {
         (self.map(|it| it.time().0), self.is_some_and(Grace::is_until_used))
     }
 
-    fn from_wire((time, until_used): (Option<u64>, bool)) -> Result<Self, Violation> {
+    fn from_wire(fields: (Option<u64>, bool)) -> Result<Self, Violation> {
+        let (time, until_used) = fields;
         Ok(Grace::of(time.map(DurationMs), until_used))
     }
 }

@@ -11,13 +11,13 @@ use crate::pb::admin_v1 as pb;
 
 /// An identity in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Asked {
+pub struct RequestedIdentity {
     /// The identity's name.
     pub name: IdentityName,
     /// The names in its certificates.
     pub certificates: Vec<Arc<str>>,
     /// Its keys. New ones have a hash.
-    pub keys: Vec<AskedKey>,
+    pub keys: Vec<RequestedKey>,
     /// Its permissions.
     pub grants: Vec<Grant>,
     /// The version that the caller has read.
@@ -26,7 +26,7 @@ pub struct Asked {
 
 /// A key in a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AskedKey {
+pub enum RequestedKey {
     /// An existing key.
     Kept {
         /// The key's number.
@@ -55,9 +55,9 @@ pub fn name(field: &str, name: &str) -> Result<IdentityName, Violation> {
 ///
 /// # Errors
 /// [`Violation`] names the field.
-pub fn asked(identity: Option<&pb::Identity>) -> Result<Asked, Violation> {
+pub fn asked(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Violation> {
     let identity = crate::check::required("identity", identity)?;
-    Ok(Asked {
+    Ok(RequestedIdentity {
         name: name("identity.name", &identity.name)?,
         certificates: identity.certificates.iter().map(|name| certificate(name)).collect(),
         keys: keys("identity.keys", &identity.keys)?,
@@ -70,7 +70,7 @@ pub fn asked(identity: Option<&pb::Identity>) -> Result<Asked, Violation> {
 ///
 /// # Errors
 /// [`Violation`] names the field.
-pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<AskedKey>, Violation> {
+pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>, Violation> {
     let keys = keys.iter().enumerate().map(|(place, key)| {
         let wrong = |problem: &str| Violation::new(&format!("{field}[{place}]"), problem);
         let ends_at = key.ends_at_unix_ms.map(UnixMs);
@@ -78,9 +78,9 @@ pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<AskedKey>, Violation
             (0, hash) => {
                 let hash = hash.try_into().map(KeyHash);
                 let hash = hash.map_err(|_| wrong("is new: its sha256 must have 32 bytes"))?;
-                Ok(AskedKey::New { hash, ends_at })
+                Ok(RequestedKey::New { hash, ends_at })
             }
-            (number, []) => Ok(AskedKey::Kept { number, ends_at }),
+            (number, []) => Ok(RequestedKey::Kept { number, ends_at }),
             _ => Err(wrong("has a number and a hash: new ones have no number")),
         }
     });

@@ -7,12 +7,12 @@ use jeton_core::oauth_client::{KeptOauthClient, OauthClient, OauthKind, Reach};
 
 use crate::check::{self, Violation};
 use crate::field::{Wire as _, choice, read};
-use crate::identity::{self, AskedKey};
+use crate::identity::{self, RequestedKey};
 use crate::pb::admin_v1 as pb;
 
 /// A client in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Asked {
+pub struct RequestedClient {
     /// The tenant whose tokens the client uses.
     pub tenant: TenantId,
     /// The client's `client_id`.
@@ -20,7 +20,7 @@ pub struct Asked {
     /// The client's settings, without its secrets.
     pub client: OauthClient,
     /// The client's secrets. New ones have a hash.
-    pub secrets: Vec<AskedKey>,
+    pub secrets: Vec<RequestedKey>,
     /// The version that the caller has read.
     pub version: u64,
 }
@@ -29,7 +29,7 @@ pub struct Asked {
 ///
 /// # Errors
 /// [`Violation`] names the field.
-pub fn asked(client: Option<&pb::OauthClient>) -> Result<Asked, Violation> {
+pub fn asked(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Violation> {
     let client = check::required("client", client)?;
     let kind = match pb::OauthClientKind::try_from(client.kind) {
         Ok(pb::OauthClientKind::ResourceServer) => {
@@ -44,7 +44,7 @@ pub fn asked(client: Option<&pb::OauthClient>) -> Result<Asked, Violation> {
         Err(_) => return Err(Violation::new("client.kind", "is unknown")),
     };
     let (tenant, id) = named(&client.tenant, &client.id, "client.")?;
-    Ok(Asked {
+    Ok(RequestedClient {
         tenant,
         id,
         client: OauthClient {

@@ -13,7 +13,7 @@ use prost::Message as _;
 
 use crate::check::{self, Violation};
 use crate::codec::decode_message;
-use crate::decode::{self, Asked, Read};
+use crate::decode::{self, CheckedRequest, Read};
 use crate::encode::Header;
 use crate::failure::Failure;
 use crate::pb::v1;
@@ -174,13 +174,13 @@ macro_rules! asked {
     (reads $folder:ident $label:ident $request:ident) => {{
         let (tenant, fresh) = (check::tenant(&$request.tenant)?, $request.consistency);
         let query = crate::$folder::$label::decode($request)?;
-        Asked::Read(Read { tenant, query, consistency: decode::consistency(fresh)? })
+        CheckedRequest::Read(Read { tenant, query, consistency: decode::consistency(fresh)? })
     }};
     ($writes:ident $folder:ident $label:ident $request:ident) => {{
         let mut request = $request;
         let tenant = check::tenant(&request.tenant)?;
         let name = decode::name(request.request.take())?;
-        Asked::Write(crate::$folder::$label::decode(request)?.named(tenant, name))
+        CheckedRequest::Write(crate::$folder::$label::decode(request)?.named(tenant, name))
     }};
 }
 
@@ -310,11 +310,11 @@ macro_rules! table {
         ///
         /// # Errors
         /// [`Violation`] names the field, relative to the operation's own request.
-        pub fn decode(request: Option<Request>) -> Result<Asked, Violation> {
+        pub fn decode(request: Option<Request>) -> Result<CheckedRequest, Violation> {
             let asked = match check::required("request", request)? {
                 $($(Request::$name(r) => asked!($sort $folder $label r),)*)*
             };
-            if let Asked::Write(write) = &asked {
+            if let CheckedRequest::Write(write) = &asked {
                 write.command.operation.check()?;
             }
             Ok(asked)

@@ -32,7 +32,7 @@ pub enum Query {
         mac: Option<Mac>,
     },
     /// A page of families.
-    Families(FamiliesAsked),
+    Families(FamilyPageQuery),
     /// The number of families that match.
     FamilyCount(FamilyQuery),
     /// Whether access tokens may still be used.
@@ -40,11 +40,11 @@ pub enum Query {
     /// A session, whether it is active or has ended.
     Session(SessionId),
     /// A page of a subject's sessions.
-    Sessions(SessionsAsked),
+    Sessions(SessionPageQuery),
     /// A page of a session's clients.
-    SessionClients(ClientsAsked),
+    SessionClients(ClientPageQuery),
     /// The result of a single flight.
-    Flight(FlightAsked),
+    Flight(FlightQuery),
     /// The holder of a lock.
     Lock(LockName),
     /// How much a revocation with these exceptions would match.
@@ -59,12 +59,12 @@ pub enum Query {
         by: RecordName,
     },
     /// A page of the records that have an index key.
-    Records(RecordsAsked),
+    Records(RecordPageQuery),
 }
 
 /// The request for a page.
 #[derive(Debug, Clone, PartialEq)]
-pub struct FamiliesAsked {
+pub struct FamilyPageQuery {
     /// The criteria.
     pub query: FamilyQuery,
     /// The last family of the page before; `None` for the first page.
@@ -75,7 +75,7 @@ pub struct FamiliesAsked {
 
 /// The request for a page.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SessionsAsked {
+pub struct SessionPageQuery {
     /// The subject.
     pub subject: SubjectId,
     /// Whether to include ended sessions.
@@ -88,7 +88,7 @@ pub struct SessionsAsked {
 
 /// The request for a page.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ClientsAsked {
+pub struct ClientPageQuery {
     /// The session.
     pub session: SessionId,
     /// The last client of the page before; `None` for the first page.
@@ -99,7 +99,7 @@ pub struct ClientsAsked {
 
 /// The request for a page.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RecordsAsked {
+pub struct RecordPageQuery {
     /// The kind of the records.
     pub kind: RecordKind,
     /// The index key.
@@ -112,7 +112,7 @@ pub struct RecordsAsked {
 
 /// The request for a result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FlightAsked {
+pub struct FlightQuery {
     /// The lock of the flight.
     pub lock: LockName,
     /// Accept only the result of a later grant than this one.

@@ -1,7 +1,8 @@
 //! Defines requests for both directions: a client encodes them, and a server decodes them.
 
 /// Defines the request of a mutation whose command has these fields. `checked` runs before the
-/// fields are decoded. Without fields: another file defines them with [`message!`](crate::field::message).
+/// fields are decoded. Without fields: another file defines them with
+/// [`message!`](crate::field::message).
 macro_rules! request {
     ($ours:ident = $pb:ident { $($fields:tt)* }
         $(beside { $($beside:ident),* })? $(without { $($without:ident),* })?

@@ -10,7 +10,7 @@
 //! so the connection stays usable.
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use jeton_core::reply::{KeyAnswer, float_text};
+use jeton_core::reply::{RedisAnswer, float_text};
 
 /// Bytes of a request's words. A node's log takes commands of this size.
 pub const REQUEST_BYTES_MAX: usize = 480 * 1024;
@@ -193,26 +193,26 @@ impl Version {
     }
 
     /// Writes an answer.
-    pub fn write(self, answer: &KeyAnswer, out: &mut Vec<u8>) {
+    pub fn write(self, answer: &RedisAnswer, out: &mut Vec<u8>) {
         let is_three = self == Self::Three;
         match answer {
-            KeyAnswer::Ok => out.extend_from_slice(b"+OK\r\n"),
-            KeyAnswer::Nil | KeyAnswer::NilList if is_three => out.extend_from_slice(b"_\r\n"),
-            KeyAnswer::Nil => out.extend_from_slice(b"$-1\r\n"),
-            KeyAnswer::NilList => out.extend_from_slice(b"*-1\r\n"),
-            KeyAnswer::Int(number) => head(out, b':', *number),
-            KeyAnswer::Text(text) => bulk(out, text),
-            KeyAnswer::Word(word) => plain(out, b'+', word),
-            KeyAnswer::Error(error) => plain(out, b'-', &error.to_string()),
-            KeyAnswer::Float(number) if is_three => plain(out, b',', &float_text(*number)),
-            KeyAnswer::Float(number) => bulk(out, float_text(*number).as_bytes()),
-            KeyAnswer::List(answers) => self.all(out, b'*', answers),
-            KeyAnswer::Set(answers) => self.all(out, if is_three { b'~' } else { b'*' }, answers),
-            KeyAnswer::Map(pairs) if is_three => {
+            RedisAnswer::Ok => out.extend_from_slice(b"+OK\r\n"),
+            RedisAnswer::Nil | RedisAnswer::NilList if is_three => out.extend_from_slice(b"_\r\n"),
+            RedisAnswer::Nil => out.extend_from_slice(b"$-1\r\n"),
+            RedisAnswer::NilList => out.extend_from_slice(b"*-1\r\n"),
+            RedisAnswer::Int(number) => head(out, b':', *number),
+            RedisAnswer::Text(text) => bulk(out, text),
+            RedisAnswer::Word(word) => plain(out, b'+', word),
+            RedisAnswer::Error(error) => plain(out, b'-', &error.to_string()),
+            RedisAnswer::Float(number) if is_three => plain(out, b',', &float_text(*number)),
+            RedisAnswer::Float(number) => bulk(out, float_text(*number).as_bytes()),
+            RedisAnswer::List(answers) => self.all(out, b'*', answers),
+            RedisAnswer::Set(answers) => self.all(out, if is_three { b'~' } else { b'*' }, answers),
+            RedisAnswer::Map(pairs) if is_three => {
                 head(out, b'%', pairs.len() as i64);
                 self.pairs(out, pairs);
             }
-            KeyAnswer::Pairs(pairs) if is_three => {
+            RedisAnswer::Pairs(pairs) if is_three => {
                 head(out, b'*', pairs.len() as i64);
                 for (one, other) in pairs {
                     head(out, b'*', 2);
@@ -220,7 +220,7 @@ impl Version {
                     self.write(other, out);
                 }
             }
-            KeyAnswer::Map(pairs) | KeyAnswer::Pairs(pairs) => {
+            RedisAnswer::Map(pairs) | RedisAnswer::Pairs(pairs) => {
                 head(out, b'*', 2 * pairs.len() as i64);
                 self.pairs(out, pairs);
             }
@@ -228,16 +228,16 @@ impl Version {
     }
 
     /// Writes a message that answers no request.
-    pub fn push(self, parts: &[KeyAnswer], out: &mut Vec<u8>) {
+    pub fn push(self, parts: &[RedisAnswer], out: &mut Vec<u8>) {
         self.all(out, if self == Self::Three { b'>' } else { b'*' }, parts);
     }
 
-    fn all(self, out: &mut Vec<u8>, kind: u8, answers: &[KeyAnswer]) {
+    fn all(self, out: &mut Vec<u8>, kind: u8, answers: &[RedisAnswer]) {
         head(out, kind, answers.len() as i64);
         answers.iter().for_each(|answer| self.write(answer, out));
     }
 
-    fn pairs(self, out: &mut Vec<u8>, pairs: &[(KeyAnswer, KeyAnswer)]) {
+    fn pairs(self, out: &mut Vec<u8>, pairs: &[(RedisAnswer, RedisAnswer)]) {
         for (one, other) in pairs {
             self.write(one, out);
             self.write(other, out);
@@ -266,7 +266,7 @@ fn plain(out: &mut Vec<u8>, kind: u8, text: &str) {
 
 #[cfg(test)]
 mod tests {
-    use jeton_core::command::KeyError;
+    use jeton_core::command::RedisError;
     use proptest::prelude::*;
 
     use super::*;
@@ -370,23 +370,23 @@ mod tests {
 
     #[test]
     fn both_versions_get_what_they_know() {
-        let text = |text: &'static str| KeyAnswer::Text(Bytes::from_static(text.as_bytes()));
-        let write = |version: Version, answer: &KeyAnswer| {
+        let text = |text: &'static str| RedisAnswer::Text(Bytes::from_static(text.as_bytes()));
+        let write = |version: Version, answer: &RedisAnswer| {
             let mut out = Vec::new();
             version.write(answer, &mut out);
             String::from_utf8(out).unwrap()
         };
-        let map = KeyAnswer::Map(vec![(text("a"), KeyAnswer::Float(1.5))]);
-        let pairs = KeyAnswer::Pairs(vec![(text("a"), KeyAnswer::Float(1.0))]);
+        let map = RedisAnswer::Map(vec![(text("a"), RedisAnswer::Float(1.5))]);
+        let pairs = RedisAnswer::Pairs(vec![(text("a"), RedisAnswer::Float(1.0))]);
         for (answer, two, three) in [
-            (KeyAnswer::Ok, "+OK\r\n", "+OK\r\n"),
-            (KeyAnswer::Nil, "$-1\r\n", "_\r\n"),
-            (KeyAnswer::NilList, "*-1\r\n", "_\r\n"),
-            (KeyAnswer::Int(-5), ":-5\r\n", ":-5\r\n"),
+            (RedisAnswer::Ok, "+OK\r\n", "+OK\r\n"),
+            (RedisAnswer::Nil, "$-1\r\n", "_\r\n"),
+            (RedisAnswer::NilList, "*-1\r\n", "_\r\n"),
+            (RedisAnswer::Int(-5), ":-5\r\n", ":-5\r\n"),
             (map, "*2\r\n$1\r\na\r\n$3\r\n1.5\r\n", "%1\r\n$1\r\na\r\n,1.5\r\n"),
             (pairs, "*2\r\n$1\r\na\r\n$1\r\n1\r\n", "*1\r\n*2\r\n$1\r\na\r\n,1\r\n"),
-            (KeyAnswer::Set(vec![text("")]), "*1\r\n$0\r\n\r\n", "~1\r\n$0\r\n\r\n"),
-            (KeyError::new("ERR a\r\n+OK").into(), "-ERR a  +OK\r\n", "-ERR a  +OK\r\n"),
+            (RedisAnswer::Set(vec![text("")]), "*1\r\n$0\r\n\r\n", "~1\r\n$0\r\n\r\n"),
+            (RedisError::new("ERR a\r\n+OK").into(), "-ERR a  +OK\r\n", "-ERR a  +OK\r\n"),
         ] {
             assert_eq!(write(Version::Two, &answer), two);
             assert_eq!(write(Version::Three, &answer), three);

@@ -31,7 +31,7 @@ pub(crate) use answer;
 macro_rules! response {
     ($(#[$what:meta])* $done:pat => $pb:ident { $($field:ident)? } -> $value_type:ty) => {
         /// What a client is answered.
-        pub type Answer = $crate::answer::Answered<$value_type>;
+        pub type Answer = $crate::answer::WriteOutcome<$value_type>;
 
         pub(crate) fn reply(
             done: jeton_core::reply::Done,
@@ -66,7 +66,7 @@ macro_rules! response {
 
         $crate::response::answer!(
             $(#[$what])*
-            (r: $pb, position) -> $crate::answer::Answered<$value_type> {
+            (r: $pb, position) -> $crate::answer::WriteOutcome<$value_type> {
                 Outcome::$outcome(it) => $crate::field::read(concat!($($field)?), it)?
             }
         );
@@ -90,7 +90,7 @@ macro_rules! shown {
 
         $crate::response::answer!(
             $(#[$what])*
-            (r: $pb, read) -> $crate::answer::Seen<$shown> {
+            (r: $pb, read) -> $crate::answer::ReadOutcome<$shown> {
                 Outcome::$outcome(it) => $crate::field::read(concat!($($field)?), it)?
             }
         );

@@ -121,13 +121,3 @@ fn detail_into(failure: &mut Failure, detail: &Any) {
         _ => {}
     }
 }
-
-/// Returns whether the caller may repeat the call under the same request id.
-#[must_use]
-pub fn retryable(failure: &Failure) -> bool {
-    match failure.code {
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => true,
-        Code::ResourceExhausted => failure.retry_after.is_some(),
-        _ => false,
-    }
-}

@@ -47,7 +47,7 @@ pub use status::{ClusterStatus, Member, MemberReport, NodeState, Problem};
 pub use subjects::{Erased, KeptRow, SubjectPage};
 pub use tenants::TenantPage;
 
-use crate::api_key::Line;
+use crate::api_key::KeyedChannel;
 use crate::client::{Calling, Client, Deadline, Make};
 use crate::error::Error;
 use crate::transport::call::Stamp;
@@ -295,7 +295,7 @@ impl Admin {
     async fn first<T>(
         &self,
         within: Duration,
-        call: impl Fn(Line) -> Answering<T>,
+        call: impl Fn(KeyedChannel) -> Answering<T>,
     ) -> Result<T, Error> {
         let config = self.client.config();
         let (mut why, mut denied) = ("no endpoint was given".to_owned(), None);

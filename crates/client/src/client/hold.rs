@@ -15,7 +15,7 @@ const RATE_ERROR_PERCENT: u32 = 2;
 /// A lease is renewed after this fraction (1/n) of its duration.
 const RENEW_PART: u32 = 3;
 
-/// The state of a lease, shared with the [`Keeper`](crate::client::renewer::Keeper).
+/// The state of a lease, shared with the [`Renewer`](crate::client::renewer::Renewer).
 pub(crate) struct Hold {
     pub(crate) tenant: Tenant,
     pub(crate) name: LeaseName,

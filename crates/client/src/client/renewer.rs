@@ -36,14 +36,14 @@ struct RenewalQueue {
     running: bool,
 }
 
-/// The task that renews the leases. See the module's description.
+/// The task that renews all leases of a client.
 #[derive(Default)]
-pub(crate) struct Keeper {
+pub(crate) struct Renewer {
     kept: Mutex<RenewalQueue>,
     more: Notify,
 }
 
-impl Keeper {
+impl Renewer {
     /// Adds a lease to renew. Needs a tokio runtime.
     pub(crate) fn take_in(self: &Arc<Self>, hold: &Arc<Hold>) {
         let mut kept = self.kept.lock();
@@ -88,10 +88,10 @@ impl Keeper {
         }
         for holds in due.into_values() {
             for batch in holds.chunks(limits::RENEW_LEASES_MAX) {
-                let (keeper, batch) = (Arc::clone(self), batch.to_vec());
+                let (renewer, batch) = (Arc::clone(self), batch.to_vec());
                 tokio::spawn(async move {
                     renew(&batch).await;
-                    keeper.more.notify_one();
+                    renewer.more.notify_one();
                 });
             }
         }

@@ -4,7 +4,7 @@
 use jeton_core::command::RequestName;
 use jeton_core::ids::{DurationMs, FamilyId, Position, RequestId, TenantId};
 use jeton_wire::Violation;
-use jeton_wire::answer::{self, Answered};
+use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::encode::Header;
 use jeton_wire::operation::Mutation;
 use jeton_wire::pb::v1::operation_result::Response;
@@ -114,7 +114,7 @@ impl Tenant {
 /// Returns the result of a creation, after checking that it describes a first token of `family`.
 pub(crate) fn first(
     family: FamilyId,
-    answered: Answered<create_family::Created>,
+    answered: WriteOutcome<create_family::Created>,
 ) -> Result<(create_family::Created, Position), Error> {
     let (created, position) = done(answered)?;
     if (created.token.generation.0, created.token.family) != (0, family) {
@@ -130,23 +130,23 @@ pub(crate) fn split<const N: usize>(random: &[u8]) -> ([u8; N], &[u8]) {
 }
 
 /// Returns a mutation's result and position, or its refusal as an error.
-pub(crate) fn done<T>(answered: Answered<T>) -> Result<(T, Position), Error> {
-    let Answered { position, outcome } = answered;
+pub(crate) fn done<T>(answered: WriteOutcome<T>) -> Result<(T, Position), Error> {
+    let WriteOutcome { position, outcome } = answered;
     outcome.map(|done| (done, position)).map_err(Error::Refused)
 }
 
-pub(crate) fn unless_refused<T>(answered: Answered<T>) -> Result<T, Error> {
+pub(crate) fn unless_refused<T>(answered: WriteOutcome<T>) -> Result<T, Error> {
     done(answered).map(|(done, _)| done)
 }
 
-pub(crate) fn positioned(answered: Answered<()>) -> Result<Position, Error> {
+pub(crate) fn positioned(answered: WriteOutcome<()>) -> Result<Position, Error> {
     done(answered).map(|((), position)| position)
 }
 
-pub(crate) fn updated(answered: Answered<u64>) -> Result<Updated, Error> {
+pub(crate) fn updated(answered: WriteOutcome<u64>) -> Result<Updated, Error> {
     done(answered).map(|(version, position)| Updated { position, version })
 }
 
-pub(crate) fn revoked(answered: Answered<answer::Revocation>) -> Result<Revoked, Error> {
+pub(crate) fn revoked(answered: WriteOutcome<answer::Revocation>) -> Result<Revoked, Error> {
     done(answered).map(|(outcome, position)| Revoked { position, outcome })
 }

@@ -3,7 +3,7 @@
 use jeton_core::reply::ConsumedRecord;
 use jeton_wire::answer::Revocation;
 use jeton_wire::token::rotate::Rotated;
-use jeton_wire::transaction::part::Answer;
+use jeton_wire::transaction::part::PartAnswer;
 
 use super::StoppedBy;
 use super::step::{AnswerContext, PreparedStep};
@@ -63,7 +63,7 @@ pub enum Performed {
 pub(super) fn all(
     tenant: &Tenant,
     steps: Vec<PreparedStep>,
-    answers: Vec<Answer>,
+    answers: Vec<PartAnswer>,
 ) -> Result<Vec<Performed>, Error> {
     if steps.len() != answers.len() {
         return Err(Error::protocol("there are not as many answers as steps"));
@@ -72,23 +72,27 @@ pub(super) fn all(
     pairs.map(|(step, answer)| performed(tenant, step.expected, answer)).collect()
 }
 
-fn performed(tenant: &Tenant, expected: AnswerContext, answer: Answer) -> Result<Performed, Error> {
+fn performed(
+    tenant: &Tenant,
+    expected: AnswerContext,
+    answer: PartAnswer,
+) -> Result<Performed, Error> {
     Ok(match (expected, answer) {
-        (AnswerContext::Family(family, secret), Answer::CreateFamily(answered)) => {
+        (AnswerContext::Family(family, secret), PartAnswer::CreateFamily(answered)) => {
             let issued = tenant.first_token(family, secret, answered)?;
             Performed::FamilyCreated(Box::new(issued))
         }
-        (AnswerContext::OpaqueFamily(family, first), Answer::CreateFamily(answered)) => {
+        (AnswerContext::OpaqueFamily(family, first), PartAnswer::CreateFamily(answered)) => {
             let issued = tenant.first_opaque_token(family, &first, answered)?;
             Performed::OpaqueFamilyCreated(Box::new(issued))
         }
-        (AnswerContext::Rotation(minted), Answer::Rotate(answered)) => {
+        (AnswerContext::Rotation(minted), PartAnswer::Rotate(answered)) => {
             match tenant.rotation(minted, answered)? {
                 Rotation::Superseded { .. } | Rotation::Refused(_) => return Err(refused()),
                 done => Performed::Rotated(Box::new(done)),
             }
         }
-        (AnswerContext::OpaqueRotation(brought), Answer::Rotate(answered)) => {
+        (AnswerContext::OpaqueRotation(brought), PartAnswer::Rotate(answered)) => {
             match tenant.opaque_rotation(&brought, answered)? {
                 OpaqueRotation::Superseded { .. } | OpaqueRotation::Refused(_) => {
                     return Err(refused());
@@ -106,54 +110,56 @@ fn refused() -> Error {
     Error::protocol("a transaction was done although a step of it was refused")
 }
 
-fn plain(answer: Answer) -> Result<Performed, Error> {
+fn plain(answer: PartAnswer) -> Result<Performed, Error> {
     Ok(match answer {
-        Answer::PutRecord(it) | Answer::UpdateRecord(it) => {
+        PartAnswer::PutRecord(it) | PartAnswer::UpdateRecord(it) => {
             Performed::RecordPut { version: unless_refused(it)? }
         }
-        Answer::DeleteRecord(it) => Performed::RecordDeleted { existed: unless_refused(it)? },
-        Answer::DeleteRecords(it) => {
+        PartAnswer::DeleteRecord(it) => Performed::RecordDeleted { existed: unless_refused(it)? },
+        PartAnswer::DeleteRecords(it) => {
             unless_refused(it)?;
             Performed::RecordsDeleted
         }
-        Answer::Consume(it) => Performed::Consumed(Box::new(unless_refused(it)?)),
-        Answer::SeenOnce(it) => {
+        PartAnswer::Consume(it) => Performed::Consumed(Box::new(unless_refused(it)?)),
+        PartAnswer::SeenOnce(it) => {
             unless_refused(it)?;
             Performed::Fresh
         }
-        Answer::Touch(it) => {
+        PartAnswer::Touch(it) => {
             unless_refused(it)?;
             Performed::Touched
         }
-        Answer::UpdateFamily(it) => Performed::FamilyUpdated { version: unless_refused(it)? },
-        Answer::RevokeFamily(it) => Performed::FamilyRevoked(unless_refused(it)?),
-        Answer::CreateSession(it) => Performed::SessionCreated(SessionMade::of(it)?),
-        Answer::TouchSession(it) => Performed::SessionTouched(SessionUsed::of(it)?),
-        Answer::EndSession(it) => Performed::SessionEnded(Box::new(SessionEnded::of(it)?)),
-        Answer::Rotate(_) | Answer::CreateFamily(_) => {
+        PartAnswer::UpdateFamily(it) => Performed::FamilyUpdated { version: unless_refused(it)? },
+        PartAnswer::RevokeFamily(it) => Performed::FamilyRevoked(unless_refused(it)?),
+        PartAnswer::CreateSession(it) => Performed::SessionCreated(SessionMade::of(it)?),
+        PartAnswer::TouchSession(it) => Performed::SessionTouched(SessionUsed::of(it)?),
+        PartAnswer::EndSession(it) => Performed::SessionEnded(Box::new(SessionEnded::of(it)?)),
+        PartAnswer::Rotate(_) | PartAnswer::CreateFamily(_) => {
             return Err(Error::protocol("the answer to a step belongs to another step"));
         }
     })
 }
 
 /// Returns why a step stopped its transaction.
-pub(super) fn stopped(answer: Answer) -> Result<StoppedBy, Error> {
+pub(super) fn stopped(answer: PartAnswer) -> Result<StoppedBy, Error> {
     let refusal = match answer {
-        Answer::Rotate(it) => match it.outcome {
+        PartAnswer::Rotate(it) => match it.outcome {
             Ok(Rotated::Superseded { head }) => return Ok(StoppedBy::Superseded { head }),
             outcome => outcome.err(),
         },
-        Answer::CreateFamily(it) => it.outcome.err(),
-        Answer::PutRecord(it) | Answer::UpdateRecord(it) | Answer::UpdateFamily(it) => {
+        PartAnswer::CreateFamily(it) => it.outcome.err(),
+        PartAnswer::PutRecord(it) | PartAnswer::UpdateRecord(it) | PartAnswer::UpdateFamily(it) => {
             it.outcome.err()
         }
-        Answer::DeleteRecord(it) => it.outcome.err(),
-        Answer::DeleteRecords(it) | Answer::SeenOnce(it) | Answer::Touch(it) => it.outcome.err(),
-        Answer::Consume(it) => it.outcome.err(),
-        Answer::RevokeFamily(it) => it.outcome.err(),
-        Answer::CreateSession(it) => it.outcome.err(),
-        Answer::TouchSession(it) => it.outcome.err(),
-        Answer::EndSession(it) => it.outcome.err(),
+        PartAnswer::DeleteRecord(it) => it.outcome.err(),
+        PartAnswer::DeleteRecords(it) | PartAnswer::SeenOnce(it) | PartAnswer::Touch(it) => {
+            it.outcome.err()
+        }
+        PartAnswer::Consume(it) => it.outcome.err(),
+        PartAnswer::RevokeFamily(it) => it.outcome.err(),
+        PartAnswer::CreateSession(it) => it.outcome.err(),
+        PartAnswer::TouchSession(it) => it.outcome.err(),
+        PartAnswer::EndSession(it) => it.outcome.err(),
     };
     let refusal = refusal.ok_or_else(|| Error::protocol("a step that took effect stopped others"));
     refusal.map(StoppedBy::Refused)

@@ -25,7 +25,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether to follow a hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum HintDecision {
     /// Follow the hint.
     Follow,
     /// Follow it only if the status of the node that gave it lists a member there.
@@ -34,7 +34,7 @@ pub(crate) enum Verdict {
     Pass,
 }
 
-/// The hints and the known addresses, as URIs. See the module's description.
+/// The last known leader, and the addresses that the client may follow, as URIs.
 pub(crate) struct Hints {
     configured: Vec<String>,
     reach: Reach,
@@ -75,23 +75,23 @@ impl Hints {
         }
     }
 
-    /// Decides whether to go to `uri`. Returns [`Verdict::Ask`] only once in a while, so that hints
-    /// to foreign addresses don't make every failure cost a status request.
-    pub fn judge(&self, uri: &str, now: Instant) -> Verdict {
+    /// Decides whether to go to `uri`. Returns [`HintDecision::Ask`] only once in a while, so that
+    /// hints to foreign addresses don't make every failure cost a status request.
+    pub fn check_hint(&self, uri: &str, now: Instant) -> HintDecision {
         let mut state = self.state.lock();
         if state.unreachable.get(uri).is_some_and(|failed| now < failed.until) {
-            return Verdict::Pass;
+            return HintDecision::Pass;
         }
         if self.vouched(&state, uri) {
-            return Verdict::Follow;
+            return HintDecision::Follow;
         }
         let asked_lately =
             state.asked.is_some_and(|at| now.saturating_duration_since(at) < ASK_INTERVAL);
         if self.reach == Reach::Configured || asked_lately {
-            return Verdict::Pass;
+            return HintDecision::Pass;
         }
         state.asked = Some(now);
-        Verdict::Ask
+        HintDecision::Ask
     }
 
     fn vouched(&self, state: &State, uri: &str) -> bool {
@@ -168,22 +168,26 @@ mod tests {
     #[test]
     fn only_configured_addresses_and_members_are_gone_to() {
         let (hints, now) = (hints(Reach::Members), Instant::now());
-        assert_eq!(hints.judge(OWN, now), Verdict::Follow);
-        assert_eq!(hints.judge(OTHER, now), Verdict::Ask);
-        assert_eq!(hints.judge(OTHER, now), Verdict::Pass, "it was asked for a moment ago");
-        assert_eq!(hints.judge(OTHER, now + ASK_INTERVAL), Verdict::Ask);
+        assert_eq!(hints.check_hint(OWN, now), HintDecision::Follow);
+        assert_eq!(hints.check_hint(OTHER, now), HintDecision::Ask);
+        assert_eq!(
+            hints.check_hint(OTHER, now),
+            HintDecision::Pass,
+            "it was asked for a moment ago"
+        );
+        assert_eq!(hints.check_hint(OTHER, now + ASK_INTERVAL), HintDecision::Ask);
         hints.name_members([OTHER.to_owned()].into_iter());
-        assert_eq!(hints.judge(OTHER, now), Verdict::Follow);
+        assert_eq!(hints.check_hint(OTHER, now), HintDecision::Follow);
         hints.name_members(std::iter::empty());
-        assert_eq!(hints.judge(OTHER, now), Verdict::Pass, "it is no member any more");
+        assert_eq!(hints.check_hint(OTHER, now), HintDecision::Pass, "it is no member any more");
     }
 
     #[test]
     fn who_may_reach_configured_addresses_only_asks_nobody_else() {
         let (hints, now) = (hints(Reach::Configured), Instant::now());
         hints.name_members([OTHER.to_owned()].into_iter());
-        assert_eq!(hints.judge(OTHER, now), Verdict::Pass);
-        assert_eq!(hints.judge(OWN, now), Verdict::Follow);
+        assert_eq!(hints.check_hint(OTHER, now), HintDecision::Pass);
+        assert_eq!(hints.check_hint(OWN, now), HintDecision::Follow);
     }
 
     #[test]
@@ -220,9 +224,9 @@ mod tests {
         hints.learn(&own, now);
         hints.unreachable(&own, "refused".to_owned(), now);
         assert_eq!(hints.leader(now), None);
-        assert_eq!(hints.judge(OWN, now), Verdict::Pass);
+        assert_eq!(hints.check_hint(OWN, now), HintDecision::Pass);
         assert!(hints.why_unreachable(now).is_some_and(|why| why.ends_with(": refused")));
-        assert_eq!(hints.judge(OWN, now + UNREACHABLE_FOR), Verdict::Follow);
+        assert_eq!(hints.check_hint(OWN, now + UNREACHABLE_FOR), HintDecision::Follow);
         assert_eq!(hints.why_unreachable(now + UNREACHABLE_FOR), None);
     }
 }

@@ -21,7 +21,7 @@ use tonic::{Code, Status, Streaming};
 use super::call::{Attempt, CallError};
 use super::pipe::{End, Inbox, Pipe};
 use super::unary;
-use crate::api_key::Line;
+use crate::api_key::KeyedChannel;
 use crate::config::Config;
 
 /// Largest message that the client accepts. Nodes send at most about one megabyte.
@@ -37,7 +37,7 @@ pub(crate) struct Node {
     /// The node's address.
     pub uri: Arc<str>,
     /// For operations that are sent as separate calls.
-    pub channel: Line,
+    pub channel: KeyedChannel,
     way: Route,
 }
 
@@ -129,7 +129,7 @@ impl Node {
 impl Piped {
     /// Opens the stream, and waits until the node has accepted it: a stopped process accepts
     /// connections, too.
-    async fn open(channel: Line) -> Result<Self, Status> {
+    async fn open(channel: KeyedChannel) -> Result<Self, Status> {
         let (pipe, outbox, inbox) = Pipe::new();
         let answers = PipelineServiceClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -152,7 +152,7 @@ fn closed(status: &Status) -> Result<Route, String> {
         | reason::OVERLOADED => Ok(Route::Closed(failure)),
         _ => {
             // The port's answer to callers without TLS.
-            if error_chain::in_words(status).contains(SAYS_TLS_ONLY) {
+            if error_chain(status).contains(SAYS_TLS_ONLY) {
                 return Err(TLS_ONLY.to_owned());
             }
             Err(format!("{:?}: {}", status.code(), status.message()))
@@ -202,17 +202,17 @@ async fn read(inbox: Inbox, mut answers: Streaming<PipelineResponse>) {
 ///
 /// # Errors
 /// The reason why the node can't be reached.
-pub(crate) async fn channel(uri: &str, config: &Config) -> Result<Line, String> {
+pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, String> {
     let key = config.key.show()?;
     let endpoint = Endpoint::from_shared(uri.to_owned())
-        .map_err(|error| error_chain::in_words(&error))?
+        .map_err(|error| error_chain(&error))?
         .tcp_nodelay(true)
         .connect_timeout(config.connect_timeout)
         .http2_keep_alive_interval(config.keep_alive)
         .keep_alive_timeout(config.keep_alive);
     let dial = dial(endpoint.uri(), config, key.is_some())?;
     let connected = endpoint.connect_with_connector(dial).await;
-    let channel = connected.map_err(|error| error_chain::in_words(&error))?;
+    let channel = connected.map_err(|error| error_chain(&error))?;
     Ok(InterceptedService::new(channel, key))
 }
 

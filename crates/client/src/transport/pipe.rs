@@ -44,7 +44,7 @@ const TAKEN_BYTES: usize = 128 * 1024;
 /// Larger operations are checked before they are sent.
 const LARGE_BYTES: usize = 64 * 1024;
 
-type Answer = Result<Response, CallError>;
+type PipeResult = Result<Response, CallError>;
 
 /// The client's side of one stream. Dropping it closes the stream.
 pub(crate) struct Pipe {
@@ -73,7 +73,7 @@ struct OutgoingRequest {
 }
 
 struct Slot {
-    answer: oneshot::Sender<Answer>,
+    answer: oneshot::Sender<PipeResult>,
     /// The operation's size in bytes, once it was sent.
     sent: Option<usize>,
 }
@@ -109,7 +109,7 @@ impl Pipe {
     ///
     /// # Errors
     /// [`CallError`]: whether the operation was sent, and what came instead of an answer.
-    pub async fn call(&self, request: Request, attempt: Attempt) -> Answer {
+    pub async fn call(&self, request: Request, attempt: Attempt) -> PipeResult {
         let (ticket, mut answer) = self.shared.submit(request, attempt)?;
         match tokio::time::timeout_at(attempt.deadline, &mut answer).await {
             Ok(Ok(answered)) => answered,
@@ -136,7 +136,7 @@ impl Shared {
         self: &Arc<Self>,
         request: Request,
         attempt: Attempt,
-    ) -> Result<(Ticket, oneshot::Receiver<Answer>), CallError> {
+    ) -> Result<(Ticket, oneshot::Receiver<PipeResult>), CallError> {
         let (sender, receiver) = oneshot::channel();
         let traceparent = trace::parent();
         let mut state = self.0.lock();

@@ -148,7 +148,7 @@ impl<'a> Retry<'a> {
     }
 
     /// Decides what to do after an attempt without an answer, which ended `now`.
-    pub fn judge(&mut self, error: CallError, now: Instant) -> RetryDecision {
+    pub fn decide_retry(&mut self, error: CallError, now: Instant) -> RetryDecision {
         // A node reports that the time is over a little before the attempt has to end.
         let late = matches!(&error, CallError::Failed(it) if it.code == Code::DeadlineExceeded);
         self.timeouts += u32::from(late || now >= self.end);

@@ -20,7 +20,7 @@ use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::hints::{Hints, Verdict};
+use super::hints::{HintDecision, Hints};
 use super::node::Node;
 use crate::config::{Config, ENDPOINTS_MAX, uri};
 use crate::entropy;
@@ -131,12 +131,12 @@ impl Router {
         if leader == from.uri {
             return None;
         }
-        let mut verdict = self.hints.judge(&leader, Instant::now());
-        if verdict == Verdict::Ask {
+        let mut decision = self.hints.check_hint(&leader, Instant::now());
+        if decision == HintDecision::Ask {
             self.status_of(from, deadline).await?;
-            verdict = self.hints.judge(&leader, Instant::now());
+            decision = self.hints.check_hint(&leader, Instant::now());
         }
-        if verdict != Verdict::Follow {
+        if decision != HintDecision::Follow {
             tracing::debug!(%leader, from = %from.uri, "not connecting there: see Config::reach");
             return None;
         }
@@ -204,7 +204,7 @@ impl Router {
     async fn open_leader(&self, leader: &Arc<str>) -> Option<Arc<Node>> {
         let mut pool = self.pool.lock().await;
         // The task that held the lock before may have found the leader unreachable.
-        if self.hints.judge(leader, Instant::now()) != Verdict::Follow {
+        if self.hints.check_hint(leader, Instant::now()) != HintDecision::Follow {
             return None;
         }
         self.open_in(&mut pool, leader).await

@@ -16,14 +16,14 @@ use tonic::{Code, Status};
 
 use super::call::{Attempt, CallError};
 use super::trace;
-use crate::api_key::Line;
+use crate::api_key::KeyedChannel;
 
 /// Sends one operation.
 ///
 /// # Errors
 /// [`CallError`]: what came instead of an answer.
 pub(crate) async fn call(
-    channel: &Line,
+    channel: &KeyedChannel,
     mut request: Request,
     attempt: Attempt,
 ) -> Result<Response, CallError> {
@@ -42,7 +42,7 @@ pub(crate) async fn call(
 /// [`CallError`]: what came instead of an answer. A call that was passed to the channel counts as
 /// sent, since the client doesn't know whether it was.
 pub(crate) async fn ask(
-    channel: &Line,
+    channel: &KeyedChannel,
     path: &'static str,
     message: Bytes,
     left: Duration,

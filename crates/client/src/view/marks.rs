@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use arc_swap::ArcSwap;
-use jeton_core::access::{Claims, Facts, Lineage, Mark};
+use jeton_core::access::{Claims, Lineage, Mark, RevocationFacts};
 use jeton_core::command::{Except, Suspendable};
 use jeton_core::feed::{Change, FeedEntry};
 use jeton_core::ids::{FamilyId, Position, UnixMs};
@@ -42,7 +42,7 @@ enum Kind {
     Cutoff = 16,
 }
 
-/// The marks. See the module's description. One task writes them, any task reads them.
+/// A mark for each revocation in force. One task writes them, any task reads them.
 pub(super) struct Marks {
     seed: u64,
     table: Table,
@@ -256,7 +256,7 @@ impl Marks {
     }
 }
 
-impl Facts for Marks {
+impl RevocationFacts for Marks {
     type Error = Infallible;
 
     fn denial(&self, jti: &str, client: &str) -> Result<Option<Mark>, Infallible> {

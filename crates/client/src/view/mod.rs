@@ -188,7 +188,7 @@ impl RevocationView {
         // task that was paused in between finds the view stale, even if the view has caught up
         // meanwhile: the task used the old marks.
         let confirmed = self.shared.confirmed();
-        let Ok(access) = access::judge(&**self.shared.marks.load(), claims);
+        let Ok(access) = access::check_claims(&**self.shared.marks.load(), claims);
         if let Access::Denied(denied) = access {
             return Verdict::Denied(denied);
         }

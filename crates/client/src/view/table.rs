@@ -116,14 +116,14 @@ impl Second {
 /// Aligned so that it never crosses a cache line: reading a row costs one wait for memory.
 #[derive(Default)]
 #[repr(align(32))]
-struct Line(OnceLock<PackedRow>);
+struct AlignedRow(OnceLock<PackedRow>);
 
-const _: () = assert!(size_of::<Line>() == 32);
+const _: () = assert!(size_of::<AlignedRow>() == 32);
 
-/// The table. See the module's description.
+/// A hash table with one writer, whose readers never wait.
 pub(super) struct Table {
     tags: Box<[AtomicU64]>,
-    rows: Box<[Line]>,
+    rows: Box<[AlignedRow]>,
     /// Places that are not free.
     taken: AtomicU64,
     /// Marks in force.
@@ -137,7 +137,7 @@ impl Table {
         let groups = (rows * PLACES / TAKEN_MAX).div_ceil(GROUP);
         Self {
             tags: (0..groups).map(|_| AtomicU64::new(0)).collect(),
-            rows: (0..groups * GROUP).map(|_| Line::default()).collect(),
+            rows: (0..groups * GROUP).map(|_| AlignedRow::default()).collect(),
             taken: AtomicU64::new(0),
             len: AtomicU64::new(0),
         }

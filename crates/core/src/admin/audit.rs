@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{read_row, read_rows};
 use crate::command::KeyMaterial;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::Outcome;
 use crate::ids::first_bytes;
@@ -66,23 +66,23 @@ pub fn chain<T: ReadTables>(tables: &T, id: ChainId) -> Result<Option<Chain>, Ta
     read_row(tables, &keys::audit_chain(id))
 }
 
-pub(crate) fn note<T: Tables>(turn: &mut Turn<'_, T>, command: &NoteAudit) -> Outcome {
-    if turn.level < Level::OF_AUDIT {
+pub(crate) fn note<T: Tables>(ctx: &mut Context<'_, T>, command: &NoteAudit) -> Outcome {
+    if ctx.level < Level::OF_AUDIT {
         let problem = "not every member keeps audit logs yet: upgrade all of them first";
         return Err(Refusal::invalid("audit", problem).into());
     }
     let NoteAudit { node, key, sequence, code } = command;
     let id = ChainId::of(key);
-    match chain(turn.tables, id)? {
+    match chain(ctx.tables, id)? {
         // A repeated or late report: the number never decreases.
         Some(known) if known.sequence >= *sequence => return Ok(Done::AuditNoted),
-        None if chains(turn.tables)?.len() >= limits::AUDIT_CHAINS_MAX => {
+        None if chains(ctx.tables)?.len() >= limits::AUDIT_CHAINS_MAX => {
             return Err(Refusal::limit("AUDIT_CHAINS_MAX", limits::AUDIT_CHAINS_MAX).into());
         }
         _ => {}
     }
     let (node, key, sequence) = (*node, key.clone(), *sequence);
-    let chain = Chain { node, key, sequence, code: *code, at: turn.now };
-    turn.write(keys::audit_chain(id), &chain)?;
+    let chain = Chain { node, key, sequence, code: *code, at: ctx.now };
+    ctx.write(keys::audit_chain(id), &chain)?;
     Ok(Done::AuditNoted)
 }

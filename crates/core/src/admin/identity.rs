@@ -13,7 +13,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{read_row, read_rows};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::ids::IdentityName;
@@ -51,47 +51,47 @@ pub fn changes<T: ReadTables>(tables: &T) -> Result<u64, TablesError> {
     Ok(read_row(tables, &keys::identity_changes())?.unwrap_or_default())
 }
 
-pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetIdentity) -> Outcome {
+pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetIdentity) -> Outcome {
     command.check()?;
-    if turn.level < Level::OF_IDENTITIES {
+    if ctx.level < Level::OF_IDENTITIES {
         let problem = "not every member knows identities yet: upgrade all of them first";
         return Err(Refusal::invalid("identity", problem).into());
     }
     let key = keys::identity(&command.name);
-    let kept: Option<KeptIdentity> = read_row(turn.tables, &key)?;
+    let kept: Option<KeptIdentity> = read_row(ctx.tables, &key)?;
     let version = kept.as_ref().map_or(0, |kept| kept.version);
     if version != command.version {
         return Err(Refusal::VersionMismatch { version }.into());
     }
     match (&command.identity, kept) {
         (None, None) => return Err(Refusal::NotFound.into()),
-        (None, Some(_)) => turn.remove(&key)?,
+        (None, Some(_)) => ctx.remove(&key)?,
         (Some(identity), _) => {
-            check_others(turn, &command.name, identity)?;
+            check_others(ctx, &command.name, identity)?;
             let kept = KeptIdentity { identity: identity.clone(), version: version + 1 };
-            turn.write(key, &kept)?;
+            ctx.write(key, &kept)?;
         }
     }
-    let changes = changes(turn.tables)? + 1;
-    turn.write(keys::identity_changes().to_vec(), &changes)?;
+    let changes = changes(ctx.tables)? + 1;
+    ctx.write(keys::identity_changes().to_vec(), &changes)?;
     Ok(Done::IdentitySet { version: command.identity.as_ref().map_or(0, |_| version + 1) })
 }
 
 /// Checks that no other identity has the same name or key, that the tenants exist, and that the
 /// limit is not reached.
 fn check_others<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     name: &IdentityName,
     identity: &Identity,
 ) -> Result<(), Error> {
     for tenant in identity.grants.iter().filter_map(|grant| grant.tenant.as_ref()) {
-        if turn.tenant(tenant)?.is_none() {
+        if ctx.tenant(tenant)?.is_none() {
             let problem =
                 format!("names the tenant {tenant}, which doesn't exist: create it first");
             return Err(Refusal::invalid("grants", &problem).into());
         }
     }
-    let all = identities(turn.tables)?;
+    let all = identities(ctx.tables)?;
     if all.len() >= limits::IDENTITIES_MAX && all.iter().all(|(known, _)| known != name) {
         return Err(Refusal::limit("IDENTITIES_MAX", limits::IDENTITIES_MAX).into());
     }

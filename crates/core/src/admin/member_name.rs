@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::codec::read_rows;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::limits;
 use crate::reply::{Done, Refusal};
@@ -23,19 +23,19 @@ pub fn member_names<T: ReadTables>(tables: &T) -> Result<BTreeMap<u64, Arc<str>>
     Ok(read_rows(tables, all, limits::MEMBERS_MAX, keys::member_of)?.into_iter().collect())
 }
 
-pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &NameMember) -> Outcome {
+pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &NameMember) -> Outcome {
     let key = keys::member_name(command.member);
     let Some(name) = &command.name else {
-        turn.remove(&key)?;
+        ctx.remove(&key)?;
         return Ok(Done::MemberNamed);
     };
-    let names = member_names(turn.tables)?;
+    let names = member_names(ctx.tables)?;
     if names.iter().any(|(member, known)| *member != command.member && known == name) {
         return Err(Refusal::AlreadyExists.into());
     }
     if !names.contains_key(&command.member) && names.len() >= limits::MEMBERS_MAX {
         return Err(Refusal::limit("MEMBERS_MAX", limits::MEMBERS_MAX).into());
     }
-    turn.write(key, name)?;
+    ctx.write(key, name)?;
     Ok(Done::MemberNamed)
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::identity::ApiKey;
 use crate::codec::{read_row, read_rows};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::ids::{ClientId, TenantId};
@@ -66,15 +66,15 @@ pub fn page<T: ReadTables>(
     Ok(found.into_iter().map(|((tenant, id), client)| (tenant, id, client)).collect())
 }
 
-pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetOauthClient) -> Outcome {
+pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetOauthClient) -> Outcome {
     command.check()?;
-    if turn.level < Level::OF_OAUTH_CLIENTS {
+    if ctx.level < Level::OF_OAUTH_CLIENTS {
         let problem = "not every member knows OAuth clients yet: upgrade all of them first";
         return Err(Refusal::invalid("client", problem).into());
     }
     let SetOauthClient { tenant, id, client, version } = command;
     let key = keys::oauth_client(tenant, id);
-    let kept: Option<KeptOauthClient> = read_row(turn.tables, &key)?;
+    let kept: Option<KeptOauthClient> = read_row(ctx.tables, &key)?;
     let found = kept.as_ref().map_or(0, |kept| kept.version);
     if found != *version {
         return Err(Refusal::VersionMismatch { version: found }.into());
@@ -82,45 +82,45 @@ pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetOauthClient) -
     match (client, &kept) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {
-            turn.remove(&key)?;
-            count(turn, |count| count.saturating_sub(1))?;
+            ctx.remove(&key)?;
+            count(ctx, |count| count.saturating_sub(1))?;
         }
         (Some(client), _) => {
-            if turn.tenant(tenant)?.is_none() {
+            if ctx.tenant(tenant)?.is_none() {
                 return Err(Refusal::TenantUnknown.into());
             }
-            check_others(turn, command, client)?;
+            check_others(ctx, command, client)?;
             if kept.is_none() {
-                count(turn, |count| count + 1)?;
+                count(ctx, |count| count + 1)?;
             }
             let kept = KeptOauthClient { client: client.clone(), version: version + 1 };
-            turn.write(key, &kept)?;
+            ctx.write(key, &kept)?;
         }
     }
     Ok(Done::OauthClientSet { version: client.as_ref().map_or(0, |_| version + 1) })
 }
 
 /// Changes the number of clients, if the limit allows it.
-fn count<T: Tables>(turn: &mut Turn<'_, T>, change: impl Fn(u64) -> u64) -> Result<(), Error> {
+fn count<T: Tables>(ctx: &mut Context<'_, T>, change: impl Fn(u64) -> u64) -> Result<(), Error> {
     let key = keys::oauth_client_count();
-    let before = read_row(turn.tables, &key)?.unwrap_or_default();
+    let before = read_row(ctx.tables, &key)?.unwrap_or_default();
     let (now, max) = (change(before), limits::OAUTH_CLIENTS_MAX);
     if now > max as u64 {
         return Err(Refusal::limit("OAUTH_CLIENTS_MAX", max).into());
     }
-    Ok(turn.write(key.to_vec(), &now)?)
+    Ok(ctx.write(key.to_vec(), &now)?)
 }
 
 /// Checks that no other tenant has a client with the same id and secret, because these two identify
 /// the tenant.
 fn check_others<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     command: &SetOauthClient,
     client: &OauthClient,
 ) -> Result<(), Error> {
     let (all, most) = (range(keys::oauth_id(&command.id)), limits::OAUTH_CLIENTS_MAX);
     let others: Vec<(_, KeptOauthClient)> =
-        read_rows(turn.tables, all, most, keys::oauth_client_of)?;
+        read_rows(ctx.tables, all, most, keys::oauth_client_of)?;
     for ((tenant, _), other) in others {
         let has = |secret: &ApiKey| client.secrets.iter().any(|own| own.hash == secret.hash);
         if tenant != command.tenant && other.client.secrets.iter().any(has) {

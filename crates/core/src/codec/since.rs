@@ -39,7 +39,7 @@ since! {
     RecordView { idle: OF_GRANTS }
     SessionRow { proof: OF_GRANTS }
     TenantRow { older_tokens_until: OF_SIGNALS }
-    Places { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
+    StatusPlaces { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
     Erased { open: OF_LASTING_REVOCATIONS }
     Place { after_record: OF_BUDGETS }
     Stream { pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS }

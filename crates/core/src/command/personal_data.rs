@@ -7,7 +7,7 @@ use crate::ids::{SubjectId, TenantId};
 /// The progress of a pass over all data of a subject.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Place")]
-pub struct Place {
+pub struct SubjectCursor {
     pub(crate) source: u8,
     pub(crate) after: Option<Vec<u8>>,
     /// The last index entry that was visited among the records of the next family or session.
@@ -22,12 +22,12 @@ pub struct EraseSubject {
     /// The subject to erase.
     pub subject: SubjectId,
     /// Where to continue. `None` starts the erasure and revokes everything of the subject.
-    pub place: Option<Place>,
+    pub place: Option<SubjectCursor>,
     /// The most rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,
 }
 
-impl Place {
+impl SubjectCursor {
     /// The beginning of a source.
     pub(crate) fn at(source: u8) -> Self {
         Self { source, ..Self::default() }

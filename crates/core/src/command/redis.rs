@@ -25,7 +25,7 @@ use crate::ids::{DurationMs, Position, SubjectId, UnixMs};
 pub use any::{AnyCommand, EndWhen};
 pub use args::Args;
 pub(crate) use args::{float, integer};
-pub use error::KeyError;
+pub use error::RedisError;
 pub use hash::HashCommand;
 pub use list::ListCommand;
 pub use set::{Combination, SetCommand};
@@ -38,9 +38,9 @@ pub struct RunKeys {
     /// The database: below [`crate::limits::KEY_DATABASES`].
     pub db: u8,
     /// What must still be true. If one guard fails, nothing is done.
-    pub guards: Vec<KeyGuard>,
+    pub guards: Vec<RedisKeyGuard>,
     /// The commands, in order.
-    pub steps: Vec<KeyCommand>,
+    pub steps: Vec<RedisCommand>,
     /// If there is no room for all answers: do nothing, instead of only the first steps.
     pub whole: bool,
     /// The subjects to which keys belong after the steps.
@@ -59,14 +59,14 @@ impl RunKeys {
     #[must_use]
     pub fn only_deletes(&self) -> bool {
         let deletes =
-            |step: &KeyCommand| matches!(step, KeyCommand::Any(AnyCommand::Delete { .. }));
+            |step: &RedisCommand| matches!(step, RedisCommand::Any(AnyCommand::Delete { .. }));
         self.steps.iter().all(deletes)
     }
 }
 
 /// A key that must not have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyGuard {
+pub struct RedisKeyGuard {
     /// Its name.
     pub name: Bytes,
     /// Position of its last change; `None`: there must be no such key.
@@ -75,7 +75,7 @@ pub struct KeyGuard {
 
 /// A command on keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum KeyCommand {
+pub enum RedisCommand {
     /// On keys of any type.
     Any(AnyCommand),
     /// On strings.
@@ -90,7 +90,7 @@ pub enum KeyCommand {
     Sorted(SortedCommand),
 }
 
-impl KeyCommand {
+impl RedisCommand {
     /// Whether it deletes all keys of a database.
     #[must_use]
     pub fn flushes(&self) -> bool {
@@ -100,7 +100,7 @@ impl KeyCommand {
 
 macro_rules! command_from {
     ($($variant:ident $command:ident),*) => {
-        $(impl From<$command> for KeyCommand {
+        $(impl From<$command> for RedisCommand {
             fn from(command: $command) -> Self {
                 Self::$variant(command)
             }
@@ -122,10 +122,10 @@ pub enum NewEnd {
 }
 
 /// The result of parsing a command.
-pub(crate) type Parsed = Result<KeyCommand, KeyError>;
+pub(crate) type Parsed = Result<RedisCommand, RedisError>;
 
 /// A command as clients call it.
-pub struct Spoken {
+pub struct RedisCommandSpec {
     /// Its name in lower case.
     pub name: &'static str,
     /// The number of its words, including the name. Negative: at least so many.
@@ -139,15 +139,15 @@ pub struct Spoken {
 }
 
 /// Defines the table of a module's commands: name, arity, whether it writes, keys, parser.
-macro_rules! spoken {
+macro_rules! commands {
     ($(
         $name:literal $arity:literal $access:ident [$first:literal $last:literal $step:literal]
             $parse:expr;
     )*) => {
-        pub(super) const COMMANDS: &[Spoken] = &[$(Spoken {
+        pub(super) const COMMANDS: &[RedisCommandSpec] = &[$(RedisCommandSpec {
             name: $name,
             arity: $arity,
-            writes: spoken!($access),
+            writes: commands!($access),
             keys: [$first, $last, $step],
             parse: $parse,
         }),*];
@@ -155,9 +155,9 @@ macro_rules! spoken {
     (reads) => { false };
     (writes) => { true };
 }
-use spoken;
+use commands;
 
-static BY_NAME: LazyLock<BTreeMap<&str, &Spoken>> = LazyLock::new(|| {
+static BY_NAME: LazyLock<BTreeMap<&str, &RedisCommandSpec>> = LazyLock::new(|| {
     let tables = [
         any::COMMANDS,
         string::COMMANDS,
@@ -166,10 +166,10 @@ static BY_NAME: LazyLock<BTreeMap<&str, &Spoken>> = LazyLock::new(|| {
         set::COMMANDS,
         sorted_set::COMMANDS,
     ];
-    tables.into_iter().flatten().map(|spoken| (spoken.name, spoken)).collect()
+    tables.into_iter().flatten().map(|spec| (spec.name, spec)).collect()
 });
 
-impl Spoken {
+impl RedisCommandSpec {
     /// Finds a command by its name in lower case.
     #[must_use]
     pub fn find(name: &str) -> Option<&'static Self> {
@@ -202,14 +202,18 @@ impl Spoken {
     /// like `SPOP` choose by it.
     ///
     /// # Errors
-    /// [`KeyError`], as Redis words it.
-    pub fn parse(&'static self, arguments: &[Bytes], seed: u64) -> Result<KeyCommand, KeyError> {
+    /// [`RedisError`], as Redis words it.
+    pub fn parse(
+        &'static self,
+        arguments: &[Bytes],
+        seed: u64,
+    ) -> Result<RedisCommand, RedisError> {
         if !self.takes(arguments.len() + 1) {
-            return Err(KeyError::arity(self.name));
+            return Err(RedisError::arity(self.name));
         }
         let mut args = Args::new(self.name, arguments, seed);
         let command = (self.parse)(&mut args)?;
-        args.is_over().then_some(command).ok_or(KeyError::Syntax)
+        args.is_over().then_some(command).ok_or(RedisError::Syntax)
     }
 }
 
@@ -227,8 +231,11 @@ mod tests {
             crate::command::redis::set::COMMANDS,
             crate::command::redis::sorted_set::COMMANDS,
         ];
-        assert_eq!(tables.iter().map(|table| table.len()).sum::<usize>(), Spoken::all().len());
-        assert!(Spoken::all().all(|spoken| spoken.name == spoken.name.to_ascii_lowercase()));
+        assert_eq!(
+            tables.iter().map(|table| table.len()).sum::<usize>(),
+            RedisCommandSpec::all().len()
+        );
+        assert!(RedisCommandSpec::all().all(|spec| spec.name == spec.name.to_ascii_lowercase()));
     }
 
     #[test]
@@ -237,7 +244,7 @@ mod tests {
             let words: Vec<Bytes> =
                 line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
             let name = line.split(' ').next().unwrap().to_lowercase();
-            let found = Spoken::find(&name).unwrap().names(&words);
+            let found = RedisCommandSpec::find(&name).unwrap().names(&words);
             found.map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
         };
         assert_eq!(names("GET a"), ["a"]);

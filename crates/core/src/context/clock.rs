@@ -8,13 +8,13 @@
 //! - until the next jump, the clock can be set back, but not further than without the jump.
 //!
 //! Rows that were written since the jump contain wrong instants. They are corrected together with
-//! the clock ([`crate::maintenance::clock_correction`]). So existing data stays active, and a lifetime of three
-//! seconds still lasts three seconds. This reads all rows once.
+//! the clock ([`crate::maintenance::clock_correction`]). So existing data stays active, and a
+//! lifetime of three seconds still lasts three seconds. This reads all rows once.
 
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{read_row, read_rows};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::ids::{DurationMs, Position, UnixMs};
 use crate::limits;
@@ -76,35 +76,38 @@ pub(crate) fn surely(tables: &impl ReadTables, now: UnixMs) -> Result<UnixMs, Ta
     Ok(jump.map_or(now, |jump| jump.without(now)))
 }
 
-/// Advances the clock to an entry's stamp. `turn` must belong to the entry.
-pub(crate) fn advance<T: Tables>(turn: &mut Turn<'_, T>, stamp: UnixMs) -> Result<(), TablesError> {
-    let from = turn.now;
-    turn.now = from.max(stamp);
-    if turn.level >= Level::OF_CLOCK && turn.now.since(from) > GAP_MIN {
-        let doubted_until = turn.now.plus(DOUBTED);
-        let jump = Jump { from, to: turn.now, since: turn.position, doubted_until };
+/// Advances the clock to an entry's stamp. `ctx` must belong to the entry.
+pub(crate) fn advance<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    stamp: UnixMs,
+) -> Result<(), TablesError> {
+    let from = ctx.now;
+    ctx.now = from.max(stamp);
+    if ctx.level >= Level::OF_CLOCK && ctx.now.since(from) > GAP_MIN {
+        let doubted_until = ctx.now.plus(DOUBTED);
+        let jump = Jump { from, to: ctx.now, since: ctx.position, doubted_until };
         // If all nodes restart again with wrong clocks, the larger jump can still be undone.
-        let larger = Jump::last(turn.tables)?
+        let larger = Jump::last(ctx.tables)?
             .filter(|last| last.is_doubted(from) && last.span() >= jump.span());
-        note(turn, larger.map_or(jump, |last| Jump { doubted_until, ..last }))?;
+        note(ctx, larger.map_or(jump, |last| Jump { doubted_until, ..last }))?;
     }
     Ok(())
 }
 
 /// Begins to record jumps. If all data in the state is new, its first clock counts as a jump,
 /// because hosts that start for the first time are most likely to have wrong clocks.
-pub(crate) fn begin<T: Tables>(turn: &mut Turn<'_, T>) -> Result<(), TablesError> {
+pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesError> {
     let tenants: Vec<(_, TenantRow)> =
-        read_rows(turn.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::tenant_of)?;
+        read_rows(ctx.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::tenant_of)?;
     let made = tenants.iter().map(|(_, tenant)| tenant.created_at);
-    let first = made.min().map_or(turn.now, |first| first.min(turn.now));
-    if first.passed(DOUBTED, turn.now) {
+    let first = made.min().map_or(ctx.now, |first| first.min(ctx.now));
+    if first.passed(DOUBTED, ctx.now) {
         return Ok(());
     }
     let doubted_until = first.plus(DOUBTED);
-    note(turn, Jump { from: UnixMs(0), to: first, since: Position::default(), doubted_until })
+    note(ctx, Jump { from: UnixMs(0), to: first, since: Position::default(), doubted_until })
 }
 
-fn note<T: Tables>(turn: &mut Turn<'_, T>, jump: Jump) -> Result<(), TablesError> {
-    turn.write(keys::clock_jump().to_vec(), &jump)
+fn note<T: Tables>(ctx: &mut Context<'_, T>, jump: Jump) -> Result<(), TablesError> {
+    ctx.write(keys::clock_jump().to_vec(), &jump)
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::codec::{FORMAT, encode};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::subject_index::{self, NameDigest};
 use crate::ids::UnixMs;
 use crate::rows::keys::{self, kind};
@@ -18,32 +18,32 @@ pub(crate) const LED_TO: [u8; 4] =
 
 /// Writes a row that expires, whether or not it exists, and schedules the sweep's visit at `due`.
 pub(crate) fn write<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: Vec<u8>,
     row: &impl Serialize,
     due: UnixMs,
 ) -> RowsResult<()> {
-    let old = turn.tables.get(&key)?;
-    put(turn, key, old.as_ref(), row, due)
+    let old = ctx.tables.get(&key)?;
+    put(ctx, key, old.as_ref(), row, due)
 }
 
 /// Like [`write`], but the caller has already read the current value, `old`. A second search for a
 /// missing row would go through all layers of the store.
 pub(crate) fn put<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: Vec<u8>,
     old: Option<&Bytes>,
     row: &impl Serialize,
     due: UnixMs,
 ) -> RowsResult<()> {
-    schedule_new(turn, &key, old, due)?;
-    turn.put(key, old, encode(row));
+    schedule_new(ctx, &key, old, due)?;
+    ctx.put(key, old, encode(row));
     Ok(())
 }
 
 /// Creates the index entry of a row that is about to be written, if the row is new.
 pub(crate) fn schedule_new<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     target: &[u8],
     old: Option<&Bytes>,
     due: UnixMs,
@@ -51,40 +51,40 @@ pub(crate) fn schedule_new<T: Tables>(
     // An expired row still has its entry until the sweep removes it.
     match old {
         Some(_) => Ok(()),
-        None => lead(turn, target, due),
+        None => lead(ctx, target, due),
     }
 }
 
 /// Schedules a visit to a row at `due`. An erased row with the same key may have left the same
 /// entry.
 pub(crate) fn lead<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     target: &[u8],
     due: UnixMs,
 ) -> RowsResult<()> {
     let entry = keys::expiry(due, target);
     if LED_TO.contains(&target[0]) {
-        if turn.tables.get(&entry)?.is_some() {
+        if ctx.tables.get(&entry)?.is_some() {
             return Ok(());
         }
-        subject_index::update(turn, &entry, &[], NameDigest::in_expiry(&entry).as_slice())?;
+        subject_index::update(ctx, &entry, &[], NameDigest::in_expiry(&entry).as_slice())?;
     }
-    turn.put(entry, None, vec![FORMAT]);
+    ctx.put(entry, None, vec![FORMAT]);
     Ok(())
 }
 
 /// Removes an entry that may lead to a row of any kind. `value` is its current value.
 pub(crate) fn remove<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     entry: &[u8],
     value: &Bytes,
 ) -> RowsResult<()> {
-    turn.delete(entry, value);
-    subject_index::update(turn, entry, NameDigest::in_expiry(entry).as_slice(), &[])
+    ctx.delete(entry, value);
+    subject_index::update(ctx, entry, NameDigest::in_expiry(entry).as_slice(), &[])
 }
 
 /// The result of a visit.
-pub(crate) enum Fate {
+pub(crate) enum VisitResult {
     /// Remove the row, which has expired.
     Remove,
     /// Visit the row again at this time. If there is a new value, write it.
@@ -98,7 +98,7 @@ pub(crate) enum Fate {
     },
 }
 
-impl Fate {
+impl VisitResult {
     /// For a row that expires at `end`.
     pub(crate) fn at(end: UnixMs, now: UnixMs) -> Self {
         if now >= end { Self::Remove } else { Self::Later(end, None) }

@@ -6,17 +6,17 @@
 //! raises, so all replicas change their rules at the same position. The leader proposes that entry
 //! once every member has reported that it supports the level. The level is never lowered.
 //!
-//! A newer rule checks [`Turn::level`](crate::context::Turn); a read checks [`Level::in_force`]:
+//! A newer rule checks `Context::level`; a read checks [`Level::in_force`]:
 //!
 //! ```text
-//!  if turn.level >= Level::OF_THE_NEW_RULE { … } else { as before }
+//!  if ctx.level >= Level::OF_THE_NEW_RULE { … } else { as before }
 //! ```
 //!
 //! The encoding of this row, and of the entry, must never change. An older release needs both to
 //! find out that it can't support the level.
 
 use crate::codec::read_row;
-use crate::context::{Turn, clock};
+use crate::context::{Context, clock};
 use crate::error::Outcome;
 use crate::reply::Done;
 use crate::rows::keys;
@@ -35,13 +35,13 @@ impl Level {
 }
 
 /// Puts a level in force. Does nothing if the current level is the same or higher.
-pub(crate) fn raise<T: Tables>(turn: &mut Turn<'_, T>, level: Level) -> Outcome {
-    if level > turn.level {
-        turn.write(keys::level().to_vec(), &level)?;
-        if turn.level < Level::OF_CLOCK && level >= Level::OF_CLOCK {
-            clock::begin(turn)?;
+pub(crate) fn raise<T: Tables>(ctx: &mut Context<'_, T>, level: Level) -> Outcome {
+    if level > ctx.level {
+        ctx.write(keys::level().to_vec(), &level)?;
+        if ctx.level < Level::OF_CLOCK && level >= Level::OF_CLOCK {
+            clock::begin(ctx)?;
         }
-        turn.level = level;
+        ctx.level = level;
     }
-    Ok(Done::LevelInForce(turn.level))
+    Ok(Done::LevelInForce(ctx.level))
 }

@@ -15,10 +15,11 @@
 //! Entries contain digests instead of names.
 //!
 //! The index exists from [`Level::OF_BUDGETS`] on. Older rows have no entries until
-//! `subject/backfill.rs` has reached them. So a row may lack its entry, but no entry lacks its row.
+//! `personal_data/backfill.rs` has reached them. So a row may lack its entry, but no entry lacks
+//! its row.
 
 use crate::codec::FORMAT;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::ids::SubjectId;
 use crate::rows::keys;
@@ -29,19 +30,19 @@ pub(crate) use crate::rows::keys::subject::NameDigest;
 /// Updates the entries of the row `target`, whose names change. `before` is empty for a new row,
 /// and `after` for a removed one. Neither may contain a name twice.
 pub(crate) fn update<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     target: &[u8],
     before: &[NameDigest],
     after: &[NameDigest],
 ) -> RowsResult<()> {
-    if turn.level < Level::OF_BUDGETS {
+    if ctx.level < Level::OF_BUDGETS {
         return Ok(());
     }
     for name in before.iter().filter(|name| !after.contains(name)) {
-        turn.remove(&keys::subject::entry(*name, target))?;
+        ctx.remove(&keys::subject::entry(*name, target))?;
     }
     for name in after.iter().filter(|name| !before.contains(name)) {
-        turn.put(keys::subject::entry(*name, target), None, vec![FORMAT]);
+        ctx.put(keys::subject::entry(*name, target), None, vec![FORMAT]);
     }
     Ok(())
 }

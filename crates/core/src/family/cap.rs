@@ -14,13 +14,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Loaded;
-use super::index::{Found, scan};
+use super::LoadedFamily;
+use super::index::{IndexedFamily, scan};
 use crate::budget::Work;
 use crate::codec::{decode_row, encode};
 use crate::command::{CapPolicy, CapScope, CreateFamily, FamilyCap};
-use crate::context::Turn;
-use crate::context::expiry::{self, Fate};
+use crate::context::Context;
+use crate::context::expiry::{self, VisitResult};
 use crate::error::Error;
 use crate::ids::{FamilyId, Position, TenantId, UnixMs};
 use crate::limits;
@@ -40,14 +40,14 @@ pub(crate) struct Roster {
 
 /// The state of a family in a roster.
 enum Member {
-    Lives(Loaded),
+    Lives(LoadedFamily),
     /// Expired, but so recently that a waiting request could still rotate it.
-    Lingers(Loaded),
+    Lingers(LoadedFamily),
     Dead,
 }
 
 /// A roster as it was read or built.
-struct Read {
+struct LoadedRoster {
     key: Vec<u8>,
     old: Option<Bytes>,
     roster: Roster,
@@ -56,9 +56,9 @@ struct Read {
 /// The changes that make room for a new family: decided, but not written yet.
 #[derive(Default)]
 pub(crate) struct Room {
-    rosters: Vec<Read>,
-    evicted: Vec<(FamilyId, Loaded)>,
-    ended: Vec<(FamilyId, Loaded)>,
+    rosters: Vec<LoadedRoster>,
+    evicted: Vec<(FamilyId, LoadedFamily)>,
+    ended: Vec<(FamilyId, LoadedFamily)>,
 }
 
 fn names(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
@@ -73,7 +73,7 @@ fn names(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
 
 /// Checks whether there is room for a new family, and which families must be evicted for it.
 /// Changes nothing.
-pub(crate) fn judge(
+pub(crate) fn plan_room(
     rows: TenantRows<'_, impl ReadTables>,
     command: &CreateFamily,
 ) -> Result<Room, Error> {
@@ -89,7 +89,7 @@ pub(crate) fn judge(
             (None, None) => continue,
             (None, Some(_)) => first_roster(rows, &keys::family_index(rows.id(), index, &names))?,
         };
-        let mut read = Read { key, old, roster };
+        let mut read = LoadedRoster { key, old, roster };
         match cap {
             Some(cap) => make_room(rows, cap, &mut read, &mut room)?,
             None if read.roster.members.len() >= limits::ROSTER_MEMBERS_MAX => {
@@ -112,8 +112,8 @@ fn first_roster(rows: TenantRows<'_, impl ReadTables>, index: &[u8]) -> Result<R
         if seen > limits::ROSTER_SEARCH_MAX {
             return Err(Refusal::limit("ROSTER_SEARCH_MAX", limits::ROSTER_SEARCH_MAX).into());
         }
-        for Found { created, family } in found {
-            if !matches!(member(rows, (created, family))?, Member::Dead) {
+        for IndexedFamily { created, family } in found {
+            if !matches!(member(rows, created, family)?, Member::Dead) {
                 roster.members.push((created, family));
             }
             afford(rows, Work::NONE)?;
@@ -127,7 +127,8 @@ fn first_roster(rows: TenantRows<'_, impl ReadTables>, index: &[u8]) -> Result<R
 
 fn member(
     rows: TenantRows<'_, impl ReadTables>,
-    (created, family): (Position, FamilyId),
+    created: Position,
+    family: FamilyId,
 ) -> RowsResult<Member> {
     let loaded = super::load(rows, family)?;
     // Another family may have been created with this id since.
@@ -150,7 +151,7 @@ fn member(
 fn make_room(
     rows: TenantRows<'_, impl ReadTables>,
     cap: FamilyCap,
-    read: &mut Read,
+    read: &mut LoadedRoster,
     room: &mut Room,
 ) -> Result<(), Error> {
     let max = cap.max as usize;
@@ -162,7 +163,7 @@ fn make_room(
     let earlier = room.evicted.iter().chain(&room.ended);
     let mut writing = Work::written(earlier.map(|(_, loaded)| loaded.bytes.len()).sum());
     for named in std::mem::take(&mut read.roster.members).into_iter().rev() {
-        match member(rows, named)? {
+        match member(rows, named.0, named.1)? {
             Member::Lives(_) if staying.len() + 1 < max => staying.push(named),
             Member::Lives(_) if cap.policy == CapPolicy::Deny => {
                 return Err(Refusal::CapReached { max: cap.max }.into());
@@ -200,7 +201,7 @@ fn afford(rows: TenantRows<'_, impl ReadTables>, work: Work) -> Result<(), Error
 fn strike_dead(rows: TenantRows<'_, impl ReadTables>, roster: &mut Roster) -> RowsResult<()> {
     let mut staying = Vec::new();
     for named in &roster.members {
-        if rows.tables.is_spent() || !matches!(member(rows, *named)?, Member::Dead) {
+        if rows.tables.is_spent() || !matches!(member(rows, named.0, named.1)?, Member::Dead) {
             staying.push(*named);
         }
     }
@@ -213,22 +214,22 @@ impl Room {
     /// first.
     pub(crate) fn take<T: Tables>(
         self,
-        turn: &mut Turn<'_, T>,
+        ctx: &mut Context<'_, T>,
         id: &TenantId,
         family: FamilyId,
     ) -> RowsResult<Vec<FamilyId>> {
-        let by = turn.kills(RevocationCause::Evicted, None);
+        let by = ctx.kills(RevocationCause::Evicted, None);
         let evicted = self.evicted.iter().map(|(family, _)| *family).collect();
         for (family, mut loaded) in self.evicted.into_iter().chain(self.ended) {
-            super::revoke::kill(turn, id, family, &mut loaded, by.clone());
+            super::revoke::kill(ctx, id, family, &mut loaded, by.clone());
         }
-        for Read { key, old, mut roster } in self.rosters {
-            roster.members.push((turn.position, family));
+        for LoadedRoster { key, old, mut roster } in self.rosters {
+            roster.members.push((ctx.position, family));
             if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
                 roster = Roster { members: Vec::new(), given_up: true };
             }
-            expiry::schedule_new(turn, &key, old.as_ref(), next_visit(turn.now))?;
-            turn.put(key, old.as_ref(), encode(&roster));
+            expiry::schedule_new(ctx, &key, old.as_ref(), next_visit(ctx.now))?;
+            ctx.put(key, old.as_ref(), encode(&roster));
         }
         Ok(evicted)
     }
@@ -240,18 +241,18 @@ fn next_visit(now: UnixMs) -> UnixMs {
 
 /// Called by the sweep for a roster. Removes the row if no member is active any more.
 pub(crate) fn visit<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     row: &Bytes,
-) -> RowsResult<Fate> {
+) -> RowsResult<VisitResult> {
     let mut roster: Roster = decode_row(row)?;
-    let Some((id, _)) = keys::split_tenant(key) else { return Ok(Fate::Remove) };
-    let Some(tenant) = turn.tenant(&id)? else { return Ok(Fate::Remove) };
+    let Some((id, _)) = keys::split_tenant(key) else { return Ok(VisitResult::Remove) };
+    let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
     let before = roster.members.len();
-    strike_dead(turn.rows_of(&tenant), &mut roster)?;
+    strike_dead(ctx.rows_of(&tenant), &mut roster)?;
     if roster.members.is_empty() {
-        return Ok(Fate::Remove);
+        return Ok(VisitResult::Remove);
     }
     let changed = (roster.members.len() < before).then(|| encode(&roster));
-    Ok(Fate::Later(next_visit(turn.now), changed))
+    Ok(VisitResult::Later(next_visit(ctx.now), changed))
 }

@@ -10,7 +10,7 @@
 use super::reclaim::next_visit;
 use super::{FamilyRow, cap, index, opaque, row};
 use crate::command::CreateFamily;
-use crate::context::{Turn, expiry};
+use crate::context::{Context, expiry};
 use crate::error::{Error, Outcome};
 use crate::ids::{FamilyId, UnixMs};
 use crate::record::consume;
@@ -23,26 +23,26 @@ use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
 pub(crate) fn create<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &CreateFamily,
 ) -> Outcome {
     let id = &tenant.id;
     command.check()?;
     admission::lifetime(command.lifetime, &tenant.settings)?;
-    admission::authenticated_at(command.authenticated_at, turn.position)?;
+    admission::authenticated_at(command.authenticated_at, ctx.position)?;
     let code = match &command.code {
         Some(code) => {
-            let judged = consume::judge(turn, tenant, code);
+            let judged = consume::check_code(ctx, tenant, code);
             Some((code, judged.map_err(consume::of_code)?))
         }
         None => None,
     };
     let session = match &command.session {
         None => None,
-        Some(name) => Some((name, session::to_bind(turn.rows_of(tenant), name, &command.subject)?)),
+        Some(name) => Some((name, session::to_bind(ctx.rows_of(tenant), name, &command.subject)?)),
     };
-    let mut row = row::new(turn, tenant, command, session.as_ref().map(|(_, loaded)| &loaded.row));
+    let mut row = row::new(ctx, tenant, command, session.as_ref().map(|(_, loaded)| &loaded.row));
     if let Some((_, code)) = &code {
         // Revocations since the code was created also apply to the family.
         row.origin = row.origin.min(code.row.origin);
@@ -51,14 +51,14 @@ pub(crate) fn create<T: Tables>(
         row.links.grant = row.links.grant.or_else(|| code.row.roots.grant.clone());
     }
     if let Some(parent) = command.parent {
-        row.expires_at = row.expires_at.min(end_of(turn.rows_of(tenant), parent)?);
+        row.expires_at = row.expires_at.min(end_of(ctx.rows_of(tenant), parent)?);
         row.idle_expires_at = row.idle_expires_at.min(row.expires_at);
     }
     row.check();
-    if let Some(by) = roots::suspended_by(turn.rows_of(tenant), &row.roots(command.family))? {
+    if let Some(by) = roots::suspended_by(ctx.rows_of(tenant), &row.roots(command.family))? {
         return Err(Refusal::Suspended(by).into());
     }
-    if let Some(by) = roots::dead_by(turn.rows_of(tenant), &row.roots(command.family))? {
+    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &row.roots(command.family))? {
         return Err(by.refusal().into());
     }
     if let Some(grant) = &row.links.grant {
@@ -66,42 +66,42 @@ pub(crate) fn create<T: Tables>(
             keys::family_index(id, keys::index::GRANT, &[grant.as_str()]),
             limits::GRANT_FAMILIES_MAX,
         );
-        if index::scan(turn.tables, &index, None, max)?.len() >= max {
+        if index::scan(ctx.tables, &index, None, max)?.len() >= max {
             return Err(Refusal::limit("GRANT_FAMILIES_MAX", max).into());
         }
     }
     let key = keys::family(id, command.family);
     // A forgotten row may still exist if the sweep has not removed it yet.
-    let old = turn.tables.get(&key)?;
+    let old = ctx.tables.get(&key)?;
     if let Some(old) = &old
-        && turn.now < super::read(tenant, command.family, old)?.forgotten_at()
+        && ctx.now < super::read(tenant, command.family, old)?.forgotten_at()
     {
         return Err(Refusal::AlreadyExists.into());
     }
-    if command.opaque && opaque::find(turn.rows_of(tenant), command.digest)?.is_some() {
+    if command.opaque && opaque::find(ctx.rows_of(tenant), command.digest)?.is_some() {
         return Err(Refusal::DigestInUse.into());
     }
-    let room = cap::judge(turn.rows_of(tenant), command)?;
+    let room = cap::plan_room(ctx.rows_of(tenant), command)?;
     // The last check that may refuse the command. Rows change from here on.
     if let Some((name, loaded)) = session {
-        session::bind(turn, id, name, loaded, &command.client)?;
+        session::bind(ctx, id, name, loaded, &command.client)?;
     }
     if let Some((code, loaded)) = code {
-        consume::spend(turn, id, code, loaded, Some(command.family))?;
+        consume::spend(ctx, id, code, loaded, Some(command.family))?;
     }
-    let evicted = room.take(turn, id, command.family)?;
+    let evicted = room.take(ctx, id, command.family)?;
     if let Some(old) = &old {
-        index::remove(turn, id, command.family, &FamilyRow::decode(old)?)?;
-        index::count_gone(turn, id)?;
+        index::remove(ctx, id, command.family, &FamilyRow::decode(old)?)?;
+        index::count_gone(ctx, id)?;
     }
-    expiry::schedule_new(turn, &key, old.as_ref(), next_visit(&row, turn.now))?;
-    turn.put(key, old.as_ref(), row.encode());
-    index::insert(turn, id, command.family, &row);
+    expiry::schedule_new(ctx, &key, old.as_ref(), next_visit(&row, ctx.now))?;
+    ctx.put(key, old.as_ref(), row.encode());
+    index::insert(ctx, id, command.family, &row);
     if command.opaque {
-        opaque::begin(turn, id, command.family, &row)?;
+        opaque::begin(ctx, id, command.family, &row)?;
     }
-    row.note(turn, id, command.family, LoginEventKind::SignedIn(row.expires_at));
-    let over_soft_quota = index::count_new(turn, id, &tenant.settings)?;
+    row.note(ctx, id, command.family, LoginEventKind::SignedIn(row.expires_at));
+    let over_soft_quota = index::count_new(ctx, id, &tenant.settings)?;
     Ok(Done::FamilyCreated(FamilyCreated {
         first: Rotated {
             family: command.family,

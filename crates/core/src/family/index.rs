@@ -8,7 +8,7 @@
 use super::FamilyRow;
 use crate::codec::{FORMAT, decode_row, encode, read_row};
 use crate::command::TenantSettings;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::subject_index::{self, NameDigest};
 use crate::ids::{FamilyId, Position, TenantId};
 use crate::reply::EventKind;
@@ -54,39 +54,39 @@ pub(crate) fn smallest(
 
 /// Adds a new family to its indexes.
 pub(crate) fn insert<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) {
     for index in indexes(id, row) {
-        turn.put(keys::index_entry(index, row.created, family), None, vec![FORMAT]);
+        ctx.put(keys::index_entry(index, row.created, family), None, vec![FORMAT]);
     }
 }
 
 /// Removes a family from its indexes. Does nothing if it was removed before.
 pub(crate) fn remove<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
     for index in indexes(id, row) {
-        turn.remove(&keys::index_entry(index, row.created, family))?;
+        ctx.remove(&keys::index_entry(index, row.created, family))?;
     }
-    subject_index::update(turn, &keys::family(id, family), name(row).as_slice(), &[])
+    subject_index::update(ctx, &keys::family(id, family), name(row).as_slice(), &[])
 }
 
 /// Removes a family from its indexes while its row stays. An erasure must still find the row, so
 /// the index by subject lists it from now on.
 pub(crate) fn retire<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
-    remove(turn, id, family, row)?;
-    subject_index::update(turn, &keys::family(id, family), &[], name(row).as_slice())
+    remove(ctx, id, family, row)?;
+    subject_index::update(ctx, &keys::family(id, family), &[], name(row).as_slice())
 }
 
 /// Returns the name under which the index by subject must list a family's row, if it was retired.
@@ -108,21 +108,21 @@ fn name(row: &FamilyRow) -> Option<NameDigest> {
 
 /// Counts a new family row. Returns whether the tenant now exceeds its soft quota.
 pub(crate) fn count_new<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     settings: &TenantSettings,
 ) -> RowsResult<bool> {
-    let kept = count(turn, id, |kept| kept.saturating_add(1))?;
+    let kept = count(ctx, id, |kept| kept.saturating_add(1))?;
     let quota = settings.families_max_soft;
     if quota != 0 && kept == quota.saturating_add(1) {
-        turn.event(id, None, EventKind::SoftQuota { kept });
+        ctx.event(id, None, EventKind::SoftQuota { kept });
     }
     Ok(quota != 0 && kept > quota)
 }
 
 /// Counts a removed family row.
-pub(crate) fn count_gone<T: Tables>(turn: &mut Turn<'_, T>, id: &TenantId) -> RowsResult<()> {
-    count(turn, id, |kept| kept.saturating_sub(1)).map(drop)
+pub(crate) fn count_gone<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId) -> RowsResult<()> {
+    count(ctx, id, |kept| kept.saturating_sub(1)).map(drop)
 }
 
 /// Returns the number of the tenant's family rows, including those of ended families.
@@ -131,20 +131,20 @@ pub(crate) fn kept(tables: &impl ReadTables, id: &TenantId) -> RowsResult<u64> {
 }
 
 fn count<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     change: impl Fn(u64) -> u64,
 ) -> RowsResult<u64> {
     let key = keys::family_index(id, index::KEPT, &[]);
-    let old = turn.tables.get(&key)?;
+    let old = ctx.tables.get(&key)?;
     let kept = change(old.as_ref().map_or(Ok(0), |row| decode_row(row))?);
-    turn.put(key, old.as_ref(), encode(&kept));
+    ctx.put(key, old.as_ref(), encode(&kept));
     Ok(kept)
 }
 
 /// A family in an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct IndexedFamily {
     pub(crate) created: Position,
     pub(crate) family: FamilyId,
 }
@@ -153,14 +153,14 @@ pub(crate) struct Found {
 pub(crate) fn scan(
     tables: &impl ReadTables,
     index: &[u8],
-    after: Option<Found>,
+    after: Option<IndexedFamily>,
     rows_max: usize,
-) -> RowsResult<Vec<Found>> {
+) -> RowsResult<Vec<IndexedFamily>> {
     let (mut from, to) = keys::range(index.to_vec());
-    if let Some(Found { created, family }) = after {
+    if let Some(IndexedFamily { created, family }) = after {
         from = keys::behind(&keys::index_entry(from, created, family));
     }
     let rows = tables.scan(&from, &to, rows_max)?;
     let found = rows.iter().filter_map(|(key, _)| keys::index_target(key));
-    Ok(found.map(|(created, family)| Found { created, family }).collect())
+    Ok(found.map(|(created, family)| IndexedFamily { created, family }).collect())
 }

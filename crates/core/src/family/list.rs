@@ -24,7 +24,7 @@ use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 
-use super::index::{self, Found};
+use super::index::{self, IndexedFamily};
 use super::{FamilyRow, FamilyView};
 
 /// A filter for families: every named field must match.
@@ -110,7 +110,7 @@ pub(crate) fn open(
         let found = index::scan(rows.tables, &index, after, most)?;
         let is_last = found.len() < most;
         after = found.last().copied();
-        for Found { family, .. } in found {
+        for IndexedFamily { family, .. } in found {
             if rows.tables.is_spent() {
                 return Ok((open, true));
             }
@@ -139,11 +139,11 @@ pub(crate) fn list(
     let tenant = Tenant::known(tables, id)?;
     let problem = "name a subject, client, device, session or grant";
     let index = query.index(id).ok_or_else(|| Refusal::invalid("subject", problem))?;
-    let after = cursor.map(|FamilyCursor { created, family }| Found { created, family });
+    let after = cursor.map(|FamilyCursor { created, family }| IndexedFamily { created, family });
     let found = index::scan(tables, &index, after, rows_max)?;
     let more = found.len() == rows_max;
     let last = found.last().filter(|_| more);
-    let next = last.map(|&Found { created, family }| FamilyCursor { created, family });
+    let next = last.map(|&IndexedFamily { created, family }| FamilyCursor { created, family });
     let rows = tenant.rows(tables, now);
     let mut families = Vec::new();
     // Read in the order of the family keys instead of the index, because neighbours are stored
@@ -158,7 +158,7 @@ pub(crate) fn list(
         }
         all[at] = super::load(rows, found[at].family)?;
     }
-    for (Found { created, family }, loaded) in found.into_iter().zip(all) {
+    for (IndexedFamily { created, family }, loaded) in found.into_iter().zip(all) {
         let Some(mut loaded) = loaded else { continue };
         // A new family may have the same id since. It has its own entry in the index.
         if loaded.row.created != created {

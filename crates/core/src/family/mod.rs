@@ -30,10 +30,10 @@ use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 
 pub use row::FamilyView;
-pub(crate) use row::{FamilyRow, Place, view};
+pub(crate) use row::{ChainPlace, FamilyRow, view};
 
 /// A family with everything needed to evaluate it and to write it back.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedFamily {
     pub(crate) key: Vec<u8>,
     /// The row's bytes before any change.
     pub(crate) bytes: Bytes,
@@ -42,9 +42,9 @@ pub(crate) struct Loaded {
     pub(crate) revoked: Option<RevokedBy>,
 }
 
-impl Loaded {
+impl LoadedFamily {
     pub(crate) fn liveness(&self, now: UnixMs, at: UnixMs) -> Liveness {
-        liveness((self.row.expires_at, self.row.idle_expires_at), self.revoked.as_ref(), now, at)
+        liveness(self.row.expires_at, self.row.idle_expires_at, self.revoked.as_ref(), now, at)
     }
 
     /// The family without its suspension.
@@ -55,7 +55,7 @@ impl Loaded {
 
 /// Whether a family exists and has not ended. A suspended family has not ended.
 pub(crate) fn lives(rows: TenantRows<'_, impl ReadTables>, family: FamilyId) -> RowsResult<bool> {
-    let loaded = load(rows, family)?.map(Loaded::without_suspension);
+    let loaded = load(rows, family)?.map(LoadedFamily::without_suspension);
     Ok(loaded.is_some_and(|loaded| loaded.liveness(rows.now, rows.now) == Liveness::Alive))
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResu
 pub(crate) fn load(
     rows: TenantRows<'_, impl ReadTables>,
     family: FamilyId,
-) -> RowsResult<Option<Loaded>> {
+) -> RowsResult<Option<LoadedFamily>> {
     let key = keys::family(rows.id(), family);
     let Some(bytes) = rows.tables.get(&key)? else { return Ok(None) };
     let row = read(rows.tenant, family, &bytes)?;
@@ -86,7 +86,7 @@ pub(crate) fn load(
     }
     let own = row.dead.clone().or(row.suspended.clone().map(Suspended::by));
     let revoked = roots::first(own, roots::dead_by(rows, &row.roots(family))?);
-    Ok(Some(Loaded { key, bytes, row, revoked }))
+    Ok(Some(LoadedFamily { key, bytes, row, revoked }))
 }
 
 /// Returns what revoked a family or one of its roots, however long ago. An expiry does not count,

@@ -24,11 +24,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{FamilyRow, Loaded};
+use super::{FamilyRow, LoadedFamily};
 use crate::codec::{FORMAT, decode_row};
 use crate::command::{Presented, PresentedToken};
-use crate::context::Turn;
-use crate::context::expiry::{self, Fate};
+use crate::context::Context;
+use crate::context::expiry::{self, VisitResult};
 use crate::ids::{DurationMs, FamilyId, Generation, Kid, Position, SecretDigest, TenantId, UnixMs};
 use crate::limits;
 use crate::rows::keys;
@@ -64,7 +64,7 @@ impl Ancestor {
 pub(crate) fn find(
     rows: TenantRows<'_, impl ReadTables>,
     digest: SecretDigest,
-) -> RowsResult<Option<(Ancestor, Loaded)>> {
+) -> RowsResult<Option<(Ancestor, LoadedFamily)>> {
     let Some(row) = rows.tables.get(&keys::ancestor(rows.id(), digest))? else { return Ok(None) };
     let ancestor: Ancestor = decode_row(&row)?;
     let Some(loaded) = super::load(rows, ancestor.family)? else {
@@ -88,7 +88,7 @@ pub(crate) fn find(
 pub(crate) fn resolve(
     rows: TenantRows<'_, impl ReadTables>,
     presented: &Presented,
-) -> RowsResult<Option<(PresentedToken, Loaded)>> {
+) -> RowsResult<Option<(PresentedToken, LoadedFamily)>> {
     match *presented {
         Presented::Native(token) => {
             let loaded = super::load(rows, token.family)?;
@@ -107,40 +107,40 @@ pub(crate) fn resolve(
 
 /// Saves a digest as a token of `generation`.
 pub(crate) fn remember<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     family: FamilyId,
     created: Position,
     generation: Generation,
     digest: SecretDigest,
 ) -> RowsResult<()> {
-    let (position, at) = (turn.position, turn.now);
+    let (position, at) = (ctx.position, ctx.now);
     let ancestor = Ancestor { family, created, generation, position, at };
     // An old row of this digest may still exist if the sweep has not removed it yet.
-    turn.write(keys::ancestor(id, digest), &ancestor)?;
+    ctx.write(keys::ancestor(id, digest), &ancestor)?;
     let links = keys::links_of(keys::links(id, family, created), generation);
-    turn.put(keys::link(links, digest), None, vec![FORMAT]);
+    ctx.put(keys::link(links, digest), None, vec![FORMAT]);
     Ok(())
 }
 
 /// Saves the first digest of a new family, and schedules the removal of its digests.
 pub(crate) fn begin<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
-    remember(turn, id, family, row.created, row.head.generation, row.head.digest)?;
+    remember(ctx, id, family, row.created, row.head.generation, row.head.digest)?;
     let chain = keys::chain(id, family, row.created);
-    expiry::schedule_new(turn, &chain, None, row.ends_at().plus(limits::RETENTION))?;
-    turn.put(chain, None, vec![FORMAT]);
+    expiry::schedule_new(ctx, &chain, None, row.ends_at().plus(limits::RETENTION))?;
+    ctx.put(chain, None, vec![FORMAT]);
     Ok(())
 }
 
 /// Updates the digests after a rotation, which `row` already contains. Adds the successor. Removes
 /// the oldest generation, and the aliases of the generation before the head's predecessor.
 pub(crate) fn follow<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     family: FamilyId,
     row: &mut FamilyRow,
@@ -154,16 +154,16 @@ pub(crate) fn follow<T: Tables>(
         // Those aliases belong to the generation that is now second in the ring.
         let kept = row.ring.get(1).map(|spent| spent.digest);
         let generation = Generation(head.generation.0 - 2);
-        forget_generation(turn, id, family, created, generation, kept)?;
+        forget_generation(ctx, id, family, created, generation, kept)?;
     }
     if let Some(oldest) = oldest {
-        forget_generation(turn, id, family, created, Generation(oldest), None)?;
+        forget_generation(ctx, id, family, created, Generation(oldest), None)?;
     }
-    remember(turn, id, family, created, head.generation, head.digest)
+    remember(ctx, id, family, created, head.generation, head.digest)
 }
 
 fn forget_generation<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     family: FamilyId,
     created: Position,
@@ -171,10 +171,10 @@ fn forget_generation<T: Tables>(
     kept: Option<SecretDigest>,
 ) -> RowsResult<()> {
     let (from, to) = keys::range(keys::links_of(keys::links(id, family, created), generation));
-    let links = turn.tables.scan(&from, &to, usize::from(limits::ALIASES_MAX) + 1)?;
+    let links = ctx.tables.scan(&from, &to, usize::from(limits::ALIASES_MAX) + 1)?;
     for (link, value) in links {
         if keys::link_target(&link) != kept {
-            forget(turn, id, (family, created), &link, &value)?;
+            forget(ctx, id, family, created, &link, &value)?;
         }
     }
     Ok(())
@@ -182,19 +182,20 @@ fn forget_generation<T: Tables>(
 
 /// Removes a link and its digest, unless the digest now belongs to another life.
 fn forget<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
-    (family, created): (FamilyId, Position),
+    family: FamilyId,
+    created: Position,
     link: &[u8],
     value: &Bytes,
 ) -> RowsResult<()> {
-    turn.delete(link, value);
+    ctx.delete(link, value);
     let Some(digest) = keys::link_target(link) else { return Ok(()) };
     let key = keys::ancestor(id, digest);
-    if let Some(row) = turn.tables.get(&key)? {
+    if let Some(row) = ctx.tables.get(&key)? {
         let ancestor: Ancestor = decode_row(&row)?;
         if (ancestor.family, ancestor.created) == (family, created) {
-            turn.delete(&key, &row);
+            ctx.delete(&key, &row);
         }
     }
     Ok(())
@@ -203,25 +204,25 @@ fn forget<T: Tables>(
 /// Called by the sweep for a chain; may visit up to `rows_max` more rows. Digests are not needed
 /// once the family has ended and the retention has passed.
 pub(crate) fn visit<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     rows_max: u32,
-) -> RowsResult<Fate> {
+) -> RowsResult<VisitResult> {
     let (id, family, created) = keys::chain_of(key).expect("only chains of their kind are due");
-    if let Some(row) = turn.tables.get(&keys::family(&id, family))? {
+    if let Some(row) = ctx.tables.get(&keys::family(&id, family))? {
         let row = FamilyRow::decode(&row)?;
         let ends_at = row.ends_at().plus(limits::RETENTION);
-        if row.created == created && ends_at > turn.now {
-            return Ok(Fate::Later(ends_at, None));
+        if row.created == created && ends_at > ctx.now {
+            return Ok(VisitResult::Later(ends_at, None));
         }
     }
     let (from, to) = keys::range(keys::links(&id, family, created));
     let links_max = limits::ANCESTORS_RECLAIMED.min(rows_max as usize / 2).max(1);
-    let links = turn.tables.scan(&from, &to, links_max)?;
+    let links = ctx.tables.scan(&from, &to, links_max)?;
     let rows = 2 * links.len() as u32;
     for (link, value) in &links {
-        forget(turn, &id, (family, created), link, value)?;
+        forget(ctx, &id, family, created, link, value)?;
     }
-    let next = (links.len() == links_max).then(|| turn.now.plus(DurationMs(1)));
-    Ok(Fate::Bulk { rows, next })
+    let next = (links.len() == links_max).then(|| ctx.now.plus(DurationMs(1)));
+    Ok(VisitResult::Bulk { rows, next })
 }

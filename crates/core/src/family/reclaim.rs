@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{FamilyRow, index};
-use crate::context::Turn;
-use crate::context::expiry::Fate;
+use crate::context::Context;
+use crate::context::expiry::VisitResult;
 use crate::ids::UnixMs;
 use crate::limits;
 use crate::revocation::denial;
@@ -12,23 +12,23 @@ use crate::rows::keys::{self, Root};
 use crate::tables::{RowsResult, Tables};
 
 pub(crate) fn visit<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     bytes: &Bytes,
-) -> RowsResult<Fate> {
+) -> RowsResult<VisitResult> {
     let mut row = FamilyRow::decode(bytes)?;
     let (id, family) = keys::family_of(key).expect("only keys of families are of their kind");
-    if turn.now >= row.forgotten_at() {
-        index::remove(turn, &id, family, &row)?;
-        denial::outlive(turn, &id, Root::Family(family), row.idle_expires_at)?;
-        index::count_gone(turn, &id)?;
-        return Ok(Fate::Remove);
+    if ctx.now >= row.forgotten_at() {
+        index::remove(ctx, &id, family, &row)?;
+        denial::outlive(ctx, &id, Root::Family(family), row.idle_expires_at)?;
+        index::count_gone(ctx, &id)?;
+        return Ok(VisitResult::Remove);
     }
-    if row.ends_at().passed(limits::RETENTION, turn.now) {
-        index::retire(turn, &id, family, &row)?;
+    if row.ends_at().passed(limits::RETENTION, ctx.now) {
+        index::retire(ctx, &id, family, &row)?;
     }
-    let changed = tidy(&mut row, turn.now).then(|| row.encode());
-    Ok(Fate::Later(next_visit(&row, turn.now), changed))
+    let changed = tidy(&mut row, ctx.now).then(|| row.encode());
+    Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
 }
 
 /// Removes data that no answer contains any more. Returns whether it removed anything.

@@ -1,7 +1,7 @@
 //! `Rotate`: exchanges a refresh token for its successor. It implements the table in
 //! docs/reference/tokens.md, in the same order.
 //!
-//! [`judge`] decides and changes nothing, so apply and reads share it. Grace, expiry and the
+//! [`apply_table`] decides and changes nothing, so apply and reads share it. Grace, expiry and the
 //! comparison with the head use the time when the token was first presented (the clock minus the
 //! request's age). So a request that waited in a queue is not mistaken for theft. Retention and the
 //! rotation limit use the current clock.
@@ -18,17 +18,17 @@
 
 use bytes::Bytes;
 
-use super::Loaded;
+use super::LoadedFamily;
 use super::opaque::{self, Ancestor};
-use super::row::{Place, Spent};
+use super::row::{ChainPlace, Spent};
 use crate::command::{Binding, Losers, PresentedToken, RequestName, Rotate};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::ids::{DurationMs, Generation, Position, TenantId, UnixMs};
 use crate::limits;
 use crate::planted::Fault;
 use crate::reply::{
-    Adopted, Done, EventKind, LoginEvent, LoginEventKind, Refusal, Replayed, Reply, Reuse,
-    ReuseClass, RevocationCause, Rotated, Whence,
+    Adopted, Done, EventKind, LoginEvent, LoginEventKind, OriginMatch, Refusal, Replayed, Reply,
+    Reuse, ReuseClass, RevocationCause, Rotated,
 };
 use crate::request::REMEMBERED;
 use crate::tables::{ReadTables, RowsResult, Tables};
@@ -50,21 +50,21 @@ impl Presentation<'_> {
 }
 
 /// A presentation with all rows that were read for it.
-pub(crate) struct Case {
-    pub(crate) loaded: Loaded,
+pub(crate) struct RotationCase {
+    pub(crate) loaded: LoadedFamily,
     /// The presented token, with its place in the chain.
     pub(crate) token: PresentedToken,
     /// The existing token with the successor's digest, if any. Only looked up for opaque tokens.
     taken: Option<Ancestor>,
 }
 
-impl Case {
+impl RotationCase {
     /// Compares the origin of the presentation with the family's device and address.
-    fn whence(&self, shown: &Presentation<'_>) -> Whence {
+    fn origin_match(&self, shown: &Presentation<'_>) -> OriginMatch {
         let (row, origin) = (&self.loaded.row, &shown.command.origin);
         let device = row.device.as_ref().zip(origin.device.as_ref());
         let ip = row.ip.as_ref().zip(origin.ip.as_ref());
-        Whence {
+        OriginMatch {
             same_device: device.map(|(known, from)| known == from),
             same_ip: ip.map(|(known, from)| known == from),
         }
@@ -79,7 +79,7 @@ impl Case {
 
 /// The decision about a presentation. Its comments name the rows of the table.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Verdict {
+pub(crate) enum RotationDecision {
     /// Rows 1 to 3, or an invalid request.
     Refused(Refusal),
     /// Row 4.
@@ -93,11 +93,11 @@ pub(crate) enum Verdict {
     /// Row 6.
     Rotate,
     /// Rows 7 and 8: the same reply as before, with this seal.
-    Replay(Bytes, Whence),
+    Replay(Bytes, OriginMatch),
     /// Row 8: the loser's own successor becomes an alias of the winner's.
-    Adopt(Whence),
+    Adopt(OriginMatch),
     /// Row 8 again: the successor has been an alias since this position.
-    Adopted { since: Position, at: UnixMs, whence: Whence },
+    Adopted { since: Position, at: UnixMs, origin_match: OriginMatch },
     /// Rows 7 and 9.
     Superseded { older_than_ring: bool },
     /// Row 10.
@@ -105,47 +105,51 @@ pub(crate) enum Verdict {
 }
 
 /// Evaluates the table. The numbers are its rows.
-pub(crate) fn judge(case: &Case, tenant: &Tenant, shown: &Presentation<'_>) -> Verdict {
+pub(crate) fn apply_table(
+    case: &RotationCase,
+    tenant: &Tenant,
+    shown: &Presentation<'_>,
+) -> RotationDecision {
     let (row, command, at) = (&case.loaded.row, shown.command, shown.at());
 
     // 1, 2, 3: forgotten, revoked, expired.
     if let Some(refusal) = case.loaded.liveness(shown.now, at).refusal() {
-        return Verdict::Refused(refusal);
+        return RotationDecision::Refused(refusal);
     }
     // 4: a mismatch must not revoke the family, or anyone could do that.
     if command.client != row.client {
-        return Verdict::ClientMismatch;
+        return RotationDecision::ClientMismatch;
     }
     if !proves(&row.binding, &command.binding) {
-        return Verdict::BindingMismatch;
+        return RotationDecision::BindingMismatch;
     }
     // 5: never revokes. The store was rolled back or forked, and a revocation would not help.
     let place = row.place(&case.token);
-    if place == Place::Foreign {
-        return Verdict::Integrity;
+    if place == ChainPlace::Foreign {
+        return RotationDecision::Integrity;
     }
     if names_another_request(case, place, shown) {
-        return Verdict::Refused(Refusal::NameReused);
+        return RotationDecision::Refused(Refusal::NameReused);
     }
     let ring = match place {
-        Place::Ring(index) => Some((index, &row.ring[index])),
+        ChainPlace::Ring(index) => Some((index, &row.ring[index])),
         // 6: the head. The rate limit is checked first, and changes nothing.
-        Place::Head => {
+        ChainPlace::Head => {
             return match allowance(row.arrival, tenant, shown.now) {
-                Ok(_) if case.taken.is_some() => Verdict::Refused(Refusal::DigestInUse),
-                Ok(_) => Verdict::Rotate,
-                Err(retry_after) => Verdict::RateLimited { retry_after },
+                Ok(_) if case.taken.is_some() => RotationDecision::Refused(Refusal::DigestInUse),
+                Ok(_) => RotationDecision::Rotate,
+                Err(retry_after) => RotationDecision::RateLimited { retry_after },
             };
         }
-        Place::Older | Place::Foreign => None,
+        ChainPlace::Older | ChainPlace::Foreign => None,
     };
     if let Some((index, spent)) = ring {
         let seal = row.answerable_seal(shown.now).filter(|_| index == 0);
         // 7: a retry, which is allowed even after the grace window.
         if is_retry(spent, shown) {
             return match seal {
-                Some(seal) => Verdict::Replay(seal.clone(), case.whence(shown)),
-                None => Verdict::Superseded { older_than_ring: false },
+                Some(seal) => RotationDecision::Replay(seal.clone(), case.origin_match(shown)),
+                None => RotationDecision::Superseded { older_than_ring: false },
             };
         }
         let settled = row.head.confirmed_at.is_some_and(|used| used.passed(limits::SETTLE, at));
@@ -156,42 +160,54 @@ pub(crate) fn judge(case: &Case, tenant: &Tenant, shown: &Presentation<'_>) -> V
         };
         let within_grace = awaited || !begun.passed(row.grace.time(), at);
         if Fault::SecondSuccessor.is_planted() && within_grace && index == 0 {
-            return Verdict::Rotate;
+            return RotationDecision::Rotate;
         }
         // 8: a sibling presented the token; it gets the same successor.
         if let (Some(seal), true, false) = (seal, within_grace, settled)
-            && let Some(verdict) = share(case, shown, spent, seal)
+            && let Some(decision) = share(case, shown, spent, seal)
         {
-            return verdict;
+            return decision;
         }
         // 9: a sibling has a newer token.
         if within_grace {
-            return Verdict::Superseded { older_than_ring: false };
+            return RotationDecision::Superseded { older_than_ring: false };
         }
     } else if row.ring.last().is_some_and(|oldest| !oldest.rotated_at.passed(row.grace.time(), at))
     {
         // 9: rotated so fast that the ring no longer contains the token.
-        return Verdict::Superseded { older_than_ring: true };
+        return RotationDecision::Superseded { older_than_ring: true };
     }
     // 10: any other authenticated ancestor.
-    Verdict::Reuse(reuse(case, tenant, shown, ring))
+    RotationDecision::Reuse(reuse(case, tenant, shown, ring))
 }
 
 /// Row 8: what a sibling receives from a rotation. `None` if the successor was not sealed for the
 /// sibling's token.
-fn share(case: &Case, shown: &Presentation<'_>, spent: &Spent, seal: &Bytes) -> Option<Verdict> {
-    let (row, whence) = (&case.loaded.row, case.whence(shown));
+fn share(
+    case: &RotationCase,
+    shown: &Presentation<'_>,
+    spent: &Spent,
+    seal: &Bytes,
+) -> Option<RotationDecision> {
+    let (row, origin_match) = (&case.loaded.row, case.origin_match(shown));
     if let (Losers::Adopt, Some(chain)) = (shown.command.losers, &row.opaque) {
         match &case.taken {
             Some(own) if own.is_head_of(case.token.family, row) => {
-                return Some(Verdict::Adopted { since: own.position, at: own.at, whence });
+                return Some(RotationDecision::Adopted {
+                    since: own.position,
+                    at: own.at,
+                    origin_match,
+                });
             }
-            Some(_) => return Some(Verdict::Refused(Refusal::DigestInUse)),
-            None if chain.aliases < limits::ALIASES_MAX => return Some(Verdict::Adopt(whence)),
+            Some(_) => return Some(RotationDecision::Refused(Refusal::DigestInUse)),
+            None if chain.aliases < limits::ALIASES_MAX => {
+                return Some(RotationDecision::Adopt(origin_match));
+            }
             None => {}
         }
     }
-    (case.is(spent) && !seal.is_empty()).then(|| Verdict::Replay(seal.clone(), whence))
+    (case.is(spent) && !seal.is_empty())
+        .then(|| RotationDecision::Replay(seal.clone(), origin_match))
 }
 
 /// Whether the caller proved every key that the family is bound to. Other keys don't matter.
@@ -207,21 +223,21 @@ fn is_retry(spent: &Spent, shown: &Presentation<'_>) -> bool {
 }
 
 /// Whether this request's id was already used to rotate another token of the family.
-fn names_another_request(case: &Case, place: Place, shown: &Presentation<'_>) -> bool {
+fn names_another_request(case: &RotationCase, place: ChainPlace, shown: &Presentation<'_>) -> bool {
     let ring = case.loaded.row.ring.iter().enumerate();
     let mut named = ring.filter(|(_, spent)| is_retry(spent, shown));
-    named.any(|(index, spent)| place != Place::Ring(index) || !case.is(spent))
+    named.any(|(index, spent)| place != ChainPlace::Ring(index) || !case.is(spent))
 }
 
 fn reuse(
-    case: &Case,
+    case: &RotationCase,
     tenant: &Tenant,
     shown: &Presentation<'_>,
     ring: Option<(usize, &Spent)>,
 ) -> Reuse {
     let spared = tenant.settings.shadow || tenant.is_compromised(case.token.kid);
     let head = case.loaded.row.head.generation;
-    let Whence { same_device, same_ip } = case.whence(shown);
+    let OriginMatch { same_device, same_ip } = case.origin_match(shown);
     Reuse {
         class: match ring {
             Some((0, _)) => ReuseClass::Predecessor,
@@ -255,53 +271,56 @@ fn allowance(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<UnixMs, Du
 pub(crate) fn decide(
     rows: TenantRows<'_, impl ReadTables>,
     shown: &Presentation<'_>,
-) -> RowsResult<(Option<Case>, Verdict)> {
+) -> RowsResult<(Option<RotationCase>, RotationDecision)> {
     if let Err(wrong) = shown.command.check() {
-        return Ok((None, Verdict::Refused(wrong.into())));
+        return Ok((None, RotationDecision::Refused(wrong.into())));
     }
     let found = opaque::resolve(rows, &shown.command.token)?;
     let Some((token, loaded)) = found else {
-        return Ok((None, Verdict::Refused(Refusal::NotFound)));
+        return Ok((None, RotationDecision::Refused(Refusal::NotFound)));
     };
     let taken = match loaded.row.opaque {
         Some(_) => opaque::find(rows, shown.command.successor)?,
         None => None,
     };
-    let case = Case { loaded, token, taken: taken.map(|(ancestor, _)| ancestor) };
-    let verdict = judge(&case, rows.tenant, shown);
-    Ok((Some(case), verdict))
+    let case = RotationCase { loaded, token, taken: taken.map(|(ancestor, _)| ancestor) };
+    let decision = apply_table(&case, rows.tenant, shown);
+    Ok((Some(case), decision))
 }
 
 /// Returns the reply to a verdict. `plain` creates a reply at the current position.
 pub(crate) fn answer(
-    case: Option<&Case>,
-    verdict: Verdict,
+    case: Option<&RotationCase>,
+    decision: RotationDecision,
     plain: impl FnOnce(Result<Done, Refusal>) -> Reply,
 ) -> Reply {
     let row = case.map(|case| &case.loaded.row);
     let head = row.map_or(Generation(0), |row| row.head.generation);
-    let outcome = match verdict {
-        Verdict::Refused(refusal) => Err(refusal),
-        Verdict::ClientMismatch => Err(Refusal::ClientMismatch),
-        Verdict::BindingMismatch => Err(Refusal::BindingMismatch),
-        Verdict::Integrity => Err(Refusal::Integrity { head }),
-        Verdict::RateLimited { retry_after } => Err(Refusal::RateLimited { retry_after }),
-        Verdict::Superseded { .. } => Ok(Done::Superseded { head }),
-        Verdict::Reuse(reuse) => Err(Refusal::Reused(reuse)),
-        Verdict::Rotate | Verdict::Replay(..) | Verdict::Adopt(_) | Verdict::Adopted { .. } => {
+    let outcome = match decision {
+        RotationDecision::Refused(refusal) => Err(refusal),
+        RotationDecision::ClientMismatch => Err(Refusal::ClientMismatch),
+        RotationDecision::BindingMismatch => Err(Refusal::BindingMismatch),
+        RotationDecision::Integrity => Err(Refusal::Integrity { head }),
+        RotationDecision::RateLimited { retry_after } => Err(Refusal::RateLimited { retry_after }),
+        RotationDecision::Superseded { .. } => Ok(Done::Superseded { head }),
+        RotationDecision::Reuse(reuse) => Err(Refusal::Reused(reuse)),
+        RotationDecision::Rotate
+        | RotationDecision::Replay(..)
+        | RotationDecision::Adopt(_)
+        | RotationDecision::Adopted { .. } => {
             let case = case.expect("only a family that was read is rotated");
             let (head, rotated) = (&case.loaded.row.head, rotated(case));
-            let (position, at, done) = match verdict {
-                Verdict::Replay(seal, whence) => {
+            let (position, at, done) = match decision {
+                RotationDecision::Replay(seal, origin_match) => {
                     let successor = head.digest;
-                    let replayed = Replayed { rotated, successor, seal, whence };
+                    let replayed = Replayed { rotated, successor, seal, origin_match };
                     (head.position, head.made_at, Done::Replayed(replayed))
                 }
-                Verdict::Adopt(whence) => {
-                    return plain(Ok(Done::Adopted(Adopted { rotated, whence })));
+                RotationDecision::Adopt(origin_match) => {
+                    return plain(Ok(Done::Adopted(Adopted { rotated, origin_match })));
                 }
-                Verdict::Adopted { since, at, whence } => {
-                    (since, at, Done::Adopted(Adopted { rotated, whence }))
+                RotationDecision::Adopted { since, at, origin_match } => {
+                    (since, at, Done::Adopted(Adopted { rotated, origin_match }))
                 }
                 _ => (head.position, head.made_at, Done::Rotated(rotated)),
             };
@@ -312,7 +331,7 @@ pub(crate) fn answer(
 }
 
 /// The reply of the rotation that created the head.
-fn rotated(case: &Case) -> Rotated {
+fn rotated(case: &RotationCase) -> Rotated {
     let row = &case.loaded.row;
     Rotated {
         family: case.token.family,
@@ -325,46 +344,46 @@ fn rotated(case: &Case) -> Rotated {
 
 /// Applies `Rotate` in an entry.
 pub(crate) fn rotate<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     request: RequestName,
     command: &Rotate,
 ) -> RowsResult<Reply> {
-    let shown = Presentation { command, request, now: turn.now };
-    let (mut case, verdict) = decide(turn.rows_of(tenant), &shown)?;
+    let shown = Presentation { command, request, now: ctx.now };
+    let (mut case, decision) = decide(ctx.rows_of(tenant), &shown)?;
     if let Some(case) = &mut case {
-        carry_out(turn, tenant, &shown, case, &verdict)?;
+        carry_out(ctx, tenant, &shown, case, &decision)?;
     }
-    Ok(answer(case.as_ref(), verdict, |outcome| turn.reply(outcome)))
+    Ok(answer(case.as_ref(), decision, |outcome| ctx.reply(outcome)))
 }
 
 /// Writes the changes of a verdict and raises its events.
 fn carry_out<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     shown: &Presentation<'_>,
-    case: &mut Case,
-    verdict: &Verdict,
+    case: &mut RotationCase,
+    decision: &RotationDecision,
 ) -> RowsResult<()> {
     let id = &tenant.id;
     let (family, presented) = (Some(case.token.family), case.token.generation);
-    match verdict {
-        Verdict::Rotate => advance(turn, tenant, shown, case)?,
-        Verdict::Adopt(_) => adopt(turn, id, shown, case)?,
-        Verdict::ClientMismatch => {
+    match decision {
+        RotationDecision::Rotate => advance(ctx, tenant, shown, case)?,
+        RotationDecision::Adopt(_) => adopt(ctx, id, shown, case)?,
+        RotationDecision::ClientMismatch => {
             let presented = shown.command.client.clone();
-            turn.event(id, family, EventKind::ClientMismatch { presented });
+            ctx.event(id, family, EventKind::ClientMismatch { presented });
         }
-        Verdict::BindingMismatch => turn.event(id, family, EventKind::BindingMismatch),
-        Verdict::Integrity => {
+        RotationDecision::BindingMismatch => ctx.event(id, family, EventKind::BindingMismatch),
+        RotationDecision::Integrity => {
             let head = case.loaded.row.head.generation;
-            turn.event(id, family, EventKind::Integrity { presented, head });
+            ctx.event(id, family, EventKind::Integrity { presented, head });
         }
-        Verdict::Superseded { older_than_ring: true } => {
-            turn.event(id, family, EventKind::OldTokenInGrace);
+        RotationDecision::Superseded { older_than_ring: true } => {
+            ctx.event(id, family, EventKind::OldTokenInGrace);
         }
-        Verdict::Reuse(reuse) => {
-            turn.event(id, family, EventKind::Reuse(reuse.clone()));
+        RotationDecision::Reuse(reuse) => {
+            ctx.event(id, family, EventKind::Reuse(reuse.clone()));
             let (row, from) = (&case.loaded.row, &shown.command.origin);
             let release = row.attributes.iter().find(|(name, _)| **name == *"release");
             let event = LoginEvent {
@@ -372,32 +391,32 @@ fn carry_out<T: Tables>(
                 device: from.device.clone(),
                 ip: from.ip.clone(),
                 release: release.map(|(_, value)| value.clone()),
-                ..row.event(turn, case.token.family, LoginEventKind::Reused(reuse.clone()))
+                ..row.event(ctx, case.token.family, LoginEventKind::Reused(reuse.clone()))
             };
-            turn.replies.login(id, &row.subject, event);
+            ctx.replies.login(id, &row.subject, event);
             if reuse.revoked {
-                let by = turn.kills(RevocationCause::Reuse, None);
-                super::revoke::kill(turn, id, case.token.family, &mut case.loaded, by);
+                let by = ctx.kills(RevocationCause::Reuse, None);
+                super::revoke::kill(ctx, id, case.token.family, &mut case.loaded, by);
             }
         }
-        Verdict::Refused(_)
-        | Verdict::RateLimited { .. }
-        | Verdict::Replay(..)
-        | Verdict::Adopted { .. }
-        | Verdict::Superseded { older_than_ring: false } => {}
+        RotationDecision::Refused(_)
+        | RotationDecision::RateLimited { .. }
+        | RotationDecision::Replay(..)
+        | RotationDecision::Adopted { .. }
+        | RotationDecision::Superseded { older_than_ring: false } => {}
     }
     Ok(())
 }
 
 /// Row 6: the head becomes the newest predecessor, and the successor becomes the head.
 fn advance<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     shown: &Presentation<'_>,
-    case: &mut Case,
+    case: &mut RotationCase,
 ) -> RowsResult<()> {
-    let Case { loaded, token, .. } = case;
-    let (row, now) = (&mut loaded.row, turn.now);
+    let RotationCase { loaded, token, .. } = case;
+    let (row, now) = (&mut loaded.row, ctx.now);
     assert_eq!(loaded.revoked, None, "a dead family can't rotate");
     let (before, pause) = (row.head.generation, now.since(row.head.made_at));
     if let Ok(arrival) = allowance(row.arrival, tenant, now) {
@@ -410,7 +429,7 @@ fn advance<T: Tables>(
         generation: before.next(),
         digest: shown.command.successor,
         kid: if row.opaque.is_some() { opaque::NO_KEY } else { tenant.kid },
-        position: turn.position,
+        position: ctx.position,
         made_at: now,
         confirmed_at: None,
         seal: Some(shown.command.seal.clone()),
@@ -421,50 +440,50 @@ fn advance<T: Tables>(
     }
     assert!(row.head.generation > before, "generations only grow");
     if row.opaque.is_some() {
-        opaque::follow(turn, &tenant.id, token.family, row)?;
+        opaque::follow(ctx, &tenant.id, token.family, row)?;
     }
     row.check();
     if pause >= limits::LOGIN_PAUSE {
-        row.note(turn, &tenant.id, token.family, LoginEventKind::Refreshed(pause));
+        row.note(ctx, &tenant.id, token.family, LoginEventKind::Refreshed(pause));
     }
     let key = std::mem::take(&mut loaded.key);
-    turn.put(key, Some(&loaded.bytes), row.encode());
+    ctx.put(key, Some(&loaded.bytes), row.encode());
     Ok(())
 }
 
 /// Row 8: the loser's own successor becomes an alias of the head, until the head is rotated.
 fn adopt<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     shown: &Presentation<'_>,
-    case: &mut Case,
+    case: &mut RotationCase,
 ) -> RowsResult<()> {
-    let Case { loaded, token, .. } = case;
+    let RotationCase { loaded, token, .. } = case;
     assert_eq!(loaded.revoked, None, "nothing of a dead family is adopted");
     let (family, head) = (token.family, loaded.row.head.generation);
-    opaque::remember(turn, id, family, loaded.row.created, head, shown.command.successor)?;
+    opaque::remember(ctx, id, family, loaded.row.created, head, shown.command.successor)?;
     let chain = loaded.row.opaque.as_mut().expect("native tokens are never adopted");
     chain.aliases += 1;
     loaded.row.check();
     let key = std::mem::take(&mut loaded.key);
-    turn.put(key, Some(&loaded.bytes), loaded.row.encode());
+    ctx.put(key, Some(&loaded.bytes), loaded.row.encode());
     Ok(())
 }
 
 /// Whether a verdict needs an entry in the log, because it changes rows or raises an event.
-pub(crate) fn needs_entry(verdict: &Verdict) -> bool {
-    match verdict {
-        Verdict::ClientMismatch
-        | Verdict::BindingMismatch
-        | Verdict::Integrity
-        | Verdict::Rotate
-        | Verdict::Adopt(_)
-        | Verdict::Superseded { older_than_ring: true }
-        | Verdict::Reuse(_) => true,
-        Verdict::Refused(_)
-        | Verdict::RateLimited { .. }
-        | Verdict::Replay(..)
-        | Verdict::Adopted { .. }
-        | Verdict::Superseded { older_than_ring: false } => false,
+pub(crate) fn needs_entry(decision: &RotationDecision) -> bool {
+    match decision {
+        RotationDecision::ClientMismatch
+        | RotationDecision::BindingMismatch
+        | RotationDecision::Integrity
+        | RotationDecision::Rotate
+        | RotationDecision::Adopt(_)
+        | RotationDecision::Superseded { older_than_ring: true }
+        | RotationDecision::Reuse(_) => true,
+        RotationDecision::Refused(_)
+        | RotationDecision::RateLimited { .. }
+        | RotationDecision::Replay(..)
+        | RotationDecision::Adopted { .. }
+        | RotationDecision::Superseded { older_than_ring: false } => false,
     }
 }

@@ -15,19 +15,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Loaded, opaque};
+use super::{LoadedFamily, opaque};
 use crate::codec::plain::{Plain as _, plain, rare};
 use crate::codec::{Form, decode_plain, encode, encode_plain};
 use crate::command::{Binding, CreateFamily, Grace, PresentedToken};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Generation, GrantId, Kid, Position, RequestId,
     SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
 use crate::limits;
 use crate::reply::{LoginEvent, LoginEventKind, Refusal, RevokedBy};
-use crate::revocation::predicate::Facts;
-use crate::revocation::roots::{Itself, Roots};
+use crate::revocation::predicate::MatchedFields;
+use crate::revocation::roots::{Roots, RootsOwner};
 use crate::revocation::suspension::Suspended;
 use crate::session::SessionRow;
 use crate::tables::RowsResult;
@@ -160,7 +160,7 @@ rare!(RevokedBy, Suspended);
 
 /// The place of a presented token in the chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum ChainPlace {
     /// Newer than the head, or with a different secret than the row contains for its place.
     Foreign,
     /// The head itself.
@@ -210,7 +210,7 @@ impl FamilyRow {
     /// The roots that it depends on.
     pub(crate) fn roots(&self, itself: FamilyId) -> Roots<'_> {
         Roots {
-            itself: Itself::Family(itself),
+            itself: RootsOwner::Family(itself),
             subject: Some(&self.subject),
             client: Some(&self.client),
             device: self.device.as_ref(),
@@ -226,8 +226,8 @@ impl FamilyRow {
 
     /// The fields that revocations compare. A rotation changes the address, an update the
     /// attributes.
-    pub(crate) fn facts(&self) -> Facts<'_> {
-        Facts {
+    pub(crate) fn facts(&self) -> MatchedFields<'_> {
+        MatchedFields {
             subject: &self.subject,
             client: Some(&self.client),
             device: self.device.as_ref(),
@@ -241,19 +241,19 @@ impl FamilyRow {
 
     /// Returns the place of `token` in the chain. Digests are compared in constant time. An opaque
     /// token was looked up by its digest, so its generation is already certain.
-    pub(crate) fn place(&self, token: &PresentedToken) -> Place {
+    pub(crate) fn place(&self, token: &PresentedToken) -> ChainPlace {
         let known = self.opaque.is_some();
         let Some(gap) = self.head.generation.0.checked_sub(token.generation.0) else {
-            return Place::Foreign;
+            return ChainPlace::Foreign;
         };
         let Some(behind) = gap.checked_sub(1) else {
             let genuine = known || token.digest == self.head.digest;
-            return if genuine { Place::Head } else { Place::Foreign };
+            return if genuine { ChainPlace::Head } else { ChainPlace::Foreign };
         };
         match usize::try_from(behind).ok().and_then(|at| Some((at, self.ring.get(at)?))) {
-            None => Place::Older,
-            Some((at, spent)) if known || spent.digest == token.digest => Place::Ring(at),
-            Some(_) => Place::Foreign,
+            None => ChainPlace::Older,
+            Some((at, spent)) if known || spent.digest == token.digest => ChainPlace::Ring(at),
+            Some(_) => ChainPlace::Foreign,
         }
     }
 
@@ -295,13 +295,13 @@ impl FamilyRow {
     /// An event of this login, from the device and the address that are known.
     pub(crate) fn event<T>(
         &self,
-        turn: &Turn<'_, T>,
+        ctx: &Context<'_, T>,
         family: FamilyId,
         kind: LoginEventKind,
     ) -> LoginEvent {
         LoginEvent {
-            position: turn.position,
-            at: turn.now,
+            position: ctx.position,
+            at: ctx.now,
             family,
             client: self.client.clone(),
             device: self.device.clone(),
@@ -315,13 +315,13 @@ impl FamilyRow {
     /// Raises such an event.
     pub(crate) fn note<T>(
         &self,
-        turn: &mut Turn<'_, T>,
+        ctx: &mut Context<'_, T>,
         tenant: &TenantId,
         family: FamilyId,
         kind: LoginEventKind,
     ) {
-        let event = self.event(turn, family, kind);
-        turn.replies.login(tenant, &self.subject, event);
+        let event = self.event(ctx, family, kind);
+        ctx.replies.login(tenant, &self.subject, event);
     }
 
     /// When nothing remains of the family. Its id may then be used again.
@@ -337,12 +337,12 @@ impl FamilyRow {
 
 /// The row of a new family. `session` is the one that it is bound to.
 pub(super) fn new<T>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     tenant: &Tenant,
     command: &CreateFamily,
     session: Option<&SessionRow>,
 ) -> FamilyRow {
-    let (now, settings) = (turn.now, &tenant.settings);
+    let (now, settings) = (ctx.now, &tenant.settings);
     // The tenant's maximum may since be lower than its own default, but a command with a longer
     // lifetime was refused.
     let expires_at = now.plus(command.lifetime.unwrap_or(settings.family_lifetime_max));
@@ -359,7 +359,7 @@ pub(super) fn new<T>(
             generation: Generation(0),
             digest: command.digest,
             kid: if command.opaque { opaque::NO_KEY } else { tenant.kid },
-            position: turn.position,
+            position: ctx.position,
             made_at: now,
             confirmed_at: None,
             seal: None,
@@ -376,15 +376,15 @@ pub(super) fn new<T>(
             spent_aliases: 0,
         }),
         version: 1,
-        updated: turn.position,
+        updated: ctx.position,
         subject: command.subject.clone(),
         client: command.client.clone(),
         device: command.device.clone(),
         session: command.session.clone(),
         binding: command.binding.clone(),
-        created: turn.position,
+        created: ctx.position,
         created_at: now,
-        origin: authenticated_at.unwrap_or(turn.position),
+        origin: authenticated_at.unwrap_or(ctx.position),
         authenticated_at,
         expires_at,
         idle,
@@ -451,7 +451,7 @@ pub struct FamilyView {
 }
 
 /// Shows a family, with what revoked it or suspends it.
-pub(crate) fn view(family: FamilyId, loaded: Loaded, now: UnixMs) -> FamilyView {
+pub(crate) fn view(family: FamilyId, loaded: LoadedFamily, now: UnixMs) -> FamilyView {
     let dead = loaded.liveness(now, now).refusal();
     let row = loaded.row;
     FamilyView {

@@ -5,7 +5,7 @@
 //! not be remembered.
 
 use crate::command::{RequestName, Touch};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 #[cfg(doc)]
 use crate::limits;
@@ -13,31 +13,31 @@ use crate::reply::{Done, EventKind, Refusal};
 use crate::tables::Tables;
 use crate::tenant::Tenant;
 
-use super::{Place, opaque};
+use super::{ChainPlace, opaque};
 
 pub(crate) fn touch<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     request: RequestName,
     command: &Touch,
 ) -> Outcome {
-    let found = opaque::resolve(turn.rows_of(tenant), &command.token)?;
+    let found = opaque::resolve(ctx.rows_of(tenant), &command.token)?;
     let (token, mut loaded) = found.ok_or(Refusal::NotFound)?;
-    let at = turn.now.minus(request.age);
-    loaded.liveness(turn.now, at).alive()?;
+    let at = ctx.now.minus(request.age);
+    loaded.liveness(ctx.now, at).alive()?;
     let head = loaded.row.head.generation;
     match loaded.row.place(&token) {
-        Place::Foreign => {
+        ChainPlace::Foreign => {
             let presented = token.generation;
-            turn.event(&tenant.id, Some(token.family), EventKind::Integrity { presented, head });
+            ctx.event(&tenant.id, Some(token.family), EventKind::Integrity { presented, head });
             Err(Refusal::Integrity { head }.into())
         }
-        Place::Ring(_) | Place::Older => Ok(Done::Superseded { head }),
-        Place::Head => {
+        ChainPlace::Ring(_) | ChainPlace::Older => Ok(Done::Superseded { head }),
+        ChainPlace::Head => {
             if loaded.row.head.confirmed_at.is_none() {
-                loaded.row.head.confirmed_at = Some(turn.now);
-                loaded.row.erase_old_seal(turn.now);
-                turn.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
+                loaded.row.head.confirmed_at = Some(ctx.now);
+                loaded.row.erase_old_seal(ctx.now);
+                ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
             }
             Ok(Done::Touched)
         }

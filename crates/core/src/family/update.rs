@@ -2,31 +2,31 @@
 //! that refreshes its token can't make an administrator's update fail.
 
 use crate::command::{RequestName, UpdateFamily};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal};
 use crate::tables::Tables;
 use crate::tenant::Tenant;
 
 pub(crate) fn update<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     request: RequestName,
     command: &UpdateFamily,
 ) -> Outcome {
     command.check()?;
-    let loaded = super::load(turn.rows_of(tenant), command.family)?;
+    let loaded = super::load(ctx.rows_of(tenant), command.family)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?;
-    let at = turn.now.minus(request.age);
-    loaded.liveness(turn.now, at).alive()?;
+    let at = ctx.now.minus(request.age);
+    loaded.liveness(ctx.now, at).alive()?;
     let row = &mut loaded.row;
     if command.version != row.version {
         return Err(Refusal::VersionMismatch { version: row.version }.into());
     }
     // Before the grace changes: a longer one must not make an ended seal valid again.
-    row.erase_old_seal(turn.now);
+    row.erase_old_seal(ctx.now);
     row.version += 1;
-    row.updated = turn.position;
+    row.updated = ctx.position;
     if let Some(attributes) = &command.attributes {
         row.attributes = attributes.clone();
     }
@@ -38,6 +38,6 @@ pub(crate) fn update<T: Tables>(
     }
     row.check();
     let version = row.version;
-    turn.put(loaded.key, Some(&loaded.bytes), row.encode());
+    ctx.put(loaded.key, Some(&loaded.bytes), row.encode());
     Ok(Done::FamilyUpdated { version })
 }

@@ -46,8 +46,7 @@ impl IpRange {
     pub fn contains(&self, address: &str) -> bool {
         let address = address.split_once('%').map_or(address, |(address, _zone)| address);
         let Ok(address) = address.parse::<IpAddr>() else { return false };
-        let (network, address) = (bits(self.network), bits(address.to_canonical()));
-        network.0 == address.0 && mask(address, self.prefix).1 == network.1
+        first_address(address.to_canonical(), self.prefix) == self.network
     }
 }
 
@@ -59,17 +58,12 @@ fn bits(address: IpAddr) -> (u8, u128) {
     }
 }
 
-fn mask((len, bits): (u8, u128), prefix: u8) -> (u8, u128) {
-    let mask = u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
-    (len, bits & mask)
-}
-
-fn address((len, bits): (u8, u128)) -> IpAddr {
-    let v6 = Ipv6Addr::from_bits(bits);
-    if len == 32 {
-        IpAddr::V4(std::net::Ipv4Addr::from_bits((bits >> 96) as u32))
-    } else {
-        v6.into()
+/// The first address of the range with this prefix length that contains `address`.
+fn first_address(address: IpAddr, prefix: u8) -> IpAddr {
+    let bits = bits(address).1 & u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
+    match address {
+        IpAddr::V4(_) => std::net::Ipv4Addr::from_bits((bits >> 96) as u32).into(),
+        IpAddr::V6(_) => Ipv6Addr::from_bits(bits).into(),
     }
 }
 
@@ -93,7 +87,7 @@ impl FromStr for IpRange {
         if prefix > max {
             return Err(IpRangeError::Prefix { max });
         }
-        let network = address(mask(bits(parsed), prefix));
+        let network = first_address(parsed, prefix);
         let mut meant = Self { network, prefix };
         if network != parsed {
             return Err(IpRangeError::Ambiguous { meant });

@@ -5,12 +5,12 @@
 //! The index by lease time has exactly one entry for each held lock, each waiter and each result.
 //! The command can be repeated: a crash leaves it either undone or done.
 
-use super::loaded::Lock;
+use super::loaded::LoadedLock;
 use super::row::Waiter;
 use super::{schedule, unschedule};
 use crate::codec::decode_row;
 use crate::command::Sweep;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::ids::{LeaseMs, LockName, TenantId};
 use crate::limits;
@@ -19,35 +19,35 @@ use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult, Tables};
 
 /// Visits what is due, at most `rows_max` entries, in the order in which they were due.
-pub(crate) fn expire<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outcome {
+pub(crate) fn expire<T: Tables>(ctx: &mut Context<'_, T>, command: Sweep) -> Outcome {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
-    let behind = LeaseMs(turn.lease_now.0.saturating_add(1));
+    let behind = LeaseMs(ctx.lease_now.0.saturating_add(1));
     let (from, to) = (keys::lease_due_from(LeaseMs(0)), keys::lease_due_from(behind));
     // Read one more than may be visited, to find out whether more entries are due.
-    let mut due = turn.tables.scan(&from, &to, rows_max as usize + 1)?;
+    let mut due = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
     let mut more = due.len() > rows_max as usize;
     due.truncate(rows_max as usize);
     let (mut visited, mut reclaimed) = (0, 0);
     for (entry, value) in &due {
-        if turn.tables.is_spent() {
+        if ctx.tables.is_spent() {
             more = true;
             break;
         }
         visited += 1;
         // An earlier visit may have removed this row together with its entry.
-        if turn.tables.get(entry)?.as_ref() != Some(value) {
+        if ctx.tables.get(entry)?.as_ref() != Some(value) {
             continue;
         }
         let found = keys::due_target(entry);
         let target = found.and_then(|(due, key)| Some((LeaseMs(due), key, keys::lock_of(key)?)));
         let Some((at, key, (id, lock, _))) = target else {
-            turn.delete(entry, value);
+            ctx.delete(entry, value);
             continue;
         };
         let ended = match key[0] {
-            kind::LOCK => visit_lock(turn, &id, &lock, at, key)?,
-            kind::LOCK_WAITER => visit_waiter(turn, &id, &lock, key)?,
-            kind::LOCK_RESULT => visit_result(turn, at, key)?,
+            kind::LOCK => visit_lock(ctx, &id, &lock, at, key)?,
+            kind::LOCK_WAITER => visit_waiter(ctx, &id, &lock, key)?,
+            kind::LOCK_RESULT => visit_result(ctx, at, key)?,
             other => unreachable!("no row of kind {other} is ended by lease time"),
         };
         reclaimed += u32::from(ended);
@@ -57,61 +57,61 @@ pub(crate) fn expire<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outco
 
 /// If the lock was renewed, it is visited again later.
 fn visit_lock<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     name: &LockName,
     at: LeaseMs,
     key: &[u8],
 ) -> RowsResult<bool> {
-    let mut lock = Lock::load(turn, id, name)?;
-    let now = turn.lease_now;
+    let mut lock = LoadedLock::load(ctx, id, name)?;
+    let now = ctx.lease_now;
     let ended = match &mut lock.row.held {
         Some(held) if held.expires > now => {
             assert_eq!(held.visit, at, "a lock knows when it is looked at");
             held.visit = held.expires;
             let due = held.expires;
-            unschedule(turn, at, key);
-            schedule(turn, due, key);
+            unschedule(ctx, at, key);
+            schedule(ctx, due, key);
             false
         }
         _ => true,
     };
-    lock.settle(turn)?;
-    lock.store(turn);
+    lock.settle(ctx)?;
+    lock.store(ctx);
     Ok(ended)
 }
 
 /// Ends a wait. The caller gets the current result, which may be the lock itself.
 fn visit_waiter<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     name: &LockName,
     key: &[u8],
 ) -> RowsResult<bool> {
-    let mut lock = Lock::load(turn, id, name)?;
-    lock.settle(turn)?;
-    let Some(bytes) = turn.tables.get(key)? else {
-        lock.store(turn);
+    let mut lock = LoadedLock::load(ctx, id, name)?;
+    lock.settle(ctx)?;
+    let Some(bytes) = ctx.tables.get(key)? else {
+        lock.store(ctx);
         return Ok(false);
     };
     let waiter: Waiter = decode_row(&bytes)?;
     match &lock.row.held {
         Some(held) => {
-            let answer = turn.reply(Err(held.refusal(turn.lease_now)));
-            lock.remove_waiter(turn, key, &bytes, &waiter);
-            lock.send_reply(turn, key, answer);
+            let answer = ctx.reply(Err(held.refusal(ctx.lease_now)));
+            lock.remove_waiter(ctx, key, &bytes, &waiter);
+            lock.send_reply(ctx, key, answer);
         }
         // The lock is free and no other caller is still waiting: a late grant is better than none.
-        None => lock.grant_to_waiter(turn, key, &bytes, waiter)?,
+        None => lock.grant_to_waiter(ctx, key, &bytes, waiter)?,
     }
-    lock.store(turn);
+    lock.store(ctx);
     Ok(true)
 }
 
-fn visit_result<T: Tables>(turn: &mut Turn<'_, T>, at: LeaseMs, key: &[u8]) -> RowsResult<bool> {
-    unschedule(turn, at, key);
-    let Some(bytes) = turn.tables.get(key)? else { return Ok(false) };
-    turn.delete(key, &bytes);
+fn visit_result<T: Tables>(ctx: &mut Context<'_, T>, at: LeaseMs, key: &[u8]) -> RowsResult<bool> {
+    unschedule(ctx, at, key);
+    let Some(bytes) = ctx.tables.get(key)? else { return Ok(false) };
+    ctx.delete(key, &bytes);
     Ok(true)
 }
 

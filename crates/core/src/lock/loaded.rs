@@ -7,7 +7,7 @@ use super::row::{Held, LockRow, Waiter};
 use super::{schedule, unschedule};
 use crate::codec::{decode_row, encode};
 use crate::command::LeaseName;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::ids::{Fence, LockName, Position, TenantId};
 use crate::planted::Fault;
 use crate::reply::{Done, Granted, LeaseNotice, Reply};
@@ -19,8 +19,8 @@ use crate::tables::{Pages, RowsResult, Tables};
 /// visited.
 const WAITERS_PAGE: usize = 32;
 
-/// See the top of this file.
-pub(super) struct Lock<'a> {
+/// A lock that a command is changing. Its row is written once, at the end.
+pub(super) struct LoadedLock<'a> {
     id: &'a TenantId,
     name: &'a LockName,
     key: Vec<u8>,
@@ -31,55 +31,53 @@ pub(super) struct Lock<'a> {
     granted: Option<Position>,
 }
 
-impl<'a> Lock<'a> {
-    /// Reads the lock. The caller must call [`Lock::store`] after changes.
+impl<'a> LoadedLock<'a> {
+    /// Reads the lock. The caller must call [`LoadedLock::store`] after changes.
     pub(super) fn load<T: Tables>(
-        turn: &Turn<'_, T>,
+        ctx: &Context<'_, T>,
         id: &'a TenantId,
         name: &'a LockName,
     ) -> RowsResult<Self> {
         let key = keys::lock(id, name);
-        let old = turn.tables.get(&key)?;
+        let old = ctx.tables.get(&key)?;
         let row: LockRow =
             old.as_ref().map_or_else(|| Ok(LockRow::default()), |row| decode_row(row))?;
         Ok(Self { id, name, key, old, before: row.clone(), row, granted: None })
     }
 
     /// Ends a lease whose time has run out, and grants a free lock to the first waiter.
-    pub(super) fn settle<T: Tables>(&mut self, turn: &mut Turn<'_, T>) -> RowsResult<()> {
-        if self.row.held.as_ref().is_some_and(|held| held.expires <= turn.lease_now) {
-            self.vacate(turn);
+    pub(super) fn settle<T: Tables>(&mut self, ctx: &mut Context<'_, T>) -> RowsResult<()> {
+        if self.row.held.as_ref().is_some_and(|held| held.expires <= ctx.lease_now) {
+            self.vacate(ctx);
         }
-        self.grant_next(turn)
+        self.grant_next(ctx)
     }
 
     /// Whether `lease` is the current lease, and has not ended.
-    pub(super) fn is_held_by<T>(&self, turn: &Turn<'_, T>, lease: &LeaseName) -> bool {
+    pub(super) fn is_held_by<T>(&self, ctx: &Context<'_, T>, lease: &LeaseName) -> bool {
         self.row.held.as_ref().is_some_and(|held| {
-            held.fence == lease.fence
-                && held.holder == lease.holder
-                && held.expires > turn.lease_now
+            held.fence == lease.fence && held.holder == lease.holder && held.expires > ctx.lease_now
         })
     }
 
     /// Ends the current lease.
-    pub(super) fn vacate<T: Tables>(&mut self, turn: &mut Turn<'_, T>) {
+    pub(super) fn vacate<T: Tables>(&mut self, ctx: &mut Context<'_, T>) {
         if let Some(held) = self.row.held.take() {
-            unschedule(turn, held.visit, &self.key);
-            self.changed(turn);
+            unschedule(ctx, held.visit, &self.key);
+            self.changed(ctx);
         }
     }
 
     /// Notifies callers that wait for a result of a change.
-    pub(super) fn changed<T: Tables>(&self, turn: &mut Turn<'_, T>) {
+    pub(super) fn changed<T: Tables>(&self, ctx: &mut Context<'_, T>) {
         let (tenant, lock) = (self.id.clone(), self.name.clone());
-        turn.replies.lease(LeaseNotice::Changed { tenant, lock });
+        ctx.replies.lease(LeaseNotice::Changed { tenant, lock });
     }
 
     /// Grants the lock to a caller that asks now, or has `waited` for it. The lock must be free.
     pub(super) fn grant<T: Tables>(
         &mut self,
-        turn: &mut Turn<'_, T>,
+        ctx: &mut Context<'_, T>,
         to: Waiter,
         waited: bool,
     ) -> Reply {
@@ -88,29 +86,29 @@ impl<'a> Lock<'a> {
             self.granted.is_none(),
             "one command grants a lock once: its position is the fence"
         );
-        self.granted = Some(turn.position);
+        self.granted = Some(ctx.position);
         let Waiter { holder, ttl, request, asked, .. } = to;
-        let (mut fence, expires) = (Fence::from(turn.position), turn.lease_now.plus(ttl));
+        let (mut fence, expires) = (Fence::from(ctx.position), ctx.lease_now.plus(ttl));
         if Fault::RepeatedFence.is_planted() {
             fence.0 &= !0 << (Position::PLACE_BITS + 4);
         }
-        schedule(turn, expires, &self.key);
+        schedule(ctx, expires, &self.key);
         self.row.held = Some(Held { holder, fence, ttl, expires, visit: expires, request, asked });
-        turn.reply(Ok(Done::Granted(Granted { fence, ttl, waited })))
+        ctx.reply(Ok(Done::Granted(Granted { fence, ttl, waited })))
     }
 
     /// Grants the lock, if it is free, to the first waiter whose time has not run out.
-    fn grant_next<T: Tables>(&mut self, turn: &mut Turn<'_, T>) -> RowsResult<()> {
+    fn grant_next<T: Tables>(&mut self, ctx: &mut Context<'_, T>) -> RowsResult<()> {
         if self.row.held.is_some() || self.row.waiters == 0 {
             return Ok(());
         }
         let at = |place| keys::lock_waiter(self.id, self.name, Position(place));
         let mut waiters = Pages::new((at(0), at(u64::MAX)), WAITERS_PAGE);
-        while let Some(page) = waiters.next(turn.tables)? {
+        while let Some(page) = waiters.next(ctx.tables)? {
             for (key, bytes) in &page {
                 let waiter: Waiter = decode_row(bytes)?;
-                if waiter.deadline > turn.lease_now {
-                    return self.grant_to_waiter(turn, key, bytes, waiter);
+                if waiter.deadline > ctx.lease_now {
+                    return self.grant_to_waiter(ctx, key, bytes, waiter);
                 }
             }
         }
@@ -120,58 +118,58 @@ impl<'a> Lock<'a> {
     /// Ends a wait with a grant. The lock must be free.
     pub(super) fn grant_to_waiter<T: Tables>(
         &mut self,
-        turn: &mut Turn<'_, T>,
+        ctx: &mut Context<'_, T>,
         key: &[u8],
         bytes: &Bytes,
         waiter: Waiter,
     ) -> RowsResult<()> {
         let request = waiter.request;
-        self.remove_waiter(turn, key, bytes, &waiter);
-        let reply = self.grant(turn, waiter, true);
-        request::amend(turn, self.id, request, &reply)?;
-        self.send_reply(turn, key, reply);
+        self.remove_waiter(ctx, key, bytes, &waiter);
+        let reply = self.grant(ctx, waiter, true);
+        request::amend(ctx, self.id, request, &reply)?;
+        self.send_reply(ctx, key, reply);
         Ok(())
     }
 
     /// Removes a waiter from the queue.
     pub(super) fn remove_waiter<T: Tables>(
         &mut self,
-        turn: &mut Turn<'_, T>,
+        ctx: &mut Context<'_, T>,
         key: &[u8],
         bytes: &Bytes,
         waiter: &Waiter,
     ) {
-        unschedule(turn, waiter.deadline, key);
-        turn.delete(key, bytes);
+        unschedule(ctx, waiter.deadline, key);
+        ctx.delete(key, bytes);
         assert!(self.row.waiters > 0, "a lock counts those who wait for it");
         self.row.waiters -= 1;
     }
 
     /// Sends the reply to the caller that waited at the place under `key`.
-    pub(super) fn send_reply<T: Tables>(&self, turn: &mut Turn<'_, T>, key: &[u8], reply: Reply) {
+    pub(super) fn send_reply<T: Tables>(&self, ctx: &mut Context<'_, T>, key: &[u8], reply: Reply) {
         if let Some((_, _, Some(place))) = keys::lock_of(key) {
-            turn.replies.lease(LeaseNotice::Settled { place, reply });
+            ctx.replies.lease(LeaseNotice::Settled { place, reply });
         }
     }
 
     /// Adds a waiter at the end of the queue.
-    pub(super) fn queue<T: Tables>(&mut self, turn: &mut Turn<'_, T>, waiter: &Waiter) -> Reply {
-        let key = keys::lock_waiter(self.id, self.name, turn.position);
-        schedule(turn, waiter.deadline, &key);
-        turn.put(key, None, encode(waiter));
+    pub(super) fn queue<T: Tables>(&mut self, ctx: &mut Context<'_, T>, waiter: &Waiter) -> Reply {
+        let key = keys::lock_waiter(self.id, self.name, ctx.position);
+        schedule(ctx, waiter.deadline, &key);
+        ctx.put(key, None, encode(waiter));
         self.row.waiters += 1;
-        turn.reply(Ok(Done::Queued { asked: waiter.asked }))
+        ctx.reply(Ok(Done::Queued { asked: waiter.asked }))
     }
 
     /// Writes the row if it changed.
-    pub(super) fn store<T: Tables>(self, turn: &mut Turn<'_, T>) {
+    pub(super) fn store<T: Tables>(self, ctx: &mut Context<'_, T>) {
         if self.row == self.before {
             return;
         }
         match (&self.old, self.row == LockRow::default()) {
-            (Some(old), true) => turn.delete(&self.key, old),
+            (Some(old), true) => ctx.delete(&self.key, old),
             (None, true) => {}
-            (old, false) => turn.put(self.key, old.as_ref(), encode(&self.row)),
+            (old, false) => ctx.put(self.key, old.as_ref(), encode(&self.row)),
         }
     }
 }

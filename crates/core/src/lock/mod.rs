@@ -27,7 +27,7 @@ mod row;
 pub(crate) mod view;
 
 use crate::codec::{FORMAT, read_row};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::ids::{Fence, LeaseMs, LockName, TenantId};
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, Tables};
@@ -49,14 +49,14 @@ pub(crate) fn held(
 }
 
 /// Schedules a visit to the row `target` when lease time reaches `due`.
-fn schedule<T: Tables>(turn: &mut Turn<'_, T>, due: LeaseMs, target: &[u8]) {
-    turn.put(keys::lease_due(due, target), None, vec![FORMAT]);
-    turn.replies.lease_due(due);
+fn schedule<T: Tables>(ctx: &mut Context<'_, T>, due: LeaseMs, target: &[u8]) {
+    ctx.put(keys::lease_due(due, target), None, vec![FORMAT]);
+    ctx.replies.lease_due(due);
 }
 
 /// Undoes [`schedule`].
-fn unschedule<T: Tables>(turn: &mut Turn<'_, T>, due: LeaseMs, target: &[u8]) {
-    turn.delete(&keys::lease_due(due, target), &bytes::Bytes::from_static(&[FORMAT]));
+fn unschedule<T: Tables>(ctx: &mut Context<'_, T>, due: LeaseMs, target: &[u8]) {
+    ctx.delete(&keys::lease_due(due, target), &bytes::Bytes::from_static(&[FORMAT]));
 }
 
 #[cfg(test)]
@@ -72,9 +72,9 @@ mod tests {
     use crate::reply::{Event, Replies, Reply};
     use crate::tables::MemTables;
 
-    struct Nobody;
+    struct NoReplies;
 
-    impl Replies for Nobody {
+    impl Replies for NoReplies {
         fn wanted(&self) -> bool {
             false
         }
@@ -98,7 +98,7 @@ mod tests {
             let commands = vec![Arc::new(Command { tenant, request, operation })];
             let entry = Entry { stamp: UnixMs(1), lease_advance: DurationMs(5), commands };
             let index = LogIndex(u64::from(index));
-            machine.apply(&mut tables, index, &entry, &mut Nobody).unwrap();
+            machine.apply(&mut tables, index, &entry, &mut NoReplies).unwrap();
         }
         let fence = Fence::from(Position::new(0, LogIndex(2), 0));
         let held = |fence, now| held(&tables, &tenant, &lock, fence, LeaseMs(now)).unwrap();

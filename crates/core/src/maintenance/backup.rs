@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, decode_row, encode};
 use crate::command::Except;
 use crate::context::level::Level;
-use crate::context::{TenantCache, Turn};
+use crate::context::{Context, TenantCache};
 use crate::family::FamilyRow;
 use crate::ids::{ClusterId, DurationMs, LogIndex, Position, RecordKind, TenantId, UnixMs};
 use crate::maintenance::{dispatch, inspect};
@@ -240,9 +240,9 @@ pub fn admit(header: &Header, survey: &Survey, plan: &Plan) -> Result<(), Restor
 }
 
 /// A restore sends no replies and events. Watchers receive it later, from the feed.
-struct Nobody;
+struct NoReplies;
 
-impl Replies for Nobody {
+impl Replies for NoReplies {
     fn wanted(&self) -> bool {
         false
     }
@@ -270,9 +270,9 @@ pub fn restore<T: Tables>(
         ..header.meta.clone()
     };
     let level = Level::in_force(tables)?;
-    let mut turn = Turn {
+    let mut ctx = Context {
         tables,
-        replies: &mut Nobody,
+        replies: &mut NoReplies,
         tenants: &mut TenantCache::new(),
         rows: &mut meta.rows,
         now: meta.clock,
@@ -283,18 +283,18 @@ pub fn restore<T: Tables>(
         changes: Vec::new(),
     };
     let mut tenants = Pages::new(keys::all(kind::TENANT), PAGE);
-    while let Some(page) = tenants.next(turn.tables)? {
+    while let Some(page) = tenants.next(ctx.tables)? {
         for (key, row) in &page {
             let Some(id) = keys::tenant_of(key) else { continue };
-            mark(&mut turn, &id, decode_row(row)?, survey, plan)?;
-            tracked::restore(&mut turn, &id, header.meta.clock)?;
+            mark(&mut ctx, &id, decode_row(row)?, survey, plan)?;
+            tracked::restore(&mut ctx, &id, header.meta.clock)?;
         }
     }
     Ok(meta)
 }
 
 fn mark<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     tenant: TenantRow,
     survey: &Survey,
@@ -304,23 +304,23 @@ fn mark<T: Tables>(
     let one_time = survey.one_time.get(id).cloned().unwrap_or_default();
     let one_time = (one_time.len() <= ONE_TIME_KINDS_MAX).then(|| one_time.into_iter().collect());
     let restored = Restored {
-        position: turn.position,
-        at: turn.now,
+        position: ctx.position,
+        at: ctx.now,
         kept,
         proofs_until: plan.proofs_until,
         one_time,
     };
-    let until = tenant.tokens_end(turn.now);
+    let until = tenant.tokens_end(ctx.now);
     // If this restore revokes nothing, the mark of an earlier restore stays.
     let restored = match tenant.restored.clone().filter(|earlier| kept && !earlier.kept) {
-        Some(earlier) => Restored { at: turn.now, ..earlier },
+        Some(earlier) => Restored { at: ctx.now, ..earlier },
         None => restored,
     };
-    tenant::store(turn, id, &TenantRow { restored: Some(restored), ..tenant })?;
+    tenant::store(ctx, id, &TenantRow { restored: Some(restored), ..tenant })?;
     if kept {
         return Ok(());
     }
-    redis::flush::begin_all(turn, id)?;
+    redis::flush::begin_all(ctx, id)?;
     // Watchers, and callers that read a snapshot, must receive the cutoff.
     let cut = Change::Cutoff {
         subject: None,
@@ -329,5 +329,5 @@ fn mark<T: Tables>(
         session: None,
         except: Except::default(),
     };
-    feed::write(turn, id, until, vec![cut])
+    feed::write(ctx, id, until, vec![cut])
 }

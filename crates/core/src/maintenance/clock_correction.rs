@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::SetClockBack;
 use crate::context::clock::Jump;
-use crate::context::{Turn, expiry};
+use crate::context::{Context, expiry};
 use crate::error::Outcome;
 use crate::family::FamilyRow;
 use crate::family::opaque::Ancestor;
@@ -53,54 +53,57 @@ pub(crate) struct ClockCorrection {
 }
 
 /// Sets the clock back, and corrects everything that was written since it jumped.
-pub(crate) fn set_clock_back<T: Tables>(turn: &mut Turn<'_, T>, command: SetClockBack) -> Outcome {
-    let Some(jump) = Jump::last(turn.tables)? else {
+pub(crate) fn set_clock_back<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    command: SetClockBack,
+) -> Outcome {
+    let Some(jump) = Jump::last(ctx.tables)? else {
         let problem = "it has not jumped since it was last set back: there is nothing to take back";
         return Err(Refusal::invalid("clock", problem).into());
     };
-    let to = command.to.max(jump.without(turn.now));
-    if to >= turn.now {
+    let to = command.to.max(jump.without(ctx.now));
+    if to >= ctx.now {
         let problem = "it is not ahead of the time that it is to be set back to";
         return Err(Refusal::invalid("clock", problem).into());
     }
-    let by = turn.now.since(to);
-    ClockCorrection { from: jump.to, since: jump.since, by, to }.move_rows(turn)?;
-    turn.remove(&keys::clock_jump())?;
-    turn.now = to;
+    let by = ctx.now.since(to);
+    ClockCorrection { from: jump.to, since: jump.since, by, to }.move_rows(ctx)?;
+    ctx.remove(&keys::clock_jump())?;
+    ctx.now = to;
     Ok(Done::ClockSetBack(by))
 }
 
 impl ClockCorrection {
     /// Corrects all rows with wrong instants, and their entries in the expiry index.
-    fn move_rows<T: Tables>(&self, turn: &mut Turn<'_, T>) -> RowsResult<()> {
+    fn move_rows<T: Tables>(&self, ctx: &mut Context<'_, T>) -> RowsResult<()> {
         let mut made = BTreeSet::new();
         // The expiry index is between these two ranges. It is processed afterwards.
         for (from, to) in [(kind::TENANT, kind::EXPIRY), (kind::EXPIRY + 1, u8::MAX)] {
-            each(turn, (vec![from], vec![to]), |turn, key, bytes| {
+            each(ctx, (vec![from], vec![to]), |ctx, key, bytes| {
                 if key[0] == kind::RECORD {
-                    return self.record(turn, key, bytes);
+                    return self.record(ctx, key, bytes);
                 }
                 let mut whole = true;
-                if let Some(row) = dispatch::correct(self, turn.tables, key, bytes, &mut whole)? {
-                    turn.put(key.to_vec(), Some(bytes), row);
+                if let Some(row) = dispatch::correct(self, ctx.tables, key, bytes, &mut whole)? {
+                    ctx.put(key.to_vec(), Some(bytes), row);
                     made.extend(whole.then(|| key.clone()));
                 }
                 Ok(())
             })?;
         }
         let due = (keys::expiry_from(self.from), vec![kind::EXPIRY + 1]);
-        each(turn, due, |turn, entry, mark| {
+        each(ctx, due, |ctx, entry, mark| {
             if let Some((mut due, target)) =
                 keys::due_target(entry).map(|(at, key)| (UnixMs(at), key))
                 && (made.contains(target) || self.made_without_instants(target))
                 && self.instant(&mut due)
             {
-                expiry::remove(turn, entry, mark)?;
-                expiry::lead(turn, target, due)?;
+                expiry::remove(ctx, entry, mark)?;
+                expiry::lead(ctx, target, due)?;
             }
             Ok(())
         })?;
-        turn.tenants.clear();
+        ctx.tenants.clear();
         Ok(())
     }
 
@@ -267,7 +270,7 @@ impl ClockCorrection {
     /// A record's expiry is also in its index entries.
     fn record<T: Tables>(
         &self,
-        turn: &mut Turn<'_, T>,
+        ctx: &mut Context<'_, T>,
         key: &[u8],
         bytes: &Bytes,
     ) -> RowsResult<()> {
@@ -282,7 +285,7 @@ impl ClockCorrection {
         }
         if moved {
             let place = RecordPath { id: &id, kind: &kind, key: &name };
-            record::write(turn, place, Some((bytes, &old)), Some(&new))?;
+            record::write(ctx, place, Some((bytes, &old)), Some(&new))?;
         }
         Ok(())
     }
@@ -299,14 +302,14 @@ pub(crate) fn change<T: Serialize + DeserializeOwned>(
 
 /// Visits all rows between two keys. A visit may change its row.
 fn each<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     range: (Vec<u8>, Vec<u8>),
-    mut visit: impl FnMut(&mut Turn<'_, T>, &Bytes, &Bytes) -> RowsResult<()>,
+    mut visit: impl FnMut(&mut Context<'_, T>, &Bytes, &Bytes) -> RowsResult<()>,
 ) -> RowsResult<()> {
     let mut pages = Pages::new(range, PAGE);
-    while let Some(page) = pages.next(turn.tables)? {
+    while let Some(page) = pages.next(ctx.tables)? {
         for (key, bytes) in &page {
-            visit(turn, key, bytes)?;
+            visit(ctx, key, bytes)?;
         }
     }
     Ok(())

@@ -1,5 +1,6 @@
-//! Implements the [table](crate::rows::kinds) of all kinds of rows. The functions that the table names
-//! are in `clock_correction.rs`, `subject/rows.rs`, `backup.rs`, and next to the type of each row.
+//! Implements the [table](crate::rows::kinds) of all kinds of rows. The functions that the table
+//! names are in `clock_correction.rs`, `personal_data/rows.rs`, `backup.rs`, and next to the type
+//! of each row.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -7,8 +8,8 @@ use serde::Serialize;
 use super::inspect::key::Reader;
 use crate::admin::{identity, oauth_client};
 use crate::codec::decode_row;
-use crate::context::Turn;
-use crate::context::expiry::Fate;
+use crate::context::Context;
+use crate::context::expiry::VisitResult;
 use crate::ids::Position;
 use crate::maintenance::backup;
 use crate::maintenance::clock_correction::{ClockCorrection, change};
@@ -18,12 +19,12 @@ use crate::rows::kinds::every_kind;
 use crate::tables::{ReadTables, RowsResult, Tables, TablesError};
 
 /// Decodes a row of a type.
-pub(crate) type Read<T> = fn(&[u8]) -> RowsResult<T>;
+pub(crate) type DecodeRow<T> = fn(&[u8]) -> RowsResult<T>;
 
 /// An operation on a row whose type is known.
-pub(crate) trait Look {
-    type Seen;
-    fn at<T: Serialize>(self, read: Read<T>) -> Self::Seen;
+pub(crate) trait RowVisitor {
+    type Output;
+    fn at<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output;
 }
 
 /// The kind of a row is not known to this release.
@@ -39,14 +40,14 @@ macro_rules! key {
 }
 
 macro_rules! value {
-    ([by $which:ident] $key:ident $look:ident) => {
-        which::$which($key, $look)
+    ([by $which:ident] $key:ident $visitor:ident) => {
+        which::$which($key, $visitor)
     };
-    ([own $type:ty] $key:ident $look:ident) => {
-        $look.at(<$type>::decode)
+    ([own $type:ty] $key:ident $visitor:ident) => {
+        $visitor.at(<$type>::decode)
     };
-    ([$type:ty] $key:ident $look:ident) => {
-        $look.at(decode_row::<$type>)
+    ([$type:ty] $key:ident $visitor:ident) => {
+        $visitor.at(decode_row::<$type>)
     };
 }
 
@@ -116,7 +117,7 @@ macro_rules! fate {
     ([ends |$row:ident| $at:expr] [$type:ty]
         ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {{
         let $row: $type = decode_row($bytes)?;
-        Ok(Fate::at($at, $turn.now))
+        Ok(VisitResult::at($at, $turn.now))
     }};
     ([never] $value:tt ($turn:ident $key:ident $bytes:ident $rows_max:ident)) => {
         unreachable!("no row of kind {} is ever scheduled", $key[0])
@@ -143,10 +144,10 @@ macro_rules! dispatch {
         }
 
         /// Finds the type of a row by its key.
-        pub(super) fn look<L: Look>(key: &[u8], look: L) -> L::Seen {
+        pub(super) fn visit_row<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
             match key.first() {
-                $(Some(&kind::$name) => value!($value key look),)*
-                _ => look.at(|_| Err::<(), _>(TablesError(Box::new(UnknownKind)))),
+                $(Some(&kind::$name) => value!($value key visitor),)*
+                _ => visitor.at(|_| Err::<(), _>(TablesError(Box::new(UnknownKind)))),
             }
         }
 
@@ -178,12 +179,12 @@ macro_rules! dispatch {
 
         /// What remains of a row when a person is erased, as of a cutoff.
         pub(crate) fn erase<T: Tables>(
-            turn: &mut Turn<'_, T>,
+            ctx: &mut Context<'_, T>,
             row: Candidate<'_>,
             cutoff: Position,
         ) -> RowsResult<Remainder> {
             match row.key[0] {
-                $(kind::$name => left!($person $value (turn row cutoff)),)*
+                $(kind::$name => left!($person $value (ctx row cutoff)),)*
                 _ => Ok(Remainder::Unchanged),
             }
         }
@@ -207,17 +208,17 @@ macro_rules! dispatch {
         /// Decides what the sweep does with a row that is due. If the row must be removed, this
         /// removes its entries in the index by subject.
         pub(crate) fn fate<T: Tables>(
-            turn: &mut Turn<'_, T>,
+            ctx: &mut Context<'_, T>,
             key: &[u8],
             bytes: &Bytes,
             rows_max: u32,
-        ) -> RowsResult<Fate> {
+        ) -> RowsResult<VisitResult> {
             let fate = match key[0] {
-                $(kind::$name => fate!($due $value (turn key bytes rows_max)),)*
+                $(kind::$name => fate!($due $value (ctx key bytes rows_max)),)*
                 other => unreachable!("no row of kind {other} is ever scheduled"),
             }?;
-            if let Fate::Remove = fate {
-                personal::unlist(turn, key, bytes)?;
+            if let VisitResult::Remove = fate {
+                personal::unlist(ctx, key, bytes)?;
             }
             Ok(fate)
         }
@@ -227,44 +228,46 @@ every_kind!(dispatch);
 
 /// Kinds whose type of row depends on the key.
 mod which {
-    use super::{Look, decode_row, identity, keys, oauth_client};
+    use super::{RowVisitor, decode_row, identity, keys, oauth_client};
     use crate::family::cap::Roster;
     use crate::family::opaque::Ancestor;
-    use crate::signals::tracked::{Places, Tracked};
+    use crate::signals::tracked::{StatusPlaces, Tracked};
 
-    pub(crate) fn identity<L: Look>(key: &[u8], look: L) -> L::Seen {
+    pub(crate) fn identity<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
         match *key == keys::identity_changes() {
-            true => look.at(decode_row::<u64>),
-            false => look.at(decode_row::<identity::KeptIdentity>),
+            true => visitor.at(decode_row::<u64>),
+            false => visitor.at(decode_row::<identity::KeptIdentity>),
         }
     }
 
-    pub(crate) fn oauth_client<L: Look>(key: &[u8], look: L) -> L::Seen {
+    pub(crate) fn oauth_client<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
         match *key == keys::oauth_client_count() {
-            true => look.at(decode_row::<u64>),
-            false => look.at(decode_row::<oauth_client::KeptOauthClient>),
+            true => visitor.at(decode_row::<u64>),
+            false => visitor.at(decode_row::<oauth_client::KeptOauthClient>),
         }
     }
 
-    pub(crate) fn family_index<L: Look>(key: &[u8], look: L) -> L::Seen {
+    pub(crate) fn family_index<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
         match keys::family_index_of(key) {
-            Some(keys::index::KEPT) => look.at(decode_row::<u64>),
-            Some(keys::index::ROSTER | keys::index::ROSTER_CLIENT) => look.at(decode_row::<Roster>),
-            _ => look.at(decode_row::<()>),
+            Some(keys::index::KEPT) => visitor.at(decode_row::<u64>),
+            Some(keys::index::ROSTER | keys::index::ROSTER_CLIENT) => {
+                visitor.at(decode_row::<Roster>)
+            }
+            _ => visitor.at(decode_row::<()>),
         }
     }
 
-    pub(crate) fn ancestor<L: Look>(key: &[u8], look: L) -> L::Seen {
+    pub(crate) fn ancestor<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
         match keys::is_ancestor(key) {
-            true => look.at(decode_row::<Ancestor>),
-            false => look.at(decode_row::<()>),
+            true => visitor.at(decode_row::<Ancestor>),
+            false => visitor.at(decode_row::<()>),
         }
     }
 
-    pub(crate) fn tracked<L: Look>(key: &[u8], look: L) -> L::Seen {
+    pub(crate) fn tracked<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
         match keys::tracked_index(key) {
-            Some(_) => look.at(decode_row::<Tracked>),
-            None => look.at(decode_row::<Places>),
+            Some(_) => visitor.at(decode_row::<Tracked>),
+            None => visitor.at(decode_row::<StatusPlaces>),
         }
     }
 }

@@ -15,7 +15,7 @@ use serde::{Serialize, Serializer};
 use crate::codec::decode_row;
 use crate::family::FamilyRow;
 use crate::ids::TenantId;
-use crate::maintenance::dispatch::{KINDS, Look, Read, look};
+use crate::maintenance::dispatch::{DecodeRow, KINDS, RowVisitor, visit_row};
 use crate::record::RecordRow;
 use crate::redis::{KeyValue, StoredKey};
 use crate::rows::keys::{self, kind};
@@ -61,13 +61,13 @@ pub fn tenant_of(key: &[u8]) -> Option<TenantId> {
 /// [`TablesError`] if this release did not write it.
 pub fn check(key: &[u8], value: &Bytes) -> Result<(), TablesError> {
     struct Check<'a>(&'a Bytes);
-    impl Look for Check<'_> {
-        type Seen = Result<(), TablesError>;
-        fn at<T: Serialize>(self, read: Read<T>) -> Self::Seen {
+    impl RowVisitor for Check<'_> {
+        type Output = Result<(), TablesError>;
+        fn at<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
             read(self.0).map(drop)
         }
     }
-    look(key, Check(value))
+    visit_row(key, Check(value))
 }
 
 /// A row as one JSON object on one line: the fields of its key, its size, and its content (`row`)
@@ -122,9 +122,9 @@ struct Shown<'a> {
 impl Serialize for Shown<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         struct Value<'a, M>(&'a Bytes, &'a mut M);
-        impl<M: serde::ser::SerializeMap> Look for Value<'_, M> {
-            type Seen = Result<(), M::Error>;
-            fn at<T: Serialize>(self, read: Read<T>) -> Self::Seen {
+        impl<M: serde::ser::SerializeMap> RowVisitor for Value<'_, M> {
+            type Output = Result<(), M::Error>;
+            fn at<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
                 match read(self.0) {
                     Ok(row) => self.1.serialize_entry("row", &row),
                     Err(error) => self.1.serialize_entry("damaged", &error.to_string()),
@@ -136,7 +136,7 @@ impl Serialize for Shown<'_> {
             map.serialize_entry(name, &field)?;
         }
         map.serialize_entry("bytes", &self.value.len())?;
-        look(self.key, Value(self.value, &mut map))?;
+        visit_row(self.key, Value(self.value, &mut map))?;
         map.end()
     }
 }

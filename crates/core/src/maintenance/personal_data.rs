@@ -27,9 +27,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_row, read_rows};
 use crate::command::{Criteria, Suspendable};
-use crate::context::expiry::{self, Fate};
+use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
-use crate::context::{Turn, subject_index};
+use crate::context::{Context, subject_index};
 use crate::error::Outcome;
 use crate::ids::{Position, SubjectId, TenantId, UnixMs};
 use crate::maintenance::dispatch;
@@ -40,15 +40,15 @@ use crate::tables::{ReadTables, Tables, TablesError};
 use crate::tenant::Tenant;
 use rows::names_in;
 use step::Step;
-use walk::Walk;
+use walk::SubjectWalk;
 
-pub use crate::command::personal_data::{EraseSubject, Place};
+pub use crate::command::personal_data::{EraseSubject, SubjectCursor};
 pub use crate::context::subject_index::nobody;
 
 /// The mark of an erased subject: what remains of it, and until when.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "Erased")]
-pub(crate) struct Erased {
+pub(crate) struct ErasureMark {
     /// The cutoff that is removed with this mark.
     pub(crate) cutoff: Position,
     pub(crate) until: UnixMs,
@@ -57,7 +57,7 @@ pub(crate) struct Erased {
 }
 
 /// A row, by its key.
-pub type Row = (Vec<u8>, Bytes);
+pub type SubjectRow = (Vec<u8>, Bytes);
 
 /// What the index entries of an erased row count in a step: they are read and removed with it.
 const ENTRIES_BYTES: usize = 8 * 1024;
@@ -71,10 +71,11 @@ pub fn page<T: ReadTables>(
     tables: &T,
     id: &TenantId,
     subject: &SubjectId,
-    place: Option<&Place>,
+    place: Option<&SubjectCursor>,
     rows_max: usize,
-) -> Result<(Vec<Row>, Option<Place>), TablesError> {
-    let (step, mut walk) = (Step::new(rows_max), Walk::of_export(tables, id, subject, place)?);
+) -> Result<(Vec<SubjectRow>, Option<SubjectCursor>), TablesError> {
+    let (step, mut walk) =
+        (Step::new(rows_max), SubjectWalk::of_export(tables, id, subject, place)?);
     let mut found = Vec::new();
     while let Some(row) = walk.next(tables, &step)? {
         found.push(row);
@@ -83,53 +84,53 @@ pub fn page<T: ReadTables>(
 }
 
 /// Performs one step of an erasure.
-pub(crate) fn erase<T: Tables>(turn: &mut Turn<'_, T>, command: &EraseSubject) -> Outcome {
-    if turn.level < Level::OF_OAUTH_CLIENTS {
+pub(crate) fn erase<T: Tables>(ctx: &mut Context<'_, T>, command: &EraseSubject) -> Outcome {
+    if ctx.level < Level::OF_OAUTH_CLIENTS {
         let problem = "not every member can erase subjects yet: upgrade all of them first";
         return Err(Refusal::invalid("subject", problem).into());
     }
     let EraseSubject { tenant: id, subject, place, .. } = command;
-    let tenant = turn.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
+    let tenant = ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
     let mark = keys::erased(id, subject);
     if place.is_none() {
-        turn.erases = true;
+        ctx.erases = true;
         let matching = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
-        revocation::cut_at_once(turn, &tenant, matching)?;
-        resume(turn, &tenant, subject)?;
-        turn.erases = false;
-        let until = tenant.tokens_end(turn.now);
-        let until = feed::kept_until(turn.now, until);
-        let open = turn.level >= Level::OF_LASTING_REVOCATIONS;
-        let erased = Erased { cutoff: turn.position, until, open };
-        expiry::write(turn, mark.clone(), &erased, until)?;
+        revocation::cut_at_once(ctx, &tenant, matching)?;
+        resume(ctx, &tenant, subject)?;
+        ctx.erases = false;
+        let until = tenant.tokens_end(ctx.now);
+        let until = feed::kept_until(ctx.now, until);
+        let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;
+        let erased = ErasureMark { cutoff: ctx.position, until, open };
+        expiry::write(ctx, mark.clone(), &erased, until)?;
     }
-    let Some(Erased { cutoff, until, open }) = read_row(turn.tables, &mark)? else {
+    let Some(ErasureMark { cutoff, until, open }) = read_row(ctx.tables, &mark)? else {
         let problem = "is of another time: begin anew";
         return Err(Refusal::invalid("page_token", problem).into());
     };
-    let (erased, next) = if turn.level < Level::OF_BUDGETS {
-        unindexed::erase(turn, command, cutoff)?
-    } else if backfill::resume(turn, command.rows_max)? {
-        (0, Some(Place::default()))
+    let (erased, next) = if ctx.level < Level::OF_BUDGETS {
+        unindexed::erase(ctx, command, cutoff)?
+    } else if backfill::resume(ctx, command.rows_max)? {
+        (0, Some(SubjectCursor::default()))
     } else {
-        erase_indexed(turn, command, cutoff)?
+        erase_indexed(ctx, command, cutoff)?
     };
     if open && next.is_none() {
-        turn.write(mark, &Erased { cutoff, until, open: false })?;
+        ctx.write(mark, &ErasureMark { cutoff, until, open: false })?;
     }
     Ok(Done::SubjectErased { next, erased, until })
 }
 
 /// Erases the next rows that the indexes lead to. Returns their number, and where to continue.
 fn erase_indexed<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
     cutoff: Position,
-) -> Result<(u32, Option<Place>), TablesError> {
+) -> Result<(u32, Option<SubjectCursor>), TablesError> {
     let step = Step::new(*rows_max as usize);
-    let (mut walk, mut erased) = (Walk::of_erasure(id, subject, place.as_ref()), 0);
-    while let Some((key, bytes)) = &walk.next(turn.tables, &step)? {
-        if remove(turn, Candidate { id, subject, key, bytes }, cutoff)? {
+    let (mut walk, mut erased) = (SubjectWalk::of_erasure(id, subject, place.as_ref()), 0);
+    while let Some((key, bytes)) = &walk.next(ctx.tables, &step)? {
+        if remove(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
             // What is written in its place is not larger than the row.
             step.count_bytes(bytes.len() + ENTRIES_BYTES);
             erased += 1;
@@ -140,16 +141,16 @@ fn erase_indexed<T: Tables>(
 
 /// Watchers may know a suspension that is about to be removed, so this raises an event for its end.
 fn resume<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     subject: &SubjectId,
 ) -> Result<(), TablesError> {
     if tenant.suspensions & suspension::SUBJECT == 0 {
         return Ok(());
     }
-    turn.remove(&keys::suspension(&tenant.id, suspension::SUBJECT, subject.as_str()))?;
+    ctx.remove(&keys::suspension(&tenant.id, suspension::SUBJECT, subject.as_str()))?;
     let what = Suspendable::Subject(subject.clone());
-    turn.event(&tenant.id, None, EventKind::Resumed { what });
+    ctx.event(&tenant.id, None, EventKind::Resumed { what });
     Ok(())
 }
 
@@ -174,22 +175,22 @@ pub(crate) enum Remainder {
 
 /// Erases the subject's data from a row that is older than the cutoff. Returns whether it did.
 fn remove<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     row: Candidate<'_>,
     cutoff: Position,
 ) -> Result<bool, TablesError> {
-    match dispatch::erase(turn, row, cutoff)? {
+    match dispatch::erase(ctx, row, cutoff)? {
         Remainder::Unchanged => return Ok(false),
         Remainder::AlreadyRemoved => {}
         Remainder::Nothing => {
-            rows::unlist(turn, row.key, row.bytes)?;
-            turn.delete(row.key, row.bytes);
+            rows::unlist(ctx, row.key, row.bytes)?;
+            ctx.delete(row.key, row.bytes);
         }
         Remainder::Row(left) => {
-            let before = names_in(turn.tables, row.key, row.bytes)?;
-            let after = names_in(turn.tables, row.key, &left)?;
-            subject_index::update(turn, row.key, &before, &after)?;
-            turn.put(row.key.to_vec(), Some(row.bytes), left);
+            let before = names_in(ctx.tables, row.key, row.bytes)?;
+            let after = names_in(ctx.tables, row.key, &left)?;
+            subject_index::update(ctx, row.key, &before, &after)?;
+            ctx.put(row.key.to_vec(), Some(row.bytes), left);
         }
     }
     Ok(true)
@@ -209,7 +210,7 @@ pub fn erased<T: ReadTables>(
 ) -> Result<Vec<Erasure>, TablesError> {
     let (first, to) = keys::all(kind::ERASED);
     let from = after.map_or(first, |((id, subject), _)| keys::behind(&keys::erased(id, subject)));
-    let marks = read_rows::<_, Erased>(tables, (from, to), rows_max, keys::erased_of)?;
+    let marks = read_rows::<_, ErasureMark>(tables, (from, to), rows_max, keys::erased_of)?;
     Ok(marks.into_iter().map(|(whose, mark)| (whose, mark.cutoff)).collect())
 }
 
@@ -220,23 +221,23 @@ fn cutoff_of(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
 
 /// Called by the sweep for the mark of an erased subject.
 pub(crate) fn visit<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     value: &Bytes,
-) -> Result<Fate, TablesError> {
-    let Erased { cutoff, until, open } = decode_row(value)?;
-    if turn.now < until {
-        return Ok(Fate::Later(until, None));
+) -> Result<VisitResult, TablesError> {
+    let ErasureMark { cutoff, until, open } = decode_row(value)?;
+    if ctx.now < until {
+        return Ok(VisitResult::Later(until, None));
     }
     let (id, subject) = keys::erased_of(key).expect("only keys of the erased are of their kind");
     let key = cutoff_of(&id, &subject);
-    if let Some(row) = turn.tables.get(&key)? {
+    if let Some(row) = ctx.tables.get(&key)? {
         let found: Cutoff = decode_row(&row)?;
         match found.position == cutoff && !open {
-            true => turn.delete(&key, &row),
+            true => ctx.delete(&key, &row),
             // It must stay, or a later one has replaced it: it needs an entry in the expiry index.
-            false => expiry::lead(turn, &key, found.ends_at())?,
+            false => expiry::lead(ctx, &key, found.ends_at())?,
         }
     }
-    Ok(Fate::Remove)
+    Ok(VisitResult::Remove)
 }

@@ -8,9 +8,9 @@
 //! they were due. It can be repeated: a crash leaves it either undone or done.
 
 use crate::command::Sweep;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::clock::Jump;
-use crate::context::expiry::{self, Fate, lead};
+use crate::context::expiry::{self, VisitResult, lead};
 use crate::error::Outcome;
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
@@ -21,34 +21,33 @@ use crate::rows::keys::{self, kind};
 use crate::tables::Tables;
 
 /// Visits rows that are due, at most `rows_max`, until the budget is spent.
-pub(crate) fn sweep<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outcome {
-    if Jump::last(turn.tables)?.is_some_and(|jump| jump.is_doubted(turn.now)) {
+pub(crate) fn sweep<T: Tables>(ctx: &mut Context<'_, T>, command: Sweep) -> Outcome {
+    if Jump::last(ctx.tables)?.is_some_and(|jump| jump.is_doubted(ctx.now)) {
         return Ok(Done::Swept { visited: 0, reclaimed: 0, more: false });
     }
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
-    let (from, to) =
-        (keys::expiry_from(UnixMs(0)), keys::expiry_from(turn.now.plus(DurationMs(1))));
+    let (from, to) = (keys::expiry_from(UnixMs(0)), keys::expiry_from(ctx.now.plus(DurationMs(1))));
     // Read one more than may be visited, to find out whether more rows are due.
-    let mut due = turn.tables.scan(&from, &to, rows_max as usize + 1)?;
+    let mut due = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
     let mut more = due.len() > rows_max as usize;
     due.truncate(rows_max as usize);
     let (mut visited, mut reclaimed) = (0, 0);
     for (entry, value) in &due {
-        if visited >= rows_max || turn.tables.is_spent() {
+        if visited >= rows_max || ctx.tables.is_spent() {
             more = true;
             break;
         }
         visited += 1;
         // An earlier visit may have removed this row and its entry: a cut removes all matching
         // records.
-        if turn.tables.get(entry)?.is_none() {
+        if ctx.tables.get(entry)?.is_none() {
             continue;
         }
         let target = keys::expiry_target(entry);
         // A visit to a record, or to a cut on an index key, may read more rows than the one that is
         // due.
         if let Some(target) = target.filter(|at| matches!(at[0], kind::RECORD | kind::RECORD_CUT)) {
-            let visit = reclaim::visit(turn, entry, target)?;
+            let visit = reclaim::visit(ctx, entry, target)?;
             visited += visit.looked;
             reclaimed += visit.reclaimed;
             if visit.looked > 0 && visited >= rows_max {
@@ -57,31 +56,31 @@ pub(crate) fn sweep<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outcom
             }
             continue;
         }
-        expiry::remove(turn, entry, value)?;
+        expiry::remove(ctx, entry, value)?;
         let Some(target) = target else { continue };
-        let Some(row) = turn.tables.get(target)? else { continue };
-        match dispatch::fate(turn, target, &row, rows_max - visited)? {
-            Fate::Remove => {
-                turn.delete(target, &row);
+        let Some(row) = ctx.tables.get(target)? else { continue };
+        match dispatch::fate(ctx, target, &row, rows_max - visited)? {
+            VisitResult::Remove => {
+                ctx.delete(target, &row);
                 reclaimed += 1;
             }
-            Fate::Later(due, changed) => {
-                assert!(due > turn.now, "a sweep must not come back to the same row at once");
+            VisitResult::Later(due, changed) => {
+                assert!(due > ctx.now, "a sweep must not come back to the same row at once");
                 if let Some(value) = changed {
-                    turn.put(target.to_vec(), Some(&row), value);
+                    ctx.put(target.to_vec(), Some(&row), value);
                 }
-                lead(turn, target, due)?;
+                lead(ctx, target, due)?;
             }
-            Fate::Bulk { rows, next } => {
+            VisitResult::Bulk { rows, next } => {
                 visited += rows;
                 reclaimed += rows;
                 match next {
                     Some(due) => {
-                        lead(turn, target, due)?;
+                        lead(ctx, target, due)?;
                         more = true;
                     }
                     None => {
-                        turn.delete(target, &row);
+                        ctx.delete(target, &row);
                         reclaimed += 1;
                     }
                 }
@@ -89,5 +88,5 @@ pub(crate) fn sweep<T: Tables>(turn: &mut Turn<'_, T>, command: Sweep) -> Outcom
         }
     }
     // The last visit may have left something for the next sweep.
-    Ok(Done::Swept { visited, reclaimed, more: more || turn.tables.is_spent() })
+    Ok(Done::Swept { visited, reclaimed, more: more || ctx.tables.is_spent() })
 }

@@ -1,7 +1,7 @@
 //! Counts the active families and sessions of each tenant and client, beside apply.
 //!
 //! ```text
-//!   keys of written rows ──► due ──► each judged as in every read ──► active, and when each ends
+//!   keys of written rows ──► due ──► each checked as in a read ──► active, and when each ends
 //!                             ▲                                             │
 //!   cutoff, suspension, … ────┘ the rows that it may concern                └──► counts
 //! ```
@@ -18,11 +18,11 @@ use crate::codec::read_row;
 use crate::command::{Criteria, Suspendable};
 use crate::family::{self, FamilyRow};
 use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
-use crate::read::{KnownTenant, Tenants};
+use crate::read::{DecodedTenants, KnownTenant};
 use crate::reply::{ActiveLogins, RevokedBy};
 use crate::revocation::predicate::Predicate;
 use crate::revocation::suspension;
-use crate::revocation::sweep::{Source, hits_sessions};
+use crate::revocation::sweep::{Candidates, hits_sessions};
 use crate::rows::keys::{self, index, kind};
 use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult, TablesError};
@@ -32,18 +32,18 @@ use crate::{limits, session};
 /// Tenants without the clients that have no family any more are only forgotten beyond this number.
 const IDLE_OWNERS_MAX: usize = 10_000;
 
-/// See the top of this file.
+/// The numbers of active families and sessions, by tenant and client.
 #[derive(Default)]
 pub struct LoginCounter {
-    tenants: Tenants,
+    tenants: DecodedTenants,
     /// Families and sessions that nothing has revoked or suspended, by the hash of their key.
     active: BTreeMap<u64, Active>,
     /// Tenants, for their sessions, and their clients, each with its number.
     owners: BTreeMap<(TenantId, Option<ClientId>), u32>,
-    /// Keys of written rows that were not judged since.
+    /// Keys of written rows that were not evaluated since.
     due: BTreeSet<Vec<u8>>,
-    /// Ranges of rows that were not judged since.
-    walks: VecDeque<Walk>,
+    /// Ranges of rows that were not evaluated since.
+    walks: VecDeque<RowsToCount>,
     /// Families that were created from another one: the hash of its key, and their own key.
     children: BTreeSet<(u64, Vec<u8>)>,
     /// Known tenants, and the restore that each has seen.
@@ -60,10 +60,10 @@ struct Active {
     owner: u32,
 }
 
-/// Rows to judge, in the order of their keys.
-struct Walk {
+/// Rows to evaluate, in the order of their keys.
+struct RowsToCount {
     tenant: TenantId,
-    source: Source,
+    source: Candidates,
     kind: u8,
     after: Option<Vec<u8>>,
 }
@@ -108,12 +108,12 @@ impl LoginCounter {
         Ok(())
     }
 
-    /// Judges up to about `rows_max` rows, until a budget is spent. Returns whether nothing is due
-    /// any more. The counts are then exact for `tables`, if every write up to there was noted.
+    /// Evaluates up to about `rows_max` rows, until a budget is spent. Returns whether nothing is
+    /// due any more. The counts are then exact for `tables`, if every write up to there was noted.
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn look<T: ReadTables>(
+    pub fn catch_up<T: ReadTables>(
         &mut self,
         tables: &T,
         now: UnixMs,
@@ -122,7 +122,7 @@ impl LoginCounter {
         let mut left = rows_max;
         while left > 0 && !tables.is_spent() {
             if let Some(key) = self.due.pop_first() {
-                self.judge(tables, now, key)?;
+                self.recount_row(tables, now, key)?;
                 left -= 1;
             } else if let Some(walk) = self.walks.pop_front() {
                 left = left.saturating_sub(self.walk(tables, now, walk, left)?.max(1));
@@ -191,10 +191,15 @@ impl LoginCounter {
         *self.owners.entry((tenant.clone(), client.cloned())).or_insert(next)
     }
 
-    /// Judges the row with this key, or finds the rows that it concerns.
-    fn judge(&mut self, tables: &impl ReadTables, now: UnixMs, key: Vec<u8>) -> RowsResult<()> {
+    /// Evaluates the row with this key, or finds the rows that it concerns.
+    fn recount_row(
+        &mut self,
+        tables: &impl ReadTables,
+        now: UnixMs,
+        key: Vec<u8>,
+    ) -> RowsResult<()> {
         let Some(id) = keys::tenant_of(&key) else { return Ok(()) };
-        let Some(KnownTenant(tenant)) = self.tenants.look(tables, &id)? else { return Ok(()) };
+        let Some(KnownTenant(tenant)) = self.tenants.get(tables, &id)? else { return Ok(()) };
         let rows = tenant.rows(tables, now);
         match key[0] {
             kind::FAMILY => return self.family(rows, key),
@@ -226,7 +231,8 @@ impl LoginCounter {
             kind::GRANT_CUT => {
                 let grant = keys::name_of(&key).map(|(_, grant)| grant);
                 let index = grant.map(|it| keys::family_index(&id, index::GRANT, &[it]));
-                self.walks.extend(index.map(|index| Walk::new(&id, Source::Index(index))));
+                self.walks
+                    .extend(index.map(|index| RowsToCount::new(&id, Candidates::Index(index))));
             }
             _ => {
                 if let Some(matching) = named(&key) {
@@ -239,30 +245,33 @@ impl LoginCounter {
 
     /// Makes all rows due that match exact keys, and possibly others.
     fn walk_where(&mut self, id: &TenantId, matching: &Criteria) {
-        self.walks.push_back(Walk::new(id, Source::of_families(id, matching)));
+        self.walks.push_back(RowsToCount::new(id, Candidates::of_families(id, matching)));
         if let Some(session) = &matching.session {
             self.due.insert(keys::session(id, session));
         } else if hits_sessions(matching) {
-            let source = Source::of_sessions(id, matching);
-            let whole = |walk: &Walk| matches!(walk.source, Source::All) && walk.tenant == *id;
-            let waits = |walk: &Walk| walk.kind == kind::SESSION && walk.after.is_none();
+            let source = Candidates::of_sessions(id, matching);
+            let whole =
+                |walk: &RowsToCount| matches!(walk.source, Candidates::All) && walk.tenant == *id;
+            let waits = |walk: &RowsToCount| walk.kind == kind::SESSION && walk.after.is_none();
             // One walk over all sessions covers all such criteria.
-            if !matches!(source, Source::All) || !self.walks.iter().any(|it| whole(it) && waits(it))
+            if !matches!(source, Candidates::All)
+                || !self.walks.iter().any(|it| whole(it) && waits(it))
             {
-                self.walks.push_back(Walk { kind: kind::SESSION, ..Walk::new(id, source) });
+                self.walks
+                    .push_back(RowsToCount { kind: kind::SESSION, ..RowsToCount::new(id, source) });
             }
         }
     }
 
-    /// Judges up to `rows_max` rows of a range, and returns their number.
+    /// Evaluates up to `rows_max` rows of a range, and returns their number.
     fn walk(
         &mut self,
         tables: &impl ReadTables,
         now: UnixMs,
-        mut walk: Walk,
+        mut walk: RowsToCount,
         rows_max: usize,
     ) -> RowsResult<usize> {
-        let Walk { tenant: id, source, kind, after } = &walk;
+        let RowsToCount { tenant: id, source, kind, after } = &walk;
         let (from, to) = source.range(id, *kind, after.as_ref());
         let found = tables.scan(&from, &to, rows_max)?;
         for (key, _) in &found {
@@ -272,7 +281,7 @@ impl LoginCounter {
             };
             match key {
                 Some(key) if tables.is_spent() => self.touched(&key),
-                Some(key) => self.judge(tables, now, key)?,
+                Some(key) => self.recount_row(tables, now, key)?,
                 None => {}
             }
         }
@@ -323,12 +332,13 @@ impl LoginCounter {
         // What suspends a session suspends its families, too. So they are due anyway if it resumes.
         if old.is_some() && old != new {
             let bound = keys::family_index(rows.id(), index::SESSION, &[name.as_str()]);
-            self.walks.push_back(Walk::new(rows.id(), Source::Index(bound)));
+            self.walks.push_back(RowsToCount::new(rows.id(), Candidates::Index(bound)));
         }
         Ok(())
     }
 
-    /// Returns the old and the new entry. If they differ, what depends on it must be judged again.
+    /// Returns the old and the new entry. If they differ, what depends on it must be evaluated
+    /// again.
     fn set(
         &mut self,
         hash: u64,
@@ -346,9 +356,9 @@ impl LoginCounter {
     }
 }
 
-impl Walk {
+impl RowsToCount {
     /// All families that a source leads to.
-    fn new(tenant: &TenantId, source: Source) -> Self {
+    fn new(tenant: &TenantId, source: Candidates) -> Self {
         Self { tenant: tenant.clone(), source, kind: kind::FAMILY, after: None }
     }
 }

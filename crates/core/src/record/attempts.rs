@@ -10,7 +10,7 @@ use super::{kind, view};
 use crate::codec::read_row;
 use crate::command::{AttemptLimits, LookUpRecord, RecordName};
 use crate::context::level::Level;
-use crate::context::{Turn, expiry};
+use crate::context::{Context, expiry};
 use crate::error::{Error, Outcome};
 use crate::ids::{KeyDigest, RecordKind, TenantId, UnixMs};
 use crate::limits;
@@ -61,7 +61,7 @@ pub(crate) fn guard<'a>(
 
 /// Counts a miss.
 pub(crate) fn miss<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     kind: &RecordKind,
     guard: Option<Guard<'_>>,
@@ -69,28 +69,28 @@ pub(crate) fn miss<T: Tables>(
     let Some(Guard { limits, guesser }) = guard else { return Ok(()) };
     for who in [Some(guesser), None] {
         let key = keys::record::attempts(id, kind, who);
-        let earlier: Option<Misses> = read_row(turn.tables, &key)?;
-        let misses = match earlier.filter(|misses| turn.now < misses.ends_at) {
+        let earlier: Option<Misses> = read_row(ctx.tables, &key)?;
+        let misses = match earlier.filter(|misses| ctx.now < misses.ends_at) {
             Some(misses) => Misses { count: misses.count.saturating_add(1), ..misses },
-            None => Misses { count: 1, ends_at: turn.now.plus(limits.window) },
+            None => Misses { count: 1, ends_at: ctx.now.plus(limits.window) },
         };
-        expiry::write(turn, key, &misses, misses.ends_at)?;
+        expiry::write(ctx, key, &misses, misses.ends_at)?;
     }
     Ok(())
 }
 
 /// Whether a record existed under this key, as far as the store still knows.
 fn was_there<T: Tables>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     id: &TenantId,
     command: &LookUpRecord,
 ) -> RowsResult<bool> {
     let kind = &command.kind;
     match &command.by {
-        RecordName::Key(key) => Ok(turn.tables.get(&keys::record(id, kind, key))?.is_some()),
+        RecordName::Key(key) => Ok(ctx.tables.get(&keys::record(id, kind, key))?.is_some()),
         RecordName::Index(index) => {
             let (from, to) = keys::range(keys::record::index_of(id, kind, index));
-            Ok(!turn.tables.scan(&from, &to, 1)?.is_empty())
+            Ok(!ctx.tables.scan(&from, &to, 1)?.is_empty())
         }
     }
 }
@@ -98,20 +98,20 @@ fn was_there<T: Tables>(
 /// Returns the first record with an index key. Earlier releases give up after one page of ended
 /// ones.
 fn first<T: Tables>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     tenant: &Tenant,
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<Option<RecordView>, Error> {
     let mut after = None;
     for _ in 0..limits::NEWEST_RECORDS_MAX.div_ceil(limits::FIND_ROWS_MAX) {
-        let page = view::page(turn.rows_of(tenant), kind, index, after.as_ref(), 1)?;
+        let page = view::page(ctx.rows_of(tenant), kind, index, after.as_ref(), 1)?;
         after = page.next;
         let found = page.records.into_iter().next();
-        if found.is_some() || after.is_none() || turn.level < Level::OF_LASTING_REVOCATIONS {
+        if found.is_some() || after.is_none() || ctx.level < Level::OF_LASTING_REVOCATIONS {
             return Ok(found);
         }
-        if turn.tables.is_spent() {
+        if ctx.tables.is_spent() {
             return Err(Refusal::too_costly().into());
         }
     }
@@ -120,23 +120,23 @@ fn first<T: Tables>(
 
 /// `LookUpRecord`.
 pub(crate) fn look_up<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &LookUpRecord,
 ) -> Outcome {
-    let guard = guard(turn.rows_of(tenant), &command.kind, Some(&command.guesser))?;
+    let guard = guard(ctx.rows_of(tenant), &command.kind, Some(&command.guesser))?;
     let found = match &command.by {
-        RecordName::Key(key) => view::one(turn.rows_of(tenant), &command.kind, key)?,
-        RecordName::Index(index) => first(turn, tenant, &command.kind, index)?,
+        RecordName::Key(key) => view::one(ctx.rows_of(tenant), &command.kind, key)?,
+        RecordName::Index(index) => first(ctx, tenant, &command.kind, index)?,
     };
     match found {
         Some(view) => Ok(Done::RecordFound(Box::new(view))),
         None => {
             // A caller that asks for a record that has ended knows its key, so this is not a guess:
             // for example, a device that continues to poll. Earlier releases count it.
-            let guessed = turn.level < Level::OF_GRANTS || !was_there(turn, &tenant.id, command)?;
+            let guessed = ctx.level < Level::OF_GRANTS || !was_there(ctx, &tenant.id, command)?;
             if guessed {
-                miss(turn, &tenant.id, &command.kind, guard)?;
+                miss(ctx, &tenant.id, &command.kind, guard)?;
             }
             Err(Refusal::NotFound.into())
         }

@@ -3,7 +3,7 @@
 use super::{RecordPath, RecordRow};
 use crate::codec::decode_row;
 use crate::command::CollectExpired;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
@@ -14,33 +14,33 @@ use crate::tenant::Tenant;
 
 /// Counts only records that still existed for readers. The others are removed, too.
 pub(crate) fn collect<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &CollectExpired,
 ) -> Outcome {
     let id = &tenant.id;
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
-    let before = command.before.min(turn.now.plus(DurationMs(1)));
+    let before = command.before.min(ctx.now.plus(DurationMs(1)));
     let kind = &command.kind;
     let from = keys::record::kept_from(id, kind, UnixMs(0));
     let to = keys::record::kept_from(id, kind, before);
-    let mut due = turn.tables.scan(&from, &to, rows_max + 1)?;
+    let mut due = ctx.tables.scan(&from, &to, rows_max + 1)?;
     let mut more = due.len() > rows_max;
     due.truncate(rows_max);
     let mut count = 0;
     for (entry, _) in &due {
-        if turn.tables.is_spent() {
+        if ctx.tables.is_spent() {
             more = true;
             break;
         }
         let Some(key) = keys::record::indexed_key(entry) else { continue };
-        let Some(loaded) = super::load(turn.rows_of(tenant), kind, &key)? else {
+        let Some(loaded) = super::load(ctx.rows_of(tenant), kind, &key)? else {
             continue;
         };
-        count += u32::from(loaded.there(turn.now).is_some());
+        count += u32::from(loaded.there(ctx.now).is_some());
         let bytes = &loaded.bytes;
         let row: RecordRow = decode_row(bytes)?;
-        super::write(turn, RecordPath { id, kind, key: &key }, Some((bytes, &row)), None)?;
+        super::write(ctx, RecordPath { id, kind, key: &key }, Some((bytes, &row)), None)?;
     }
     Ok(Done::Collected { count, more })
 }

@@ -23,9 +23,9 @@
 
 use bytes::Bytes;
 
-use super::{Loaded, RecordPath, attempts};
+use super::{LoadedRecord, RecordPath, attempts};
 use crate::command::{Consume, Precondition};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::family;
@@ -40,51 +40,51 @@ use crate::tenant::Tenant;
 
 /// Applies `Consume` in an entry.
 pub(crate) fn consume<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &Consume,
 ) -> Outcome {
     command.check("record.preconditions")?;
-    let loaded = judge(turn, tenant, command)?;
-    let consumed = spend(turn, &tenant.id, command, loaded, command.family)?;
+    let loaded = check_code(ctx, tenant, command)?;
+    let consumed = spend(ctx, &tenant.id, command, loaded, command.family)?;
     Ok(Done::Consumed(Box::new(consumed)))
 }
 
 /// Evaluates the table, and writes the changes of its refusals.
-pub(crate) fn judge<T: Tables>(
-    turn: &mut Turn<'_, T>,
+pub(crate) fn check_code<T: Tables>(
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &Consume,
-) -> Result<Loaded, Error> {
+) -> Result<LoadedRecord, Error> {
     let id = &tenant.id;
-    let rows = turn.rows_of(tenant);
+    let rows = ctx.rows_of(tenant);
     let guard = attempts::guard(rows, &command.kind, command.guesser.as_ref())?;
     let loaded = super::load(rows, &command.kind, &command.key)?;
     // 1
     let known = loaded.filter(|it| it.unspent().is_some() || it.tombstone().is_some());
     let Some(loaded) = known else {
-        attempts::miss(turn, id, &command.kind, guard)?;
+        attempts::miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::NotFound.into());
     };
     // 2
     if !shows(&loaded.row.preconditions, &command.preconditions) {
-        attempts::miss(turn, id, &command.kind, guard)?;
+        attempts::miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::PreconditionFailed.into());
     }
     // 3
     if let Some(at) = loaded.row.consumed_at {
         let family = loaded.row.family;
-        turn.event(id, family, EventKind::RecordReplayed { kind: command.kind.clone() });
+        ctx.event(id, family, EventKind::RecordReplayed { kind: command.kind.clone() });
         if let (Some(family), true) = (family, command.revoke_on_replay) {
-            revoke(turn, tenant, family)?;
+            revoke(ctx, tenant, family)?;
         }
         if let (Some(grant), true) = (&loaded.row.roots.grant, command.revoke_on_replay) {
-            grant::end_since(turn, tenant, grant, loaded.row.origin)?;
+            grant::end_since(ctx, tenant, grant, loaded.row.origin)?;
         }
         return Err(Refusal::Already { at, family }.into());
     }
     // 4
-    if let Some(at) = loaded.row.expires_at.filter(|at| turn.now >= *at) {
+    if let Some(at) = loaded.row.expires_at.filter(|at| ctx.now >= *at) {
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
     }
     Ok(loaded)
@@ -98,17 +98,21 @@ fn shows(asked: &[Precondition], shown: &[Precondition]) -> bool {
 }
 
 /// Revokes what was created from a code that was presented again.
-fn revoke<T: Tables>(turn: &mut Turn<'_, T>, tenant: &Tenant, family: FamilyId) -> RowsResult<()> {
-    let Some(mut loaded) = family::load(turn.rows_of(tenant), family)? else {
+fn revoke<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    tenant: &Tenant,
+    family: FamilyId,
+) -> RowsResult<()> {
+    let Some(mut loaded) = family::load(ctx.rows_of(tenant), family)? else {
         // Earlier releases do nothing here.
-        let known = turn.level >= Level::OF_GRANTS;
-        return if known { denial::deny_family(turn, tenant, family) } else { Ok(()) };
+        let known = ctx.level >= Level::OF_GRANTS;
+        return if known { denial::deny_family(ctx, tenant, family) } else { Ok(()) };
     };
     let dead = loaded.revoked.as_ref().is_some_and(RevokedBy::is_for_ever);
-    let is_left = !dead || family::revoke::is_left(turn, tenant, family, &loaded)?;
+    let is_left = !dead || family::revoke::is_left(ctx, tenant, family, &loaded)?;
     if loaded.row.dead.is_none() && is_left {
-        let by = turn.kills(RevocationCause::CodeReplay, None);
-        family::revoke::kill(turn, &tenant.id, family, &mut loaded, by);
+        let by = ctx.kills(RevocationCause::CodeReplay, None);
+        family::revoke::kill(ctx, &tenant.id, family, &mut loaded, by);
     }
     Ok(())
 }
@@ -116,24 +120,24 @@ fn revoke<T: Tables>(turn: &mut Turn<'_, T>, tenant: &Tenant, family: FamilyId) 
 /// Row 5: replaces the record with a tombstone, which names the family that will be created from
 /// it.
 pub(crate) fn spend<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     command: &Consume,
-    loaded: Loaded,
+    loaded: LoadedRecord,
     family: Option<FamilyId>,
 ) -> RowsResult<ConsumedRecord> {
-    let Loaded { bytes, row: old, .. } = loaded;
+    let LoadedRecord { bytes, row: old, .. } = loaded;
     assert_eq!(old.consumed_at, None, "a record is consumed once");
     let mut row = old.clone();
     if !command.keep_value {
         row.value = Bytes::new();
     }
     row.value_kept = command.keep_value;
-    row.consumed_at = Some(turn.now).filter(|_| !Fault::ReusableCode.is_planted());
+    row.consumed_at = Some(ctx.now).filter(|_| !Fault::ReusableCode.is_planted());
     row.version = row.version.saturating_add(1);
     row.family = family.or(row.family);
     let place = RecordPath { id, kind: &command.kind, key: &command.key };
-    super::write(turn, place, Some((&bytes, &old)), Some(&row))?;
+    super::write(ctx, place, Some((&bytes, &old)), Some(&row))?;
     Ok(ConsumedRecord {
         value: old.value,
         created_at: old.created_at,

@@ -7,10 +7,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{IndexKey, Loaded, RecordPath, RecordRow};
+use super::{IndexKey, LoadedRecord, RecordPath, RecordRow};
 use crate::codec::{decode_row, read_row};
 use crate::command::{DeleteRecord, DeleteRecords};
-use crate::context::{Turn, expiry};
+use crate::context::{Context, expiry};
 use crate::error::Outcome;
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId};
 use crate::reply::{Done, Refusal};
@@ -44,13 +44,13 @@ pub(crate) fn is_cut(
 }
 
 pub(crate) fn delete<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &DeleteRecord,
 ) -> Outcome {
-    let loaded = super::load(turn.rows_of(tenant), &command.kind, &command.key)?;
+    let loaded = super::load(ctx.rows_of(tenant), &command.kind, &command.key)?;
     let named = loaded.as_ref().filter(|loaded| loaded.is_named(command.created));
-    let there = named.and_then(|loaded| loaded.there(turn.now));
+    let there = named.and_then(|loaded| loaded.there(ctx.now));
     let (Some(loaded), Some(row)) = (named, there) else {
         return match (command.version, command.created) {
             (None, None) => Ok(Done::RecordDeleted { existed: false }),
@@ -61,17 +61,17 @@ pub(crate) fn delete<T: Tables>(
         return Err(Refusal::VersionMismatch { version: row.version }.into());
     }
     let place = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
-    remove(turn, place, loaded)?;
+    remove(ctx, place, loaded)?;
     Ok(Done::RecordDeleted { existed: true })
 }
 
 fn remove<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     place: RecordPath<'_>,
-    loaded: &Loaded,
+    loaded: &LoadedRecord,
 ) -> RowsResult<()> {
     let left = tombstone(&loaded.row);
-    super::write(turn, place, Some((&loaded.bytes, &loaded.row)), left.as_ref())
+    super::write(ctx, place, Some((&loaded.bytes, &loaded.row)), left.as_ref())
 }
 
 /// What remains of a deleted record: nothing, or the fact that it was consumed.
@@ -82,14 +82,14 @@ pub(crate) fn tombstone(row: &RecordRow) -> Option<RecordRow> {
 }
 
 pub(crate) fn cut<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     command: &DeleteRecords,
 ) -> Outcome {
     let key = keys::record_cut(id, &command.kind, &command.index);
-    let old: Option<RecordCut> = read_row(turn.tables, &key)?;
-    assert!(old.is_none_or(|old| old.position < turn.position), "cuts only move forward");
-    let cut = RecordCut { position: turn.position, swept: None };
-    expiry::write(turn, key, &cut, turn.now)?;
+    let old: Option<RecordCut> = read_row(ctx.tables, &key)?;
+    assert!(old.is_none_or(|old| old.position < ctx.position), "cuts only move forward");
+    let cut = RecordCut { position: ctx.position, swept: None };
+    expiry::write(ctx, key, &cut, ctx.now)?;
     Ok(Done::Cut)
 }

@@ -2,7 +2,7 @@
 
 use crate::codec::read_row;
 use crate::command::{RecordKindSettings, SetRecordKind};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::ids::{RecordKind, TenantId};
 use crate::limits;
@@ -20,19 +20,19 @@ pub(crate) fn settings(
 }
 
 pub(crate) fn set<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     command: &SetRecordKind,
 ) -> Outcome {
     command.check()?;
     let key = keys::record_kind(id, &command.kind);
-    if turn.tables.get(&key)?.is_none() {
+    if ctx.tables.get(&key)?.is_none() {
         let (from, to) = keys::all_of_tenant(kind::RECORD_KIND, id);
-        let known = turn.tables.scan(&from, &to, limits::RECORD_KINDS_MAX)?.len();
+        let known = ctx.tables.scan(&from, &to, limits::RECORD_KINDS_MAX)?.len();
         if known >= limits::RECORD_KINDS_MAX {
             return Err(Refusal::limit("RECORD_KINDS_MAX", limits::RECORD_KINDS_MAX).into());
         }
     }
-    turn.write(key, &command.settings)?;
+    ctx.write(key, &command.settings)?;
     Ok(Done::RecordKindSet)
 }

@@ -29,7 +29,7 @@ pub(crate) mod view;
 use bytes::Bytes;
 
 use crate::codec::{FORMAT, decode_row, encode, read_row};
-use crate::context::{Turn, subject_index};
+use crate::context::{Context, subject_index};
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId, UnixMs};
 use crate::planted::Fault;
 use crate::reply::RevokedBy;
@@ -41,7 +41,7 @@ use crate::tenant::TenantRows;
 pub(crate) use row::{IndexKey, RecordRow};
 
 /// A record with everything needed to evaluate it and to write it back.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedRecord {
     /// The row's bytes before any change.
     pub(crate) bytes: Bytes,
     pub(crate) row: RecordRow,
@@ -57,7 +57,7 @@ pub(crate) struct Loaded {
     uncertain: bool,
 }
 
-impl Loaded {
+impl LoadedRecord {
     /// Returns the row if it is a tombstone.
     pub(crate) fn tombstone(&self) -> Option<&RecordRow> {
         Some(&self.row).filter(|row| row.consumed_at.is_some() && !self.forgotten)
@@ -104,7 +104,7 @@ pub(crate) fn load(
     rows: TenantRows<'_, impl ReadTables>,
     kind: &RecordKind,
     key: &KeyDigest,
-) -> RowsResult<Option<Loaded>> {
+) -> RowsResult<Option<LoadedRecord>> {
     let TenantRows { tables, tenant, now } = rows;
     let id = &tenant.id;
     let Some(bytes) = tables.get(&keys::record(id, kind, key))? else { return Ok(None) };
@@ -120,7 +120,7 @@ pub(crate) fn load(
     let gone = dead || emptied || row.deleted || cut;
     let uncertain = uncertain(row.rooted);
     let suspended = by.filter(|_| !dead);
-    Ok(Some(Loaded { bytes, row, gone, cut, suspended, forgotten, uncertain }))
+    Ok(Some(LoadedRecord { bytes, row, gone, cut, suspended, forgotten, uncertain }))
 }
 
 /// Returns what revoked or suspended a root of the record under `key`, if the record exists.
@@ -143,7 +143,7 @@ pub(crate) struct RecordPath<'a> {
 
 /// Writes or removes a record together with all its index entries. `old` is the current row.
 pub(crate) fn write<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     place: RecordPath<'_>,
     old: Option<(&Bytes, &RecordRow)>,
     new: Option<&RecordRow>,
@@ -155,22 +155,22 @@ pub(crate) fn write<T: Tables>(
     let mark = Bytes::from_static(&[FORMAT]);
     let stays = Fault::LeftIndexEntry.is_planted();
     for entry in before.iter().filter(|entry| !after.contains(entry) && !stays) {
-        turn.delete(entry, &mark);
+        ctx.delete(entry, &mark);
     }
     for entry in after {
         if !before.contains(&entry) {
-            turn.put(entry, None, mark.to_vec());
+            ctx.put(entry, None, mark.to_vec());
         }
     }
     let row_key = keys::record(id, kind, key);
     if old.map(|(_, row)| &row.roots) != new.map(|row| &row.roots) {
         let before = old.map_or_else(Vec::new, |(_, row)| row.names());
         let after = new.map_or_else(Vec::new, RecordRow::names);
-        subject_index::update(turn, &row_key, &before, &after)?;
+        subject_index::update(ctx, &row_key, &before, &after)?;
     }
     match (old, new) {
-        (old, Some(row)) => turn.put(row_key, old.map(|(bytes, _)| bytes), encode(row)),
-        (Some((bytes, _)), None) => turn.delete(&row_key, bytes),
+        (old, Some(row)) => ctx.put(row_key, old.map(|(bytes, _)| bytes), encode(row)),
+        (Some((bytes, _)), None) => ctx.delete(&row_key, bytes),
         (None, None) => {}
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! `PutRecord`: creates a record, replaces it at a version, or either.
 
-use super::{IndexKey, Loaded, RecordPath, RecordRow, kind};
+use super::{IndexKey, LoadedRecord, RecordPath, RecordRow, kind};
 use crate::command::{OnExpiry, PutRecord, PutWhen, RecordKey};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::{Error, Outcome};
 use crate::ids::{DurationMs, KeyDigest, Position, UnixMs};
 use crate::planted::Fault;
@@ -14,56 +14,56 @@ use crate::tenant::Tenant;
 use crate::{limits, session};
 
 pub(crate) fn put<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &PutRecord,
 ) -> Outcome {
     let id = &tenant.id;
     command.check()?;
-    admission::authenticated_at(command.authenticated_at, turn.position)?;
-    let loaded = super::load(turn.rows_of(tenant), &command.kind, &command.key)?;
-    replaceable(loaded.as_ref(), turn, command)?;
-    let before = loaded.as_ref().and_then(|loaded| loaded.shown(turn.now));
-    let keep = kind::settings(turn.tables, id, &command.kind)?.on_expiry == OnExpiry::Keep;
-    let ends_at = ends_at(turn, command.lifetime, command.ends_at)?;
-    let mut row = new_row(turn, before, command, keep, ends_at);
+    admission::authenticated_at(command.authenticated_at, ctx.position)?;
+    let loaded = super::load(ctx.rows_of(tenant), &command.kind, &command.key)?;
+    replaceable(loaded.as_ref(), ctx, command)?;
+    let before = loaded.as_ref().and_then(|loaded| loaded.shown(ctx.now));
+    let keep = kind::settings(ctx.tables, id, &command.kind)?.on_expiry == OnExpiry::Keep;
+    let ends_at = ends_at(ctx, command.lifetime, command.ends_at)?;
+    let mut row = new_row(ctx, before, command, keep, ends_at);
     if let Some(source) = &command.made_from {
-        inherit(turn, tenant, source, &mut row)?;
+        inherit(ctx, tenant, source, &mut row)?;
     }
     if let Some(name) = &command.roots.session
-        && let Some(session) = session::load(turn.rows_of(tenant), name)?
+        && let Some(session) = session::load(ctx.rows_of(tenant), name)?
     {
         // A record that belongs to a session is as old as the session.
         let read = session.row.authenticated_at;
         row.authenticated_at = Some(row.authenticated_at.map_or(read, |own| own.min(read)));
         row.origin = row.origin.min(read);
     }
-    if let Some(by) = roots::dead_by(turn.rows_of(tenant), &row.roots())? {
+    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &row.roots())? {
         return Err(by.refusal().into());
     }
     let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
-    super::write(turn, RecordPath { id, kind: &command.kind, key: &command.key }, old, Some(&row))?;
+    super::write(ctx, RecordPath { id, kind: &command.kind, key: &command.key }, old, Some(&row))?;
     Ok(Done::RecordPut { version: row.version })
 }
 
 /// Checks whether the current record can be replaced. A consumed record never can.
 fn replaceable<T>(
-    loaded: Option<&Loaded>,
-    turn: &Turn<'_, T>,
+    loaded: Option<&LoadedRecord>,
+    ctx: &Context<'_, T>,
     command: &PutRecord,
 ) -> Result<(), Refusal> {
     if command.created.is_some() && !loaded.is_some_and(|it| it.is_named(command.created)) {
         return Err(Refusal::NotFound);
     }
-    if let Some(row) = loaded.and_then(Loaded::tombstone)
+    if let Some(row) = loaded.and_then(LoadedRecord::tombstone)
         && let Some(at) = row.consumed_at
     {
         return Err(Refusal::Already { at, family: row.family });
     }
-    if let Some(by) = loaded.and_then(|loaded| loaded.suspended(turn.now)) {
+    if let Some(by) = loaded.and_then(|loaded| loaded.suspended(ctx.now)) {
         return Err(Refusal::Suspended(by.clone()));
     }
-    match (loaded.and_then(|loaded| loaded.shown(turn.now)), command.when) {
+    match (loaded.and_then(|loaded| loaded.shown(ctx.now)), command.when) {
         (None, _) if command.created.is_some() => Err(Refusal::NotFound),
         (Some(_), PutWhen::Absent) => Err(Refusal::AlreadyExists),
         (None, PutWhen::Version(_)) => Err(Refusal::NotFound),
@@ -78,15 +78,15 @@ fn replaceable<T>(
 
 /// When a record expires: after `lifetime`, or at the time that the caller gave.
 pub(super) fn ends_at<T>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     lifetime: Option<DurationMs>,
     ends_at: Option<UnixMs>,
 ) -> Result<Option<UnixMs>, Refusal> {
-    let Some(at) = ends_at else { return Ok(lifetime.map(|lifetime| turn.now.plus(lifetime))) };
-    if at <= turn.now {
+    let Some(at) = ends_at else { return Ok(lifetime.map(|lifetime| ctx.now.plus(lifetime))) };
+    if at <= ctx.now {
         return Err(Refusal::Expired { absolute: at, idle: at });
     }
-    if at > turn.now.plus(limits::RECORD_LIFETIME_MAX) {
+    if at > ctx.now.plus(limits::RECORD_LIFETIME_MAX) {
         let problem = "is more than 400 days ahead, in milliseconds";
         return Err(Refusal::invalid("expires_at_unix_ms", problem));
     }
@@ -109,19 +109,19 @@ pub(super) fn index_keys(
 /// A record that is created from another one gets its origin and its grant. The other one may be
 /// consumed already, which is the usual case.
 fn inherit<T: Tables>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     tenant: &Tenant,
     source: &RecordKey,
     row: &mut RecordRow,
 ) -> Result<(), Error> {
     // In kinds that count misses, naming a record that was not consumed could be a guess.
-    let guarded = kind::settings(turn.tables, &tenant.id, &source.kind)?.attempts.is_some();
-    let loaded = super::load(turn.rows_of(tenant), &source.kind, &source.key)?;
-    let known = |it: &Loaded| it.tombstone().is_some() || !guarded && it.known(turn.now);
-    let Some(Loaded { row: source, .. }) = loaded.filter(known) else {
+    let guarded = kind::settings(ctx.tables, &tenant.id, &source.kind)?.attempts.is_some();
+    let loaded = super::load(ctx.rows_of(tenant), &source.kind, &source.key)?;
+    let known = |it: &LoadedRecord| it.tombstone().is_some() || !guarded && it.known(ctx.now);
+    let Some(LoadedRecord { row: source, .. }) = loaded.filter(known) else {
         return Err(Refusal::NotFound.into());
     };
-    if let Some(by) = roots::dead_by(turn.rows_of(tenant), &source.roots())? {
+    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &source.roots())? {
         return Err(by.refusal().into());
     }
     row.origin = row.origin.min(source.origin);
@@ -132,20 +132,20 @@ fn inherit<T: Tables>(
 }
 
 fn new_row<T>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     before: Option<&RecordRow>,
     command: &PutRecord,
     keep: bool,
     ends_at: Option<UnixMs>,
 ) -> RecordRow {
-    let position = turn.position;
+    let position = ctx.position;
     let created = before.map_or(position, |row| row.created);
     let origin = before.map_or(position, |row| row.origin);
     let mut row = RecordRow {
         value: command.value.clone(),
         version: before.map_or(0, |row| row.version).saturating_add(1),
         created,
-        created_at: before.map_or(turn.now, |row| row.created_at),
+        created_at: before.map_or(ctx.now, |row| row.created_at),
         origin: origin.min(command.authenticated_at.unwrap_or(origin)),
         authenticated_at: command.authenticated_at,
         expires_at: ends_at,
@@ -161,6 +161,6 @@ fn new_row<T>(
         idle: command.idle,
         last: ends_at.filter(|_| command.idle.is_some()),
     };
-    row.renew(turn.now);
+    row.renew(ctx.now);
     row
 }

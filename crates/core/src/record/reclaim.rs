@@ -4,7 +4,7 @@
 use super::delete::{RecordCut, tombstone};
 use super::{RecordPath, RecordRow};
 use crate::codec::{FORMAT, decode_row, encode};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::ids::DurationMs;
 use crate::limits;
 use crate::rows::keys::{self, kind};
@@ -21,38 +21,42 @@ pub(crate) struct Visit {
 
 /// Visits the row `target`, which is due by the index entry `entry`.
 pub(crate) fn visit<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     entry: &[u8],
     target: &[u8],
 ) -> RowsResult<Visit> {
     match target[0] {
-        kind::RECORD => forget(turn, target),
-        _ => sweep_cut(turn, entry, target),
+        kind::RECORD => forget(ctx, target),
+        _ => sweep_cut(ctx, entry, target),
     }
 }
 
 /// A record has exactly one entry in the expiry index. When that is due, the record can be removed.
-fn forget<T: Tables>(turn: &mut Turn<'_, T>, target: &[u8]) -> RowsResult<Visit> {
+fn forget<T: Tables>(ctx: &mut Context<'_, T>, target: &[u8]) -> RowsResult<Visit> {
     let (Some((id, kind, key)), Some(bytes)) =
-        (keys::record::record_of(target), turn.tables.get(target)?)
+        (keys::record::record_of(target), ctx.tables.get(target)?)
     else {
         unreachable!("an entry of the expiry index without its record");
     };
     let row: RecordRow = decode_row(&bytes)?;
-    assert!(row.forgotten_at().is_some_and(|at| turn.now >= at), "a record is visited once");
+    assert!(row.forgotten_at().is_some_and(|at| ctx.now >= at), "a record is visited once");
     let place = RecordPath { id: &id, kind: &kind, key: &key };
-    super::write(turn, place, Some((&bytes, &row)), None)?;
+    super::write(ctx, place, Some((&bytes, &row)), None)?;
     Ok(Visit { looked: 0, reclaimed: 1 })
 }
 
 /// Removes some of the records of a cut. After the last one, removes the cut itself.
-fn sweep_cut<T: Tables>(turn: &mut Turn<'_, T>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
-    let mark = turn.tables.get(entry)?;
+fn sweep_cut<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    entry: &[u8],
+    target: &[u8],
+) -> RowsResult<Visit> {
+    let mark = ctx.tables.get(entry)?;
     if let Some(mark) = &mark {
-        turn.delete(entry, mark);
+        ctx.delete(entry, mark);
     }
     let (Some((id, kind, index)), Some(bytes)) =
-        (keys::record::record_of(target), turn.tables.get(target)?)
+        (keys::record::record_of(target), ctx.tables.get(target)?)
     else {
         unreachable!("an entry of the expiry index without its cut");
     };
@@ -62,17 +66,17 @@ fn sweep_cut<T: Tables>(turn: &mut Turn<'_, T>, entry: &[u8], target: &[u8]) -> 
         from = keys::behind(&keys::record::indexed(&id, &kind, &index, swept));
     }
     let mut visit = Visit::default();
-    let entries = turn.tables.scan(&from, &to, limits::CUT_ROWS_MAX as usize)?;
+    let entries = ctx.tables.scan(&from, &to, limits::CUT_ROWS_MAX as usize)?;
     let mut more = entries.len() == limits::CUT_ROWS_MAX as usize;
     for (entry, _) in &entries {
-        if visit.looked > 0 && turn.tables.is_spent() {
+        if visit.looked > 0 && ctx.tables.is_spent() {
             more = true;
             break;
         }
         visit.looked += 1;
         let Some(key) = keys::record::indexed_key(entry) else { continue };
         cut.swept = Some(key);
-        let Some(bytes) = turn.tables.get(&keys::record(&id, &kind, &key))? else {
+        let Some(bytes) = ctx.tables.get(&keys::record(&id, &kind, &key))? else {
             continue;
         };
         let row: RecordRow = decode_row(&bytes)?;
@@ -80,16 +84,16 @@ fn sweep_cut<T: Tables>(turn: &mut Turn<'_, T>, entry: &[u8], target: &[u8]) -> 
             let place = RecordPath { id: &id, kind: &kind, key: &key };
             let left = tombstone(&row);
             visit.reclaimed += u32::from(left.is_none());
-            super::write(turn, place, Some((&bytes, &row)), left.as_ref())?;
+            super::write(ctx, place, Some((&bytes, &row)), left.as_ref())?;
         }
     }
     if !more {
-        turn.delete(target, &bytes);
+        ctx.delete(target, &bytes);
         visit.reclaimed += 1;
     } else {
-        turn.put(target.to_vec(), Some(&bytes), encode(&cut));
-        let next = turn.now.plus(DurationMs(1));
-        turn.put(keys::expiry(next, target), None, vec![FORMAT]);
+        ctx.put(target.to_vec(), Some(&bytes), encode(&cut));
+        let next = ctx.now.plus(DurationMs(1));
+        ctx.put(keys::expiry(next, target), None, vec![FORMAT]);
     }
     Ok(visit)
 }

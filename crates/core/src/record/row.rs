@@ -17,7 +17,7 @@ use crate::command::{Precondition, RecordRoots};
 use crate::context::subject_index::NameDigest;
 use crate::ids::{DurationMs, FamilyId, KeyDigest, Position, RecordKind, TenantId, UnixMs};
 use crate::limits;
-use crate::revocation::roots::{Itself, Roots};
+use crate::revocation::roots::{Roots, RootsOwner};
 use crate::rows::keys;
 
 /// The stored data of a record.
@@ -82,7 +82,7 @@ impl RecordRow {
 
     pub(crate) fn roots(&self) -> Roots<'_> {
         Roots {
-            itself: Itself::Record,
+            itself: RootsOwner::Record,
             subject: self.roots.subject.as_ref(),
             client: self.roots.client.as_ref(),
             device: self.roots.device.as_ref(),

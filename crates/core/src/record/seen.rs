@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::decode_row;
 use crate::command::SeenOnce;
-use crate::context::{Turn, expiry};
+use crate::context::{Context, expiry};
 use crate::error::Outcome;
 use crate::ids::UnixMs;
 use crate::limits;
@@ -21,30 +21,30 @@ pub(crate) struct Seen {
 }
 
 pub(crate) fn seen_once<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &SeenOnce,
 ) -> Outcome {
     let expires_at = command.expires_at;
-    if turn.now >= expires_at {
+    if ctx.now >= expires_at {
         return Err(Refusal::Expired { absolute: expires_at, idle: expires_at }.into());
     }
-    if expires_at > turn.now.plus(limits::SEEN_LIFETIME_MAX) {
+    if expires_at > ctx.now.plus(limits::SEEN_LIFETIME_MAX) {
         let problem = format!("give at most {} ms from now", limits::SEEN_LIFETIME_MAX.0);
         return Err(Refusal::invalid("expires_at", &problem).into());
     }
     let key = keys::seen(&tenant.id, &command.kind, &command.issuer, &command.key);
-    let old = turn.tables.get(&key)?;
+    let old = ctx.tables.get(&key)?;
     let known: Option<Seen> = old.as_ref().map(|row| decode_row(row)).transpose()?;
     let known = known.map_or(UnixMs(0), |seen| seen.expires_at);
     if expires_at > known {
         // If a replay claims a later expiry, the proof is remembered until then.
-        expiry::put(turn, key, old.as_ref(), &Seen { expires_at }, expires_at)?;
+        expiry::put(ctx, key, old.as_ref(), &Seen { expires_at }, expires_at)?;
     }
     // The proof may have been presented between a backup and its restore.
     let restored = tenant.restored.as_ref().filter(|restored| !restored.kept);
     let uncertain = restored.is_some_and(|restored| expires_at <= restored.proofs_until);
-    if uncertain || turn.now < known {
+    if uncertain || ctx.now < known {
         return Err(Refusal::Replay.into());
     }
     Ok(Done::Fresh)

@@ -6,63 +6,63 @@
 //! never changed.
 
 use super::put::{ends_at, index_keys};
-use super::{Loaded, RecordPath};
+use super::{LoadedRecord, RecordPath};
 use crate::command::UpdateRecord;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal};
 use crate::tables::Tables;
 use crate::tenant::Tenant;
 
 pub(crate) fn update<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &UpdateRecord,
 ) -> Outcome {
     command.check()?;
-    let loaded = super::load(turn.rows_of(tenant), &command.kind, &command.key)?;
+    let loaded = super::load(ctx.rows_of(tenant), &command.kind, &command.key)?;
     let loaded = loaded.filter(|loaded| loaded.is_named(command.created));
-    if let Some(row) = loaded.as_ref().and_then(Loaded::tombstone)
+    if let Some(row) = loaded.as_ref().and_then(LoadedRecord::tombstone)
         && let Some(at) = row.consumed_at
     {
         return Err(Refusal::Already { at, family: row.family }.into());
     }
-    if let Some(by) = loaded.as_ref().and_then(|loaded| loaded.suspended(turn.now)) {
+    if let Some(by) = loaded.as_ref().and_then(|loaded| loaded.suspended(ctx.now)) {
         return Err(Refusal::Suspended(by.clone()).into());
     }
-    let Some(loaded) = loaded.filter(|loaded| loaded.shown(turn.now).is_some()) else {
+    let Some(loaded) = loaded.filter(|loaded| loaded.shown(ctx.now).is_some()) else {
         return Err(Refusal::NotFound.into());
     };
     let old = &loaded.row;
     if command.version.is_some_and(|version| version != old.version) {
         return Err(Refusal::VersionMismatch { version: old.version }.into());
     }
-    let end = ends_at(turn, command.lifetime, command.ends_at)?;
-    if let (Some(at), None) = (old.expires_at.filter(|at| turn.now >= *at), end) {
+    let end = ends_at(ctx, command.lifetime, command.ends_at)?;
+    if let (Some(at), None) = (old.expires_at.filter(|at| ctx.now >= *at), end) {
         // It is kept for collection. A use alone does not make it valid again.
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
     }
-    if !command.changes() && !old.to_renew(turn.now) {
+    if !command.changes() && !old.to_renew(ctx.now) {
         return Ok(Done::RecordPut { version: old.version });
     }
     let mut row = old.clone();
     if command.changes() {
         row.version = row.version.saturating_add(1);
         // All of its roots are active, so they are still the same ones as before.
-        row.rooted = turn.position;
+        row.rooted = ctx.position;
     }
     if let Some(value) = &command.value {
         row.value = value.clone();
     }
     if let Some(index) = &command.index {
-        row.index = index_keys(Some(old), index, turn.position);
+        row.index = index_keys(Some(old), index, ctx.position);
     }
     if end.is_some() {
         row.expires_at = end;
         row.last = end.filter(|_| row.idle.is_some());
     }
-    row.renew(turn.now);
+    row.renew(ctx.now);
     let place = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
-    super::write(turn, place, Some((&loaded.bytes, old)), Some(&row))?;
+    super::write(ctx, place, Some((&loaded.bytes, old)), Some(&row))?;
     Ok(Done::RecordPut { version: row.version })
 }

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use super::draft::{Draft, Key, Ran, Source, check};
-use crate::command::{AnyCommand, EndChange, EndWhen, KeyError};
+use super::draft::{CommandResult, Draft, Key, KeySource, check};
+use crate::command::{AnyCommand, EndChange, EndWhen, RedisError};
 use crate::ids::UnixMs;
-use crate::reply::KeyAnswer;
+use crate::reply::RedisAnswer;
 
 impl AnyCommand {
-    pub(super) fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {
+    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
         Ok(match self {
             Self::Count { names } => {
                 let mut count = 0;
                 for name in names {
                     count += usize::from(keys.get(name)?.is_some());
                 }
-                KeyAnswer::count(count)
+                RedisAnswer::count(count)
             }
             Self::Delete { names } => {
                 names.iter().try_for_each(|name| check(name, 0))?;
@@ -23,11 +23,11 @@ impl AnyCommand {
                 for name in names {
                     count += usize::from(keys.delete(name)?);
                 }
-                KeyAnswer::count(count)
+                RedisAnswer::count(count)
             }
             Self::Type { name } => {
                 let kind = keys.get(name)?.map_or("none", |key| key.value.kind().name());
-                KeyAnswer::Word(kind.into())
+                RedisAnswer::Word(kind.into())
             }
             Self::TimeLeft { name, in_seconds } => {
                 let now = keys.now;
@@ -59,7 +59,7 @@ impl AnyCommand {
             }
             Self::Rename { from, to, only_new } => {
                 let Some(key) = keys.get(from)?.cloned() else {
-                    return Err(KeyError::NoSuchKey.into());
+                    return Err(RedisError::NoSuchKey.into());
                 };
                 if keys.get(to)?.is_some() && *only_new {
                     return Ok(false.into());
@@ -68,7 +68,7 @@ impl AnyCommand {
                     keys.delete(from)?;
                     keys.put(to, Arc::unwrap_or_clone(key))?;
                 }
-                if *only_new { true.into() } else { KeyAnswer::Ok }
+                if *only_new { true.into() } else { RedisAnswer::Ok }
             }
             Self::Copy { from, to, replace } => {
                 let Some(key) = keys.get(from)?.cloned() else { return Ok(false.into()) };
@@ -80,18 +80,18 @@ impl AnyCommand {
             }
             Self::Flush { all } => {
                 keys.flush(*all);
-                KeyAnswer::Ok
+                RedisAnswer::Ok
             }
         })
     }
 }
 
 /// -2: there is no such key. -1: it never ends.
-fn time<S: Source>(
+fn time<S: KeySource>(
     keys: &mut Draft<S>,
     name: &bytes::Bytes,
     of_end: impl FnOnce(UnixMs) -> u64,
-) -> Ran {
-    let Some(key) = keys.get(name)? else { return Ok(KeyAnswer::Int(-2)) };
-    Ok(KeyAnswer::Int(key.end.map_or(-1, |end| of_end(end.at) as i64)))
+) -> CommandResult {
+    let Some(key) = keys.get(name)? else { return Ok(RedisAnswer::Int(-2)) };
+    Ok(RedisAnswer::Int(key.end.map_or(-1, |end| of_end(end.at) as i64)))
 }

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use super::draft::{Draft, IN_PROGRESS_MS, Key, Run};
 use super::flush;
 use super::head::KeyHead;
-use super::read::{Rows, pay_for_draft};
-use super::row::{KeyEnd, KeyOwner, State, StoredKey};
+use super::read::{DatabaseRows, pay_for_draft};
+use super::row::{KeyEnd, KeyOwner, KeyState, StoredKey};
 use crate::budget::Work;
 use crate::codec::{decode_row, encode};
-use crate::command::{KeyError, RequestName, RunKeys};
-use crate::context::expiry::{self, Fate};
+use crate::command::{RedisError, RequestName, RunKeys};
+use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
-use crate::context::{Turn, subject_index};
+use crate::context::{Context, subject_index};
 use crate::error::Outcome;
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
@@ -34,12 +34,12 @@ const VISIT_EVERY: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
 const NEVER: UnixMs = UnixMs(u64::MAX);
 
 pub(crate) fn run<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     name: RequestName,
     command: &RunKeys,
 ) -> Outcome {
-    if turn.level < Level::OF_KEYS {
+    if ctx.level < Level::OF_KEYS {
         let problem = "is new, and not every member knows it yet: upgrade all of them first";
         return Err(Refusal::invalid("operation", problem).into());
     }
@@ -50,58 +50,58 @@ pub(crate) fn run<T: Tables>(
         return Err(Refusal::StaleRequest.into());
     }
     let ran = |answers| Ok(Done::KeysRan(Box::new(KeysRan { answers })));
-    let rows = Rows::open(turn.rows_of(tenant), command.db)?;
+    let rows = DatabaseRows::open(ctx.rows_of(tenant), command.db)?;
     if !rows.hold(&command.guards)? {
         return ran(None);
     }
     // A pipeline continues in another entry, so that others get their turn.
-    let (max, enough) = match (turn.level >= Level::OF_BUDGETS, command.whole) {
+    let (max, enough) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
         (false, _) => (Work::UNLIMITED, Work::UNLIMITED),
         (true, true) => (Work::COMMAND, Work::COMMAND),
         (true, false) => (Work::COMMAND, Work::STEP),
     };
-    let mut draft = Draft::new(rows, turn.now, turn.position).within(max);
+    let mut draft = Draft::new(rows, ctx.now, ctx.position).within(max);
     let Run { answers, went_too_far } = draft.run_all(&command.steps, enough)?;
     let work = draft.budget().spent();
     if went_too_far && (command.whole || answers.is_empty()) {
-        pay_for_draft(turn.tables, work);
+        pay_for_draft(ctx.tables, work);
         return match (draft.budget().is_spent(), command.whole) {
             (true, true) => Err(Refusal::too_costly().into()),
-            (true, false) => ran(Some(vec![KeyError::TooCostly.into()])),
+            (true, false) => ran(Some(vec![RedisError::TooCostly.into()])),
             (false, _) => ran(Some(Vec::new())),
         };
     }
     if went_too_far {
-        draft = Draft::new(rows, turn.now, turn.position).within(max);
+        draft = Draft::new(rows, ctx.now, ctx.position).within(max);
         draft.run_all(&command.steps[..answers.len()], enough)?;
     }
     draft.own(&command.owners);
     let (flushed, changes) = draft.into_changes();
     match flushed {
-        Some(true) => flush::begin_all(turn, &tenant.id)?,
-        Some(false) => flush::begin(turn, &tenant.id, command.db)?,
+        Some(true) => flush::begin_all(ctx, &tenant.id)?,
+        Some(false) => flush::begin(ctx, &tenant.id, command.db)?,
         None => {}
     }
     for (name, key) in changes {
-        write(turn, &keys::redis::key(&tenant.id, command.db, &name), key)?;
+        write(ctx, &keys::redis::key(&tenant.id, command.db, &name), key)?;
     }
-    pay_for_draft(turn.tables, work);
+    pay_for_draft(ctx.tables, work);
     ran(Some(answers))
 }
 
 /// Writes a key, or removes its row.
-fn write<T: Tables>(turn: &mut Turn<'_, T>, at: &[u8], key: Option<Key>) -> RowsResult<()> {
-    let old = turn.tables.get(at)?;
+fn write<T: Tables>(ctx: &mut Context<'_, T>, at: &[u8], key: Option<Key>) -> RowsResult<()> {
+    let old = ctx.tables.get(at)?;
     match (key, old) {
         (Some(Key { value, end, owner }), old) => {
-            let was = old.as_ref().map(|old| KeyHead::decode(turn.tables, old)).transpose()?;
+            let was = old.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
             let (due, old_owner) = was.map(|was| (was.due, was.owner)).unwrap_or_default();
-            let due = schedule(turn, at, due, visit_at(end, &owner, turn.now))?;
-            change_owner(turn, at, old_owner.as_ref(), owner.as_ref())?;
-            let row = StoredKey { value, end, changed: turn.position, owner, due };
-            turn.put(at.to_vec(), old.as_ref(), encode(&row));
+            let due = schedule(ctx, at, due, visit_at(end, &owner, ctx.now))?;
+            change_owner(ctx, at, old_owner.as_ref(), owner.as_ref())?;
+            let row = StoredKey { value, end, changed: ctx.position, owner, due };
+            ctx.put(at.to_vec(), old.as_ref(), encode(&row));
         }
-        (None, Some(old)) => remove(turn, at, &old)?,
+        (None, Some(old)) => remove(ctx, at, &old)?,
         (None, None) => {}
     }
     Ok(())
@@ -109,7 +109,7 @@ fn write<T: Tables>(turn: &mut Turn<'_, T>, at: &[u8], key: Option<Key>) -> Rows
 
 /// Updates the index by subject, which lists a key under its owner.
 fn change_owner<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     old: Option<&KeyOwner>,
     new: Option<&KeyOwner>,
@@ -118,7 +118,7 @@ fn change_owner<T: Tables>(
         return Ok(());
     }
     let (before, after) = (old.map(KeyOwner::name), new.map(KeyOwner::name));
-    subject_index::update(turn, key, before.as_slice(), after.as_slice())
+    subject_index::update(ctx, key, before.as_slice(), after.as_slice())
 }
 
 /// When the sweep must visit a key; `None`: never.
@@ -129,7 +129,7 @@ fn visit_at(end: Option<KeyEnd>, owner: &Option<KeyOwner>, now: UnixMs) -> Optio
 
 /// Returns when the sweep visits a key, and moves the visit if it would be much too late.
 fn schedule<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     due: Option<UnixMs>,
     needed: Option<UnixMs>,
@@ -138,52 +138,52 @@ fn schedule<T: Tables>(
         return Ok(due);
     };
     if let Some(due) = due {
-        turn.remove(&keys::expiry(due, key))?;
+        ctx.remove(&keys::expiry(due, key))?;
     }
-    expiry::lead(turn, key, at)?;
+    expiry::lead(ctx, key, at)?;
     Ok(Some(at))
 }
 
 /// Removes the row of a key, and its index entries.
 pub(crate) fn remove<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     bytes: &Bytes,
 ) -> RowsResult<()> {
-    let KeyHead { due, owner, .. } = KeyHead::decode(turn.tables, bytes)?;
+    let KeyHead { due, owner, .. } = KeyHead::decode(ctx.tables, bytes)?;
     if let Some(due) = due {
-        turn.remove(&keys::expiry(due, key))?;
+        ctx.remove(&keys::expiry(due, key))?;
     }
-    change_owner(turn, key, owner.as_ref(), None)?;
-    turn.delete(key, bytes);
+    change_owner(ctx, key, owner.as_ref(), None)?;
+    ctx.delete(key, bytes);
     Ok(())
 }
 
 /// Called by the sweep for a key that is due.
 pub(crate) fn visit<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     bytes: &Bytes,
-) -> RowsResult<Fate> {
+) -> RowsResult<VisitResult> {
     let RedisKey { tenant: id, db, .. } =
         RedisKey::of(key).expect("only keys of their kind are due");
     let mut row: StoredKey = decode_row(bytes)?;
-    turn.tables.spend(Work::built(row.value.elements()));
-    let Some(tenant) = turn.tenant(&id)? else { return Ok(Fate::Remove) };
-    let state = Rows::open(turn.rows_of(&tenant), db)?.state(&row)?;
+    ctx.tables.spend(Work::built(row.value.elements()));
+    let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
+    let state = DatabaseRows::open(ctx.rows_of(&tenant), db)?.state(&row)?;
     let due = match state {
         // A request in progress may write the key again: it must find that its owner is revoked.
-        State::Revoked(at)
-            if turn.level >= Level::OF_LASTING_REVOCATIONS
-                && turn.now.since(at).0 < IN_PROGRESS_MS =>
+        KeyState::Revoked(at)
+            if ctx.level >= Level::OF_LASTING_REVOCATIONS
+                && ctx.now.since(at).0 < IN_PROGRESS_MS =>
         {
             at.plus(DurationMs(IN_PROGRESS_MS))
         }
-        State::Over | State::Revoked(_) => return Ok(Fate::Remove),
-        State::Exists | State::Suspended => {
-            visit_at(row.end, &row.owner, turn.now).unwrap_or(NEVER)
+        KeyState::Over | KeyState::Revoked(_) => return Ok(VisitResult::Remove),
+        KeyState::Exists | KeyState::Suspended => {
+            visit_at(row.end, &row.owner, ctx.now).unwrap_or(NEVER)
         }
     };
     row.due = Some(due);
-    Ok(Fate::Later(due, Some(encode(&row))))
+    Ok(VisitResult::Later(due, Some(encode(&row))))
 }

@@ -5,28 +5,28 @@
 //! entry, with what the script read as guards.
 //!
 //! A command that spends the draft's budget may have done half of its work. Its answer is
-//! [`KeyError::TooCostly`], and the draft's changes must then be dropped.
+//! [`RedisError::TooCostly`], and the draft's changes must then be dropped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::row::{Found, KeyEnd, KeyOwner, KeyValue, State, StoredKey, Typed};
+use super::row::{FoundKey, KeyEnd, KeyOwner, KeyState, KeyValue, StoredKey, Typed};
 use crate::budget::{Budget, Work};
-use crate::command::{EndChange, KeyCommand, KeyError, KeyGuard, NewEnd};
+use crate::command::{EndChange, NewEnd, RedisCommand, RedisError, RedisKeyGuard};
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
-use crate::reply::KeyAnswer;
+use crate::reply::RedisAnswer;
 use crate::tables::{RowsResult, TablesError};
 
 /// Finds the keys of a database.
-pub trait Source {
+pub trait KeySource {
     /// The row of a key, even if the key doesn't exist any more.
     ///
     /// # Errors
     /// [`TablesError`] if the store below can't answer.
-    fn find(&self, name: &[u8]) -> Result<Option<Found>, TablesError>;
+    fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError>;
 }
 
 /// A key in a draft.
@@ -54,7 +54,7 @@ struct Touched {
     /// Whether `seen` comes from a row. After a flush, no rows are read.
     was_read: bool,
     /// The owner in the row, and whether the key existed.
-    owner: Option<(KeyOwner, State)>,
+    owner: Option<(KeyOwner, KeyState)>,
     /// The value has at most this size. Changes in place don't measure it again.
     bytes_max: usize,
     /// The size for whose writing the draft has paid.
@@ -78,7 +78,7 @@ impl Touched {
 /// less than this before.
 pub(super) const IN_PROGRESS_MS: u64 = 10_000;
 
-/// See the module.
+/// The keys that commands have read and changed, before any row is written.
 #[derive(Clone)]
 pub struct Draft<S> {
     source: S,
@@ -94,7 +94,7 @@ pub struct Draft<S> {
 
 /// The answers to the first of some commands.
 pub(super) struct Run {
-    pub(super) answers: Vec<KeyAnswer>,
+    pub(super) answers: Vec<RedisAnswer>,
     /// The next command ran, too, but there was no room for it. Its changes are in the draft.
     pub(super) went_too_far: bool,
 }
@@ -102,12 +102,12 @@ pub(super) struct Run {
 /// Why a command has no regular answer.
 #[derive(Debug)]
 pub(super) enum Stop {
-    Refused(KeyError),
+    Refused(RedisError),
     Failed(TablesError),
 }
 
-impl From<KeyError> for Stop {
-    fn from(error: KeyError) -> Self {
+impl From<RedisError> for Stop {
+    fn from(error: RedisError) -> Self {
         Self::Refused(error)
     }
 }
@@ -118,15 +118,15 @@ impl From<TablesError> for Stop {
     }
 }
 
-pub(super) type Ran = Result<KeyAnswer, Stop>;
+pub(super) type CommandResult = Result<RedisAnswer, Stop>;
 
 /// Checks the length of a key's name, and the size of its value.
-pub(super) fn check(name: &Bytes, bytes: usize) -> Result<(), KeyError> {
+pub(super) fn check(name: &Bytes, bytes: usize) -> Result<(), RedisError> {
     if name.len() > limits::KEY_NAME_BYTES_MAX {
-        return Err(KeyError::NameTooLong { bytes: name.len() as u64 });
+        return Err(RedisError::NameTooLong { bytes: name.len() as u64 });
     }
     if bytes > limits::KEY_VALUE_BYTES_MAX {
-        return Err(KeyError::ValueTooLarge { bytes: bytes as u64 });
+        return Err(RedisError::ValueTooLarge { bytes: bytes as u64 });
     }
     Ok(())
 }
@@ -137,7 +137,7 @@ pub(super) fn growth<'a>(elements: impl IntoIterator<Item = &'a Bytes>) -> usize
     elements.into_iter().map(most).sum()
 }
 
-impl<S: Source> Draft<S> {
+impl<S: KeySource> Draft<S> {
     /// A draft over the keys of `source`. `position` is that of the entry, if there is one.
     #[must_use]
     pub fn new(source: S, now: UnixMs, position: Position) -> Self {
@@ -158,18 +158,18 @@ impl<S: Source> Draft<S> {
     }
 
     /// Runs one command. If it is refused, it has changed nothing: a command that changes several
-    /// keys first does what can be refused. The exception is [`KeyError::TooCostly`].
+    /// keys first does what can be refused. The exception is [`RedisError::TooCostly`].
     ///
     /// # Errors
     /// [`TablesError`] if the store below can't answer.
-    pub fn run(&mut self, command: &KeyCommand) -> Result<KeyAnswer, TablesError> {
+    pub fn run(&mut self, command: &RedisCommand) -> Result<RedisAnswer, TablesError> {
         let ran = match command {
-            KeyCommand::Any(command) => command.run(self),
-            KeyCommand::Text(command) => command.run(self),
-            KeyCommand::Hash(command) => command.run(self),
-            KeyCommand::List(command) => command.run(self),
-            KeyCommand::Set(command) => command.run(self),
-            KeyCommand::Sorted(command) => command.run(self),
+            RedisCommand::Any(command) => command.run(self),
+            RedisCommand::Text(command) => command.run(self),
+            RedisCommand::Hash(command) => command.run(self),
+            RedisCommand::List(command) => command.run(self),
+            RedisCommand::Set(command) => command.run(self),
+            RedisCommand::Sorted(command) => command.run(self),
         };
         let answer = match ran {
             Ok(answer) => answer,
@@ -182,21 +182,21 @@ impl<S: Source> Draft<S> {
         // An answer is copied several times on its way.
         self.budget.spend(Work::built(2) + Work::read(if is_too_much { 0 } else { 4 * bytes }));
         Ok(match (self.budget.is_spent(), is_too_much) {
-            (true, _) => KeyError::TooCostly.into(),
-            (false, true) => KeyError::TooMuch.into(),
+            (true, _) => RedisError::TooCostly.into(),
+            (false, true) => RedisError::TooMuch.into(),
             (false, false) => answer,
         })
     }
 
     /// Whether a command was refused because of what it and those before it have read or done.
-    pub(super) fn has_no_room(&self, answer: &KeyAnswer) -> bool {
+    pub(super) fn has_no_room(&self, answer: &RedisAnswer) -> bool {
         let has_read_too_much = self.read > limits::KEY_READ_BYTES_MAX;
-        self.budget.is_spent() || has_read_too_much && *answer == KeyError::TooMuch.into()
+        self.budget.is_spent() || has_read_too_much && *answer == RedisError::TooMuch.into()
     }
 
     /// Runs commands as long as there is room for their answers and for what they read, and until
     /// they have done `enough` work.
-    pub(super) fn run_all(&mut self, commands: &[KeyCommand], enough: Work) -> RowsResult<Run> {
+    pub(super) fn run_all(&mut self, commands: &[RedisCommand], enough: Work) -> RowsResult<Run> {
         let (mut answers, mut bytes) = (Vec::with_capacity(commands.len()), 0);
         for command in commands {
             if self.budget.spent() > enough {
@@ -217,9 +217,10 @@ impl<S: Source> Draft<S> {
 
     /// What must still be true for the changes to be correct: all keys that were read.
     #[must_use]
-    pub fn guards(&self) -> Vec<KeyGuard> {
+    pub fn guards(&self) -> Vec<RedisKeyGuard> {
         let read = self.touched.iter().filter(|(_, touched)| touched.was_read);
-        read.map(|(name, touched)| KeyGuard { name: name.clone(), changed: touched.seen }).collect()
+        read.map(|(name, touched)| RedisKeyGuard { name: name.clone(), changed: touched.seen })
+            .collect()
     }
 
     /// Whether the commands have left all keys as they were.
@@ -243,7 +244,7 @@ impl<S: Source> Draft<S> {
     ///
     /// # Errors
     /// [`TablesError`] if the store below can't answer.
-    pub fn holds(&mut self, guards: &[KeyGuard]) -> Result<bool, TablesError> {
+    pub fn holds(&mut self, guards: &[RedisKeyGuard]) -> Result<bool, TablesError> {
         for guard in guards {
             match self.touch(&guard.name) {
                 Ok(touched) if touched.is_changed || touched.seen != guard.changed => {
@@ -259,7 +260,7 @@ impl<S: Source> Draft<S> {
     /// Pays for work, and ends the command if the budget is spent.
     pub(super) fn pay(&self, work: Work) -> Result<(), Stop> {
         self.budget.spend(work);
-        if self.budget.is_spent() { Err(KeyError::TooCostly.into()) } else { Ok(()) }
+        if self.budget.is_spent() { Err(RedisError::TooCostly.into()) } else { Ok(()) }
     }
 
     /// Pays for one pass over the value of a key, at the `price` of its elements.
@@ -280,14 +281,14 @@ impl<S: Source> Draft<S> {
             let found = if was_read { self.source.find(name)? } else { None };
             let mut touched = Touched { was_read, ..Touched::default() };
             self.budget.spend(Work::rows(1));
-            if let Some(Found { key, state }) = found {
+            if let Some(FoundKey { key, state }) = found {
                 let StoredKey { value, end, changed, owner, due: _ } = key;
                 let (bytes, elements) = (value.bytes(), value.elements());
                 // An owner has cutoffs and suspensions.
                 let roots = Work::rows(if owner.is_some() { 2 } else { 0 });
                 self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
                 touched.owner = owner.clone().map(|owner| (owner, state));
-                if state == State::Exists {
+                if state == KeyState::Exists {
                     self.read += bytes;
                     touched.bytes_max = bytes;
                     touched.seen = Some(changed);
@@ -303,7 +304,7 @@ impl<S: Source> Draft<S> {
     pub(super) fn get(&mut self, name: &Bytes) -> Result<Option<&Arc<Key>>, Stop> {
         self.touch(name)?;
         if self.read > limits::KEY_READ_BYTES_MAX {
-            return Err(KeyError::TooMuch.into());
+            return Err(RedisError::TooMuch.into());
         }
         Ok(self.touched[name].key.as_ref())
     }
@@ -311,7 +312,7 @@ impl<S: Source> Draft<S> {
     /// The value of a key, which must have this type.
     pub(super) fn value<V: Typed>(&mut self, name: &Bytes) -> Result<Option<&V>, Stop> {
         let Some(key) = self.get(name)? else { return Ok(None) };
-        Ok(Some(V::of(&key.value).ok_or(KeyError::WrongType)?))
+        Ok(Some(V::of(&key.value).ok_or(RedisError::WrongType)?))
     }
 
     /// The same for a command that works through all its elements, at this `price`. It may pay for
@@ -323,7 +324,7 @@ impl<S: Source> Draft<S> {
     ) -> Result<(Option<&V>, &Budget), Stop> {
         self.pay_for_pass(name, price)?;
         let key = self.touched[name].key.as_ref();
-        let value = key.map(|key| V::of(&key.value).ok_or(KeyError::WrongType)).transpose()?;
+        let value = key.map(|key| V::of(&key.value).ok_or(RedisError::WrongType)).transpose()?;
         Ok((value, &self.budget))
     }
 
@@ -355,14 +356,14 @@ impl<S: Source> Draft<S> {
         &mut self,
         name: &Bytes,
         growth: usize,
-        edit: impl FnOnce(&mut V) -> Result<(A, bool), KeyError>,
+        edit: impl FnOnce(&mut V) -> Result<(A, bool), RedisError>,
     ) -> Result<A, Stop> {
         if self.get(name)?.is_none() || !self.has_room(name, growth)? {
             return self.edit_copy(name, edit);
         }
         let touched = self.touched.get_mut(name).expect("it was read");
         let key = unshare(touched.key.as_mut().expect("it exists"), &self.budget);
-        let value = V::of_mut(&mut key.value).ok_or(KeyError::WrongType)?;
+        let value = V::of_mut(&mut key.value).ok_or(RedisError::WrongType)?;
         let (answer, is_changed) = edit(value)?;
         if is_changed {
             touched.bytes_max += growth;
@@ -389,12 +390,12 @@ impl<S: Source> Draft<S> {
     pub(super) fn edit_copy<V: Typed, A>(
         &mut self,
         name: &Bytes,
-        edit: impl FnOnce(&mut V) -> Result<(A, bool), KeyError>,
+        edit: impl FnOnce(&mut V) -> Result<(A, bool), RedisError>,
     ) -> Result<A, Stop> {
         self.pay_for_pass(name, Work::built)?;
         let old = self.get(name)?.map(|key| Key::clone(key));
         let mut key = old.unwrap_or_else(|| Key::new(V::default().into(), None));
-        let value = V::of_mut(&mut key.value).ok_or(KeyError::WrongType)?;
+        let value = V::of_mut(&mut key.value).ok_or(RedisError::WrongType)?;
         let (answer, is_changed) = edit(value)?;
         if is_changed {
             self.put(name, key)?;
@@ -470,9 +471,9 @@ impl<S: Source> Draft<S> {
             let Some(key) = touched.key.as_mut().filter(|_| touched.is_changed) else { continue };
             let since = touched.owner.as_ref().filter(|(owner, state)| {
                 let is_same = match state {
-                    State::Exists => true,
-                    State::Revoked(at) => self.now.since(*at).0 < IN_PROGRESS_MS,
-                    State::Over | State::Suspended => false,
+                    KeyState::Exists => true,
+                    KeyState::Revoked(at) => self.now.since(*at).0 < IN_PROGRESS_MS,
+                    KeyState::Over | KeyState::Suspended => false,
                 };
                 is_same && owner.subject == *subject
             });

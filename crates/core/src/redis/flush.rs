@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::apply::remove;
 use super::head::KeyHead;
 use crate::codec::{decode_row, encode, read_row};
-use crate::context::Turn;
-use crate::context::expiry::{self, Fate};
+use crate::context::Context;
+use crate::context::expiry::{self, VisitResult};
 use crate::ids::{DurationMs, Position, TenantId};
 use crate::limits;
 use crate::rows::keys;
@@ -34,29 +34,29 @@ pub(super) fn position(tables: &impl ReadTables, id: &TenantId, db: u8) -> RowsR
 }
 
 /// Deletes all keys of a database that are older than this command.
-pub(super) fn begin<T: Tables>(turn: &mut Turn<'_, T>, id: &TenantId, db: u8) -> RowsResult<()> {
+pub(super) fn begin<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, db: u8) -> RowsResult<()> {
     let (from, to) = keys::range(keys::redis::database(id, db));
-    if turn.tables.scan(&from, &to, 1)?.is_empty() {
+    if ctx.tables.scan(&from, &to, 1)?.is_empty() {
         return Ok(());
     }
-    let flush = Flush { position: turn.position, swept: None };
-    expiry::write(turn, keys::redis::flush(id, db), &flush, turn.now)
+    let flush = Flush { position: ctx.position, swept: None };
+    expiry::write(ctx, keys::redis::flush(id, db), &flush, ctx.now)
 }
 
 /// Deletes all keys of a tenant. A restore from a backup does this, too: sessions may have ended
 /// after the backup.
-pub(crate) fn begin_all<T: Tables>(turn: &mut Turn<'_, T>, id: &TenantId) -> RowsResult<()> {
-    (0..limits::KEY_DATABASES).try_for_each(|db| begin(turn, id, db))
+pub(crate) fn begin_all<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId) -> RowsResult<()> {
+    (0..limits::KEY_DATABASES).try_for_each(|db| begin(ctx, id, db))
 }
 
 /// Called by the sweep: removes some of the flushed rows.
 pub(crate) fn visit<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     rows_max: u32,
-) -> RowsResult<Fate> {
+) -> RowsResult<VisitResult> {
     let (id, db) = keys::redis::flush_of(key).expect("only flushes of their kind are due");
-    let bytes = turn.tables.get(key)?.expect("the sweep has found it");
+    let bytes = ctx.tables.get(key)?.expect("the sweep has found it");
     let mut flush: Flush = decode_row(&bytes)?;
     let (mut from, to) = keys::range(keys::redis::database(&id, db));
     if let Some(swept) = &flush.swept {
@@ -67,22 +67,22 @@ pub(crate) fn visit<T: Tables>(
     let more = loop {
         // Keys may be large, so no more are read than the budget lets this step visit.
         let page = left.min(PAGE_ROWS);
-        let found = turn.tables.scan(&from, &to, page)?;
+        let found = ctx.tables.scan(&from, &to, page)?;
         for (key, bytes) in &found {
-            if KeyHead::decode(turn.tables, bytes)?.changed < flush.position {
-                remove(turn, key, bytes)?;
+            if KeyHead::decode(ctx.tables, bytes)?.changed < flush.position {
+                remove(ctx, key, bytes)?;
                 rows += 2;
             }
         }
         let Some((last, _)) = found.last().filter(|_| found.len() == page) else { break false };
         (from, flush.swept, left) = (keys::behind(last), Some(last.clone()), left - page);
-        if left == 0 || turn.tables.is_spent() {
+        if left == 0 || ctx.tables.is_spent() {
             break true;
         }
     };
     if !more {
-        return Ok(Fate::Bulk { rows, next: None });
+        return Ok(VisitResult::Bulk { rows, next: None });
     }
-    turn.put(key.to_vec(), Some(&bytes), encode(&flush));
-    Ok(Fate::Bulk { rows, next: Some(turn.now.plus(DurationMs(1))) })
+    ctx.put(key.to_vec(), Some(&bytes), encode(&flush));
+    Ok(VisitResult::Bulk { rows, next: Some(ctx.now.plus(DurationMs(1))) })
 }

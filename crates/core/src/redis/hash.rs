@@ -2,39 +2,41 @@
 
 use bytes::Bytes;
 
-use super::draft::{Draft, Ran, Source, Stop, growth};
-use super::number::{Dice, add_float};
+use super::draft::{CommandResult, Draft, KeySource, Stop, growth};
+use super::number::{SeededRandom, add_float};
 use super::pattern::matches;
 use super::row::Hash;
 use crate::budget::{Budget, Work};
-use crate::command::{HashCommand, KeyError, integer};
-use crate::reply::KeyAnswer;
+use crate::command::{HashCommand, RedisError, integer};
+use crate::reply::RedisAnswer;
 
 impl HashCommand {
-    pub(super) fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {
+    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
         let none = Hash::new();
-        let text = |text: &Bytes| KeyAnswer::Text(text.clone());
+        let text = |text: &Bytes| RedisAnswer::Text(text.clone());
         Ok(match self {
             Self::Get { name, field } => {
-                KeyAnswer::text(keys.value::<Hash>(name)?.and_then(|hash| hash.get(field)))
+                RedisAnswer::text(keys.value::<Hash>(name)?.and_then(|hash| hash.get(field)))
             }
             Self::GetMany { name, fields } => {
                 let hash = keys.value(name)?.unwrap_or(&none);
-                KeyAnswer::List(fields.iter().map(|it| KeyAnswer::text(hash.get(it))).collect())
+                RedisAnswer::List(fields.iter().map(|it| RedisAnswer::text(hash.get(it))).collect())
             }
             Self::GetAll { name } => {
                 let hash = keys.value(name)?.unwrap_or(&none);
-                KeyAnswer::Map(hash.iter().map(|(it, value)| (text(it), text(value))).collect())
+                RedisAnswer::Map(hash.iter().map(|(it, value)| (text(it), text(value))).collect())
             }
-            Self::Fields { name } => KeyAnswer::texts(keys.value(name)?.unwrap_or(&none).keys()),
-            Self::Values { name } => KeyAnswer::texts(keys.value(name)?.unwrap_or(&none).values()),
+            Self::Fields { name } => RedisAnswer::texts(keys.value(name)?.unwrap_or(&none).keys()),
+            Self::Values { name } => {
+                RedisAnswer::texts(keys.value(name)?.unwrap_or(&none).values())
+            }
             Self::Has { name, field } => {
                 keys.value(name)?.unwrap_or(&none).contains_key(field).into()
             }
-            Self::Count { name } => KeyAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
+            Self::Count { name } => RedisAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
             Self::Length { name, field } => {
                 let value = keys.value(name)?.unwrap_or(&none).get(field);
-                KeyAnswer::count(value.map_or(0, Bytes::len))
+                RedisAnswer::count(value.map_or(0, Bytes::len))
             }
             Self::Scan { name, pattern } => {
                 let (hash, budget) = keys.all_of(name, Work::visited)?;
@@ -45,12 +47,12 @@ impl HashCommand {
             Self::Random { name, count, with_values, seed } => {
                 let hash = keys.all_of(name, Work::built)?.0.unwrap_or(&none);
                 let all = hash.iter().map(|(field, value)| (text(field), text(value))).collect();
-                let chosen = Dice(*seed).choose(all, count.unwrap_or(1));
+                let chosen = SeededRandom(*seed).choose(all, count.unwrap_or(1));
                 match count {
-                    None => chosen.into_iter().next().map_or(KeyAnswer::Nil, |(field, _)| field),
-                    Some(_) if *with_values => KeyAnswer::Pairs(chosen),
+                    None => chosen.into_iter().next().map_or(RedisAnswer::Nil, |(field, _)| field),
+                    Some(_) if *with_values => RedisAnswer::Pairs(chosen),
                     Some(_) => {
-                        KeyAnswer::List(chosen.into_iter().map(|(field, _)| field).collect())
+                        RedisAnswer::List(chosen.into_iter().map(|(field, _)| field).collect())
                     }
                 }
             }
@@ -61,7 +63,7 @@ impl HashCommand {
                     hash.extend(pairs.iter().cloned());
                     Ok((hash.len() - before, true))
                 })?;
-                if *counts { KeyAnswer::count(new) } else { KeyAnswer::Ok }
+                if *counts { RedisAnswer::count(new) } else { RedisAnswer::Ok }
             }
             Self::SetNew { name, field, value } => {
                 keys.edit(name, growth([field, value]), |hash: &mut Hash| {
@@ -74,28 +76,28 @@ impl HashCommand {
             }
             Self::Delete { name, fields } => keys.edit(name, 0, |hash: &mut Hash| {
                 let count = fields.iter().filter(|field| hash.remove(*field).is_some()).count();
-                Ok((KeyAnswer::count(count), count > 0))
+                Ok((RedisAnswer::count(count), count > 0))
             })?,
             Self::Add { name, field, by } => {
                 let old = field_of(keys, name, field)?;
                 keys.pay(Work::read(old.as_ref().map_or(0, Bytes::len)))?;
                 let old = old.map_or(Some(0), |text| integer(&text));
-                let old = old.ok_or(KeyError::FieldNotInteger)?;
-                let new = old.checked_add(*by).ok_or(KeyError::Overflow)?;
+                let old = old.ok_or(RedisError::FieldNotInteger)?;
+                let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
                 set_field(keys, name, field, new.to_string().into())?;
-                KeyAnswer::Int(new)
+                RedisAnswer::Int(new)
             }
             Self::AddFloat { name, field, by } => {
                 let old = field_of(keys, name, field)?;
-                let new = add_float(keys, old.as_ref(), *by, KeyError::FieldNotFloat)?;
+                let new = add_float(keys, old.as_ref(), *by, RedisError::FieldNotFloat)?;
                 set_field(keys, name, field, new.clone())?;
-                KeyAnswer::Text(new)
+                RedisAnswer::Text(new)
             }
         })
     }
 }
 
-fn field_of<S: Source>(
+fn field_of<S: KeySource>(
     keys: &mut Draft<S>,
     name: &Bytes,
     field: &Bytes,
@@ -103,7 +105,7 @@ fn field_of<S: Source>(
     Ok(keys.value::<Hash>(name)?.and_then(|hash| hash.get(field)).cloned())
 }
 
-fn set_field<S: Source>(
+fn set_field<S: KeySource>(
     keys: &mut Draft<S>,
     name: &Bytes,
     field: &Bytes,
@@ -121,7 +123,7 @@ pub(super) fn fits(pattern: Option<&Bytes>, name: &[u8], budget: &Budget) -> boo
 }
 
 /// The only page of a scan through one value.
-pub(super) fn page(found: impl Iterator<Item = KeyAnswer>) -> KeyAnswer {
-    let cursor = KeyAnswer::Text(Bytes::from_static(b"0"));
-    KeyAnswer::List(vec![cursor, KeyAnswer::List(found.collect())])
+pub(super) fn page(found: impl Iterator<Item = RedisAnswer>) -> RedisAnswer {
+    let cursor = RedisAnswer::Text(Bytes::from_static(b"0"));
+    RedisAnswer::List(vec![cursor, RedisAnswer::List(found.collect())])
 }

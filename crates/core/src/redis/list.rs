@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::draft::{Draft, Ran, Source, growth};
+use super::draft::{CommandResult, Draft, KeySource, growth};
 use super::row::List;
 use crate::budget::Work;
-use crate::command::{KeyError, ListCommand};
-use crate::reply::KeyAnswer;
+use crate::command::{ListCommand, RedisError};
+use crate::reply::RedisAnswer;
 
 /// The indexes from one to another, both included. Negative ones count from the end.
 pub(super) fn span(from: i64, to: i64, len: usize) -> Range<usize> {
@@ -32,54 +32,58 @@ fn push(list: &mut List, value: Bytes, front: bool) {
 }
 
 impl ListCommand {
-    pub(super) fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {
+    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
         let none = List::new();
         Ok(match self {
-            Self::Count { name } => KeyAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
+            Self::Count { name } => RedisAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
             Self::Get { name, index: at } => {
                 let list = keys.value(name)?.unwrap_or(&none);
-                KeyAnswer::text(index(*at, list.len()).and_then(|at| list.get(at)))
+                RedisAnswer::text(index(*at, list.len()).and_then(|at| list.get(at)))
             }
             Self::Range { name, from, to } => {
                 let list = keys.value(name)?.unwrap_or(&none);
-                KeyAnswer::texts(list.range(span(*from, *to, list.len())))
+                RedisAnswer::texts(list.range(span(*from, *to, list.len())))
             }
             Self::Find { name, value, rank, count, looks_max } => {
                 let list = keys.all_of(name, Work::visited)?.0.unwrap_or(&none);
-                find(list, value, (*rank, *count, *looks_max))
+                find(list, value, *rank, *count, *looks_max)
             }
             Self::Push { name, values, front, only_existing } => {
                 if *only_existing && keys.value::<List>(name)?.is_none() {
-                    return Ok(KeyAnswer::Int(0));
+                    return Ok(RedisAnswer::Int(0));
                 }
                 keys.edit(name, growth(values), |list: &mut List| {
                     values.iter().for_each(|value| push(list, value.clone(), *front));
-                    Ok((KeyAnswer::count(list.len()), true))
+                    Ok((RedisAnswer::count(list.len()), true))
                 })?
             }
             Self::Pop { name, count, front } => {
                 if keys.value::<List>(name)?.is_none() {
-                    return Ok(if count.is_some() { KeyAnswer::NilList } else { KeyAnswer::Nil });
+                    return Ok(if count.is_some() {
+                        RedisAnswer::NilList
+                    } else {
+                        RedisAnswer::Nil
+                    });
                 }
                 keys.edit(name, 0, |list: &mut List| {
                     let many = count.unwrap_or(1).min(list.len() as u64);
                     let taken: Vec<_> = (0..many).filter_map(|_| take(list, *front)).collect();
                     let answer = match count {
-                        Some(_) => KeyAnswer::texts(&taken),
-                        None => KeyAnswer::text(taken.first()),
+                        Some(_) => RedisAnswer::texts(&taken),
+                        None => RedisAnswer::text(taken.first()),
                     };
                     Ok((answer, many > 0))
                 })?
             }
             Self::Move { from, to, from_front, to_front } => {
                 if keys.value::<List>(from)?.is_none() {
-                    return Ok(KeyAnswer::Nil);
+                    return Ok(RedisAnswer::Nil);
                 }
                 if from == to {
                     return keys.edit(from, 0, |list: &mut List| {
                         let moved = take(list, *from_front);
                         moved.iter().for_each(|moved| push(list, moved.clone(), *to_front));
-                        Ok((KeyAnswer::text(moved.as_ref()), true))
+                        Ok((RedisAnswer::text(moved.as_ref()), true))
                     });
                 }
                 let list = keys.value::<List>(from)?.unwrap_or(&none);
@@ -92,29 +96,29 @@ impl ListCommand {
                     })?;
                     keys.edit(from, 0, |list: &mut List| Ok((take(list, *from_front), true)))?;
                 }
-                KeyAnswer::text(moved.as_ref())
+                RedisAnswer::text(moved.as_ref())
             }
             Self::Set { name, index: at, value } => {
                 if keys.value::<List>(name)?.is_none() {
-                    return Err(KeyError::NoSuchKey.into());
+                    return Err(RedisError::NoSuchKey.into());
                 }
                 keys.edit(name, growth([value]), |list: &mut List| {
-                    let at = index(*at, list.len()).ok_or(KeyError::NoSuchIndex)?;
+                    let at = index(*at, list.len()).ok_or(RedisError::NoSuchIndex)?;
                     list[at] = value.clone();
-                    Ok((KeyAnswer::Ok, true))
+                    Ok((RedisAnswer::Ok, true))
                 })?
             }
             Self::Insert { name, before, pivot, value } => {
                 if keys.value::<List>(name)?.is_none() {
-                    return Ok(KeyAnswer::Int(0));
+                    return Ok(RedisAnswer::Int(0));
                 }
                 keys.pay_for_pass(name, Work::visited)?;
                 keys.edit(name, growth([value]), |list: &mut List| {
                     let Some(at) = list.iter().position(|it| it == pivot) else {
-                        return Ok((KeyAnswer::Int(-1), false));
+                        return Ok((RedisAnswer::Int(-1), false));
                     };
                     list.insert(if *before { at } else { at + 1 }, value.clone());
-                    Ok((KeyAnswer::count(list.len()), true))
+                    Ok((RedisAnswer::count(list.len()), true))
                 })?
             }
             Self::Remove { name, count, value } => {
@@ -134,31 +138,32 @@ impl ListCommand {
                         list.retain(|it| stays(it));
                     }
                     let gone = len - list.len();
-                    Ok((KeyAnswer::count(gone), gone > 0))
+                    Ok((RedisAnswer::count(gone), gone > 0))
                 })?
             }
             Self::Trim { name, from, to } => keys.edit(name, 0, |list: &mut List| {
                 let (len, kept) = (list.len(), span(*from, *to, list.len()));
                 list.truncate(kept.end);
                 list.drain(..kept.start);
-                Ok((KeyAnswer::Ok, list.len() < len))
+                Ok((RedisAnswer::Ok, list.len() < len))
             })?,
         })
     }
 }
 
-fn find(list: &List, value: &Bytes, (rank, count, looks): (i64, Option<u64>, u64)) -> KeyAnswer {
+fn find(list: &List, value: &Bytes, rank: i64, count: Option<u64>, looks: u64) -> RedisAnswer {
     let looks = if looks == 0 { list.len() } else { looks as usize };
     let all: Box<dyn Iterator<Item = (usize, &Bytes)>> = match rank < 0 {
         true => Box::new(list.iter().enumerate().rev()),
         false => Box::new(list.iter().enumerate()),
     };
-    let found = all.take(looks).filter(|(_, it)| *it == value).map(|(at, _)| KeyAnswer::count(at));
+    let found =
+        all.take(looks).filter(|(_, it)| *it == value).map(|(at, _)| RedisAnswer::count(at));
     let mut found = found.skip(rank.unsigned_abs() as usize - 1);
     match count {
-        None => found.next().unwrap_or(KeyAnswer::Nil),
-        Some(0) => KeyAnswer::List(found.collect()),
-        Some(count) => KeyAnswer::List(found.take(count as usize).collect()),
+        None => found.next().unwrap_or(RedisAnswer::Nil),
+        Some(0) => RedisAnswer::List(found.collect()),
+        Some(count) => RedisAnswer::List(found.take(count as usize).collect()),
     }
 }
 

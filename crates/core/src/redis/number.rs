@@ -2,23 +2,23 @@
 
 use bytes::Bytes;
 
-use super::draft::{Draft, Source, Stop};
+use super::draft::{Draft, KeySource, Stop};
 use crate::budget::Work;
-use crate::command::{KeyError, float};
+use crate::command::{RedisError, float};
 use crate::limits;
 
 /// Adds to the number in a text, which may have any number of digits. Without a text, it is 0.
-pub(super) fn add_float<S: Source>(
+pub(super) fn add_float<S: KeySource>(
     keys: &Draft<S>,
     text: Option<&Bytes>,
     by: f64,
-    no_number: KeyError,
+    no_number: RedisError,
 ) -> Result<Bytes, Stop> {
     keys.pay(Work::visited(text.map_or(0, Bytes::len)))?;
     let old = text.map_or(Some(0.0), |text| float(text)).ok_or(no_number)?;
     // Printing is slow for numbers like 1e-300.
     keys.pay(Work::built(old.to_string().len() + by.to_string().len()))?;
-    Ok(sum(old, by).ok_or(KeyError::NotFinite)?.into())
+    Ok(sum(old, by).ok_or(RedisError::NotFinite)?.into())
 }
 
 /// Adds two numbers as one does with pencil and paper: 0.1 and 0.2 are 0.3. `None`: the sum is not
@@ -36,9 +36,9 @@ fn sum(one: f64, other: f64) -> Option<String> {
 }
 
 /// Numbers that follow from a random one (SplitMix64), so that all replicas choose alike.
-pub(super) struct Dice(pub(super) u64);
+pub(super) struct SeededRandom(pub(super) u64);
 
-impl Dice {
+impl SeededRandom {
     /// A number below `sides`.
     pub(super) fn below(&mut self, sides: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -96,13 +96,13 @@ mod tests {
     fn a_choice_has_each_at_most_once_and_a_negative_one_as_many_as_wanted() {
         let all: Vec<u8> = (0..9).collect();
         for seed in 0..100 {
-            let mut some = Dice(seed).choose(all.clone(), 5);
+            let mut some = SeededRandom(seed).choose(all.clone(), 5);
             some.sort_unstable();
             some.dedup();
             assert_eq!(some.len(), 5);
-            assert_eq!(Dice(seed).choose(all.clone(), 99).len(), 9);
-            assert_eq!(Dice(seed).choose(all.clone(), -99).len(), 99);
+            assert_eq!(SeededRandom(seed).choose(all.clone(), 99).len(), 9);
+            assert_eq!(SeededRandom(seed).choose(all.clone(), -99).len(), 99);
         }
-        assert!(Dice(1).choose(Vec::<u8>::new(), -3).is_empty());
+        assert!(SeededRandom(1).choose(Vec::<u8>::new(), -3).is_empty());
     }
 }

@@ -2,46 +2,46 @@
 
 use bytes::Bytes;
 
-use super::draft::{Draft, Source};
+use super::draft::{Draft, KeySource};
 use super::flush;
 use super::head::KeyHead;
-use super::row::{Found, KeyEnd, KeyOwner, KeyType, State, StoredKey};
+use super::row::{FoundKey, KeyEnd, KeyOwner, KeyState, KeyType, StoredKey};
 use crate::budget::Work;
 use crate::codec::decode_row;
-use crate::command::{KeyCommand, KeyGuard};
+use crate::command::{RedisCommand, RedisKeyGuard};
 use crate::error::Error;
 use crate::ids::{Position, TenantId, UnixMs};
 use crate::limits;
-use crate::reply::{KeyAnswer, Refusal};
-use crate::revocation::roots::{self, Itself, Roots};
+use crate::reply::{RedisAnswer, Refusal};
+use crate::revocation::roots::{self, Roots, RootsOwner};
 use crate::rows::keys;
 use crate::rows::keys::redis::RedisKey;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::{Tenant, TenantRows};
 
 /// The rows of a database at one moment.
-pub(super) struct Rows<'a, T> {
+pub(super) struct DatabaseRows<'a, T> {
     rows: TenantRows<'a, T>,
     db: u8,
     /// Keys whose last change is older were deleted together.
     flushed: Position,
 }
 
-impl<T> Clone for Rows<'_, T> {
+impl<T> Clone for DatabaseRows<'_, T> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<T> Copy for Rows<'_, T> {}
+impl<T> Copy for DatabaseRows<'_, T> {}
 
-impl<'a, T: ReadTables> Rows<'a, T> {
+impl<'a, T: ReadTables> DatabaseRows<'a, T> {
     pub(super) fn open(rows: TenantRows<'a, T>, db: u8) -> RowsResult<Self> {
         let flushed = flush::position(rows.tables, rows.id(), db)?;
         Ok(Self { rows, db, flushed })
     }
 
-    pub(super) fn state(&self, key: &StoredKey) -> RowsResult<State> {
+    pub(super) fn state(&self, key: &StoredKey) -> RowsResult<KeyState> {
         self.state_of(key.changed, key.end, key.owner.as_ref())
     }
 
@@ -49,7 +49,7 @@ impl<'a, T: ReadTables> Rows<'a, T> {
     fn existing(&self, row: &[u8]) -> RowsResult<Option<KeyHead>> {
         let head = KeyHead::decode(self.rows.tables, row)?;
         let state = self.state_of(head.changed, head.end, head.owner.as_ref())?;
-        Ok((state == State::Exists).then_some(head))
+        Ok((state == KeyState::Exists).then_some(head))
     }
 
     fn state_of(
@@ -57,13 +57,13 @@ impl<'a, T: ReadTables> Rows<'a, T> {
         changed: Position,
         end: Option<KeyEnd>,
         owner: Option<&KeyOwner>,
-    ) -> RowsResult<State> {
+    ) -> RowsResult<KeyState> {
         if changed < self.flushed || end.is_some_and(|end| self.rows.now >= end.at) {
-            return Ok(State::Over);
+            return Ok(KeyState::Over);
         }
-        let Some(owner) = owner else { return Ok(State::Exists) };
+        let Some(owner) = owner else { return Ok(KeyState::Exists) };
         let roots = Roots {
-            itself: Itself::Record,
+            itself: RootsOwner::Record,
             subject: Some(&owner.subject),
             client: None,
             device: None,
@@ -76,9 +76,9 @@ impl<'a, T: ReadTables> Rows<'a, T> {
             cut_by_restore: false,
         };
         Ok(match roots::dead_by(self.rows, &roots)? {
-            None => State::Exists,
-            Some(by) if by.is_for_ever() => State::Revoked(by.at),
-            Some(_) => State::Suspended,
+            None => KeyState::Exists,
+            Some(by) if by.is_for_ever() => KeyState::Revoked(by.at),
+            Some(_) => KeyState::Suspended,
         })
     }
 
@@ -93,7 +93,7 @@ impl<'a, T: ReadTables> Rows<'a, T> {
     }
 
     /// Whether nothing has changed since these guards were made.
-    pub(super) fn hold(&self, guards: &[KeyGuard]) -> Result<bool, Error> {
+    pub(super) fn hold(&self, guards: &[RedisKeyGuard]) -> Result<bool, Error> {
         for guard in guards {
             if self.changed(&guard.name)? != guard.changed {
                 return Ok(false);
@@ -103,13 +103,13 @@ impl<'a, T: ReadTables> Rows<'a, T> {
     }
 }
 
-impl<T: ReadTables> Source for Rows<'_, T> {
-    fn find(&self, name: &[u8]) -> Result<Option<Found>, TablesError> {
+impl<T: ReadTables> KeySource for DatabaseRows<'_, T> {
+    fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError> {
         let key = keys::redis::key(self.rows.id(), self.db, name);
         let Some(bytes) = self.rows.tables.get(&key)? else { return Ok(None) };
         let key: StoredKey = decode_row(&bytes)?;
         let state = self.state(&key)?;
-        Ok(Some(Found { key, state }))
+        Ok(Some(FoundKey { key, state }))
     }
 }
 
@@ -122,12 +122,13 @@ impl<T: ReadTables> Source for Rows<'_, T> {
 pub fn answer<T: ReadTables>(
     tables: &T,
     now: UnixMs,
-    (tenant, db): (&TenantId, u8),
-    commands: &[KeyCommand],
+    tenant: &TenantId,
+    db: u8,
+    commands: &[RedisCommand],
     whole: bool,
-) -> Result<Vec<KeyAnswer>, Error> {
+) -> Result<Vec<RedisAnswer>, Error> {
     let known = Tenant::known(tables, tenant)?;
-    let rows = Rows::open(known.rows(tables, now), db)?;
+    let rows = DatabaseRows::open(known.rows(tables, now), db)?;
     let (mut answers, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     // One for all: a large value that many commands read is decoded once.
     let mut draft = Draft::new(rows, now, Position::default());
@@ -164,12 +165,13 @@ pub(super) fn pay_for_draft(tables: &impl ReadTables, work: Work) {
 pub fn guard<T: ReadTables>(
     tables: &T,
     now: UnixMs,
-    (tenant, db): (&TenantId, u8),
+    tenant: &TenantId,
+    db: u8,
     name: &[u8],
-) -> Result<KeyGuard, Error> {
+) -> Result<RedisKeyGuard, Error> {
     let known = Tenant::known(tables, tenant)?;
-    let changed = Rows::open(known.rows(tables, now), db)?.changed(name)?;
-    Ok(KeyGuard { name: Bytes::copy_from_slice(name), changed })
+    let changed = DatabaseRows::open(known.rows(tables, now), db)?.changed(name)?;
+    Ok(RedisKeyGuard { name: Bytes::copy_from_slice(name), changed })
 }
 
 /// Finds a key, for a [`Draft`] on a node.
@@ -179,11 +181,12 @@ pub fn guard<T: ReadTables>(
 pub fn find<T: ReadTables>(
     tables: &T,
     now: UnixMs,
-    (tenant, db): (&TenantId, u8),
+    tenant: &TenantId,
+    db: u8,
     name: &[u8],
-) -> Result<Option<Found>, Error> {
+) -> Result<Option<FoundKey>, Error> {
     let known = Tenant::known(tables, tenant)?;
-    Ok(Rows::open(known.rows(tables, now), db)?.find(name)?)
+    Ok(DatabaseRows::open(known.rows(tables, now), db)?.find(name)?)
 }
 
 /// Whether nothing has changed since these guards were made.
@@ -193,16 +196,17 @@ pub fn find<T: ReadTables>(
 pub fn holds<T: ReadTables>(
     tables: &T,
     now: UnixMs,
-    (tenant, db): (&TenantId, u8),
-    guards: &[KeyGuard],
+    tenant: &TenantId,
+    db: u8,
+    guards: &[RedisKeyGuard],
 ) -> Result<bool, Error> {
     let known = Tenant::known(tables, tenant)?;
-    Rows::open(known.rows(tables, now), db)?.hold(guards)
+    DatabaseRows::open(known.rows(tables, now), db)?.hold(guards)
 }
 
 /// A part of all keys of a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
+pub struct KeyPage {
     /// Names and types.
     pub keys: Vec<(Bytes, KeyType)>,
     /// Where the next page begins; 0: this was the last one.
@@ -220,14 +224,15 @@ const NEIGHBOURS_MAX: usize = 1_000;
 pub fn page<T: ReadTables>(
     tables: &T,
     now: UnixMs,
-    (tenant, db): (&TenantId, u8),
+    tenant: &TenantId,
+    db: u8,
     cursor: u64,
     rows_max: usize,
-) -> Result<Page, Error> {
+) -> Result<KeyPage, Error> {
     let known = Tenant::known(tables, tenant)?;
-    let rows = Rows::open(known.rows(tables, now), db)?;
+    let rows = DatabaseRows::open(known.rows(tables, now), db)?;
     let (_, end) = keys::range(keys::redis::database(tenant, db));
-    let mut page = Page { keys: Vec::new(), next: 0 };
+    let mut page = KeyPage { keys: Vec::new(), next: 0 };
     let Some(from) = keys::redis::from_place(tenant, db, cursor) else { return Ok(page) };
     let mut found = tables.scan(&from, &end, rows_max)?;
     if let Some((last, _)) = found.last().filter(|_| found.len() >= rows_max)

@@ -204,14 +204,14 @@ impl KeyOwner {
 
 /// A key's row, and whether the key exists.
 #[derive(Debug, Clone)]
-pub struct Found {
+pub struct FoundKey {
     pub(super) key: StoredKey,
-    pub(super) state: State,
+    pub(super) state: KeyState,
 }
 
 /// Whether a key that has a row exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum KeyState {
     Exists,
     /// It has ended, or its database was flushed.
     Over,
@@ -221,10 +221,10 @@ pub(super) enum State {
     Revoked(UnixMs),
 }
 
-impl Found {
+impl FoundKey {
     /// The key, if it exists.
     #[must_use]
     pub fn key(&self) -> Option<&StoredKey> {
-        (self.state == State::Exists).then_some(&self.key)
+        (self.state == KeyState::Exists).then_some(&self.key)
     }
 }

@@ -4,29 +4,29 @@ use bytes::Bytes;
 
 use crate::budget::Work;
 use crate::command::{Combination, SetCommand};
-use crate::reply::KeyAnswer;
+use crate::reply::RedisAnswer;
 
-use super::draft::{Draft, Key, Ran, Source, Stop, growth};
+use super::draft::{CommandResult, Draft, Key, KeySource, Stop, growth};
 use super::hash::{fits, page};
-use super::number::Dice;
+use super::number::SeededRandom;
 use super::row::Set;
 
 impl SetCommand {
-    pub(super) fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {
+    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
         let none = Set::new();
-        let text = |text: &Bytes| KeyAnswer::Text(text.clone());
+        let text = |text: &Bytes| RedisAnswer::Text(text.clone());
         Ok(match self {
             Self::Members { name } => {
-                KeyAnswer::Set(keys.value(name)?.unwrap_or(&none).iter().map(text).collect())
+                RedisAnswer::Set(keys.value(name)?.unwrap_or(&none).iter().map(text).collect())
             }
             Self::Has { name, member } => {
                 keys.value(name)?.unwrap_or(&none).contains(member).into()
             }
             Self::HasMany { name, members } => {
                 let set = keys.value(name)?.unwrap_or(&none);
-                KeyAnswer::List(members.iter().map(|it| set.contains(it).into()).collect())
+                RedisAnswer::List(members.iter().map(|it| set.contains(it).into()).collect())
             }
-            Self::Count { name } => KeyAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
+            Self::Count { name } => RedisAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
             Self::Scan { name, pattern } => {
                 let (set, budget) = keys.all_of(name, Work::visited)?;
                 let set = set.unwrap_or(&none).iter();
@@ -34,16 +34,16 @@ impl SetCommand {
             }
             Self::Random { name, count, seed } => {
                 let set = keys.all_of(name, Work::visited)?.0.unwrap_or(&none);
-                let chosen = Dice(*seed).choose(set.iter().collect(), count.unwrap_or(1));
+                let chosen = SeededRandom(*seed).choose(set.iter().collect(), count.unwrap_or(1));
                 match count {
-                    None => KeyAnswer::text(chosen.first().copied()),
-                    Some(_) => KeyAnswer::texts(chosen),
+                    None => RedisAnswer::text(chosen.first().copied()),
+                    Some(_) => RedisAnswer::texts(chosen),
                 }
             }
             Self::Combine { names, how, into } => {
                 let combined = combine(keys, names, *how)?;
                 let Some(into) = into else {
-                    return Ok(KeyAnswer::Set(combined.iter().map(text).collect()));
+                    return Ok(RedisAnswer::Set(combined.iter().map(text).collect()));
                 };
                 let count = combined.len();
                 if count == 0 {
@@ -51,32 +51,32 @@ impl SetCommand {
                 } else {
                     keys.put(into, Key::new(combined.into(), None))?;
                 }
-                KeyAnswer::count(count)
+                RedisAnswer::count(count)
             }
             Self::CountCommon { names, max } => {
                 let count = combine(keys, names, Combination::Intersection)?.len();
-                KeyAnswer::count(if *max == 0 { count } else { count.min(*max as usize) })
+                RedisAnswer::count(if *max == 0 { count } else { count.min(*max as usize) })
             }
             Self::Add { name, members } => keys.edit(name, growth(members), |set: &mut Set| {
                 let count = members.iter().filter(|it| set.insert((*it).clone())).count();
-                Ok((KeyAnswer::count(count), count > 0))
+                Ok((RedisAnswer::count(count), count > 0))
             })?,
             Self::Remove { name, members } => keys.edit(name, 0, |set: &mut Set| {
                 let count = members.iter().filter(|it| set.remove(*it)).count();
-                Ok((KeyAnswer::count(count), count > 0))
+                Ok((RedisAnswer::count(count), count > 0))
             })?,
             Self::Pop { name, count, seed } => {
                 keys.pay_for_pass(name, Work::visited)?;
                 keys.edit(name, 0, |set: &mut Set| {
                     let many = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-                    let chosen = Dice(*seed).choose(set.iter().collect(), many);
+                    let chosen = SeededRandom(*seed).choose(set.iter().collect(), many);
                     let chosen: Vec<Bytes> = chosen.into_iter().cloned().collect();
                     for member in &chosen {
                         set.remove(member);
                     }
                     let answer = match count {
-                        None => KeyAnswer::text(chosen.first()),
-                        Some(_) => KeyAnswer::Set(chosen.iter().map(text).collect()),
+                        None => RedisAnswer::text(chosen.first()),
+                        Some(_) => RedisAnswer::Set(chosen.iter().map(text).collect()),
                     };
                     Ok((answer, !chosen.is_empty()))
                 })?
@@ -100,7 +100,11 @@ impl SetCommand {
 }
 
 /// Each set costs as many steps as it has members, however often it is named.
-fn combine<S: Source>(keys: &mut Draft<S>, names: &[Bytes], how: Combination) -> Result<Set, Stop> {
+fn combine<S: KeySource>(
+    keys: &mut Draft<S>,
+    names: &[Bytes],
+    how: Combination,
+) -> Result<Set, Stop> {
     let Some((first, rest)) = names.split_first() else { return Ok(Set::new()) };
     let mut all = keys.all_of::<Set>(first, Work::built)?.0.cloned().unwrap_or_default();
     let (mut rest, none) = (rest.to_vec(), Set::new());

@@ -4,13 +4,13 @@ use std::ops::RangeBounds as _;
 
 use bytes::Bytes;
 
-use super::draft::{Draft, Ran, Source, Stop, growth};
+use super::draft::{CommandResult, Draft, KeySource, Stop, growth};
 use super::hash::{fits, page};
 use super::list::span;
 use super::row::Sorted;
 use crate::budget::{Budget, Work};
-use crate::command::{KeyError, ScoreWhen, SortedCommand, SortedRange, SortedSpan};
-use crate::reply::{KeyAnswer, float_text};
+use crate::command::{RedisError, ScoreWhen, SortedCommand, SortedRange, SortedSpan};
+use crate::reply::{RedisAnswer, float_text};
 
 /// Members with their scores.
 type Members<'a> = Vec<(&'a Bytes, f64)>;
@@ -90,7 +90,7 @@ fn rank(sorted: &Sorted, member: &Bytes) -> Option<usize> {
 }
 
 /// Removes the members that `choose` returns, and returns them with their scores.
-fn take<S: Source>(
+fn take<S: KeySource>(
     keys: &mut Draft<S>,
     name: &Bytes,
     choose: impl for<'a> FnOnce(&'a Sorted, &Budget) -> Members<'a>,
@@ -117,33 +117,33 @@ impl ScoreWhen {
     }
 }
 
-fn scored((member, score): (&Bytes, f64)) -> (KeyAnswer, KeyAnswer) {
-    (KeyAnswer::Text(member.clone()), KeyAnswer::Float(score))
+fn scored(member: &Bytes, score: f64) -> (RedisAnswer, RedisAnswer) {
+    (RedisAnswer::Text(member.clone()), RedisAnswer::Float(score))
 }
 
 impl SortedCommand {
-    pub(super) fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {
+    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
         let none = Sorted::new();
         let score = |sorted: &Sorted, member| {
-            sorted.get(member).map_or(KeyAnswer::Nil, |score| KeyAnswer::Float(*score))
+            sorted.get(member).map_or(RedisAnswer::Nil, |score| RedisAnswer::Float(*score))
         };
         Ok(match self {
-            Self::Count { name } => KeyAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
+            Self::Count { name } => RedisAnswer::count(keys.value(name)?.unwrap_or(&none).len()),
             Self::Score { name, member } => score(keys.value(name)?.unwrap_or(&none), member),
             Self::Scores { name, members } => {
                 let sorted = keys.value(name)?.unwrap_or(&none);
-                KeyAnswer::List(members.iter().map(|member| score(sorted, member)).collect())
+                RedisAnswer::List(members.iter().map(|member| score(sorted, member)).collect())
             }
             Self::Rank { name, member, reverse } => {
                 let sorted = keys.all_of(name, Work::visited)?.0.unwrap_or(&none);
                 match rank(sorted, member) {
-                    Some(at) if *reverse => KeyAnswer::count(sorted.len() - 1 - at),
-                    Some(at) => KeyAnswer::count(at),
-                    None => KeyAnswer::Nil,
+                    Some(at) if *reverse => RedisAnswer::count(sorted.len() - 1 - at),
+                    Some(at) => RedisAnswer::count(at),
+                    None => RedisAnswer::Nil,
                 }
             }
             Self::CountRange { name, span } => {
-                KeyAnswer::count(span.count(keys.all_of(name, Work::visited)?.0.unwrap_or(&none)))
+                RedisAnswer::count(span.count(keys.all_of(name, Work::visited)?.0.unwrap_or(&none)))
             }
             Self::Range(range) => {
                 let (sorted, budget) = keys.all_of(&range.name, Work::visited)?;
@@ -154,12 +154,12 @@ impl SortedCommand {
                 let fitting = |member: &Bytes, _| fits(pattern.as_ref(), member, budget);
                 let found = ranked(sorted.unwrap_or(&none), budget, fitting).into_iter();
                 page(found.flat_map(|(it, score)| {
-                    [it.clone(), float_text(score).into()].map(KeyAnswer::Text)
+                    [it.clone(), float_text(score).into()].map(RedisAnswer::Text)
                 }))
             }
             Self::Add { name, pairs, when, changes } => {
                 if when.present && keys.value::<Sorted>(name)?.is_none() {
-                    return Ok(KeyAnswer::Int(0));
+                    return Ok(RedisAnswer::Int(0));
                 }
                 let added = growth(pairs.iter().map(|(_, member)| member));
                 keys.edit(name, added, |sorted: &mut Sorted| {
@@ -173,7 +173,7 @@ impl SortedCommand {
                         changed += 1;
                         new += usize::from(old.is_none());
                     }
-                    Ok((KeyAnswer::count(if *changes { changed } else { new }), changed > 0))
+                    Ok((RedisAnswer::count(if *changes { changed } else { new }), changed > 0))
                 })?
             }
             Self::AddTo { name, member, by, when } => {
@@ -181,31 +181,33 @@ impl SortedCommand {
                     let old = sorted.get(member).copied();
                     let new = old.unwrap_or_default() + by + 0.0;
                     if new.is_nan() {
-                        return Err(KeyError::ScoreNotNumber);
+                        return Err(RedisError::ScoreNotNumber);
                     }
                     if !when.sets(old, new) {
-                        return Ok((KeyAnswer::Nil, false));
+                        return Ok((RedisAnswer::Nil, false));
                     }
                     sorted.insert(member.clone(), new);
-                    Ok((KeyAnswer::Float(new), true))
+                    Ok((RedisAnswer::Float(new), true))
                 })?
             }
             Self::Remove { name, members } => keys.edit(name, 0, |sorted: &mut Sorted| {
                 let count = members.iter().filter(|it| sorted.remove(*it).is_some()).count();
-                Ok((KeyAnswer::count(count), count > 0))
+                Ok((RedisAnswer::count(count), count > 0))
             })?,
             Self::RemoveRange { name, span } => {
                 let gone = take(keys, name, |sorted, budget| span.of(sorted, false, budget))?;
-                KeyAnswer::count(gone.len())
+                RedisAnswer::count(gone.len())
             }
             Self::Pop { name, count, max } => {
                 let taken = take(keys, name, |sorted, budget| {
                     first(sorted, count.unwrap_or(1) as usize, *max, budget)
                 })?;
-                let answers = taken.iter().map(|(member, score)| scored((member, *score)));
+                let answers = taken.iter().map(|(member, score)| scored(member, *score));
                 match count {
-                    Some(_) => KeyAnswer::Pairs(answers.collect()),
-                    None => KeyAnswer::List(answers.flat_map(|(it, score)| [it, score]).collect()),
+                    Some(_) => RedisAnswer::Pairs(answers.collect()),
+                    None => {
+                        RedisAnswer::List(answers.flat_map(|(it, score)| [it, score]).collect())
+                    }
                 }
             }
         })
@@ -213,13 +215,15 @@ impl SortedCommand {
 }
 
 impl SortedRange {
-    fn run(&self, sorted: &Sorted, budget: &Budget) -> KeyAnswer {
+    fn run(&self, sorted: &Sorted, budget: &Budget) -> RedisAnswer {
         let mut found = self.span.of(sorted, self.reverse, budget);
         found.drain(..found.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX)));
         found.truncate(self.max.map_or(usize::MAX, |max| max as usize));
         match self.with_scores {
-            true => KeyAnswer::Pairs(found.into_iter().map(scored).collect()),
-            false => KeyAnswer::texts(found.into_iter().map(|(member, _)| member)),
+            true => RedisAnswer::Pairs(
+                found.into_iter().map(|(name, score)| scored(name, score)).collect(),
+            ),
+            false => RedisAnswer::texts(found.into_iter().map(|(member, _)| member)),
         }
     }
 }

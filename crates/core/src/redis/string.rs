@@ -2,19 +2,19 @@
 
 use bytes::Bytes;
 
-use super::draft::{Draft, Key, Ran, Source, Stop, check};
+use super::draft::{CommandResult, Draft, Key, KeySource, Stop, check};
 use super::list::span;
 use super::number::add_float;
 use super::row::KeyValue;
 use crate::budget::Work;
-use crate::command::{KeyError, SetAnswer, SetText, SetWhen, TextCommand, integer};
+use crate::command::{RedisError, SetAnswer, SetText, SetWhen, TextCommand, integer};
 use crate::limits;
-use crate::reply::KeyAnswer;
+use crate::reply::RedisAnswer;
 
 impl TextCommand {
-    pub(super) fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {
+    pub(super) fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
         Ok(match self {
-            Self::Get { name } => KeyAnswer::text(keys.value(name)?),
+            Self::Get { name } => RedisAnswer::text(keys.value(name)?),
             Self::GetMany { names } => {
                 let mut values = Vec::with_capacity(names.len());
                 for name in names {
@@ -24,14 +24,14 @@ impl TextCommand {
                         KeyValue::Text(text) => Some(text),
                         _ => None,
                     });
-                    values.push(KeyAnswer::text(text));
+                    values.push(RedisAnswer::text(text));
                 }
-                KeyAnswer::List(values)
+                RedisAnswer::List(values)
             }
-            Self::Length { name } => KeyAnswer::count(keys.value(name)?.map_or(0, Bytes::len)),
+            Self::Length { name } => RedisAnswer::count(keys.value(name)?.map_or(0, Bytes::len)),
             Self::Range { name, from, to } => {
                 let text = keys.value::<Bytes>(name)?.cloned().unwrap_or_default();
-                KeyAnswer::Text(text.slice(span(*from, *to, text.len())))
+                RedisAnswer::Text(text.slice(span(*from, *to, text.len())))
             }
             Self::Set(set) => set.run(keys)?,
             Self::SetMany { pairs, only_new } => {
@@ -44,67 +44,67 @@ impl TextCommand {
                 for (name, value) in pairs {
                     keys.put(name, Key::new(value.clone().into(), None))?;
                 }
-                if *only_new { true.into() } else { KeyAnswer::Ok }
+                if *only_new { true.into() } else { RedisAnswer::Ok }
             }
             Self::GetDelete { name } => {
-                let text = KeyAnswer::text(keys.value(name)?);
-                if text != KeyAnswer::Nil {
+                let text = RedisAnswer::text(keys.value(name)?);
+                if text != RedisAnswer::Nil {
                     keys.delete(name)?;
                 }
                 text
             }
             Self::GetSetEnd { name, end } => {
-                let text = KeyAnswer::text(keys.value(name)?);
+                let text = RedisAnswer::text(keys.value(name)?);
                 keys.set_end(name, *end)?;
                 text
             }
             Self::Append { name, value } => keys.edit_copy(name, |text: &mut Bytes| {
                 *text = [&text[..], value].concat().into();
-                Ok((KeyAnswer::count(text.len()), true))
+                Ok((RedisAnswer::count(text.len()), true))
             })?,
             Self::Overwrite { name, at, value } => keys.edit_copy(name, |text: &mut Bytes| {
                 if value.is_empty() {
-                    return Ok((KeyAnswer::count(text.len()), false));
+                    return Ok((RedisAnswer::count(text.len()), false));
                 }
                 let end = at.saturating_add(value.len() as u64);
                 if end > limits::KEY_VALUE_BYTES_MAX as u64 {
-                    return Err(KeyError::ValueTooLarge { bytes: end });
+                    return Err(RedisError::ValueTooLarge { bytes: end });
                 }
                 let (at, end) = (*at as usize, end as usize);
                 let mut new = text.to_vec();
                 new.resize(new.len().max(end), 0);
                 new[at..end].copy_from_slice(value);
                 *text = new.into();
-                Ok((KeyAnswer::count(text.len()), true))
+                Ok((RedisAnswer::count(text.len()), true))
             })?,
             Self::Add { name, by } => {
                 let old = match keys.all_of::<Bytes>(name, Work::visited)?.0 {
-                    Some(text) => integer(text).ok_or(KeyError::NotInteger)?,
+                    Some(text) => integer(text).ok_or(RedisError::NotInteger)?,
                     None => 0,
                 };
-                let new = old.checked_add(*by).ok_or(KeyError::Overflow)?;
+                let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
                 keys.put_value(name, KeyValue::Text(new.to_string().into()))?;
-                KeyAnswer::Int(new)
+                RedisAnswer::Int(new)
             }
             Self::AddFloat { name, by } => {
                 let old = keys.value::<Bytes>(name)?.cloned();
-                let new = add_float(keys, old.as_ref(), *by, KeyError::NotFloat)?;
+                let new = add_float(keys, old.as_ref(), *by, RedisError::NotFloat)?;
                 keys.put_value(name, KeyValue::Text(new.clone()))?;
-                KeyAnswer::Text(new)
+                RedisAnswer::Text(new)
             }
         })
     }
 }
 
 impl SetText {
-    fn run<S: Source>(&self, keys: &mut Draft<S>) -> Ran {
+    fn run<S: KeySource>(&self, keys: &mut Draft<S>) -> CommandResult {
         let old = keys.get(&self.name)?.cloned();
         let shown = match (self.answer, &old) {
             (SetAnswer::Old, Some(key)) => match &key.value {
-                KeyValue::Text(text) => KeyAnswer::Text(text.clone()),
-                _ => return Err(Stop::Refused(KeyError::WrongType)),
+                KeyValue::Text(text) => RedisAnswer::Text(text.clone()),
+                _ => return Err(Stop::Refused(RedisError::WrongType)),
             },
-            _ => KeyAnswer::Nil,
+            _ => RedisAnswer::Nil,
         };
         let sets = match self.when {
             SetWhen::Always => true,
@@ -116,7 +116,7 @@ impl SetText {
             keys.put(&self.name, Key::new(self.value.clone().into(), end))?;
         }
         Ok(match self.answer {
-            SetAnswer::Done if sets => KeyAnswer::Ok,
+            SetAnswer::Done if sets => RedisAnswer::Ok,
             SetAnswer::Done | SetAnswer::Old => shown,
             SetAnswer::Number => sets.into(),
         })

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::command::KeyError;
+use crate::command::RedisError;
 
 /// The result of [`crate::command::Operation::RunKeys`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KeysRan {
     /// One answer for each step. The steps after the last answer were not run, because there was no
     /// room for their answers. `None`: a guard failed, and nothing was done.
-    pub answers: Option<Vec<KeyAnswer>>,
+    pub answers: Option<Vec<RedisAnswer>>,
 }
 
 /// The answer to one command, which a node encodes for its client's version of the protocol.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum KeyAnswer {
+pub enum RedisAnswer {
     /// `OK`.
     Ok,
     /// There is no such value.
@@ -41,10 +41,10 @@ pub enum KeyAnswer {
     /// Pairs, such as members and their scores.
     Pairs(Vec<(Self, Self)>),
     /// The command was refused.
-    Error(KeyError),
+    Error(RedisError),
 }
 
-impl KeyAnswer {
+impl RedisAnswer {
     /// A number of things.
     #[must_use]
     pub fn count(count: usize) -> Self {
@@ -69,7 +69,9 @@ impl KeyAnswer {
         8 + match self {
             Self::Text(text) => text.len(),
             Self::Word(words)
-            | Self::Error(KeyError::Said(words) | KeyError::OverLimit { words, .. }) => words.len(),
+            | Self::Error(RedisError::Said(words) | RedisError::OverLimit { words, .. }) => {
+                words.len()
+            }
             Self::List(answers) | Self::Set(answers) => all(answers),
             Self::Map(pairs) | Self::Pairs(pairs) => {
                 pairs.iter().map(|(key, value)| key.bytes() + value.bytes()).sum()
@@ -89,15 +91,15 @@ pub fn float_text(number: f64) -> String {
     number.to_string()
 }
 
-impl From<bool> for KeyAnswer {
+impl From<bool> for RedisAnswer {
     /// 1 or 0.
     fn from(yes: bool) -> Self {
         Self::Int(yes.into())
     }
 }
 
-impl From<KeyError> for KeyAnswer {
-    fn from(error: KeyError) -> Self {
+impl From<RedisError> for RedisAnswer {
+    fn from(error: RedisError) -> Self {
         Self::Error(error)
     }
 }

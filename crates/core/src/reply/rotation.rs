@@ -41,7 +41,8 @@ pub struct Replayed {
     /// The successor, sealed for the holder of the presented token.
     pub seal: Bytes,
     /// The origin of this presentation, compared with the family's device and address.
-    pub whence: Whence,
+    #[serde(rename = "whence")]
+    pub origin_match: OriginMatch,
 }
 
 /// The caller's own successor, which now counts as the one of an earlier rotation.
@@ -50,20 +51,21 @@ pub struct Adopted {
     /// The reply to the earlier rotation. The caller's own token has the same generation.
     pub rotated: Rotated,
     /// The origin of this presentation, compared with the family's device and address.
-    pub whence: Whence,
+    #[serde(rename = "whence")]
+    pub origin_match: OriginMatch,
 }
 
 /// Whether a presentation came from the family's device and address. `None` if either side is
 /// unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Whence {
+pub struct OriginMatch {
     /// Whether it came from the family's device.
     pub same_device: Option<bool>,
     /// Whether it came from the address that was last seen.
     pub same_ip: Option<bool>,
 }
 
-impl Whence {
+impl OriginMatch {
     /// Whether it certainly came from another device or address.
     #[must_use]
     pub fn is_elsewhere(self) -> bool {

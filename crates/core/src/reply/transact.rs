@@ -11,12 +11,12 @@ pub struct Transacted {
     /// all of them held.
     pub unmet: Option<u32>,
     /// The result of its operations.
-    pub ran: Ran,
+    pub ran: TransactionRun,
 }
 
 /// The result of a transaction's operations.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Ran {
+pub enum TransactionRun {
     /// All of them took effect. Contains their replies, in order.
     Through(Vec<Reply>),
     /// One was refused, and none took effect. Only the refusal's own effects remain: the revocation

@@ -1,7 +1,7 @@
 //! Decides whether an access token is still usable: for `CheckAccess`, and in a client's local
 //! view.
 //!
-//! The store does not keep access tokens. [`judge`] compares the token's claims with the
+//! The store does not keep access tokens. [`check_claims`] compares the token's claims with the
 //! revocations in force: denials, revoked families, cutoffs. The order is always the same:
 //!
 //! ```text
@@ -105,8 +105,8 @@ pub enum Lineage {
     Dead(Basis, Mark),
 }
 
-/// The revocations in force, as [`judge`] queries them.
-pub trait Facts {
+/// The revocations in force, as [`check_claims`] queries them.
+pub trait RevocationFacts {
     /// The error of a failed query.
     type Error;
 
@@ -171,7 +171,10 @@ pub trait Facts {
 ///
 /// # Errors
 /// The error of `facts` if a query fails.
-pub fn judge<F: Facts>(facts: &F, claims: &Claims<'_>) -> Result<Access, F::Error> {
+pub fn check_claims<F: RevocationFacts>(
+    facts: &F,
+    claims: &Claims<'_>,
+) -> Result<Access, F::Error> {
     if let (Some(jti), Some(client)) = (claims.jti, claims.client)
         && let Some(mark) = facts.denial(jti, client)?
     {
@@ -212,7 +215,7 @@ pub fn judge<F: Facts>(facts: &F, claims: &Claims<'_>) -> Result<Access, F::Erro
 }
 
 /// Returns the first matching cutoff for which `hits` is true.
-fn first_cutoff<F: Facts>(
+fn first_cutoff<F: RevocationFacts>(
     facts: &F,
     claims: &Claims<'_>,
     hits: impl Fn(&Mark) -> bool,
@@ -232,7 +235,7 @@ fn first_cutoff<F: Facts>(
     Ok(first)
 }
 
-impl<T: ReadTables> Facts for TenantRows<'_, T> {
+impl<T: ReadTables> RevocationFacts for TenantRows<'_, T> {
     type Error = TablesError;
 
     fn denial(&self, jti: &str, client: &str) -> RowsResult<Option<Mark>> {

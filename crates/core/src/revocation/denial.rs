@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{decode_row, read_row};
 use crate::command::RevokeAccessToken;
 use crate::context::level::Level;
-use crate::context::{Turn, clock, expiry};
+use crate::context::{Context, clock, expiry};
 use crate::error::Outcome;
 use crate::ids::{FamilyId, Position, TenantId, UnixMs};
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy};
@@ -50,17 +50,17 @@ pub(crate) fn in_force(
 
 /// Denies all access tokens of a family that was never created in this store.
 pub(crate) fn deny_family<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     family: FamilyId,
 ) -> RowsResult<()> {
     let key = keys::denied_family(&tenant.id, family);
-    if turn.tables.get(&key)?.is_none() {
-        let until = tenant.tokens_end(turn.now);
-        let denial = Denial { position: turn.position, at: turn.now, until };
-        expiry::write(turn, key, &denial, until)?;
+    if ctx.tables.get(&key)?.is_none() {
+        let until = tenant.tokens_end(ctx.now);
+        let denial = Denial { position: ctx.position, at: ctx.now, until };
+        expiry::write(ctx, key, &denial, until)?;
         let cause = RevocationCause::CodeReplay;
-        turn.event(&tenant.id, Some(family), EventKind::FamilyRevoked { cause });
+        ctx.event(&tenant.id, Some(family), EventKind::FamilyRevoked { cause });
     }
     Ok(())
 }
@@ -89,16 +89,16 @@ pub(crate) fn outliving(
 
 /// Saves that denial before the row of a family or session is removed.
 pub(crate) fn outlive<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     root: Root<'_>,
     ended_at: UnixMs,
 ) -> RowsResult<()> {
-    let Some(tenant) = turn.tenant(id)? else { return Ok(()) };
-    if turn.level >= Level::OF_SIGNALS
-        && let Some(denial) = outliving(turn.rows_of(&tenant), root, ended_at)?
+    let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
+    if ctx.level >= Level::OF_SIGNALS
+        && let Some(denial) = outliving(ctx.rows_of(&tenant), root, ended_at)?
     {
-        expiry::write(turn, keys::denied_root(id, root), &denial, denial.until)?;
+        expiry::write(ctx, keys::denied_root(id, root), &denial, denial.until)?;
     }
     Ok(())
 }
@@ -115,25 +115,25 @@ pub(crate) fn until(expires_at: Option<UnixMs>, last: UnixMs) -> Result<UnixMs, 
 }
 
 pub(crate) fn revoke_access_token<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &RevokeAccessToken,
 ) -> Outcome {
-    let last = tenant.last_token(turn.now);
+    let last = tenant.last_token(ctx.now);
     let until = until(command.expires_at, last)?;
-    if until <= turn.now && until <= clock::surely(turn.tables, turn.now)? {
+    if until <= ctx.now && until <= clock::surely(ctx.tables, ctx.now)? {
         return Ok(Done::NothingToRevoke);
     }
     let key = keys::denied(&tenant.id, command.jti.as_str(), command.client.as_str());
-    let old = turn.tables.get(&key)?;
+    let old = ctx.tables.get(&key)?;
     let known: Option<Denial> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-    let known = known.filter(|known| turn.now < known.until);
+    let known = known.filter(|known| ctx.now < known.until);
     if known.as_ref().is_some_and(|known| until <= known.until) {
         return Ok(Done::Revoked { already: true });
     }
-    let denial = Denial { position: turn.position, at: turn.now, until };
-    expiry::put(turn, key, old.as_ref(), &denial, until)?;
+    let denial = Denial { position: ctx.position, at: ctx.now, until };
+    expiry::put(ctx, key, old.as_ref(), &denial, until)?;
     let (jti, client) = (command.jti.clone(), command.client.clone());
-    turn.event(&tenant.id, None, EventKind::AccessTokenRevoked { jti, client, until });
+    ctx.event(&tenant.id, None, EventKind::AccessTokenRevoked { jti, client, until });
     Ok(Done::Revoked { already: known.is_some() })
 }

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::command::Criteria;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::family::list::FamilyQuery;
 use crate::ids::{FamilyId, SessionId, SubjectId, TenantId};
@@ -33,28 +33,28 @@ pub struct Ended {
 }
 
 /// Whether the tenant has any stream.
-pub(super) fn wants_to_know<T: Tables>(turn: &Turn<'_, T>, id: &TenantId) -> RowsResult<bool> {
+pub(super) fn wants_to_know<T: Tables>(ctx: &Context<'_, T>, id: &TenantId) -> RowsResult<bool> {
     let (from, to) = keys::all_of_tenant(kind::STREAM, id);
-    Ok(turn.level >= Level::OF_SIGNALS && !turn.tables.scan(&from, &to, 1)?.is_empty())
+    Ok(ctx.level >= Level::OF_SIGNALS && !ctx.tables.scan(&from, &to, 1)?.is_empty())
 }
 
 /// Records that something matched by a sweep had already ended: another revocation ended it, or it
 /// expired so long ago that all its access tokens have expired, too.
-pub(super) fn was_over<T: Tables>(turn: &mut Turn<'_, T>, id: &TenantId, clients_know: bool) {
-    turn.changes.push((id.clone(), Change::WasOver { clients_know }));
+pub(super) fn was_over<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, clients_know: bool) {
+    ctx.changes.push((id.clone(), Change::WasOver { clients_know }));
 }
 
 /// Lists what a cutoff may end, before the cutoff is written. `None` if the tenant has no stream.
 pub(super) fn before<T: Tables>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     tenant: &Tenant,
     matching: &Criteria,
     spares: bool,
 ) -> RowsResult<Option<Ended>> {
-    if !wants_to_know(turn, &tenant.id)? {
+    if !wants_to_know(ctx, &tenant.id)? {
         return Ok(None);
     }
-    let (rows, max) = (turn.rows_of(tenant), limits::ENDED_MAX);
+    let (rows, max) = (ctx.rows_of(tenant), limits::ENDED_MAX);
     let (sessions, more) = match matching {
         // Sessions have no client.
         Criteria { client: Some(_), .. } => (Vec::new(), false),
@@ -81,13 +81,13 @@ pub(super) fn before<T: Tables>(
 
 /// Saves which of these the cutoff really ended.
 pub(super) fn after<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     ended: Option<Ended>,
 ) -> RowsResult<()> {
     let Some(mut ended) = ended else { return Ok(()) };
-    let Some(tenant) = turn.tenant(id)? else { return Ok(()) };
-    let rows = turn.rows_of(&tenant);
+    let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
+    let rows = ctx.rows_of(&tenant);
     let mut failed = Ok(());
     let mut is_over = |lives: RowsResult<bool>| match lives {
         Ok(lives) => !lives,
@@ -100,7 +100,7 @@ pub(super) fn after<T: Tables>(
     ended.families.retain(|family| is_over(family::lives(rows, *family)));
     failed?;
     if ended.more || !ended.sessions.is_empty() || !ended.families.is_empty() {
-        turn.changes.push((id.clone(), Change::Ended(Box::new(ended))));
+        ctx.changes.push((id.clone(), Change::Ended(Box::new(ended))));
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{decode_row, read_rows};
 use crate::command::Signal;
 use crate::command::{Except, Suspendable};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::subject_index::{self, NameDigest};
 use crate::context::{clock, expiry};
 use crate::ids::{
@@ -209,33 +209,33 @@ impl FeedRow {
 }
 
 /// Writes the changes of the current command, if any.
-pub(crate) fn record<T: Tables>(turn: &mut Turn<'_, T>) -> Result<(), TablesError> {
-    let mut changed = std::mem::take(&mut turn.changes);
-    if Fault::MissedNotice.is_planted() && turn.now.0.is_multiple_of(8) {
+pub(crate) fn record<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesError> {
+    let mut changed = std::mem::take(&mut ctx.changes);
+    if Fault::MissedNotice.is_planted() && ctx.now.0.is_multiple_of(8) {
         changed.clear();
     }
     while let Some((id, _)) = changed.first() {
         let id = id.clone();
         let (here, rest): (Vec<_>, Vec<_>) = changed.into_iter().partition(|(of, _)| *of == id);
         changed = rest;
-        let Some(tenant) = turn.tenant(&id)? else { continue };
-        let until = tenant.tokens_end(turn.now);
+        let Some(tenant) = ctx.tenant(&id)? else { continue };
+        let until = tenant.tokens_end(ctx.now);
         let changes = here.into_iter().map(|(_, change)| change).collect();
-        write(turn, &id, until, changes)?;
+        write(ctx, &id, until, changes)?;
     }
     Ok(())
 }
 
 /// Writes the row with the current command's changes in a tenant.
 pub(crate) fn write<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     until: UnixMs,
     changes: Vec<Change>,
 ) -> Result<(), TablesError> {
-    let (key, row) = (keys::feed(id, turn.position), FeedRow { at: turn.now, until, changes });
-    subject_index::update(turn, &key, &[], &row.names())?;
-    expiry::put(turn, key, None, &row, row.ends_at())
+    let (key, row) = (keys::feed(id, ctx.position), FeedRow { at: ctx.now, until, changes });
+    subject_index::update(ctx, &key, &[], &row.names())?;
+    expiry::put(ctx, key, None, &row, row.ends_at())
 }
 
 /// Whether the feed still contains everything after a position that was reached at `at`.

@@ -12,7 +12,7 @@ use super::Cutoff;
 use super::spared::Spared;
 use crate::codec::read_row;
 use crate::command::{Except, RevokeGrant};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::family::{self, index};
 use crate::ids::{GrantId, Position};
@@ -24,12 +24,12 @@ use crate::tenant::Tenant;
 
 /// `RevokeGrant`.
 pub(crate) fn revoke<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &RevokeGrant,
 ) -> Outcome {
     command.check()?;
-    end(turn, tenant, &command.grant, command.reason.as_ref(), RevocationCause::Cutoff)?;
+    end(ctx, tenant, &command.grant, command.reason.as_ref(), RevocationCause::Cutoff)?;
     let (predicate, kept) = (false, Except::default());
     Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
 }
@@ -38,40 +38,40 @@ pub(crate) fn revoke<T: Tables>(
 /// the code was created. What belongs to the grant now was created after that revocation. A caller
 /// with a spent code must not be able to revoke it again and again.
 pub(crate) fn end_since<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     grant: &GrantId,
     origin: Position,
 ) -> RowsResult<()> {
-    let cutoff: Option<Cutoff> = read_row(turn.tables, &keys::grant_cut(&tenant.id, grant))?;
+    let cutoff: Option<Cutoff> = read_row(ctx.tables, &keys::grant_cut(&tenant.id, grant))?;
     if cutoff.is_some_and(|cutoff| cutoff.position > origin) {
         return Ok(());
     }
-    end(turn, tenant, grant, None, RevocationCause::CodeReplay)
+    end(ctx, tenant, grant, None, RevocationCause::CodeReplay)
 }
 
 /// Revokes a grant. `cause` is the cause that its families report.
 fn end<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     grant: &GrantId,
     reason: Option<&Arc<str>>,
     cause: RevocationCause,
 ) -> RowsResult<()> {
     let index = keys::family_index(&tenant.id, keys::index::GRANT, &[grant.as_str()]);
-    for found in index::scan(turn.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
-        if turn.tables.is_spent() {
-            turn.event(&tenant.id, Some(found.family), EventKind::FamilyRevoked { cause });
+    for found in index::scan(ctx.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
+        if ctx.tables.is_spent() {
+            ctx.event(&tenant.id, Some(found.family), EventKind::FamilyRevoked { cause });
             continue;
         }
-        let loaded = family::load(turn.rows_of(tenant), found.family)?;
+        let loaded = family::load(ctx.rows_of(tenant), found.family)?;
         let Some(mut loaded) = loaded.filter(|loaded| loaded.row.created == found.created) else {
             continue;
         };
-        if family::revoke::is_left(turn, tenant, found.family, &loaded)? {
-            let by = turn.kills(cause, reason.cloned());
-            family::revoke::kill(turn, &tenant.id, found.family, &mut loaded, by);
+        if family::revoke::is_left(ctx, tenant, found.family, &loaded)? {
+            let by = ctx.kills(cause, reason.cloned());
+            family::revoke::kill(ctx, &tenant.id, found.family, &mut loaded, by);
         }
     }
-    super::put(turn, keys::grant_cut(&tenant.id, grant), reason, Spared::default())
+    super::put(ctx, keys::grant_cut(&tenant.id, grant), reason, Spared::default())
 }

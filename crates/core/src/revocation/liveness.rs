@@ -43,7 +43,8 @@ impl Liveness {
 /// Evaluates absolute expiry, idle expiry and revocations. Retention is compared with `now`; expiry
 /// with `at`, the time of the caller's first attempt.
 pub(crate) fn liveness(
-    (absolute, idle): (UnixMs, UnixMs),
+    absolute: UnixMs,
+    idle: UnixMs,
     revoked: Option<&RevokedBy>,
     now: UnixMs,
     at: UnixMs,

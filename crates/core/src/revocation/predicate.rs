@@ -23,7 +23,7 @@ use super::spared::Spared;
 use super::sweep;
 use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, RevokeWhere};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::subject_index::NameDigest;
 use crate::family::index;
 use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
@@ -60,7 +60,7 @@ pub(super) enum Stage {
 }
 
 /// The fields of a family or session that are compared with the criteria.
-pub(crate) struct Facts<'a> {
+pub(crate) struct MatchedFields<'a> {
     pub(crate) subject: &'a SubjectId,
     pub(crate) client: Option<&'a ClientId>,
     pub(crate) device: Option<&'a DeviceId>,
@@ -73,7 +73,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) written: Position,
 }
 
-impl Facts<'_> {
+impl MatchedFields<'_> {
     fn attribute(&self, name: &str) -> Option<&str> {
         let found = self.attributes.iter().find(|(known, _)| &**known == name);
         found.map(|(_, value)| &**value)
@@ -82,7 +82,7 @@ impl Facts<'_> {
 
 impl Criteria {
     /// Whether all criteria match.
-    pub(crate) fn matches(&self, facts: &Facts<'_>) -> bool {
+    pub(crate) fn matches(&self, facts: &MatchedFields<'_>) -> bool {
         let fits = |named: &Option<_>, known| named.as_ref().is_none_or(|name| known == Some(name));
         self.subject.as_ref().is_none_or(|subject| subject == facts.subject)
             && self.client.as_ref().is_none_or(|client| facts.client == Some(client))
@@ -98,7 +98,7 @@ impl Criteria {
 }
 
 impl Predicate {
-    fn hits(&self, facts: &Facts<'_>, roots: &Roots<'_>) -> bool {
+    fn hits(&self, facts: &MatchedFields<'_>, roots: &Roots<'_>) -> bool {
         facts.written < self.position && self.matching.matches(facts) && !self.spared.spares(roots)
     }
 
@@ -141,26 +141,30 @@ pub(crate) fn active(tables: &impl ReadTables, id: &TenantId) -> RowsResult<Vec<
 }
 
 /// Returns the first active predicate that matches a family or session with these fields and roots.
-pub(crate) fn hit_by(tenant: &Tenant, facts: &Facts<'_>, roots: &Roots<'_>) -> Option<RevokedBy> {
+pub(crate) fn hit_by(
+    tenant: &Tenant,
+    facts: &MatchedFields<'_>,
+    roots: &Roots<'_>,
+) -> Option<RevokedBy> {
     tenant.active.iter().find(|predicate| predicate.hits(facts, roots)).map(Predicate::by)
 }
 
 /// Creates a predicate. The caller has checked that the tenant may have another one.
 pub(super) fn begin<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &RevokeWhere,
     spared: Spared,
 ) -> RowsResult<()> {
     let id = &tenant.id;
     assert!(usize::from(tenant.predicates) < limits::PREDICATES_MAX, "there is room");
-    let rows_estimate = match sweep::Source::of_families(id, &command.matching) {
-        sweep::Source::All => index::kept(turn.tables, id)?,
-        sweep::Source::Index(_) => 0,
+    let rows_estimate = match sweep::Candidates::of_families(id, &command.matching) {
+        sweep::Candidates::All => index::kept(ctx.tables, id)?,
+        sweep::Candidates::Index(_) => 0,
     };
     let predicate = Predicate {
-        position: turn.position,
-        at: turn.now,
+        position: ctx.position,
+        at: ctx.now,
         matching: command.matching.clone(),
         spared,
         reason: command.reason.clone(),
@@ -169,9 +173,9 @@ pub(super) fn begin<T: Tables>(
         stage: Stage::Families,
         after: None,
     };
-    turn.put(keys::predicate(id, turn.position), None, encode(&predicate));
+    ctx.put(keys::predicate(id, ctx.position), None, encode(&predicate));
     let predicates = tenant.predicates + 1;
-    tenant::store(turn, id, &TenantRow { predicates, ..tenant.row.clone() })?;
-    turn.event(id, None, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
+    tenant::store(ctx, id, &TenantRow { predicates, ..tenant.row.clone() })?;
+    ctx.event(id, None, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
     Ok(())
 }

@@ -31,7 +31,7 @@ use crate::{family, session};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Roots<'a> {
     /// What these roots belong to.
-    pub(crate) itself: Itself,
+    pub(crate) itself: RootsOwner,
     pub(crate) subject: Option<&'a SubjectId>,
     pub(crate) client: Option<&'a ClientId>,
     pub(crate) device: Option<&'a DeviceId>,
@@ -56,7 +56,7 @@ pub(crate) struct Roots<'a> {
 
 /// What the roots belong to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Itself {
+pub(crate) enum RootsOwner {
     Family(FamilyId),
     /// The session that the roots name.
     Session,

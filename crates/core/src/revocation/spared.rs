@@ -14,7 +14,7 @@ use crate::context::level::Level;
 use crate::ids::{FamilyId, Position, SessionId};
 use crate::revocation::access::Claims;
 use crate::revocation::liveness::Liveness;
-use crate::revocation::roots::{Itself, Roots};
+use crate::revocation::roots::{Roots, RootsOwner};
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::TenantRows;
@@ -104,9 +104,9 @@ impl Spared {
         };
         let (same, since) = (|life| life == roots.created, |life: Position| life <= roots.created);
         match roots.itself {
-            Itself::Session => session(&same),
-            Itself::Family(own) => family(own, &same) || session(&since),
-            Itself::Record => {
+            RootsOwner::Session => session(&same),
+            RootsOwner::Family(own) => family(own, &same) || session(&since),
+            RootsOwner::Record => {
                 roots.family.is_some_and(|bound| family(bound, &since)) || session(&since)
             }
         }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode};
 use crate::command::{Resume, Suspend, Suspendable};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::family;
 use crate::ids::{ClientId, FamilyId, Position, SubjectId, TenantId, UnixMs};
@@ -66,48 +66,48 @@ pub(crate) fn suspended_by(
 /// `Suspend`: writes one row, in force from its position on. If the root is already suspended, the
 /// first suspension stays.
 pub(crate) fn suspend<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &Suspend,
 ) -> Outcome {
     command.check()?;
     let reason = command.reason.clone();
-    let suspended = Suspended { position: turn.position, at: turn.now, reason };
+    let suspended = Suspended { position: ctx.position, at: ctx.now, reason };
     let (kind, key) = match &command.what {
         Suspendable::Family(family) => {
-            return change_family(turn, tenant, *family, &command.what, Some(suspended));
+            return change_family(ctx, tenant, *family, &command.what, Some(suspended));
         }
         what => named(&tenant.id, what),
     };
-    if turn.tables.get(&key)?.is_some() {
+    if ctx.tables.get(&key)?.is_some() {
         return Ok(Done::Suspended { already: true });
     }
-    turn.put(key, None, encode(&suspended));
+    ctx.put(key, None, encode(&suspended));
     if tenant.suspensions & kind == 0 {
         let suspensions = tenant.suspensions | kind;
-        tenant::store(turn, &tenant.id, &TenantRow { suspensions, ..tenant.row.clone() })?;
+        tenant::store(ctx, &tenant.id, &TenantRow { suspensions, ..tenant.row.clone() })?;
     }
-    turn.event(&tenant.id, None, EventKind::Suspended { what: command.what.clone() });
+    ctx.event(&tenant.id, None, EventKind::Suspended { what: command.what.clone() });
     Ok(Done::Suspended { already: false })
 }
 
 /// `Resume`: removes the row. Everything that was not also revoked is active again.
 pub(crate) fn resume<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &Resume,
 ) -> Outcome {
     let key = match &command.what {
         Suspendable::Family(family) => {
-            return change_family(turn, tenant, *family, &command.what, None);
+            return change_family(ctx, tenant, *family, &command.what, None);
         }
         what => named(&tenant.id, what).1,
     };
-    let Some(old) = turn.tables.get(&key)? else {
+    let Some(old) = ctx.tables.get(&key)? else {
         return Ok(Done::Resumed { already: true });
     };
-    turn.delete(&key, &old);
-    turn.event(&tenant.id, None, EventKind::Resumed { what: command.what.clone() });
+    ctx.delete(&key, &old);
+    ctx.event(&tenant.id, None, EventKind::Resumed { what: command.what.clone() });
     Ok(Done::Resumed { already: false })
 }
 
@@ -134,24 +134,24 @@ pub(crate) fn what(kind: u8, name: &str) -> Option<Suspendable> {
 
 /// A family that is revoked or expired can't be suspended or resumed: the reply contains its state.
 fn change_family<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     family: FamilyId,
     what: &Suspendable,
     suspended: Option<Suspended>,
 ) -> Outcome {
-    let loaded = family::load(turn.rows_of(tenant), family)?;
+    let loaded = family::load(ctx.rows_of(tenant), family)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?.without_suspension();
-    loaded.liveness(turn.now, turn.now).alive()?;
+    loaded.liveness(ctx.now, ctx.now).alive()?;
     let (already, suspends) =
         (loaded.row.suspended.is_some() == suspended.is_some(), suspended.is_some());
     if !already {
         loaded.row.suspended = suspended;
-        turn.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
+        ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
         let what = what.clone();
         let kind =
             if suspends { EventKind::Suspended { what } } else { EventKind::Resumed { what } };
-        turn.event(&tenant.id, Some(family), kind);
+        ctx.event(&tenant.id, Some(family), kind);
     }
     Ok(if suspends { Done::Suspended { already } } else { Done::Resumed { already } })
 }

@@ -15,7 +15,7 @@ use super::ended;
 use super::predicate::{self, Predicate, Stage};
 use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, SweepRevocation};
-use crate::context::{Turn, expiry, subject_index};
+use crate::context::{Context, expiry, subject_index};
 use crate::error::Outcome;
 use crate::family::{self, FamilyRow};
 use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId};
@@ -30,14 +30,14 @@ use crate::{limits, revocation};
 const PAGE_ROWS: usize = 64;
 
 /// Where to find the rows that may match.
-pub(crate) enum Source {
+pub(crate) enum Candidates {
     /// All rows of the tenant.
     All,
     /// The rows that an index leads to. Contains the prefix of its entries.
     Index(Vec<u8>),
 }
 
-impl Source {
+impl Candidates {
     /// The smallest index of families.
     pub(crate) fn of_families(id: &TenantId, matching: &Criteria) -> Self {
         family::index::smallest(id, matching.keys()).map_or(Self::All, Self::Index)
@@ -103,19 +103,19 @@ pub(crate) fn hits_sessions(matching: &Criteria) -> bool {
 }
 
 /// Performs one step. Does nothing for any other predicate than the tenant's oldest active one.
-pub(crate) fn sweep<T: Tables>(turn: &mut Turn<'_, T>, command: &SweepRevocation) -> Outcome {
+pub(crate) fn sweep<T: Tables>(ctx: &mut Context<'_, T>, command: &SweepRevocation) -> Outcome {
     let nothing = Done::Swept { visited: 0, reclaimed: 0, more: false };
-    let Some(tenant) = turn.tenant(&command.tenant)? else { return Ok(nothing) };
+    let Some(tenant) = ctx.tenant(&command.tenant)? else { return Ok(nothing) };
     if tenant.active.first().is_none_or(|oldest| oldest.position != command.revocation) {
         return Ok(nothing);
     }
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
-    let (visited, marked, done) = step(turn, &tenant, command.revocation, rows_max)?;
+    let (visited, marked, done) = step(ctx, &tenant, command.revocation, rows_max)?;
     Ok(Done::Swept { visited, reclaimed: marked, more: !done })
 }
 
 /// A predicate for which a pass marks rows.
-struct Walker {
+struct SweptPredicate {
     key: Vec<u8>,
     /// The predicate's row before any change.
     old: Bytes,
@@ -124,21 +124,24 @@ struct Walker {
 
 /// The predicates for which the sweep of the oldest marks rows, starting with the oldest. If it
 /// visits all rows, these are all that were active when it began.
-struct Walk(Vec<Walker>);
+struct SweepPass(Vec<SweptPredicate>);
 
-impl Walk {
+impl SweepPass {
     fn of(rows: TenantRows<'_, impl ReadTables>, oldest: Position) -> RowsResult<Option<Self>> {
-        let mut walkers: Vec<Walker> = Vec::new();
+        let mut walkers: Vec<SweptPredicate> = Vec::new();
         for active in &rows.tenant.active {
             let key = keys::predicate(rows.id(), active.position);
             let Some(old) = rows.tables.get(&key)? else { continue };
             let predicate = decode_row(&old)?;
-            walkers.push(Walker { key, old, predicate });
+            walkers.push(SweptPredicate { key, old, predicate });
         }
-        let Some(Walker { predicate: first, .. }) = walkers.first() else { return Ok(None) };
+        let Some(SweptPredicate { predicate: first, .. }) = walkers.first() else {
+            return Ok(None);
+        };
         let begins = first.walk.is_none();
-        let everywhere = matches!(Source::of_families(rows.id(), &first.matching), Source::All);
-        walkers.retain(|Walker { predicate, .. }| {
+        let everywhere =
+            matches!(Candidates::of_families(rows.id(), &first.matching), Candidates::All);
+        walkers.retain(|SweptPredicate { predicate, .. }| {
             let along = everywhere && (begins || predicate.walk == Some(oldest));
             along || predicate.position == oldest
         });
@@ -165,21 +168,21 @@ impl Walk {
 /// Visits up to `rows_max` rows. Returns how many it visited and marked, and whether it has
 /// finished.
 fn step<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     revocation: Position,
     rows_max: u32,
 ) -> RowsResult<(u32, u32, bool)> {
-    let Some(mut walk) = Walk::of(turn.rows_of(tenant), revocation)? else {
+    let Some(mut walk) = SweepPass::of(ctx.rows_of(tenant), revocation)? else {
         return Ok((0, 0, true));
     };
     let (mut left, mut marked) = (rows_max as usize, 0);
-    while left > 0 && walk.oldest().stage != Stage::Done && !turn.tables.is_spent() {
+    while left > 0 && walk.oldest().stage != Stage::Done && !ctx.tables.is_spent() {
         let page = left.min(PAGE_ROWS);
-        let (looked, hit) = look(turn, tenant, &mut walk, page)?;
+        let (looked, hit) = sweep_rows(ctx, tenant, &mut walk, page)?;
         walk.looked(looked);
         marked += hit;
-        if looked < page && !turn.tables.is_spent() {
+        if looked < page && !ctx.tables.is_spent() {
             let sessions = walk.0.iter().any(|walker| hits_sessions(&walker.predicate.matching));
             let oldest = walk.oldest();
             oldest.stage = match oldest.stage {
@@ -192,54 +195,54 @@ fn step<T: Tables>(
     }
     let done = walk.oldest().stage == Stage::Done;
     if done {
-        end(turn, tenant, walk)?;
+        end(ctx, tenant, walk)?;
     } else {
-        for Walker { key, old, predicate } in walk.0 {
-            turn.put(key, Some(&old), encode(&predicate));
+        for SweptPredicate { key, old, predicate } in walk.0 {
+            ctx.put(key, Some(&old), encode(&predicate));
         }
     }
     Ok((rows_max - left as u32, marked, done))
 }
 
 /// Ends the predicates. Their results remain available for a while.
-fn end<T: Tables>(turn: &mut Turn<'_, T>, tenant: &Tenant, walk: Walk) -> RowsResult<()> {
+fn end<T: Tables>(ctx: &mut Context<'_, T>, tenant: &Tenant, walk: SweepPass) -> RowsResult<()> {
     let predicates = tenant.predicates.saturating_sub(walk.0.len() as u16);
-    for Walker { key, old, mut predicate } in walk.0 {
-        turn.delete(&key, &old);
+    for SweptPredicate { key, old, mut predicate } in walk.0 {
+        ctx.delete(&key, &old);
         predicate.stage = Stage::Done;
-        predicate.progress.done_at = Some(turn.now);
+        predicate.progress.done_at = Some(ctx.now);
         let kept = keys::revocation(&tenant.id, predicate.position);
-        subject_index::update(turn, &kept, &[], predicate.name().as_slice())?;
-        expiry::write(turn, kept, &predicate, predicate.forgotten_at())?;
+        subject_index::update(ctx, &kept, &[], predicate.name().as_slice())?;
+        expiry::write(ctx, kept, &predicate, predicate.forgotten_at())?;
         let (revocation, progress) = (predicate.position, predicate.progress);
-        turn.event(&tenant.id, None, EventKind::PredicateSwept { revocation, progress });
+        ctx.event(&tenant.id, None, EventKind::PredicateSwept { revocation, progress });
     }
-    tenant::store(turn, &tenant.id, &TenantRow { predicates, ..tenant.row.clone() })
+    tenant::store(ctx, &tenant.id, &TenantRow { predicates, ..tenant.row.clone() })
 }
 
 /// Visits the next rows of the current stage, until the budget is spent. Returns how many it
 /// visited, and how many of them matched.
-fn look<T: Tables>(
-    turn: &mut Turn<'_, T>,
+fn sweep_rows<T: Tables>(
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
-    walk: &mut Walk,
+    walk: &mut SweepPass,
     rows_max: usize,
 ) -> RowsResult<(usize, u32)> {
     let (id, oldest) = (&tenant.id, walk.oldest());
     let (source, kind) = match oldest.stage {
-        Stage::Families => (Source::of_families(id, &oldest.matching), kind::FAMILY),
-        _ => (Source::of_sessions(id, &oldest.matching), kind::SESSION),
+        Stage::Families => (Candidates::of_families(id, &oldest.matching), kind::FAMILY),
+        _ => (Candidates::of_sessions(id, &oldest.matching), kind::SESSION),
     };
     let (from, to) = source.range(id, kind, oldest.after.as_ref());
-    let rows = turn.tables.scan(&from, &to, rows_max)?;
+    let rows = ctx.tables.scan(&from, &to, rows_max)?;
     let (mut looked, mut marked) = (0, 0);
     for (key, found) in &rows {
         marked += u32::from(match kind {
-            kind::FAMILY => mark_family(turn, tenant, walk, &source, (key, found))?,
-            _ => mark_session(turn, tenant, walk, &source, (key, found))?,
+            kind::FAMILY => mark_family(ctx, tenant, walk, &source, key, found)?,
+            _ => mark_session(ctx, tenant, walk, &source, key, found)?,
         });
         looked += 1;
-        if turn.tables.is_spent() {
+        if ctx.tables.is_spent() {
             break;
         }
     }
@@ -251,76 +254,78 @@ fn look<T: Tables>(
 
 /// Marks a family's row as revoked if a predicate matches. Returns whether it did.
 fn mark_family<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
-    walk: &mut Walk,
-    source: &Source,
-    (key, found): (&[u8], &Bytes),
+    walk: &mut SweepPass,
+    source: &Candidates,
+    key: &[u8],
+    found: &Bytes,
 ) -> RowsResult<bool> {
     let id = &tenant.id;
     let Some((family, created)) = source.family(key) else { return Ok(false) };
     let key = keys::family(id, family);
-    let Some(bytes) = source.row(turn.tables, &key, found)? else { return Ok(false) };
+    let Some(bytes) = source.row(ctx.tables, &key, found)? else { return Ok(false) };
     let mut row = FamilyRow::decode(&bytes)?;
     // A new family may have the same id since. It has its own entry in the index.
     let another = created.is_some_and(|created| created != row.created);
-    if another || row.dead.is_some() || turn.now >= row.forgotten_at() {
+    if another || row.dead.is_some() || ctx.now >= row.forgotten_at() {
         return Ok(false);
     }
     let hit = predicate::hit_by(tenant, &row.facts(), &row.roots(family));
     let Some(by) = hit else { return Ok(false) };
     let Some(predicate) = walk.at(by.position) else { return Ok(false) };
     predicate.progress.families += 1;
-    if ended::wants_to_know(turn, id)? {
-        let killed = family::killed(turn.rows_of(tenant), family)?;
+    if ended::wants_to_know(ctx, id)? {
+        let killed = family::killed(ctx.rows_of(tenant), family)?;
         let killed = killed.filter(|killed| killed.position < by.position);
         let no_token = tenant.tokens_end(row.idle_expires_at) <= by.at;
         if killed.is_some() || no_token {
-            ended::was_over(turn, id, true);
+            ended::was_over(ctx, id, true);
         }
     }
     let cause = by.cause;
     row.die(by);
-    turn.put(key, Some(&bytes), row.encode());
-    turn.event(id, Some(family), EventKind::FamilyRevoked { cause });
+    ctx.put(key, Some(&bytes), row.encode());
+    ctx.event(id, Some(family), EventKind::FamilyRevoked { cause });
     Ok(true)
 }
 
 /// Marks a session's row as ended if a predicate matches. Returns whether it did.
 fn mark_session<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
-    walk: &mut Walk,
-    source: &Source,
-    (key, found): (&[u8], &Bytes),
+    walk: &mut SweepPass,
+    source: &Candidates,
+    key: &[u8],
+    found: &Bytes,
 ) -> RowsResult<bool> {
     let id = &tenant.id;
     let Some(session) = source.session(key) else { return Ok(false) };
     let key = keys::session(id, &session);
-    let Some(bytes) = source.row(turn.tables, &key, found)? else { return Ok(false) };
+    let Some(bytes) = source.row(ctx.tables, &key, found)? else { return Ok(false) };
     let mut row: SessionRow = decode_row(&bytes)?;
-    if row.dead.is_some() || turn.now >= row.forgotten_at() {
+    if row.dead.is_some() || ctx.now >= row.forgotten_at() {
         return Ok(false);
     }
     let hit = predicate::hit_by(tenant, &row.facts(&session), &row.roots(&session));
     let Some(by) = hit else { return Ok(false) };
     let Some(predicate) = walk.at(by.position) else { return Ok(false) };
     predicate.progress.sessions += 1;
-    if ended::wants_to_know(turn, id)? {
-        let rows = turn.rows_of(tenant);
+    if ended::wants_to_know(ctx, id)? {
+        let rows = ctx.rows_of(tenant);
         let killed = session::killed(rows, &session, row.created)?;
         let killed = killed.filter(|killed| killed.position < by.position);
         let no_token = tenant.tokens_end(row.idle_expires_at) <= by.at;
         if let Some(killed) = killed {
             let clients_know = revocation::names(rows, &row.roots(&session), &killed)?;
-            ended::was_over(turn, id, clients_know);
+            ended::was_over(ctx, id, clients_know);
         } else if no_token {
-            ended::was_over(turn, id, true);
+            ended::was_over(ctx, id, true);
         }
     }
     row.dead = Some(by);
-    turn.put(key, Some(&bytes), encode(&row));
+    ctx.put(key, Some(&bytes), encode(&row));
     let subject = row.subject;
-    turn.event(id, None, EventKind::SessionEnded { session, subject });
+    ctx.event(id, None, EventKind::SessionEnded { session, subject });
     Ok(true)
 }

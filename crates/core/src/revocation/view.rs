@@ -2,7 +2,7 @@
 
 use super::predicate::Predicate;
 use super::spared::Spared;
-use super::sweep::{Source, hits_sessions};
+use super::sweep::{Candidates, hits_sessions};
 use super::{Cutoff, created, mask_of};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
@@ -116,7 +116,7 @@ pub fn next_revocation_sweep<T: ReadTables>(
 
 /// What to count.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Counted {
+pub enum MatchScope {
     /// What a revocation with these exceptions would revoke now: everything that matches itself and
     /// is active or suspended.
     Would(Except),
@@ -131,7 +131,7 @@ pub enum Counted {
 #[derive(Debug, Clone)]
 pub struct MatchWalk {
     matching: Criteria,
-    counted: Counted,
+    counted: MatchScope,
     spared: Option<Spared>,
     sessions: bool,
     after: Option<Vec<u8>>,
@@ -144,7 +144,7 @@ pub struct MatchWalk {
 impl MatchWalk {
     /// A count that has not visited any row.
     #[must_use]
-    pub fn new(matching: Criteria, counted: Counted) -> Self {
+    pub fn new(matching: Criteria, counted: MatchScope) -> Self {
         let count = MatchCount { exact: true, ..MatchCount::default() };
         let (spared, after) = (None, None);
         Self { matching, counted, spared, sessions: false, after, looked: 0, found: 0, count }
@@ -155,7 +155,7 @@ impl MatchWalk {
     /// # Errors
     /// Refused with [`Refusal::TenantUnknown`], or like the same
     /// [`crate::command::Operation::RevokeWhere`]. Failed if the rows can't be read.
-    pub fn look<T: ReadTables>(
+    pub fn count_more<T: ReadTables>(
         &mut self,
         tables: &T,
         now: UnixMs,
@@ -164,7 +164,7 @@ impl MatchWalk {
     ) -> Result<Option<MatchCount>, Error> {
         let known = Tenant::known(tables, tenant)?;
         let rows = known.rows(tables, now);
-        if let (None, Counted::Would(except)) = (&self.spared, &self.counted) {
+        if let (None, MatchScope::Would(except)) = (&self.spared, &self.counted) {
             self.matching.check()?;
             except.check()?;
             created(&self.matching, now)?;
@@ -202,10 +202,10 @@ impl MatchWalk {
         }
         self.count.families = self.found;
         if !through {
-            let source = Source::of_families(rows.id(), &self.matching);
+            let source = Candidates::of_families(rows.id(), &self.matching);
             let total = match source {
-                Source::All => index::kept(rows.tables, rows.id())?,
-                Source::Index(_) => {
+                Candidates::All => index::kept(rows.tables, rows.id())?,
+                Candidates::Index(_) => {
                     let (from, to) = source.range(rows.id(), kind::FAMILY, None);
                     rows.tables.scan(&from, &to, INDEX_COUNTED_MAX)?.len() as u64
                 }
@@ -223,10 +223,10 @@ impl MatchWalk {
     /// it is only suspended. `ends_at` is its expiry.
     fn add(&mut self, roots: &Roots<'_>, lives: bool, by: Option<&RevokedBy>, ends_at: UnixMs) {
         let hit = match (&self.counted, &self.spared) {
-            (Counted::Would(_), spared) => {
+            (MatchScope::Would(_), spared) => {
                 lives && spared.as_ref().is_none_or(|spared| !spared.spares(roots))
             }
-            (Counted::Has(revocation), _) => {
+            (MatchScope::Has(revocation), _) => {
                 by.is_some_and(|by| by.position == *revocation && by.at < ends_at)
             }
         };
@@ -238,7 +238,7 @@ impl MatchWalk {
         rows: TenantRows<'_, impl ReadTables>,
         rows_max: usize,
     ) -> Result<usize, TablesError> {
-        let source = Source::of_families(rows.id(), &self.matching);
+        let source = Candidates::of_families(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::FAMILY, self.after.as_ref());
         let found = rows.tables.scan(&from, &to, rows_max)?;
         let mut seen = 0;
@@ -270,7 +270,7 @@ impl MatchWalk {
         rows: TenantRows<'_, impl ReadTables>,
         rows_max: usize,
     ) -> Result<usize, TablesError> {
-        let source = Source::of_sessions(rows.id(), &self.matching);
+        let source = Candidates::of_sessions(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::SESSION, self.after.as_ref());
         let (names, looked) = match &self.matching.session {
             Some(name) => (vec![name.clone()], 0),

@@ -5,8 +5,9 @@
 //! ```
 //!
 //! The length makes every key unambiguous, so kinds and tenants never share a namespace.
-//! [`crate::rows::kinds`] lists all kinds. The store keeps kinds below [`crate::tables::PINNED_END`] in
-//! memory. Rows without a tenant have the length 0, which no tenant has.
+//! [`crate::rows::kinds`] lists all kinds. The store keeps kinds below
+//! [`crate::tables::PINNED_END`] in memory. Rows without a tenant have the length 0, which no
+//! tenant has.
 
 pub(crate) mod record;
 pub(crate) mod redis;
@@ -41,23 +42,23 @@ fn push_text(key: &mut Vec<u8>, text: &[u8]) {
 }
 
 /// A value in a key.
-pub(crate) trait Part {
+pub(crate) trait KeyPart {
     fn push(self, key: &mut Vec<u8>);
 }
 
-impl<T: AsRef<str> + ?Sized> Part for &T {
+impl<T: AsRef<str> + ?Sized> KeyPart for &T {
     fn push(self, key: &mut Vec<u8>) {
         push_text(key, self.as_ref().as_bytes());
     }
 }
 
-impl Part for &KeyDigest {
+impl KeyPart for &KeyDigest {
     fn push(self, key: &mut Vec<u8>) {
         key.extend_from_slice(&self.0);
     }
 }
 
-impl Part for Position {
+impl KeyPart for Position {
     fn push(self, key: &mut Vec<u8>) {
         key.extend_from_slice(&self.0.to_be_bytes());
     }
@@ -67,7 +68,7 @@ impl Part for Position {
 /// The others are below.
 macro_rules! key {
     ($kind:ident $made:ident [tenant $(, $type:ident $field:ident)*]) => {
-        pub(crate) fn $made(tenant: &TenantId $(, $field: impl Part)*) -> Vec<u8> {
+        pub(crate) fn $made(tenant: &TenantId $(, $field: impl KeyPart)*) -> Vec<u8> {
             #[allow(unused_mut, reason = "some keys end with the tenant")]
             let mut key = start(kind::$kind, tenant, 64);
             $($field.push(&mut key);)*

@@ -1,16 +1,17 @@
 //! All kinds of rows, and how each is treated by code that processes all rows. A kind that leaves a
-//! column empty does not compile. `rows/dispatch.rs` implements the answers.
+//! column empty does not compile. `maintenance/dispatch.rs` implements the answers.
 //!
 //! | column | question |
 //! |---|---|
-//! | first | which fields does its key contain? `jeton inspect` prints them (`rows/key.rs`) |
+//! | first | which fields does its key contain? `jeton inspect` prints them (`inspect/key.rs`) |
 //! | second | what does its value contain? `own`: a layout of its own |
 //! | `clock` | what changes if a wrong clock is set back (`clock_correction.rs`)? Why not? |
-//! | `person` | is it a person's data, and what remains after erasure (`subject.rs`)? |
+//! | `person` | is it a person's data, and what remains after erasure (`personal_data.rs`)? |
 //! | `backup` | does a backup contain it (`backup.rs`)? |
 //! | `due` | what does the sweep do when the row is due (`sweep.rs`)? |
 //!
-//! The function that makes its key is `keys::`, followed by its name.
+//! The files in the table are in `maintenance/`. The function that makes its key is `keys::`,
+//! followed by its name.
 //!
 //! `by` names the function that does it, if one word is not enough.
 
@@ -26,14 +27,15 @@ macro_rules! every_kind {
             0x01 TENANT tenant [tenant] [crate::tenant::TenantRow]
                 clock [moves |by, row| by.tenant(row)] person [nobody] backup [kept] due [never]
             /// A tenant's keys. Pinned.
-            0x02 TENANT_KEYS tenant_keys [tenant] [crate::tenant::KeysRow]
+            0x02 TENANT_KEYS tenant_keys [tenant] [crate::tenant::TenantKeysRow]
                 clock [stays "an old key is kept longer"] person [nobody] backup [kept] due [never]
             /// A cutoff. Pinned.
             0x03 CUTOFF cutoff [tenant, cutoff] [crate::revocation::Cutoff]
                 clock [moves |by, row| by.instant(&mut row.at)]
                 person [named |row| row.position] backup [kept] due [ends |row| row.ends_at()]
             /// The suspension of a subject, client or tenant. Pinned.
-            0x04 SUSPENSION suspension [tenant, suspension] [crate::revocation::suspension::Suspended]
+            0x04 SUSPENSION suspension [tenant, suspension]
+                [crate::revocation::suspension::Suspended]
                 clock [moves |by, row| by.instant(&mut row.at)]
                 person [named |row| row.by().position] backup [kept] due [never]
             /// The newest `RequireReauthentication` of a subject. Pinned.
@@ -165,7 +167,8 @@ macro_rules! every_kind {
                 clock [moves |by, row| by.instant(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.ends_at()]
             /// A subject that was erased.
-            0x53 ERASED erased [tenant, text subject] [crate::maintenance::personal_data::Erased]
+            0x53 ERASED erased [tenant, text subject]
+                [crate::maintenance::personal_data::ErasureMark]
                 clock [moves |by, row| by.made(row.cutoff) && by.instant(&mut row.until)]
                 person [nobody] backup [kept] due [by crate::maintenance::personal_data::visit]
             /// The delivery progress of a stream.
@@ -185,7 +188,8 @@ macro_rules! every_kind {
             0x57 SUBJECT_INDEX subject_index [tenant, digest name, target] [()]
                 clock [stays "moves with its target"] person [nobody] backup [kept] due [never]
             /// How far older rows were added to the index by subject, until all of them are.
-            0x58 SUBJECT_BACKFILL subject_backfill [no_tenant] [crate::maintenance::personal_data::backfill::Backfill]
+            0x58 SUBJECT_BACKFILL subject_backfill [no_tenant]
+                [crate::maintenance::personal_data::backfill::Backfill]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::maintenance::personal_data::backfill::visit]
         }

@@ -3,7 +3,7 @@
 use super::index;
 use super::row::{SessionRow, next_visit};
 use crate::command::CreateSession;
-use crate::context::{Turn, expiry};
+use crate::context::{Context, expiry};
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal, SessionCreated};
 use crate::request::admission;
@@ -13,39 +13,43 @@ use crate::tables::Tables;
 use crate::tenant::Tenant;
 
 pub(crate) fn create<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &CreateSession,
 ) -> Outcome {
     command.check()?;
     admission::lifetime(command.lifetime, &tenant.settings)?;
-    admission::authenticated_at(command.authenticated_at, turn.position)?;
+    admission::authenticated_at(command.authenticated_at, ctx.position)?;
     let subject = Some(command.subject.as_str());
-    if let Some(by) = suspension::suspended_by(turn.rows_of(tenant), subject, None)? {
+    if let Some(by) = suspension::suspended_by(ctx.rows_of(tenant), subject, None)? {
         return Err(Refusal::Suspended(by).into());
     }
-    let mut row = new_row(turn, tenant, command);
-    row.proof = command.proof.as_ref().map(|proof| super::proved(turn, proof)).transpose()?;
+    let mut row = new_row(ctx, tenant, command);
+    row.proof = command.proof.as_ref().map(|proof| super::proved(ctx, proof)).transpose()?;
     row.check();
     let roots = row.roots(&command.session);
-    if let Some(by) = revocation::cut_by(turn.rows_of(tenant), &roots)? {
+    if let Some(by) = revocation::cut_by(ctx.rows_of(tenant), &roots)? {
         return Err(Refusal::Revoked(by).into());
     }
-    if super::load(turn.rows_of(tenant), &command.session)?.is_some() {
+    if super::load(ctx.rows_of(tenant), &command.session)?.is_some() {
         return Err(Refusal::AlreadyExists.into());
     }
     // A forgotten row may still exist if the sweep has not removed it yet.
     let key = keys::session(&tenant.id, &command.session);
-    expiry::write(turn, key, &row, next_visit(&row, turn.now))?;
-    index::enter(turn, index::of_subject(&tenant.id, &command.subject, &command.session), &row)?;
+    expiry::write(ctx, key, &row, next_visit(&row, ctx.now))?;
+    index::enter(ctx, index::of_subject(&tenant.id, &command.subject, &command.session), &row)?;
     Ok(Done::SessionCreated(SessionCreated {
         expires_at: row.expires_at,
         idle_expires_at: row.idle_expires_at,
     }))
 }
 
-fn new_row<T: Tables>(turn: &Turn<'_, T>, tenant: &Tenant, command: &CreateSession) -> SessionRow {
-    let (now, settings) = (turn.now, &tenant.settings);
+fn new_row<T: Tables>(
+    ctx: &Context<'_, T>,
+    tenant: &Tenant,
+    command: &CreateSession,
+) -> SessionRow {
+    let (now, settings) = (ctx.now, &tenant.settings);
     let expires_at = now.plus(command.lifetime.unwrap_or(settings.family_lifetime_max));
     let idle = command.idle.unwrap_or(settings.idle_default);
     SessionRow {
@@ -56,12 +60,12 @@ fn new_row<T: Tables>(turn: &Turn<'_, T>, tenant: &Tenant, command: &CreateSessi
         clients: 0,
         subject: command.subject.clone(),
         device: command.device.clone(),
-        created: turn.position,
+        created: ctx.position,
         created_at: now,
-        authenticated_at: command.authenticated_at.unwrap_or(turn.position),
+        authenticated_at: command.authenticated_at.unwrap_or(ctx.position),
         expires_at,
         idle,
-        updated: turn.position,
+        updated: ctx.position,
         attributes: command.attributes.clone(),
         payload: command.payload.clone(),
         proof: None,

@@ -4,7 +4,7 @@
 use super::index;
 use crate::codec::encode;
 use crate::command::EndSession;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::Outcome;
 use crate::limits;
@@ -14,33 +14,33 @@ use crate::tables::Tables;
 use crate::tenant::Tenant;
 
 pub(crate) fn end<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &EndSession,
 ) -> Outcome {
     let id = &tenant.id;
     command.check()?;
-    let loaded = super::load(turn.rows_of(tenant), &command.session)?;
+    let loaded = super::load(ctx.rows_of(tenant), &command.session)?;
     let Some(mut loaded) = loaded else { return Ok(Done::NothingToRevoke) };
-    if loaded.liveness(turn.now) == Liveness::Gone {
+    if loaded.liveness(ctx.now) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);
     }
     let most = limits::NOTIFIED_CLIENTS_MAX;
     let (clients, more) =
-        index::clients(turn.tables, id, &command.session, loaded.row.created, None, most)?;
+        index::clients(ctx.tables, id, &command.session, loaded.row.created, None, most)?;
     // A suspension may end, so a suspended session can still be ended.
-    let ended = loaded.ended(turn.now);
+    let ended = loaded.ended(ctx.now);
     let already = ended.is_some();
     // The access tokens of an expired session may live longer.
-    let expired = turn.level >= Level::OF_LASTING_REVOCATIONS
+    let expired = ctx.level >= Level::OF_LASTING_REVOCATIONS
         && ended.is_some_and(|by| by.is_by_clock())
-        && super::killed(turn.rows_of(tenant), &command.session, loaded.row.created)?.is_none();
+        && super::killed(ctx.rows_of(tenant), &command.session, loaded.row.created)?.is_none();
     if !already || expired {
         assert!(loaded.row.dead.is_none(), "a session dies once");
-        loaded.row.dead = Some(turn.kills(RevocationCause::Session, command.reason.clone()));
+        loaded.row.dead = Some(ctx.kills(RevocationCause::Session, command.reason.clone()));
         let subject = loaded.row.subject.clone();
-        turn.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
-        turn.event(id, None, EventKind::SessionEnded { session: command.session.clone(), subject });
+        ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
+        ctx.event(id, None, EventKind::SessionEnded { session: command.session.clone(), subject });
     }
     Ok(Done::SessionEnded(SessionEnded { already, clients, more }))
 }

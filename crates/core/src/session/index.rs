@@ -13,9 +13,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Loaded, SessionRow};
+use super::{LoadedSession, SessionRow};
 use crate::codec::{decode_row, encode, read_row};
-use crate::context::{Turn, expiry};
+use crate::context::{Context, expiry};
 use crate::error::Error;
 use crate::ids::{ClientId, Position, SessionId, SubjectId, TenantId, UnixMs};
 use crate::limits;
@@ -48,18 +48,18 @@ pub(super) fn of_subject(id: &TenantId, subject: &SubjectId, session: &SessionId
 
 /// Writes an index entry for this session. Returns whether it is new.
 pub(super) fn enter<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: Vec<u8>,
     session: &SessionRow,
 ) -> RowsResult<bool> {
     // An entry of an earlier session may still exist if the sweep has not removed it yet.
-    let old = turn.tables.get(&key)?;
+    let old = ctx.tables.get(&key)?;
     let known: Option<IndexRow> = old.as_ref().map(|row| decode_row(row)).transpose()?;
     if known.is_some_and(|known| known.session == session.created) {
         return Ok(false);
     }
     let row = IndexRow { session: session.created, forgotten_at: session.forgotten_at() };
-    expiry::put(turn, key, old.as_ref(), &row, row.forgotten_at)?;
+    expiry::put(ctx, key, old.as_ref(), &row, row.forgotten_at)?;
     Ok(true)
 }
 
@@ -67,21 +67,21 @@ pub(super) fn enter<T: Tables>(
 ///
 /// Refused if the session has too many clients. Then nothing is changed.
 pub(crate) fn bind<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     session: &SessionId,
-    mut loaded: Loaded,
+    mut loaded: LoadedSession,
     client: &ClientId,
 ) -> Result<(), Error> {
-    if note(turn, id, session, &mut loaded.row, client)? {
-        turn.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
+    if note(ctx, id, session, &mut loaded.row, client)? {
+        ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
     }
     Ok(())
 }
 
 /// Adds a client to a session. The caller must write `row`. Returns whether the client is new.
 pub(super) fn note<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     session: &SessionId,
     row: &mut SessionRow,
@@ -89,13 +89,13 @@ pub(super) fn note<T: Tables>(
 ) -> Result<bool, Error> {
     let prefix = keys::session_index(id, SessionIndex::Clients, session.as_str());
     let key = keys::session_entry(prefix, client.as_str());
-    if has_client(turn.tables, id, session, row.created, client)? {
+    if has_client(ctx.tables, id, session, row.created, client)? {
         return Ok(false);
     }
     if row.clients as usize >= limits::SESSION_CLIENTS_MAX {
         return Err(Refusal::limit("SESSION_CLIENTS_MAX", limits::SESSION_CLIENTS_MAX).into());
     }
-    enter(turn, key, row)?;
+    enter(ctx, key, row)?;
     row.clients += 1;
     Ok(true)
 }

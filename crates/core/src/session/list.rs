@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Loaded, index};
+use super::{LoadedSession, index};
 use crate::error::Error;
 use crate::ids::{ClientId, SessionId, SubjectId, TenantId, UnixMs};
 use crate::limits;
@@ -117,7 +117,7 @@ fn known<T: ReadTables>(
     now: UnixMs,
     tenant: &TenantId,
     session: &SessionId,
-) -> Result<Loaded, Error> {
+) -> Result<LoadedSession, Error> {
     let known = Tenant::known(tables, tenant)?;
     let rows = known.rows(tables, now);
     let loaded = super::load(rows, session)?;
@@ -125,7 +125,7 @@ fn known<T: ReadTables>(
     Ok(loaded.ok_or(Refusal::NotFound)?)
 }
 
-fn view(session: SessionId, loaded: Loaded, now: UnixMs) -> SessionView {
+fn view(session: SessionId, loaded: LoadedSession, now: UnixMs) -> SessionView {
     let dead = loaded.liveness(now).refusal();
     let row = loaded.row;
     SessionView {

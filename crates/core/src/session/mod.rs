@@ -20,8 +20,8 @@ use bytes::Bytes;
 
 use crate::codec::{decode_row, encode};
 use crate::command::Proof;
-use crate::context::Turn;
-use crate::context::expiry::Fate;
+use crate::context::Context;
+use crate::context::expiry::VisitResult;
 use crate::error::Error;
 use crate::ids::{Position, SessionId, SubjectId, UnixMs};
 use crate::limits;
@@ -37,7 +37,7 @@ pub(crate) use row::SessionRow;
 use row::{ended_by_itself, next_visit, tidy};
 
 /// A session with everything needed to evaluate it and to write it back.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedSession {
     key: Vec<u8>,
     /// The row's bytes before any change.
     bytes: Bytes,
@@ -46,7 +46,7 @@ pub(crate) struct Loaded {
     pub(crate) revoked: Option<RevokedBy>,
 }
 
-impl Loaded {
+impl LoadedSession {
     fn liveness(&self, now: UnixMs) -> Liveness {
         self.row.liveness(self.revoked.as_ref(), now)
     }
@@ -72,7 +72,7 @@ pub(crate) fn read(tenant: &Tenant, session: &SessionId, bytes: &Bytes) -> RowsR
 pub(crate) fn load(
     rows: TenantRows<'_, impl ReadTables>,
     session: &SessionId,
-) -> RowsResult<Option<Loaded>> {
+) -> RowsResult<Option<LoadedSession>> {
     let key = keys::session(rows.id(), session);
     let Some(bytes) = rows.tables.get(&key)? else { return Ok(None) };
     let row = read(rows.tenant, session, &bytes)?;
@@ -83,7 +83,7 @@ pub(crate) fn load(
     let cut = revocation::cut_by(rows, &row.roots(session))?;
     let suspended = suspension::suspended_by(rows, Some(row.subject.as_str()), None)?;
     let revoked = roots::first(roots::first(row.dead.clone(), cut), suspended);
-    Ok(Some(Loaded { key, bytes, row, revoked }))
+    Ok(Some(LoadedSession { key, bytes, row, revoked }))
 }
 
 /// Whether a session exists and has not ended. A suspended session has not ended.
@@ -116,21 +116,21 @@ pub(crate) fn killed(
 
 /// Called by the sweep for a session: removes what no answer contains any more.
 pub(crate) fn visit<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     bytes: &Bytes,
-) -> RowsResult<Fate> {
+) -> RowsResult<VisitResult> {
     let mut row: SessionRow = decode_row(bytes)?;
-    if turn.now >= row.forgotten_at() {
+    if ctx.now >= row.forgotten_at() {
         if let Some((id, _)) = keys::split_tenant(key)
             && let Some(session) = keys::session_of(key)
         {
-            denial::outlive(turn, &id, Root::Session(&session), row.idle_expires_at)?;
+            denial::outlive(ctx, &id, Root::Session(&session), row.idle_expires_at)?;
         }
-        return Ok(Fate::Remove);
+        return Ok(VisitResult::Remove);
     }
-    let changed = tidy(&mut row, turn.now).then(|| encode(&row));
-    Ok(Fate::Later(next_visit(&row, turn.now), changed))
+    let changed = tidy(&mut row, ctx.now).then(|| encode(&row));
+    Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
 }
 
 /// Returns how a session ended, for something that depends on it since `bound_at`: ended, revoked,
@@ -148,13 +148,13 @@ pub(crate) fn ended(
 }
 
 /// Returns the user's authentication with its time, which must not be in the future.
-fn proved<T>(turn: &Turn<'_, T>, proof: &Proof) -> Result<Proof, Refusal> {
-    let at = proof.at.unwrap_or(turn.now);
-    if at > turn.now.plus(limits::ACCESS_SKEW) {
+fn proved<T>(ctx: &Context<'_, T>, proof: &Proof) -> Result<Proof, Refusal> {
+    let at = proof.at.unwrap_or(ctx.now);
+    if at > ctx.now.plus(limits::ACCESS_SKEW) {
         let problem = "lies in the future: send when the user signed in, in milliseconds";
         return Err(Refusal::invalid("proof.at_unix_ms", problem));
     }
-    Ok(Proof { at: Some(at.min(turn.now)), ..proof.clone() })
+    Ok(Proof { at: Some(at.min(ctx.now)), ..proof.clone() })
 }
 
 /// Returns what revoked or suspended a session; `None` if it is active or does not exist.
@@ -174,7 +174,7 @@ pub(crate) fn to_bind(
     rows: TenantRows<'_, impl ReadTables>,
     session: &SessionId,
     subject: &SubjectId,
-) -> Result<Loaded, Error> {
+) -> Result<LoadedSession, Error> {
     let loaded = load(rows, session)?;
     let known = loaded.filter(|loaded| loaded.liveness(rows.now) != Liveness::Gone);
     let loaded = known.ok_or(Refusal::SessionDead { by: None })?;

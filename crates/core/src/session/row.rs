@@ -16,8 +16,8 @@ use crate::ids::{DeviceId, DurationMs, Position, SessionId, SubjectId, UnixMs};
 use crate::limits;
 use crate::reply::{RevocationCause, RevokedBy};
 use crate::revocation::liveness::{Liveness, liveness};
-use crate::revocation::predicate::Facts;
-use crate::revocation::roots::{self, Itself, Roots};
+use crate::revocation::predicate::MatchedFields;
+use crate::revocation::roots::{self, Roots, RootsOwner};
 
 /// The stored data of a session.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ impl SessionRow {
     /// The roots that it depends on.
     pub(crate) fn roots<'a>(&'a self, session: &'a SessionId) -> Roots<'a> {
         Roots {
-            itself: Itself::Session,
+            itself: RootsOwner::Session,
             subject: Some(&self.subject),
             client: None,
             device: self.device.as_ref(),
@@ -75,8 +75,8 @@ impl SessionRow {
     }
 
     /// The fields that revocations compare.
-    pub(crate) fn facts<'a>(&'a self, session: &'a SessionId) -> Facts<'a> {
-        Facts {
+    pub(crate) fn facts<'a>(&'a self, session: &'a SessionId) -> MatchedFields<'a> {
+        MatchedFields {
             subject: &self.subject,
             client: None,
             device: self.device.as_ref(),
@@ -102,7 +102,7 @@ impl SessionRow {
     /// Evaluates the session by the current clock, so that no session becomes active again after a
     /// read reported it as expired.
     pub(crate) fn liveness(&self, revoked: Option<&RevokedBy>, now: UnixMs) -> Liveness {
-        liveness((self.expires_at, self.idle_expires_at), revoked, now, now)
+        liveness(self.expires_at, self.idle_expires_at, revoked, now, now)
     }
 
     /// Returns what ended it first, for what depends on it. The cause is always the session,

@@ -8,28 +8,28 @@
 use super::index;
 use crate::codec::encode;
 use crate::command::TouchSession;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal, SessionTouched};
 use crate::tables::Tables;
 use crate::tenant::Tenant;
 
 pub(crate) fn touch<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &TouchSession,
 ) -> Outcome {
     command.check()?;
-    let loaded = super::load(turn.rows_of(tenant), &command.session)?;
+    let loaded = super::load(ctx.rows_of(tenant), &command.session)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?;
-    loaded.liveness(turn.now).alive()?;
+    loaded.liveness(ctx.now).alive()?;
     let row = &mut loaded.row;
     if command.version.is_some_and(|version| version != row.version) {
         return Err(Refusal::VersionMismatch { version: row.version }.into());
     }
     if command.attributes.is_some() || command.payload.is_some() {
         row.version += 1;
-        row.updated = turn.position;
+        row.updated = ctx.position;
     }
     if let Some(attributes) = &command.attributes {
         row.attributes = attributes.clone();
@@ -38,15 +38,15 @@ pub(crate) fn touch<T: Tables>(
         row.payload = payload.clone();
     }
     if let Some(proof) = &command.proof {
-        row.proof = Some(super::proved(turn, proof)?);
+        row.proof = Some(super::proved(ctx, proof)?);
     }
     if let Some(client) = &command.client {
-        index::note(turn, &tenant.id, &command.session, row, client)?;
+        index::note(ctx, &tenant.id, &command.session, row, client)?;
     }
-    row.touched_at = turn.now;
-    row.idle_expires_at = turn.now.plus(row.idle).min(row.expires_at);
+    row.touched_at = ctx.now;
+    row.idle_expires_at = ctx.now.plus(row.idle).min(row.expires_at);
     row.check();
     let (version, idle_expires_at) = (row.version, row.idle_expires_at);
-    turn.put(loaded.key, Some(&loaded.bytes), encode(row));
+    ctx.put(loaded.key, Some(&loaded.bytes), encode(row));
     Ok(Done::SessionTouched(SessionTouched { version, idle_expires_at }))
 }

@@ -11,7 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{read_row, read_rows};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::ids::TenantId;
 use crate::limits;
@@ -61,33 +61,33 @@ pub fn all<T: ReadTables>(tables: &T) -> Result<Vec<(TenantId, KeptIssuer)>, Tab
     read_rows(tables, keys::all(kind::ISSUER), limits::TENANTS_MAX, keys::tenant_of)
 }
 
-pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetIssuer) -> Outcome {
+pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetIssuer) -> Outcome {
     command.check()?;
     let key = keys::issuer(&command.tenant);
-    let kept: Option<KeptIssuer> = read_row(turn.tables, &key)?;
+    let kept: Option<KeptIssuer> = read_row(ctx.tables, &key)?;
     let version = kept.as_ref().map_or(0, |kept| kept.version);
     if version != command.version {
         return Err(Refusal::VersionMismatch { version }.into());
     }
     match (&command.issuer, kept) {
         (None, None) => return Err(Refusal::NotFound.into()),
-        (None, Some(_)) => turn.remove(&key)?,
+        (None, Some(_)) => ctx.remove(&key)?,
         (Some(issuer), _) => {
-            if turn.tenant(&command.tenant)?.is_none() {
+            if ctx.tenant(&command.tenant)?.is_none() {
                 return Err(Refusal::TenantUnknown.into());
             }
             let same = |(tenant, kept): &(TenantId, KeptIssuer)| {
                 let found = kept.issuer.url.trim_end_matches('/');
                 *tenant != command.tenant && found == issuer.url.trim_end_matches('/')
             };
-            if let Some((other, _)) = all(turn.tables)?.iter().find(|it| same(it)) {
+            if let Some((other, _)) = all(ctx.tables)?.iter().find(|it| same(it)) {
                 let problem = format!(
                     "belongs to the tenant {other} already: receivers tell issuers apart by it"
                 );
                 return Err(Refusal::invalid("url", &problem).into());
             }
             let kept = KeptIssuer { issuer: issuer.clone(), version: version + 1 };
-            turn.write(key, &kept)?;
+            ctx.write(key, &kept)?;
         }
     }
     Ok(Done::IssuerSet { version: command.issuer.as_ref().map_or(0, |_| version + 1) })

@@ -2,7 +2,7 @@
 //! The feed contains it, in the same order as the revocations. Watchers of revocations don't
 //! receive it.
 
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Outcome;
 use crate::ids::TenantId;
 use crate::reply::{Done, EventKind};
@@ -10,8 +10,8 @@ use crate::tables::Tables;
 
 pub use crate::command::signals::signal::{Signal, event_type, types, word_of, words};
 
-pub(crate) fn send<T: Tables>(turn: &mut Turn<'_, T>, id: &TenantId, signal: &Signal) -> Outcome {
+pub(crate) fn send<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, signal: &Signal) -> Outcome {
     signal.check()?;
-    turn.event(id, None, EventKind::Signal(Box::new(signal.clone())));
+    ctx.event(id, None, EventKind::Signal(Box::new(signal.clone())));
     Ok(Done::SignalSent)
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  feed since the last update ─▶ News ─┐
-//!  tokens of the list ─────────────────┴▶ judge ─▶ bits
+//!  tokens of the list ─────────────────┴▶ check ─▶ bits
 //! ```
 //!
 //! An update only checks new tokens, and known tokens that a recent change may affect. To find
@@ -56,7 +56,7 @@ struct Moment {
 #[derive(Debug)]
 struct Round {
     begun: Moment,
-    news: News,
+    news: ChangedNames,
     /// Where to continue in the feed; `None` if all of it was read.
     after: Option<Position>,
     /// Tokens before this place were known when the update began.
@@ -122,7 +122,7 @@ impl StatusList {
         let end = begin + STATUS_LIST_LEN;
         if round.compared < round.known {
             for (place, token) in self.hit(&mut round, rows, rows_max)? {
-                let access = access::judge(&rows, &token.claims.as_claims())?;
+                let access = access::check_claims(&rows, &token.claims.as_claims())?;
                 self.set(place, access != Access::Active);
             }
             self.round = Some(round);
@@ -138,9 +138,9 @@ impl StatusList {
             }
             self.order = places.order(self.number);
         }
-        let page = tracked::page(tables, id, (begin + self.names.len() as u64, end), rows_max)?;
+        let page = tracked::page(tables, id, begin + self.names.len() as u64..end, rows_max)?;
         for (place, token) in &page {
-            let access = access::judge(&rows, &token.claims.as_claims())?;
+            let access = access::check_claims(&rows, &token.claims.as_claims())?;
             self.set(*place, access != Access::Active);
             // Expired tokens leave gaps.
             self.names.resize((*place - begin) as usize, Names::default());
@@ -180,12 +180,12 @@ impl StatusList {
         };
         if last - first < 2 * places.len() as u64 {
             // It is faster to read neighbours together. Checking a few more tokens does no harm.
-            let range = (*first, last + 1);
+            let range = *first..last + 1;
             return tracked::page(rows.tables, rows.id(), range, 2 * places.len());
         }
         let mut found = Vec::with_capacity(places.len());
         for place in places {
-            found.extend(tracked::page(rows.tables, rows.id(), (place, place + 1), 1)?);
+            found.extend(tracked::page(rows.tables, rows.id(), place..place + 1, 1)?);
         }
         Ok(found)
     }
@@ -194,7 +194,7 @@ impl StatusList {
         let predicates = tenant.active.iter().map(|it| it.position.0);
         let predicates = predicates.fold(0, |sum: u64, it| sum.wrapping_mul(31).wrapping_add(it));
         let begun = Moment { position: meta.position, clock: meta.clock, predicates };
-        let mut news = News::default();
+        let mut news = ChangedNames::default();
         if let Some(seen) = self.seen {
             let is_known = feed::reaches_back_to(seen.clock, meta.clock);
             news.all = !is_known || seen.predicates != predicates;
@@ -269,13 +269,13 @@ impl Names {
 
 /// The changes since the last update, by their names.
 #[derive(Debug, Default)]
-struct News {
+struct ChangedNames {
     /// Whether any token may be affected.
     all: bool,
     numbers: [HashSet<u32>; 6],
 }
 
-impl News {
+impl ChangedNames {
     fn is_empty(&self) -> bool {
         !self.all && self.numbers.iter().all(HashSet::is_empty)
     }

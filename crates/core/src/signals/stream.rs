@@ -6,14 +6,14 @@
 //!            through     ahead      acknowledged: everything up to e3, and e5
 //! ```
 //!
-//! The events come from the feed (see [`crate::revocation::feed`]), so the store only keeps each receiver's
-//! progress. This is part of the replicated state, so any node can continue the delivery. A
-//! receiver that is unreachable for as long as the feed is kept costs only that row.
+//! The events come from the feed (see [`crate::revocation::feed`]), so the store only keeps each
+//! receiver's progress. This is part of the replicated state, so any node can continue the
+//! delivery. A receiver that is unreachable for as long as the feed is kept costs only that row.
 
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode, read_row, read_rows};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::{Error, Outcome};
 use crate::ids::{StreamId, TenantId, UnixMs};
 use crate::limits;
@@ -65,11 +65,11 @@ pub fn of_tenant<T: ReadTables>(
     read_rows(tables, all, limits::STREAMS_MAX, keys::stream_of)
 }
 
-pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetStream) -> Outcome {
+pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetStream) -> Outcome {
     command.check()?;
     let SetStream { tenant, id, stream, version } = command;
     let key = keys::stream(tenant, id);
-    let kept: Option<KeptStream> = read_row(turn.tables, &key)?;
+    let kept: Option<KeptStream> = read_row(ctx.tables, &key)?;
     let found = kept.as_ref().map_or(0, |kept| kept.version);
     if found != *version {
         return Err(Refusal::VersionMismatch { version: found }.into());
@@ -78,22 +78,22 @@ pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetStream) -> Out
     match (stream, &kept) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {
-            turn.remove(&key)?;
-            turn.remove(&place)?;
+            ctx.remove(&key)?;
+            ctx.remove(&place)?;
         }
         (Some(stream), _) => {
-            if turn.tenant(tenant)?.is_none() {
+            if ctx.tenant(tenant)?.is_none() {
                 return Err(Refusal::TenantUnknown.into());
             }
-            if kept.is_none() && has_no_room(turn.tables, tenant)? {
-                end_abandoned(turn, tenant)?;
+            if kept.is_none() && has_no_room(ctx.tables, tenant)? {
+                end_abandoned(ctx, tenant)?;
             }
             let was = kept.map_or(Status::Disabled, |kept| kept.stream.status);
             let kept = KeptStream { stream: stream.clone(), version: version + 1 };
-            turn.write(key, &kept)?;
+            ctx.write(key, &kept)?;
             if was == Status::Disabled {
-                let through = EventPosition::all_of(turn.position);
-                turn.write(place, &Acknowledged { through, at: turn.now, ahead: Vec::new() })?;
+                let through = EventPosition::all_of(ctx.position);
+                ctx.write(place, &Acknowledged { through, at: ctx.now, ahead: Vec::new() })?;
             }
         }
     }
@@ -102,13 +102,13 @@ pub(crate) fn set<T: Tables>(turn: &mut Turn<'_, T>, command: &SetStream) -> Out
 
 /// Deletes the stream without acknowledgements for the longest time, if it counts as abandoned.
 /// Some receivers create a stream at every start and never delete it.
-fn end_abandoned<T: Tables>(turn: &mut Turn<'_, T>, tenant: &TenantId) -> Result<(), Error> {
+fn end_abandoned<T: Tables>(ctx: &mut Context<'_, T>, tenant: &TenantId) -> Result<(), Error> {
     let mut oldest: Option<(UnixMs, StreamId)> = None;
-    for (id, kept) in of_tenant(turn.tables, tenant)? {
+    for (id, kept) in of_tenant(ctx.tables, tenant)? {
         // Operators create the streams for logouts, so these are never deleted.
         if !matches!(kept.stream.delivery, Delivery::Logout { .. })
-            && let Some((_, acknowledged)) = of(turn.tables, tenant, &id)?
-            && acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, turn.now)
+            && let Some((_, acknowledged)) = of(ctx.tables, tenant, &id)?
+            && acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, ctx.now)
             && oldest.as_ref().is_none_or(|(at, _)| acknowledged.at < *at)
         {
             oldest = Some((acknowledged.at, id));
@@ -117,16 +117,16 @@ fn end_abandoned<T: Tables>(turn: &mut Turn<'_, T>, tenant: &TenantId) -> Result
     let Some((_, id)) = oldest else {
         return Err(Refusal::limit("STREAMS_MAX", limits::STREAMS_MAX).into());
     };
-    turn.remove(&keys::stream(tenant, &id))?;
-    Ok(turn.remove(&keys::heard(tenant, &id))?)
+    ctx.remove(&keys::stream(tenant, &id))?;
+    Ok(ctx.remove(&keys::heard(tenant, &id))?)
 }
 
 pub(crate) fn note<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     AcknowledgeEvents { tenant, id, acknowledged }: &AcknowledgeEvents,
 ) -> Outcome {
     let key = keys::heard(tenant, id);
-    let Some(old) = turn.tables.get(&key)? else { return Err(Refusal::NotFound.into()) };
+    let Some(old) = ctx.tables.get(&key)? else { return Err(Refusal::NotFound.into()) };
     let known: Acknowledged = decode_row(&old)?;
     let (through, at) = (known.through, known.at).max((acknowledged.through, acknowledged.at));
     let mut ahead = [&known.ahead[..], &acknowledged.ahead[..]].concat();
@@ -137,7 +137,7 @@ pub(crate) fn note<T: Tables>(
     ahead.truncate(limits::ACKNOWLEDGED_AHEAD_MAX);
     let new = Acknowledged { through, at, ahead };
     if new != known {
-        turn.put(key, Some(&old), encode(&new));
+        ctx.put(key, Some(&old), encode(&new));
     }
     Ok(Done::Acknowledged)
 }

@@ -9,14 +9,15 @@
 //! A place is never reused. Its row contains the token's claims until the token expires. So its bit
 //! can always be computed again, by the same rule as for `CheckAccess`.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode, read_row, read_rows};
-use crate::context::Turn;
-use crate::context::expiry::{self, Fate};
+use crate::context::Context;
+use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
 use crate::context::subject_index::{self, NameDigest};
 use crate::error::{Error, Outcome};
@@ -54,7 +55,7 @@ impl Tracked {
 /// The places that were given to access tokens.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "Places")]
-pub struct Places {
+pub struct StatusPlaces {
     /// The next free place.
     pub next: u64,
     /// Ranges of places that may have been given after a backup that was then restored. Their
@@ -71,7 +72,7 @@ pub struct Places {
 /// lifetime.
 const HOMES_MAX: usize = 16;
 
-impl Places {
+impl StatusPlaces {
     /// The places of a tenant that has no row for them. If the tenant was restored from a backup,
     /// it may have given places after the backup. So this skips one list for each second since the
     /// tenant was created, because no list fills in one second.
@@ -143,94 +144,94 @@ const RESTORES_MAX: usize = 16;
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn places<T: ReadTables>(tables: &T, tenant: &TenantId) -> Result<Places, TablesError> {
+pub fn places<T: ReadTables>(tables: &T, tenant: &TenantId) -> Result<StatusPlaces, TablesError> {
     if let Some(places) = read_row(tables, &keys::tracked_count(tenant))? {
         return Ok(places);
     }
-    Ok(Tenant::load(tables, tenant)?.as_ref().map(Places::first).unwrap_or_default())
+    Ok(Tenant::load(tables, tenant)?.as_ref().map(StatusPlaces::first).unwrap_or_default())
 }
 
 /// Skips all places that may have been given since the backup was created at `made`: one list for
 /// each second, because no list fills in one second.
 pub(crate) fn restore<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     id: &TenantId,
     made: UnixMs,
 ) -> Result<(), TablesError> {
     let key = keys::tracked_count(id);
-    let Some(old) = turn.tables.get(&key)? else { return Ok(()) };
-    let mut places: Places = decode_row(&old)?;
-    let list = places.next / limits::STATUS_LIST_LEN + turn.now.since(made).0 / 1_000 + 2;
+    let Some(old) = ctx.tables.get(&key)? else { return Ok(()) };
+    let mut places: StatusPlaces = decode_row(&old)?;
+    let list = places.next / limits::STATUS_LIST_LEN + ctx.now.since(made).0 / 1_000 + 2;
     let begin = list * limits::STATUS_LIST_LEN;
     places.lost.push((places.next, begin));
     places.lost.drain(..places.lost.len().saturating_sub(RESTORES_MAX));
     places.next = begin;
-    turn.put(key, Some(&old), encode(&places));
+    ctx.put(key, Some(&old), encode(&places));
     Ok(())
 }
 
-/// Returns up to `rows_max` tokens with a place from `from` on and before `to`, in order.
+/// Returns up to `rows_max` tokens with one of these places, in order.
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
 pub fn page<T: ReadTables>(
     tables: &T,
     tenant: &TenantId,
-    (from, to): (u64, u64),
+    places: Range<u64>,
     rows_max: usize,
 ) -> Result<Vec<(u64, Tracked)>, TablesError> {
-    let places = (keys::tracked(tenant, from), keys::tracked(tenant, to));
-    read_rows(tables, places, rows_max, keys::tracked_index)
+    let range = (keys::tracked(tenant, places.start), keys::tracked(tenant, places.end));
+    read_rows(tables, range, rows_max, keys::tracked_index)
 }
 
 /// Called by the sweep for a token.
 pub(crate) fn visit<T: Tables>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     _: &[u8],
     bytes: &Bytes,
-) -> Result<Fate, TablesError> {
+) -> Result<VisitResult, TablesError> {
     let row: Tracked = decode_row(bytes)?;
-    Ok(Fate::at(row.until, turn.now))
+    Ok(VisitResult::at(row.until, ctx.now))
 }
 
 pub(crate) fn track<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     command: &TrackAccessToken,
 ) -> Outcome {
-    let Some(issuer) = issuer::of(turn.tables, &tenant.id)? else {
+    let Some(issuer) = issuer::of(ctx.tables, &tenant.id)? else {
         let problem = "has no issuer yet, and nobody could sign its list: an operator names one \
                        with `jeton issuer set`";
         return Err(Refusal::invalid("tenant", problem).into());
     };
-    let last = turn.now.plus(tenant.settings.access_ttl_max);
+    let last = ctx.now.plus(tenant.settings.access_ttl_max);
     let until = denial::until(command.expires_at, last)?;
-    if until <= turn.now {
+    if until <= ctx.now {
         let problem = "has passed: send the token's exp in milliseconds";
         return Err(Refusal::invalid("expires_at", problem).into());
     }
-    let (claims, hangs_elsewhere) = completed(turn, tenant, &command.claims)?;
+    let (claims, hangs_elsewhere) = completed(ctx, tenant, &command.claims)?;
     if claims.jti.is_some() && claims.client.is_none() {
         let problem = "is missing, and its family is not known: a jti is denied together with the \
                        client that it was issued to";
         return Err(Refusal::invalid("claims.client", problem).into());
     }
     let key = keys::tracked_count(&tenant.id);
-    let old = turn.tables.get(&key)?;
-    let places: Option<Places> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-    let mut places = places.unwrap_or_else(|| Places::first(tenant));
+    let old = ctx.tables.get(&key)?;
+    let places: Option<StatusPlaces> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+    let mut places = places.unwrap_or_else(|| StatusPlaces::first(tenant));
     places.at_home(&issuer.issuer.endpoints);
-    if places.shuffle.is_none() && turn.level >= Level::OF_SHUFFLED_LISTS {
+    if places.shuffle.is_none() && ctx.level >= Level::OF_SHUFFLED_LISTS {
         let from = places.new_list();
-        places.shuffle = Some(Shuffle::new(from, &issuer.issuer, turn.position));
+        places.shuffle = Some(Shuffle::new(from, &issuer.issuer, ctx.position));
     }
     let place = places.next;
     places.next += 1;
-    turn.put(key, old.as_ref(), encode(&places));
+    ctx.put(key, old.as_ref(), encode(&places));
     let token = Tracked { claims, until, hangs_elsewhere };
     let key = keys::tracked(&tenant.id, place);
-    subject_index::update(turn, &key, &[], token.name().as_slice())?;
-    expiry::put(turn, key, None, &token, until)?;
+    subject_index::update(ctx, &key, &[], token.name().as_slice())?;
+    expiry::put(ctx, key, None, &token, until)?;
     let (list, index) = places.index(place);
     let uri = Arc::from(places.uri(&tenant.id, list, &issuer.issuer.endpoints));
     Ok(Done::AccessTokenTracked(Box::new(StatusPlace { uri, index })))
@@ -238,7 +239,7 @@ pub(crate) fn track<T: Tables>(
 
 /// Returns the token's claims, completed with those of its family.
 fn completed<T: Tables>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     tenant: &Tenant,
     claims: &AccessClaims,
 ) -> Result<(AccessClaims, bool), Error> {
@@ -248,9 +249,9 @@ fn completed<T: Tables>(
     let mut hangs_elsewhere = claims.family.is_some() || claims.session.is_some();
     // If the token was not created from an earlier reply, it is created from this one.
     if claims.issued_at.is_none() {
-        claims.position.get_or_insert(turn.position);
+        claims.position.get_or_insert(ctx.position);
     }
-    let rows = turn.rows_of(tenant);
+    let rows = ctx.rows_of(tenant);
     if let Some(family) = claims.family
         && let Some(loaded) = family::load(rows, family)?
     {

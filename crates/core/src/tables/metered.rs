@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{ReadTables, Tables, TablesError};
 use crate::budget::{Budget, Work};
 
-/// Rows whose reads are paid from a budget. Writes are paid where they begin, in `Turn`, since a
+/// Rows whose reads are paid from a budget. Writes are paid where they begin, in `Context`, since a
 /// transaction collects them before they arrive here.
 pub struct Metered<'a, R> {
     tables: R,

@@ -4,7 +4,7 @@ use crate::ids::{TenantId, UnixMs};
 
 use super::Tenant;
 
-/// See the top of this file.
+/// A tenant, the rows that contain its data, and the time at which they are read.
 pub(crate) struct TenantRows<'a, T> {
     pub(crate) tables: &'a T,
     pub(crate) tenant: &'a Tenant,

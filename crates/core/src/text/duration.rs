@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Formats a duration in its largest unit: the seconds of a day don't matter.
 #[must_use]
-pub fn roughly(duration: Duration) -> String {
+pub fn rounded_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     match seconds {
         0..120 => format!("{seconds} s"),

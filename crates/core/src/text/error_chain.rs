@@ -4,7 +4,7 @@ use std::error::Error;
 
 /// Returns the error and its causes in one line. A cause is omitted if the text before it already
 /// ends with it.
-pub fn in_words(error: &dyn Error) -> String {
+pub fn error_chain(error: &dyn Error) -> String {
     let mut words = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -31,6 +31,6 @@ mod tests {
         let disk = Failure("no space left", None);
         let file = Failure("cannot write a: no space left", Some(Box::new(disk)));
         let top = Failure("not saved", Some(Box::new(file)));
-        assert_eq!(in_words(&top), "not saved: cannot write a: no space left");
+        assert_eq!(error_chain(&top), "not saved: cannot write a: no space left");
     }
 }

@@ -6,7 +6,7 @@
 //! any more, however late its request arrives.
 
 use crate::command::{Comparison, RequestName};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::error::Error;
 use crate::ids::{KeyDigest, RecordKind};
 use crate::record::{self, kind};
@@ -17,7 +17,7 @@ use crate::{family, lock};
 
 /// Returns the index of the first comparison that does not hold, if any.
 pub(super) fn first_unmet<T: ReadTables>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     tenant: &Tenant,
     request: RequestName,
     comparisons: &[Comparison],
@@ -25,7 +25,7 @@ pub(super) fn first_unmet<T: ReadTables>(
     // Check whether all comparisons are allowed before evaluating any of them.
     for (at, comparison) in comparisons.iter().enumerate() {
         if let Some((kind, _)) = record_of(comparison)
-            && kind::settings(turn.tables, &tenant.id, kind)?.attempts.is_some()
+            && kind::settings(ctx.tables, &tenant.id, kind)?.attempts.is_some()
         {
             let field = format!("compare[{at}].{}.kind", comparison.name());
             let problem = "counts misses: look it up with LookUpRecord, and name who asks";
@@ -33,10 +33,10 @@ pub(super) fn first_unmet<T: ReadTables>(
         }
     }
     for (at, comparison) in (0..).zip(comparisons) {
-        if !holds(turn, tenant, request, comparison)? {
+        if !holds(ctx, tenant, request, comparison)? {
             return Ok(Some(at));
         }
-        if turn.tables.is_spent() {
+        if ctx.tables.is_spent() {
             return Err(Refusal::too_costly().into());
         }
     }
@@ -53,16 +53,16 @@ fn record_of(comparison: &Comparison) -> Option<(&RecordKind, &KeyDigest)> {
 }
 
 fn holds<T: ReadTables>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     tenant: &Tenant,
     request: RequestName,
     comparison: &Comparison,
 ) -> RowsResult<bool> {
     let loaded = match record_of(comparison) {
-        Some((kind, key)) => record::load(turn.rows_of(tenant), kind, key)?,
+        Some((kind, key)) => record::load(ctx.rows_of(tenant), kind, key)?,
         None => None,
     };
-    let shown = loaded.as_ref().and_then(|loaded| loaded.shown(turn.now));
+    let shown = loaded.as_ref().and_then(|loaded| loaded.shown(ctx.now));
     Ok(match comparison {
         Comparison::RecordVersion { version, created, .. } => shown.is_some_and(|row| {
             row.version == *version && created.is_none_or(|created| created == row.created)
@@ -70,14 +70,14 @@ fn holds<T: ReadTables>(
         Comparison::RecordExists { .. } => shown.is_some(),
         Comparison::RecordAbsent { .. } => shown.is_none(),
         Comparison::FamilyAlive { family } => {
-            let loaded = family::load(turn.rows_of(tenant), *family)?;
+            let loaded = family::load(ctx.rows_of(tenant), *family)?;
             // The time when the request was made counts, so that a family does not expire while the
             // request waits in a queue.
-            let at = turn.now.minus(request.age);
-            loaded.is_some_and(|it| it.liveness(turn.now, at).refusal().is_none())
+            let at = ctx.now.minus(request.age);
+            loaded.is_some_and(|it| it.liveness(ctx.now, at).refusal().is_none())
         }
         Comparison::LockHeld { lock, fence } => {
-            lock::held(turn.tables, &tenant.id, lock, *fence, turn.lease_now)?
+            lock::held(ctx.tables, &tenant.id, lock, *fence, ctx.lease_now)?
         }
     })
 }

@@ -27,29 +27,29 @@ use std::collections::BTreeSet;
 
 use crate::codec::encode;
 use crate::command::{Part, ROTATED_TWICE, RequestName, Transact};
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::family::{create, opaque, revoke, rotate, touch, update};
-use crate::reply::{Done, Ran, Refusal, Reply, Transacted};
+use crate::reply::{Done, Refusal, Reply, Transacted, TransactionRun};
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
 use crate::{limits, record, session};
 
 pub(crate) fn transact<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     name: RequestName,
     command: &Transact,
 ) -> Outcome {
     command.check()?;
-    let unmet = compare::first_unmet(turn, tenant, name, &command.compare)?;
+    let unmet = compare::first_unmet(ctx, tenant, name, &command.compare)?;
     let held = unmet.is_none();
     let parts = command.branch(held);
-    let (ran, draft) = overlay::draft(turn, |over| run(over, tenant, name, parts))?;
+    let (ran, draft) = overlay::draft(ctx, |over| run(over, tenant, name, parts))?;
     match &ran {
-        Ran::Through(answers) => {
-            let max = match turn.level >= Level::OF_GRANTS {
+        TransactionRun::Through(answers) => {
+            let max = match ctx.level >= Level::OF_GRANTS {
                 true => limits::TRANSACTION_REPLY_BYTES_MAX,
                 // The limit in earlier releases.
                 false => 192 * 1024,
@@ -57,9 +57,9 @@ pub(crate) fn transact<T: Tables>(
             if encode(answers).len() > max {
                 return Err(Refusal::limit("TRANSACTION_REPLY_BYTES_MAX", max).into());
             }
-            draft.commit(turn);
+            draft.commit(ctx);
         }
-        Ran::Stopped { operation, answer } => {
+        TransactionRun::Stopped { operation, answer } => {
             let at = *operation as usize;
             // The operation was not evaluated: the request was wrong, or may be retried under the
             // same request id.
@@ -76,9 +76,9 @@ pub(crate) fn transact<T: Tables>(
             drop(draft);
             let part = &parts[at];
             let (alone, draft) =
-                overlay::draft(turn, |over| Ok(perform(over, tenant, name, part)?))?;
+                overlay::draft(ctx, |over| Ok(perform(over, tenant, name, part)?))?;
             if alone == **answer {
-                draft.commit(turn);
+                draft.commit(ctx);
             }
         }
     }
@@ -87,59 +87,59 @@ pub(crate) fn transact<T: Tables>(
 
 /// Performs the operations in order, until one is refused, or the budget is spent.
 fn run<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     name: RequestName,
     parts: &[Part],
-) -> Result<Ran, Error> {
+) -> Result<TransactionRun, Error> {
     let mut answers = Vec::with_capacity(parts.len());
     let mut rotated = BTreeSet::new();
     for (operation, part) in (0..).zip(parts) {
         let presented = match part {
-            Part::Rotate(command) => opaque::resolve(turn.rows_of(tenant), &command.token)?,
+            Part::Rotate(command) => opaque::resolve(ctx.rows_of(tenant), &command.token)?,
             _ => None,
         };
         // The family of an opaque token is only known here, when the operation is applied.
         let answer = match presented {
             Some((token, _)) if !rotated.insert(token.family) => {
-                turn.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
+                ctx.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
             }
-            _ => perform(turn, tenant, name, part)?,
+            _ => perform(ctx, tenant, name, part)?,
         };
         if matches!(answer.outcome, Err(_) | Ok(Done::Superseded { .. })) {
-            return Ok(Ran::Stopped { operation, answer: Box::new(answer) });
+            return Ok(TransactionRun::Stopped { operation, answer: Box::new(answer) });
         }
-        if turn.tables.is_spent() {
+        if ctx.tables.is_spent() {
             return Err(Refusal::too_costly().into());
         }
         answers.push(answer);
     }
-    Ok(Ran::Through(answers))
+    Ok(TransactionRun::Through(answers))
 }
 
 /// Calls the rule of one operation. This is separate from the machine's own list: a transaction
 /// can't contain another one, and its operations are not remembered individually.
 fn perform<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     name: RequestName,
     part: &Part,
 ) -> RowsResult<Reply> {
     let ruled = match part {
-        Part::PutRecord(command) => record::put::put(turn, tenant, command),
-        Part::UpdateRecord(command) => record::update::update(turn, tenant, command),
-        Part::DeleteRecord(command) => record::delete::delete(turn, tenant, command),
-        Part::DeleteRecords(command) => record::delete::cut(turn, &tenant.id, command),
-        Part::Consume(command) => record::consume::consume(turn, tenant, command),
-        Part::SeenOnce(command) => record::seen::seen_once(turn, tenant, command),
-        Part::CreateFamily(command) => create::create(turn, tenant, command),
-        Part::Rotate(command) => return rotate::rotate(turn, tenant, name, command),
-        Part::Touch(command) => touch::touch(turn, tenant, name, command),
-        Part::UpdateFamily(command) => update::update(turn, tenant, name, command),
-        Part::RevokeFamily(command) => revoke::revoke_family(turn, tenant, command),
-        Part::CreateSession(command) => session::create::create(turn, tenant, command),
-        Part::TouchSession(command) => session::touch::touch(turn, tenant, command),
-        Part::EndSession(command) => session::end::end(turn, tenant, command),
+        Part::PutRecord(command) => record::put::put(ctx, tenant, command),
+        Part::UpdateRecord(command) => record::update::update(ctx, tenant, command),
+        Part::DeleteRecord(command) => record::delete::delete(ctx, tenant, command),
+        Part::DeleteRecords(command) => record::delete::cut(ctx, &tenant.id, command),
+        Part::Consume(command) => record::consume::consume(ctx, tenant, command),
+        Part::SeenOnce(command) => record::seen::seen_once(ctx, tenant, command),
+        Part::CreateFamily(command) => create::create(ctx, tenant, command),
+        Part::Rotate(command) => return rotate::rotate(ctx, tenant, name, command),
+        Part::Touch(command) => touch::touch(ctx, tenant, name, command),
+        Part::UpdateFamily(command) => update::update(ctx, tenant, name, command),
+        Part::RevokeFamily(command) => revoke::revoke_family(ctx, tenant, command),
+        Part::CreateSession(command) => session::create::create(ctx, tenant, command),
+        Part::TouchSession(command) => session::touch::touch(ctx, tenant, command),
+        Part::EndSession(command) => session::end::end(ctx, tenant, command),
     };
-    turn.answer(ruled)
+    ctx.answer(ruled)
 }

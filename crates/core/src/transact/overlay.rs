@@ -1,7 +1,7 @@
 //! Draft changes over rows that stay unchanged.
 //!
-//! A draft is a [`Turn`] over an overlay. All its changes are either written ([`Draft::commit`]) or
-//! dropped. If they are dropped, nothing remains: no row, digest, event or feed entry.
+//! A draft is a [`Context`] over an overlay. All its changes are either written ([`Draft::commit`])
+//! or dropped. If they are dropped, nothing remains: no row, digest, event or feed entry.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,7 +9,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::budget::{Budget, Work};
-use crate::context::{TenantCache, Turn};
+use crate::context::{Context, TenantCache};
 use crate::error::Error;
 use crate::ids::{SubjectId, TenantId};
 use crate::reply::{Event, LoginEvent, Replies, Reply};
@@ -102,24 +102,24 @@ pub(super) struct Draft {
     feed: Vec<(TenantId, Change)>,
 }
 
-/// Runs `work` over the rows of `turn` without changing them.
+/// Runs `work` over the rows of `ctx` without changing them.
 pub(super) fn draft<T: Tables, W>(
-    turn: &Turn<'_, T>,
-    work: impl FnOnce(&mut Turn<'_, Overlay<'_, T>>) -> Result<W, Error>,
+    ctx: &Context<'_, T>,
+    work: impl FnOnce(&mut Context<'_, Overlay<'_, T>>) -> Result<W, Error>,
 ) -> Result<(W, Draft), Error> {
-    let mut tables = Overlay { base: &*turn.tables, changes: BTreeMap::new() };
-    let (mut raised, mut rows) = (CollectedEvents::default(), *turn.rows);
-    let mut over = Turn {
+    let mut tables = Overlay { base: &*ctx.tables, changes: BTreeMap::new() };
+    let (mut raised, mut rows) = (CollectedEvents::default(), *ctx.rows);
+    let mut over = Context {
         tables: &mut tables,
         replies: &mut raised,
         // A cache of its own: the draft may be dropped.
         tenants: &mut TenantCache::new(),
         rows: &mut rows,
-        now: turn.now,
-        lease_now: turn.lease_now,
-        level: turn.level,
-        position: turn.position,
-        erases: turn.erases,
+        now: ctx.now,
+        lease_now: ctx.lease_now,
+        level: ctx.level,
+        position: ctx.position,
+        erases: ctx.erases,
         changes: Vec::new(),
     };
     let done = work(&mut over)?;
@@ -128,21 +128,21 @@ pub(super) fn draft<T: Tables, W>(
 }
 
 impl Draft {
-    /// Writes the changes. `turn` must be the one that the draft was created from, and unchanged
+    /// Writes the changes. `ctx` must be the one that the draft was created from, and unchanged
     /// since.
-    pub(super) fn commit<T: Tables>(self, turn: &mut Turn<'_, T>) {
+    pub(super) fn commit<T: Tables>(self, ctx: &mut Context<'_, T>) {
         for (key, value) in self.changes {
             match value {
-                Some(value) => turn.tables.put(key, value.into()),
-                None => turn.tables.delete(&key),
+                Some(value) => ctx.tables.put(key, value.into()),
+                None => ctx.tables.delete(&key),
             }
         }
         // The draft has updated the digest with every change.
-        *turn.rows = self.rows;
-        turn.changes.extend(self.feed);
-        self.raised.events.into_iter().for_each(|event| turn.replies.event(event));
+        *ctx.rows = self.rows;
+        ctx.changes.extend(self.feed);
+        self.raised.events.into_iter().for_each(|event| ctx.replies.event(event));
         for (tenant, subject, event) in self.raised.logins {
-            turn.replies.login(&tenant, &subject, event);
+            ctx.replies.login(&tenant, &subject, event);
         }
     }
 }

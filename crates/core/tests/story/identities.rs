@@ -8,7 +8,7 @@ use jeton_core::command::{
 use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role};
 use jeton_core::ids::{ClientId, IdentityName, Mac, RecordKind, SubjectId, TenantId, UnixMs};
 use jeton_core::oauth_client::{OauthClient, OauthKind, Reach};
-use jeton_core::personal_data::Place;
+use jeton_core::personal_data::SubjectCursor;
 
 use super::words::Words;
 
@@ -28,7 +28,7 @@ pub fn operation(words: &Words, tenant: &TenantId) -> Option<Operation> {
         "erase" => Operation::EraseSubject(Box::new(EraseSubject {
             tenant: tenant.clone(),
             subject: SubjectId::new(words.noun()).unwrap(),
-            place: words.get("place").map(|_| Place::default()),
+            place: words.get("place").map(|_| SubjectCursor::default()),
             rows_max: 1_000,
         })),
         "member" => Operation::NameMember(NameMember {

@@ -40,7 +40,7 @@
 
 mod identities;
 mod locks;
-mod look;
+mod reads;
 mod records;
 pub mod redis;
 mod revocations;
@@ -60,7 +60,7 @@ use jeton_core::codec;
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
-use jeton_core::read::{self, Judged, Tenants};
+use jeton_core::read::{self, DecodedTenants, RotationRead};
 use jeton_core::reply::*;
 use jeton_core::tables::digest::row_digest;
 
@@ -135,7 +135,7 @@ pub struct Story<S> {
     /// Which operations have returned which replies.
     shown: Shown,
     /// Keys as they were when a client began to watch them.
-    watched: Vec<KeyGuard>,
+    watched: Vec<RedisKeyGuard>,
 }
 
 /// Runs a transcript, and returns it with the answers that came.
@@ -214,7 +214,7 @@ impl<S: Store> Story<S> {
         let mut commands = Vec::new();
         for part in line.split(" ; ") {
             let words = Words::new(part);
-            match self.look(&words) {
+            match self.answer_read(&words) {
                 Some(answer) => out.push_str(&answer),
                 None => commands.push((self.command(&words), words)),
             }
@@ -466,7 +466,7 @@ impl<S: Store> Story<S> {
         let index = LogIndex(self.index);
         let lease_advance = std::mem::take(&mut self.leased);
         let entry = Entry { stamp: self.now, lease_advance, commands };
-        let before = matches!(judged, Some(Judged::Settled(_))).then(|| self.store.rows());
+        let before = matches!(judged, Some(RotationRead::Settled(_))).then(|| self.store.rows());
         let mut answers = Answers::default();
         self.store.apply(index, &entry, &mut answers);
 
@@ -478,7 +478,7 @@ impl<S: Store> Story<S> {
         assert_eq!(self.follower.rows(), rows);
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
         assert_eq!(meta.rows, digests.fold(0_u128, u128::wrapping_add), "the digest follows");
-        if let Some(Judged::Settled(reply)) = &judged {
+        if let Some(RotationRead::Settled(reply)) = &judged {
             assert_eq!(reply.outcome, answers.replies[0].outcome, "reads and apply agree");
             assert_eq!(before, Some(rows), "what reads may answer changes nothing");
             assert!(answers.events.is_empty(), "what reads may answer raises nothing");
@@ -490,7 +490,7 @@ impl<S: Store> Story<S> {
             self.learn(reply, words, command);
             words::reply(&mut out, reply);
         }
-        if matches!(judged, Some(Judged::Settled(_))) {
+        if matches!(judged, Some(RotationRead::Settled(_))) {
             out.insert_str(0, "without an entry: ");
         }
         answers.events.iter().for_each(|event| words::event(&mut out, event));
@@ -503,15 +503,17 @@ impl<S: Store> Story<S> {
         out
     }
 
-    fn judged(&self, command: &Command) -> Option<Judged> {
+    fn judged(&self, command: &Command) -> Option<RotationRead> {
         let (Operation::Rotate(operation), Some(name)) = (&command.operation, &command.request)
         else {
             return None;
         };
         let (meta, tenant) = (self.store.meta(), &self.tenant);
-        let known = Tenants::default().look(&self.store, tenant).unwrap();
-        let tenant = (tenant, known.as_ref());
-        Some(read::judge_rotation(&self.store, meta, self.now, tenant, name, operation).unwrap())
+        let known = DecodedTenants::default().get(&self.store, tenant).unwrap();
+        Some(
+            read::try_rotation(&self.store, meta, self.now, known.as_ref(), name, operation)
+                .unwrap(),
+        )
     }
 
     /// Remembers the tokens that were handed out; a second one of a generation is a failure.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use jeton_core::command::*;
 use jeton_core::ids::SubjectId;
 use jeton_core::redis;
-use jeton_core::reply::{KeyAnswer, KeysRan};
+use jeton_core::reply::{KeysRan, RedisAnswer};
 
 use super::words::{self, Words};
 use super::{Store, Story};
@@ -32,11 +32,11 @@ fn text(word: &str) -> Bytes {
 }
 
 /// A command, and whether it may change something.
-pub fn parse(line: &str, seed: u64) -> (Result<KeyCommand, String>, bool) {
+pub fn parse(line: &str, seed: u64) -> (Result<RedisCommand, String>, bool) {
     let words: Vec<_> = line.split_whitespace().map(text).collect();
     let name = String::from_utf8(words[0].to_ascii_lowercase()).unwrap();
-    let spoken = Spoken::find(&name).unwrap_or_else(|| panic!("no such command: {name}"));
-    (spoken.parse(&words[1..], seed).map_err(|error| error.to_string()), spoken.writes)
+    let spec = RedisCommandSpec::find(&name).unwrap_or_else(|| panic!("no such command: {name}"));
+    (spec.parse(&words[1..], seed).map_err(|error| error.to_string()), spec.writes)
 }
 
 impl<S: Store> Story<S> {
@@ -45,15 +45,15 @@ impl<S: Store> Story<S> {
             line.split(' ').partition(|word| word.contains('=') && word.is_ascii());
         let options = Words::new(&format!("redis {}", options.join(" ")));
         let db = options.number("db").unwrap_or_default() as u8;
-        let space = (&self.tenant.clone(), db);
         if let Some(name) = options.get("watch") {
-            let found = redis::find(&self.store, self.now, space, name.as_bytes()).unwrap();
+            let found =
+                redis::find(&self.store, self.now, &self.tenant, db, name.as_bytes()).unwrap();
             let changed = found.as_ref().and_then(|it| it.key()).map(|key| key.changed);
-            self.watched.push(KeyGuard { name: text(name), changed });
+            self.watched.push(RedisKeyGuard { name: text(name), changed });
             return String::new();
         }
         if let Some(rows) = options.number("scan") {
-            return self.scan(space, rows as usize);
+            return self.scan(db, rows as usize);
         }
         let (mut steps, mut writes) = (Vec::new(), false);
         for (seed, part) in (1..).zip(line.join(" ").split(" ; ")) {
@@ -67,7 +67,7 @@ impl<S: Store> Story<S> {
         }
         let mut out = String::new();
         if !writes && options.get("whole").is_none() {
-            match redis::answer(&self.store, self.now, space, &steps, false) {
+            match redis::answer(&self.store, self.now, &self.tenant, db, &steps, false) {
                 Ok(answers) => show_all(&mut out, &answers),
                 Err(error) => words::refusal(&mut out, &super::store::refused(error)),
             }
@@ -90,10 +90,10 @@ impl<S: Store> Story<S> {
         self.enter(vec![(Command { tenant, request, operation }, options)])
     }
 
-    fn scan(&self, space: (&jeton_core::ids::TenantId, u8), rows: usize) -> String {
+    fn scan(&self, db: u8, rows: usize) -> String {
         let (mut names, mut cursor) = (Vec::new(), 0);
         loop {
-            let page = redis::page(&self.store, self.now, space, cursor, rows).unwrap();
+            let page = redis::page(&self.store, self.now, &self.tenant, db, cursor, rows).unwrap();
             let found = page.keys.iter();
             let named = found
                 .map(|(name, kind)| format!("{} ({})", String::from_utf8_lossy(name), kind.name()));
@@ -119,32 +119,32 @@ pub fn ran(out: &mut String, ran: &KeysRan) -> std::fmt::Result {
     Ok(())
 }
 
-fn show_all(out: &mut String, answers: &[KeyAnswer]) {
+fn show_all(out: &mut String, answers: &[RedisAnswer]) {
     let answers: Vec<_> = answers.iter().map(show).collect();
     let all = if answers.is_empty() { "(nothing)".to_owned() } else { answers.join(" ; ") };
     writeln!(out, "{all}").unwrap();
 }
 
 /// An answer in its shortest form.
-pub fn show(answer: &KeyAnswer) -> String {
-    let all = |answers: &[KeyAnswer]| answers.iter().map(show).collect::<Vec<_>>().join(" ");
-    let pairs = |pairs: &[(KeyAnswer, KeyAnswer)]| {
+pub fn show(answer: &RedisAnswer) -> String {
+    let all = |answers: &[RedisAnswer]| answers.iter().map(show).collect::<Vec<_>>().join(" ");
+    let pairs = |pairs: &[(RedisAnswer, RedisAnswer)]| {
         let pairs = pairs.iter().map(|(key, value)| format!("{}: {}", show(key), show(value)));
         pairs.collect::<Vec<_>>().join(", ")
     };
     match answer {
-        KeyAnswer::Ok => "OK".to_owned(),
-        KeyAnswer::Nil => "nil".to_owned(),
-        KeyAnswer::NilList => "no list".to_owned(),
-        KeyAnswer::Int(number) => number.to_string(),
-        KeyAnswer::Float(number) => format!("float {number}"),
-        KeyAnswer::Text(text) if text.len() > 60 => format!("({} bytes)", text.len()),
-        KeyAnswer::Text(text) => format!("{:?}", String::from_utf8_lossy(text)),
-        KeyAnswer::Word(word) => word.to_string(),
-        KeyAnswer::List(answers) => format!("[{}]", all(answers)),
-        KeyAnswer::Set(answers) => format!("{{{}}}", all(answers)),
-        KeyAnswer::Map(of) => format!("{{{}}}", pairs(of)),
-        KeyAnswer::Pairs(of) => format!("[{}]", pairs(of)),
-        KeyAnswer::Error(error) => error.to_string(),
+        RedisAnswer::Ok => "OK".to_owned(),
+        RedisAnswer::Nil => "nil".to_owned(),
+        RedisAnswer::NilList => "no list".to_owned(),
+        RedisAnswer::Int(number) => number.to_string(),
+        RedisAnswer::Float(number) => format!("float {number}"),
+        RedisAnswer::Text(text) if text.len() > 60 => format!("({} bytes)", text.len()),
+        RedisAnswer::Text(text) => format!("{:?}", String::from_utf8_lossy(text)),
+        RedisAnswer::Word(word) => word.to_string(),
+        RedisAnswer::List(answers) => format!("[{}]", all(answers)),
+        RedisAnswer::Set(answers) => format!("{{{}}}", all(answers)),
+        RedisAnswer::Map(of) => format!("{{{}}}", pairs(of)),
+        RedisAnswer::Pairs(of) => format!("[{}]", pairs(of)),
+        RedisAnswer::Error(error) => error.to_string(),
     }
 }

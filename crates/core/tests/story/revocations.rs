@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use jeton_core::command::*;
 use jeton_core::ids::*;
-use jeton_core::read::{self, Counted, MatchWalk};
+use jeton_core::read::{self, MatchScope, MatchWalk};
 use jeton_core::reply::*;
 use jeton_core::tables::ReadTables;
 
@@ -64,8 +64,8 @@ impl<S: Store> Story<S> {
             "count" | "hits" => {
                 let matching = criteria(words);
                 let counted = match words.verb() {
-                    "count" => Counted::Would(except(words)),
-                    _ => Counted::Has(words::position(words.noun())),
+                    "count" => MatchScope::Would(except(words)),
+                    _ => MatchScope::Has(words::position(words.noun())),
                 };
                 let count = count(store, now, tenant, matching, counted);
                 self.shown.read("RevokeWhere", "MatchCount", &count);
@@ -103,11 +103,11 @@ fn count<T: ReadTables>(
     now: UnixMs,
     tenant: &TenantId,
     matching: Criteria,
-    counted: Counted,
+    counted: MatchScope,
 ) -> Result<MatchCount, Refusal> {
     let mut walk = MatchWalk::new(matching, counted);
     loop {
-        if let Some(count) = walk.look(tables, now, tenant, 2).map_err(refused)? {
+        if let Some(count) = walk.count_more(tables, now, tenant, 2).map_err(refused)? {
             return Ok(count);
         }
     }

@@ -108,7 +108,7 @@ fn done(done: &Done) -> String {
         Done::RecordDeleted { existed: false } => "nothing",
         Done::RevokedWhere(it) if it.predicate => "predicate",
         Done::Granted(granted) if granted.waited => "waited",
-        Done::Transacted(it) if matches!(it.ran, Ran::Stopped { .. }) => "stopped",
+        Done::Transacted(it) if matches!(it.ran, TransactionRun::Stopped { .. }) => "stopped",
         _ => return ident(done),
     };
     format!("{}({which})", ident(done))

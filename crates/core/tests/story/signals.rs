@@ -99,7 +99,7 @@ fn stream(words: &Words) -> Stream {
 }
 
 /// What is kept of these, in words.
-pub fn look(words: &Words, store: &impl ReadTables, tenant: &TenantId) -> Option<String> {
+pub fn answer_read(words: &Words, store: &impl ReadTables, tenant: &TenantId) -> Option<String> {
     let mut out = String::new();
     match words.verb() {
         "streams" => {
@@ -124,7 +124,7 @@ pub fn look(words: &Words, store: &impl ReadTables, tenant: &TenantId) -> Option
             }
         }
         "tracked" => {
-            for (index, token) in tracked::page(store, tenant, (0, u64::MAX), 100).unwrap() {
+            for (index, token) in tracked::page(store, tenant, 0..u64::MAX, 100).unwrap() {
                 let name = |text: Option<&str>| text.unwrap_or("-").to_owned();
                 let claims = token.claims.as_claims();
                 let (jti, subject, client) = (claims.jti, claims.subject, claims.client);

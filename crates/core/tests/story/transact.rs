@@ -64,7 +64,8 @@ impl<S: Store> Story<S> {
 
     /// Remembers the tokens that a transaction handed out.
     pub(super) fn learn_all(&mut self, it: &Transacted, words: &Words, command: &Command) {
-        let (Ran::Through(answers), Operation::Transact(operation)) = (&it.ran, &command.operation)
+        let (TransactionRun::Through(answers), Operation::Transact(operation)) =
+            (&it.ran, &command.operation)
         else {
             return;
         };
@@ -85,11 +86,11 @@ pub fn done(out: &mut String, it: &Transacted) -> std::fmt::Result {
     }
     let mut inner = String::new();
     match &it.ran {
-        Ran::Through(answers) => {
+        TransactionRun::Through(answers) => {
             writeln!(out)?;
             answers.iter().for_each(|answer| words::reply(&mut inner, answer));
         }
-        Ran::Stopped { operation, answer } => {
+        TransactionRun::Stopped { operation, answer } => {
             writeln!(out, ", STOPPED by operation {operation}")?;
             words::reply(&mut inner, answer);
         }

@@ -178,11 +178,11 @@ fn done(out: &mut String, done: &Done) {
         }
         Done::Replayed(replayed) => {
             let seal = String::from_utf8_lossy(&replayed.seal);
-            write!(out, "replayed, {seal}{}: ", elsewhere(replayed.whence)).unwrap();
+            write!(out, "replayed, {seal}{}: ", elsewhere(replayed.origin_match)).unwrap();
             rotation(out, &replayed.rotated)
         }
         Done::Adopted(adopted) => {
-            write!(out, "adopted{}: ", elsewhere(adopted.whence)).unwrap();
+            write!(out, "adopted{}: ", elsewhere(adopted.origin_match)).unwrap();
             rotation(out, &adopted.rotated)
         }
         Done::Superseded { head } => writeln!(out, "superseded by generation {}", head.0),
@@ -217,8 +217,8 @@ fn done(out: &mut String, done: &Done) {
     .unwrap();
 }
 
-fn elsewhere(whence: Whence) -> &'static str {
-    if whence.is_elsewhere() { ", elsewhere" } else { "" }
+fn elsewhere(origin_match: OriginMatch) -> &'static str {
+    if origin_match.is_elsewhere() { ", elsewhere" } else { "" }
 }
 
 fn rotation(out: &mut String, rotated: &Rotated) -> std::fmt::Result {

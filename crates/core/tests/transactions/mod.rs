@@ -53,7 +53,7 @@ fn check(history: &[Step], compared: &[Step], parts: &[Step], tally: &mut Tally)
             let branch = if done.unmet.is_none() { &parts[..] } else { &parts[..1] };
             tally.unmet += usize::from(done.unmet.is_some());
             match &done.ran {
-                Ran::Through(answers) => {
+                TransactionRun::Through(answers) => {
                     tally.through += 1;
                     assert_eq!(answers.len(), branch.len());
                     let alone = branch.iter().map(|part| other.named_alone(part)).collect();
@@ -67,7 +67,7 @@ fn check(history: &[Step], compared: &[Step], parts: &[Step], tally: &mut Tally)
                     assert_eq!(what(&events), what(&other_events));
                     assert_eq!(one.shown(), other.shown());
                 }
-                Ran::Stopped { operation, answer } => {
+                TransactionRun::Stopped { operation, answer } => {
                     let part = &branch[*operation as usize];
                     let (alone, other_events) = other.apply(vec![World::alone(&command, part)]);
                     if alone[0] == **answer {
@@ -174,7 +174,7 @@ fn a_branch_has_as_many_operations_as_its_limit_and_not_one_more() {
     let parts = |count: usize| (0..count).map(|at| put(at as u8, 1)).collect::<Vec<_>>();
     let reply = transact(&mut world, Vec::new(), parts(max));
     let Ok(Done::Transacted(done)) = reply.outcome else { panic!("{reply:?}") };
-    assert!(matches!(done.ran, Ran::Through(answers) if answers.len() == max));
+    assert!(matches!(done.ran, TransactionRun::Through(answers) if answers.len() == max));
     let reply = transact(&mut world, Vec::new(), parts(max + 1));
     assert!(matches!(reply.outcome, Err(Refusal::Invalid { field, .. }) if &*field == "then"));
 }
@@ -220,8 +220,8 @@ fn answers_are_as_long_as(max: usize, level: Option<Level>) {
     };
     let len = |outcome: &Result<Done, Refusal>| match outcome {
         Ok(Done::Transacted(done)) => match &done.ran {
-            Ran::Through(answers) => codec::encode(answers).len(),
-            Ran::Stopped { .. } => panic!("nothing is in its way"),
+            TransactionRun::Through(answers) => codec::encode(answers).len(),
+            TransactionRun::Stopped { .. } => panic!("nothing is in its way"),
         },
         other => panic!("{other:?}"),
     };
@@ -229,11 +229,13 @@ fn answers_are_as_long_as(max: usize, level: Option<Level>) {
     let fits = below + (max - len(&run(below).0));
     let (consumed, again) = run(fits);
     assert_eq!(len(&consumed), max);
-    assert!(matches!(again, Ok(Done::Transacted(done)) if matches!(done.ran, Ran::Stopped { .. })));
+    let Ok(Done::Transacted(done)) = again else { panic!("{again:?}") };
+    assert!(matches!(done.ran, TransactionRun::Stopped { .. }));
     let (refused, again) = run(fits + 1);
     let limit = "TRANSACTION_REPLY_BYTES_MAX";
     assert!(matches!(refused, Err(Refusal::LimitReached { limit: name, .. }) if &*name == limit));
-    assert!(matches!(again, Ok(Done::Transacted(done)) if matches!(done.ran, Ran::Through(_))));
+    let Ok(Done::Transacted(done)) = again else { panic!("{again:?}") };
+    assert!(matches!(done.ran, TransactionRun::Through(_)));
 }
 
 /// What is remembered of a transaction is read back from its row, also after a restart.

@@ -110,7 +110,7 @@ impl Lists {
                 while !list.part(&world.tables, world.machine.meta(), &id, 3).unwrap() {}
             }
             let places = tracked::places(&world.tables, &id).unwrap();
-            let tokens = tracked::page(&world.tables, &id, (0, 2 << 20), 2 << 20).unwrap();
+            let tokens = tracked::page(&world.tables, &id, 0..2 << 20, 2 << 20).unwrap();
             for (place, token) in tokens {
                 let (list, index) = places.index(place);
                 let list = &lists[list as usize];

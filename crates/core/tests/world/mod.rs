@@ -20,7 +20,7 @@ use jeton_core::error::Error;
 use jeton_core::ids::*;
 use jeton_core::limits;
 use jeton_core::machine::Machine;
-use jeton_core::read::{self, FamilyView, Judged, Tenants};
+use jeton_core::read::{self, DecodedTenants, FamilyView, RotationRead};
 use jeton_core::reply::*;
 use jeton_core::tables::MemTables;
 use jeton_core::tables::digest::row_digest;
@@ -415,12 +415,12 @@ impl World {
         self.enter(vec![Arc::clone(command)]);
         let reply = self.said.replies.last().unwrap().clone();
         match judged {
-            Some(Judged::Settled(settled)) => {
+            Some(RotationRead::Settled(settled)) => {
                 assert_eq!(settled.outcome, reply.outcome, "reads agree with apply");
                 assert_eq!(self.tables, before);
                 assert_eq!(self.said.events.len(), events);
             }
-            Some(Judged::Enter) => {
+            Some(RotationRead::Enter) => {
                 let silent = self.tables == before && self.said.events.len() == events;
                 assert!(!silent, "an entry for nothing: {reply:?}");
             }
@@ -431,13 +431,15 @@ impl World {
         reply
     }
 
-    fn judged(&self, command: &Command) -> Option<Judged> {
+    fn judged(&self, command: &Command) -> Option<RotationRead> {
         let Operation::Rotate(operation) = &command.operation else { return None };
         let (tenant, name) = (command.tenant.as_ref().unwrap(), command.request.as_ref().unwrap());
         let meta = self.machine.meta();
-        let known = Tenants::default().look(&self.tables, tenant).unwrap();
-        let tenant = (tenant, known.as_ref());
-        Some(read::judge_rotation(&self.tables, meta, self.now, tenant, name, operation).unwrap())
+        let known = DecodedTenants::default().get(&self.tables, tenant).unwrap();
+        Some(
+            read::try_rotation(&self.tables, meta, self.now, known.as_ref(), name, operation)
+                .unwrap(),
+        )
     }
 
     fn enter(&mut self, commands: Vec<Arc<Command>>) {

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use jeton_core::ids::{Generation, Position};
 
-use super::{Rule, Story, Verdict};
+use super::{CheckReport, Rule, Story};
 use crate::history::{RotationSeen, Successor};
 
 /// Checks that at most one caller rotated each generation. All callers must have received the same
 /// successor, created at the same position. Positions must grow along the chain.
-pub(super) fn check(story: &Story<'_>, verdict: &mut Verdict) {
+pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
     let mut made: BTreeMap<Generation, Successor> = BTreeMap::new();
     let mut winners: BTreeMap<Generation, u32> = BTreeMap::new();
-    let mut add = |rule, detail| verdict.violations.push(story.violation(rule, detail));
+    let mut add = |rule, detail| report.violations.push(story.violation(rule, detail));
     for rotation in &story.family.rotations {
         let successor = match &rotation.seen {
             RotationSeen::Rotated(successor) => {

@@ -1,27 +1,27 @@
 //! Checks codes: a code creates one family, for its own client, and a stolen code ends that family.
 
-use super::{Rule, Story, Verdict, Violation};
+use super::{CheckReport, Rule, Story, Violation};
 use crate::history::{CodeHistory, FamilySeen, History, Redeemed, Redeemer};
 
 /// Checks each code. Only its client may redeem it, and only once. Some attempt must succeed,
 /// unless the user was logged out meanwhile or an outcome is unknown.
-pub(super) fn check(history: &History, verdict: &mut Verdict) {
+pub(super) fn check(history: &History, report: &mut CheckReport) {
     for code in &history.codes {
-        check_answers(history, code, verdict);
+        check_answers(history, code, report);
         let first = code.families().count();
         if first > 1 {
             let detail = format!("{first} callers were first with one code");
-            verdict.violations.push(violation(Rule::DoubleRedemption, code, detail));
+            report.violations.push(violation(Rule::DoubleRedemption, code, detail));
         }
         let open = |seen: &Redeemed| matches!(seen, Redeemed::Unknown | Redeemed::Gone);
         if first == 0 && !code.redemptions.iter().any(|it| open(&it.seen)) {
             let detail = "nobody got anything for a code".to_owned();
-            verdict.violations.push(violation(Rule::Lost, code, detail));
+            report.violations.push(violation(Rule::Lost, code, detail));
         }
     }
 }
 
-fn check_answers(history: &History, code: &CodeHistory, verdict: &mut Verdict) {
+fn check_answers(history: &History, code: &CodeHistory, report: &mut CheckReport) {
     for redemption in &code.redemptions {
         let (by, seen) = (redemption.by, &redemption.seen);
         let (rule, what) = match (by, seen) {
@@ -36,7 +36,7 @@ fn check_answers(history: &History, code: &CodeHistory, verdict: &mut Verdict) {
             _ => (Rule::WrongAnswer, "was answered wrongly"),
         };
         let detail = format!("{by:?} {what}: {seen:?}");
-        verdict.violations.push(violation(rule, code, detail));
+        report.violations.push(violation(rule, code, detail));
     }
 }
 
@@ -49,7 +49,7 @@ fn logged_out(history: &History, code: &CodeHistory, before: crate::history::Tic
 }
 
 /// Checks that a family is inactive on every node after its code was presented again.
-pub(super) fn check_family(story: &Story<'_>, verdict: &mut Verdict) {
+pub(super) fn check_family(story: &Story<'_>, report: &mut CheckReport) {
     let Some(code) = story.code else { return };
     let thief =
         |it: &&crate::history::Redemption| it.by == Redeemer::Thief && it.seen == Redeemed::Already;
@@ -59,7 +59,7 @@ pub(super) fn check_family(story: &Story<'_>, verdict: &mut Verdict) {
     for (node, seen) in &story.seen {
         if let Some(FamilySeen::Present { dead: None, .. }) = seen {
             let detail = format!("{node} says it lives, although its code came back");
-            verdict.violations.push(story.violation(Rule::MissedTheft, detail));
+            report.violations.push(story.violation(Rule::MissedTheft, detail));
         }
     }
 }
@@ -72,7 +72,7 @@ fn violation(rule: Rule, code: &CodeHistory, detail: String) -> Violation {
 mod tests {
     use jeton_core::ids::{ClientId, FamilyId, Position, SubjectId, TenantId};
 
-    use super::super::judge;
+    use super::super::check_history;
     use super::*;
     use crate::history::{Call, FamilyKey, Redemption, Revocation, Roots, Target, Tick};
 
@@ -101,7 +101,7 @@ mod tests {
             history.revocations.push(Revocation { target, call, acknowledged });
         }
         history.codes.push(CodeHistory { tenant, roots, redemptions });
-        judge(&history, &[]).violations.iter().map(|v| v.rule).collect()
+        check_history(&history, &[]).violations.iter().map(|v| v.rule).collect()
     }
 
     #[test]

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use jeton_core::ids::Position;
 
-use super::{Rule, Verdict};
+use super::{CheckReport, Rule};
 use crate::history::NodeView;
 
 /// Compares the digests at all positions that several nodes reported. At least one position must
 /// have been reported by all nodes.
-pub(super) fn check(nodes: &[NodeView], verdict: &mut Verdict) {
+pub(super) fn check(nodes: &[NodeView], report: &mut CheckReport) {
     if common_position(nodes).is_none() {
-        verdict.add(Rule::Undecided, "the nodes reported no digest at a common position".into());
+        report.add(Rule::Undecided, "the nodes reported no digest at a common position".into());
     }
     let mut first: BTreeMap<Position, (&str, &str)> = BTreeMap::new();
     for node in nodes {
@@ -20,7 +20,7 @@ pub(super) fn check(nodes: &[NodeView], verdict: &mut Verdict) {
             if *seen != digest {
                 let node = &node.node;
                 let detail = format!("at {position}: {seen} on {other}, {digest} on {node}");
-                verdict.add(Rule::DigestsDiffer, detail);
+                report.add(Rule::DigestsDiffer, detail);
             }
         }
     }

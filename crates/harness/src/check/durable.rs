@@ -2,13 +2,13 @@
 
 use jeton_core::ids::Generation;
 
-use super::{Rule, Story, Verdict};
+use super::{CheckReport, Rule, Story};
 use crate::history::{Caller, FamilySeen, RotationSeen};
 
 /// Checks that every node has the family, and that its newest token is the newest acknowledged
 /// successor. It may be one generation newer if a rotation was never answered. The owner's newest
 /// token must be valid.
-pub(super) fn check(story: &Story<'_>, verdict: &mut Verdict) {
+pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
     let newest = newest_acknowledged(story);
     // If the first answer to a rotation was lost, its retry may return "revoked": this is so if a
     // root was revoked after the rotation had succeeded.
@@ -26,9 +26,9 @@ pub(super) fn check(story: &Story<'_>, verdict: &mut Verdict) {
                 judge_head(node, *head, newest, open, *newest_valid)
             }
         };
-        verdict.violations.extend(found.map(|(rule, detail)| story.violation(rule, detail)));
+        report.violations.extend(found.map(|(rule, detail)| story.violation(rule, detail)));
     }
-    check_answers(story, newest, verdict);
+    check_answers(story, newest, report);
 }
 
 fn newest_acknowledged(story: &Story<'_>) -> Generation {
@@ -64,7 +64,7 @@ fn judge_head(
 }
 
 /// Checks for answers that an owner only gets from a cluster that lost data.
-fn check_answers(story: &Story<'_>, newest: Generation, verdict: &mut Verdict) {
+fn check_answers(story: &Story<'_>, newest: Generation, report: &mut CheckReport) {
     for rotation in &story.family.rotations {
         let detail = match &rotation.seen {
             RotationSeen::Refused(refusal) => {
@@ -78,6 +78,6 @@ fn check_answers(story: &Story<'_>, newest: Generation, verdict: &mut Verdict) {
             }
             _ => continue,
         };
-        verdict.violations.push(story.violation(Rule::WrongAnswer, detail));
+        report.violations.push(story.violation(Rule::WrongAnswer, detail));
     }
 }

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jeton_core::ids::{Fence, LockName};
 
-use super::{Rule, Verdict};
+use super::{CheckReport, Rule};
 use crate::history::{Guarded, History, Hold};
 
 /// Checks that the holds of each lock, ordered by fence, never overlap.
-pub(super) fn check(history: &History, verdict: &mut Verdict) {
+pub(super) fn check(history: &History, report: &mut CheckReport) {
     let mut locks: BTreeMap<&LockName, BTreeMap<Fence, &Hold>> = BTreeMap::new();
     for hold in &history.holds {
         if locks.entry(&hold.lock).or_default().insert(hold.fence, hold).is_some() {
-            verdict.add(
+            report.add(
                 Rule::LockOverlap,
                 format!("{}: fence {} was granted twice", hold.lock, hold.fence.0),
             );
@@ -23,16 +23,16 @@ pub(super) fn check(history: &History, verdict: &mut Verdict) {
         for (earlier, later) in holds.values().zip(holds.values().skip(1)) {
             if later.from < earlier.until {
                 let (one, two) = (earlier.fence.0, later.fence.0);
-                verdict.add(Rule::LockOverlap, format!("{lock}: {two} was held while {one} was"));
+                report.add(Rule::LockOverlap, format!("{lock}: {two} was held while {one} was"));
             }
         }
     }
-    check_guarded(history, verdict);
+    check_guarded(history, report);
 }
 
 /// Checks that positions grow with a record's versions, and that fences never decrease. No write
 /// may succeed with a fence after a larger one was granted, no matter which caller held that one.
-fn check_guarded(history: &History, verdict: &mut Verdict) {
+fn check_guarded(history: &History, report: &mut CheckReport) {
     let mut fences: BTreeMap<&LockName, BTreeSet<u64>> = BTreeMap::new();
     for hold in &history.holds {
         fences.entry(&hold.lock).or_default().insert(hold.fence.0);
@@ -44,14 +44,14 @@ fn check_guarded(history: &History, verdict: &mut Verdict) {
         let granted = fences.entry(lock).or_default();
         granted.insert(fence.0);
         if records.entry(lock).or_default().insert(made.version, (fence, made)).is_some() {
-            verdict
+            report
                 .add(Rule::StaleWrite, format!("{lock}: version {} was made twice", made.version));
         }
     }
     for (lock, versions) in &records {
         for ((one, earlier), (two, later)) in versions.values().zip(versions.values().skip(1)) {
             if two < one || later.position <= earlier.position {
-                verdict
+                report
                     .add(Rule::StaleWrite, format!("{lock}: {} was written over {}", two.0, one.0));
             }
         }
@@ -59,7 +59,7 @@ fn check_guarded(history: &History, verdict: &mut Verdict) {
             let at = made.position.0;
             let newer = fences[lock].range(fence.0 + 1..at.max(fence.0 + 1)).next();
             if at <= fence.0 || newer.is_some() {
-                verdict.add(
+                report.add(
                     Rule::StaleWrite,
                     format!("{lock}: {} wrote at {at}, after {newer:?}", fence.0),
                 );
@@ -89,10 +89,10 @@ mod tests {
             until: at(*until),
         });
         let history = History { holds: holds.collect(), ..History::default() };
-        let mut verdict = Verdict::default();
-        check(&history, &mut verdict);
-        assert_eq!(verdict.count(Rule::LockOverlap), verdict.violations.len());
-        verdict.violations.len()
+        let mut report = CheckReport::default();
+        check(&history, &mut report);
+        assert_eq!(report.count(Rule::LockOverlap), report.violations.len());
+        report.violations.len()
     }
 
     #[test]
@@ -118,10 +118,10 @@ mod tests {
         });
         let guarded = guarded.collect();
         let history = History { holds: vec![hold(10), hold(20)], guarded, ..History::default() };
-        let mut verdict = Verdict::default();
-        check(&history, &mut verdict);
-        assert_eq!(verdict.count(Rule::StaleWrite), verdict.violations.len());
-        verdict.violations.len()
+        let mut report = CheckReport::default();
+        check(&history, &mut report);
+        assert_eq!(report.count(Rule::StaleWrite), report.violations.len());
+        report.violations.len()
     }
 
     #[test]

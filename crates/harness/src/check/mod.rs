@@ -84,12 +84,12 @@ impl fmt::Display for Violation {
 
 /// The result of the check.
 #[derive(Debug, Clone, Default)]
-pub struct Verdict {
+pub struct CheckReport {
     /// Empty if all promises were kept.
     pub violations: Vec<Violation>,
 }
 
-impl Verdict {
+impl CheckReport {
     /// Whether every promise was kept.
     pub fn ok(&self) -> bool {
         self.violations.is_empty()
@@ -112,21 +112,21 @@ impl Verdict {
 }
 
 /// Checks a run.
-pub fn judge(history: &History, nodes: &[NodeView]) -> Verdict {
+pub fn check_history(history: &History, nodes: &[NodeView]) -> CheckReport {
     let case = Case::new(history, nodes);
-    let mut verdict = Verdict::default();
+    let mut report = CheckReport::default();
     for story in case.stories() {
-        chain::check(&story, &mut verdict);
-        durable::check(&story, &mut verdict);
-        revoked::check(&story, &mut verdict);
-        stolen::check(&story, &mut verdict);
-        codes::check_family(&story, &mut verdict);
+        chain::check(&story, &mut report);
+        durable::check(&story, &mut report);
+        revoked::check(&story, &mut report);
+        stolen::check(&story, &mut report);
+        codes::check_family(&story, &mut report);
     }
-    codes::check(history, &mut verdict);
-    locks::check(history, &mut verdict);
-    views::check(history, &mut verdict);
-    digests::check(nodes, &mut verdict);
-    verdict
+    codes::check(history, &mut report);
+    locks::check(history, &mut report);
+    views::check(history, &mut report);
+    digests::check(nodes, &mut report);
+    report
 }
 
 /// The records of a run, indexed.

@@ -3,19 +3,19 @@
 use jeton_core::ids::Position;
 use jeton_core::reply::RevocationCause;
 
-use super::{Rule, Story, Verdict};
+use super::{CheckReport, Rule, Story};
 use crate::history::{Call, Caller, DeadBy, FamilySeen, Redeemer, RotationSeen};
 
 /// Checks that every node reports a revoked family as inactive. No operation on it may succeed at a
 /// later position, or if it was called after the revocation's answer. Every refusal as "revoked"
 /// must name a cause that a caller created.
-pub(super) fn check(story: &Story<'_>, verdict: &mut Verdict) {
-    check_nodes(story, verdict);
-    check_successes(story, verdict);
-    check_refusals(story, verdict);
+pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
+    check_nodes(story, report);
+    check_successes(story, report);
+    check_refusals(story, report);
 }
 
-fn check_nodes(story: &Story<'_>, verdict: &mut Verdict) {
+fn check_nodes(story: &Story<'_>, report: &mut CheckReport) {
     let first = story.in_force().filter_map(|r| r.acknowledged).min();
     for (node, seen) in &story.seen {
         let Some(FamilySeen::Present { dead, .. }) = seen else { continue };
@@ -35,11 +35,11 @@ fn check_nodes(story: &Story<'_>, verdict: &mut Verdict) {
             }
             _ => None,
         };
-        verdict.violations.extend(found.map(|(rule, detail)| story.violation(rule, detail)));
+        report.violations.extend(found.map(|(rule, detail)| story.violation(rule, detail)));
     }
 }
 
-fn check_successes(story: &Story<'_>, verdict: &mut Verdict) {
+fn check_successes(story: &Story<'_>, report: &mut CheckReport) {
     let in_force: Vec<(Position, Call)> =
         story.in_force().filter_map(|r| Some((r.acknowledged?, r.call))).collect();
     for rotation in &story.family.rotations {
@@ -55,12 +55,12 @@ fn check_successes(story: &Story<'_>, verdict: &mut Verdict) {
                 "revoked at {at}, yet generation {} got a successor made at {}",
                 rotation.presented.0, successor.position
             );
-            verdict.violations.push(story.violation(Rule::SucceededWhenDead, detail));
+            report.violations.push(story.violation(Rule::SucceededWhenDead, detail));
         }
     }
 }
 
-fn check_refusals(story: &Story<'_>, verdict: &mut Verdict) {
+fn check_refusals(story: &Story<'_>, report: &mut CheckReport) {
     for rotation in &story.family.rotations {
         let detail = match &rotation.seen {
             RotationSeen::Revoked { cause, position }
@@ -73,7 +73,7 @@ fn check_refusals(story: &Story<'_>, verdict: &mut Verdict) {
             }
             _ => continue,
         };
-        verdict.violations.push(story.violation(Rule::FalseRevocation, detail));
+        report.violations.push(story.violation(Rule::FalseRevocation, detail));
     }
 }
 

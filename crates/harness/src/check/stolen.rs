@@ -1,12 +1,12 @@
 //! Checks that a spent token presented after its grace period is detected, and that its family is
 //! revoked.
 
-use super::{Rule, Story, Verdict};
+use super::{CheckReport, Rule, Story};
 use crate::history::{Caller, FamilySeen, RotationSeen};
 
 /// Checks that no thief received a token. Once a thief was answered, the family must be inactive on
 /// every node, and no operation on it may succeed that was called after the answer.
-pub(super) fn check(story: &Story<'_>, verdict: &mut Verdict) {
+pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
     if !story.robbed() {
         return;
     }
@@ -22,13 +22,13 @@ pub(super) fn check(story: &Story<'_>, verdict: &mut Verdict) {
                 "the stolen generation {} was answered {:?}",
                 theft.presented.0, theft.seen
             );
-            verdict.violations.push(story.violation(Rule::MissedTheft, detail));
+            report.violations.push(story.violation(Rule::MissedTheft, detail));
             continue;
         }
         for (node, seen) in &story.seen {
             if let Some(FamilySeen::Present { dead: None, .. }) = seen {
                 let detail = format!("{node} says it lives after a caught theft");
-                verdict.violations.push(story.violation(Rule::MissedTheft, detail));
+                report.violations.push(story.violation(Rule::MissedTheft, detail));
             }
         }
         let served = story.family.rotations.iter().find(|r| {
@@ -37,7 +37,7 @@ pub(super) fn check(story: &Story<'_>, verdict: &mut Verdict) {
         });
         if let Some(served) = served {
             let detail = format!("generation {} succeeded after a theft", served.presented.0);
-            verdict.violations.push(story.violation(Rule::SucceededWhenDead, detail));
+            report.violations.push(story.violation(Rule::SucceededWhenDead, detail));
         }
     }
 }

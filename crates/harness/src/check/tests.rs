@@ -5,7 +5,7 @@ use jeton_core::ids::{
 };
 use jeton_core::reply::RevocationCause;
 
-use super::{Rule, judge};
+use super::{Rule, check_history};
 use crate::history::{
     Call, Caller, Creation, DeadBy, FamilyKey, FamilySeen, History, NodeView, Revocation, Roots,
     Rotation, RotationSeen, Successor, Target, Tick,
@@ -106,8 +106,8 @@ impl Tale {
     }
 
     fn rules(&self) -> Vec<Rule> {
-        let verdict = judge(&self.history, &self.nodes);
-        let mut rules: Vec<Rule> = verdict.violations.iter().map(|v| v.rule).collect();
+        let report = check_history(&self.history, &self.nodes);
+        let mut rules: Vec<Rule> = report.violations.iter().map(|v| v.rule).collect();
         rules.sort_unstable();
         rules.dedup();
         rules
@@ -123,7 +123,7 @@ fn a_good_history_passes() {
     tale.present(1, Caller::Owner, RotationSeen::Replayed(successor));
     tale.everywhere(&alive(2));
     assert_eq!(tale.rules(), []);
-    assert!(judge(&tale.history, &tale.nodes).digests_equal(&tale.nodes));
+    assert!(check_history(&tale.history, &tale.nodes).digests_equal(&tale.nodes));
 }
 
 #[test]
@@ -324,7 +324,7 @@ fn replicas_that_differ_are_found_and_no_common_position_is_undecided() {
     tale.everywhere(&alive(0));
     tale.nodes[2].digests = [(Position(4_096), "bb".to_owned())].into();
     assert_eq!(tale.rules(), [Rule::DigestsDiffer]);
-    assert!(!judge(&tale.history, &tale.nodes).digests_equal(&tale.nodes));
+    assert!(!check_history(&tale.history, &tale.nodes).digests_equal(&tale.nodes));
     tale.nodes[2].digests = [(Position(8_192), "aa".to_owned())].into();
     assert_eq!(tale.rules(), [Rule::Undecided]);
 }

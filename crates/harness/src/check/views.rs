@@ -1,28 +1,28 @@
 //! Checks that local views deny what was revoked, as soon as they claim to be new enough.
 
-use super::{Rule, Verdict};
+use super::{CheckReport, Rule};
 use crate::history::History;
 
 /// Checks that every acknowledged revocation reached the view. The view must not have allowed
 /// access while it claimed to be newer, and must not have denied other users.
-pub(super) fn check(history: &History, verdict: &mut Verdict) {
-    for look in &history.looks {
-        let (tenant, subject, at) = (&look.tenant, &look.subject, look.position);
-        if look.denied_after.is_none() {
+pub(super) fn check(history: &History, report: &mut CheckReport) {
+    for delay in &history.view_delays {
+        let (tenant, subject, at) = (&delay.tenant, &delay.subject, delay.position);
+        if delay.denied_after.is_none() {
             let detail =
                 format!("a view of {tenant} never received the revocation of {subject} at {at}");
-            verdict.add(Rule::Lost, detail);
+            report.add(Rule::Lost, detail);
         }
-        if look.let_in > 0 {
+        if delay.let_in > 0 {
             let detail = format!(
                 "a view of {tenant} let {subject} in {} times, cut at {at}, which it knew",
-                look.let_in
+                delay.let_in
             );
-            verdict.add(Rule::StaleView, detail);
+            report.add(Rule::StaleView, detail);
         }
-        if look.wrongly_denied {
+        if delay.wrongly_denied {
             let detail = format!("a view of {tenant} denied a subject that nobody revoked");
-            verdict.add(Rule::FalseRevocation, detail);
+            report.add(Rule::FalseRevocation, detail);
         }
     }
 }
@@ -34,10 +34,10 @@ mod tests {
     use jeton_core::ids::{Position, SubjectId, TenantId};
 
     use super::*;
-    use crate::history::Look;
+    use crate::history::ViewDelay;
 
-    fn rules(change: impl FnOnce(&mut Look)) -> Vec<Rule> {
-        let mut look = Look {
+    fn rules(change: impl FnOnce(&mut ViewDelay)) -> Vec<Rule> {
+        let mut delay = ViewDelay {
             tenant: TenantId::new("acme").unwrap(),
             subject: SubjectId::new("alice").unwrap(),
             position: Position(7),
@@ -45,18 +45,18 @@ mod tests {
             let_in: 0,
             wrongly_denied: false,
         };
-        change(&mut look);
-        let history = History { looks: vec![look], ..History::default() };
-        let mut verdict = Verdict::default();
-        check(&history, &mut verdict);
-        verdict.violations.iter().map(|violation| violation.rule).collect()
+        change(&mut delay);
+        let history = History { view_delays: vec![delay], ..History::default() };
+        let mut report = CheckReport::default();
+        check(&history, &mut report);
+        report.violations.iter().map(|violation| violation.rule).collect()
     }
 
     #[test]
     fn a_view_that_misses_or_invents_a_revocation_is_a_violation() {
         assert_eq!(rules(|_| {}), []);
-        assert_eq!(rules(|look| look.denied_after = None), [Rule::Lost]);
-        assert_eq!(rules(|look| look.let_in = 1), [Rule::StaleView]);
-        assert_eq!(rules(|look| look.wrongly_denied = true), [Rule::FalseRevocation]);
+        assert_eq!(rules(|delay| delay.denied_after = None), [Rule::Lost]);
+        assert_eq!(rules(|delay| delay.let_in = 1), [Rule::StaleView]);
+        assert_eq!(rules(|delay| delay.wrongly_denied = true), [Rule::FalseRevocation]);
     }
 }

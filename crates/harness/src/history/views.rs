@@ -6,7 +6,7 @@ use jeton_core::ids::{Position, SubjectId, TenantId};
 
 /// How one acknowledged revocation reached a local view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Look {
+pub struct ViewDelay {
     /// The tenant of the view.
     pub tenant: TenantId,
     /// The revoked user.

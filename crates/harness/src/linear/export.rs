@@ -11,18 +11,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::json;
 
-use super::{History, Operation, Verdict};
+use super::{History, Linearizability, Operation};
 
 /// Writes a history and its verdict to a new file, if the environment names a directory for them.
 #[allow(clippy::disallowed_methods)] // the file belongs to the test alone
-pub(super) fn write<O: Operation>(History(calls): &History<O>, verdict: &Verdict<O>) {
+pub(super) fn write<O: Operation>(History(calls): &History<O>, verdict: &Linearizability<O>) {
     static WRITTEN: AtomicU64 = AtomicU64::new(0);
     let Some(dir) = std::env::var_os("JETON_LINEAR_HISTORIES") else { return };
     let model = std::any::type_name::<O>().rsplit("::").next();
     let linearizable = match verdict {
-        Verdict::Linearizable => Some(true),
-        Verdict::Contradiction(_) => Some(false),
-        Verdict::Undecided => None,
+        Linearizability::Linearizable => Some(true),
+        Linearizability::Contradiction(_) => Some(false),
+        Linearizability::Undecided => None,
     };
     let history = json!({ "model": model, "linearizable": linearizable, "calls": calls });
     let (process, number) = (std::process::id(), WRITTEN.fetch_add(1, Ordering::Relaxed));

@@ -24,7 +24,7 @@ fn history<O: Operation>(calls: impl IntoIterator<Item = (u64, u64, O)>) -> Hist
 
 #[track_caller]
 fn holds<O: Operation>(calls: impl IntoIterator<Item = (u64, u64, O)>) {
-    if let Verdict::Contradiction(history) = check(&history(calls)) {
+    if let Linearizability::Contradiction(history) = check(&history(calls)) {
         panic!("{history}");
     }
 }
@@ -33,7 +33,7 @@ fn holds<O: Operation>(calls: impl IntoIterator<Item = (u64, u64, O)>) {
 #[track_caller]
 fn breaks<O: Operation>(calls: impl IntoIterator<Item = (u64, u64, O)>) -> usize {
     match check(&history(calls)) {
-        Verdict::Contradiction(shortest) => shortest.0.len(),
+        Linearizability::Contradiction(shortest) => shortest.0.len(),
         _ => panic!("it is explained"),
     }
 }

@@ -101,8 +101,8 @@ impl Caller {
     }
 
     async fn rotate(&mut self, held: &mut Held) -> Fate {
-        let seen = self.present(held, &held.token.clone(), history::Caller::Owner).await;
-        after(held, seen)
+        let (seen, token) = self.present(held, &held.token.clone(), history::Caller::Owner).await;
+        after(held, seen, token)
     }
 
     /// Loses a reply on purpose, then retries with the same request id.
@@ -123,7 +123,7 @@ impl Caller {
         let again = present::rotate(&second, tenant, &token, &roots, &name).await;
         let owner = history::Caller::Owner;
         workload.recorder.rotation(invoked, &held.key, token.generation(), owner, again.0.clone());
-        after(held, again)
+        after(held, again.0, again.1)
     }
 
     /// Presents one token many times at once, through all nodes.
@@ -152,8 +152,8 @@ impl Caller {
         let callers: Vec<_> = callers.collect();
         let answers = join_all(callers).await;
         let mut dead = false;
-        for answer in answers {
-            dead |= matches!(after(held, answer), Fate::Dead);
+        for (seen, token) in answers {
+            dead |= matches!(after(held, seen, token), Fate::Dead);
         }
         if dead { Fate::Dead } else { Fate::Lives }
     }
@@ -177,7 +177,7 @@ impl Caller {
         } else {
             (theft.await, None)
         };
-        let served = rotation.map(|rotation| after(&mut held, rotation));
+        let served = rotation.map(|(seen, token)| after(&mut held, seen, token));
         let fate = match theft.0 {
             // The outcome is unknown; the next rotation will show it.
             RotationSeen::Unknown => served.unwrap_or(Fate::Lives),
@@ -242,7 +242,7 @@ async fn play(
 }
 
 /// Updates the owner's family after an answer.
-fn after(held: &mut Held, (seen, token): (RotationSeen, Option<RefreshToken>)) -> Fate {
+fn after(held: &mut Held, seen: RotationSeen, token: Option<RefreshToken>) -> Fate {
     match seen {
         RotationSeen::Reused { .. } | RotationSeen::Revoked { .. } | RotationSeen::Refused(_) => {
             return Fate::Dead;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Kill, Plan, Workload};
-use crate::check::{Verdict, judge};
+use crate::check::{CheckReport, check_history};
 use crate::cluster::Cluster;
 use crate::recorder::{Recorder, Totals};
 use crate::survey;
@@ -61,7 +61,7 @@ pub struct Drill {
     /// Whether all replicas were equal at one position.
     pub digests_equal: bool,
     /// The violations that were found.
-    pub verdict: Verdict,
+    pub verdict: CheckReport,
 }
 
 impl Drill {
@@ -108,7 +108,7 @@ impl Drill {
         let history = recorder.take();
         notify(Moment::Surveying { families: history.families.len() });
         let nodes = survey::survey(cluster, &history, &newest).await?;
-        let verdict = judge(&history, &nodes);
+        let verdict = check_history(&history, &nodes);
         let digests_equal = verdict.digests_equal(&nodes);
         Ok(Self { totals, leader_kills, unavailable, digests_equal, verdict })
     }

@@ -10,7 +10,7 @@ use jeton_core::ids::{Position, SubjectId};
 use tokio::time::{Instant, sleep};
 
 use super::{TENANTS, Workload};
-use crate::history::Look;
+use crate::history::ViewDelay;
 
 /// Time between two checks.
 const LOOK: Duration = Duration::from_millis(1);
@@ -35,13 +35,13 @@ impl Resource {
 
     /// Checks the view until it denies access for claims issued before the revocation at
     /// `position`. Call it right after the acknowledgement.
-    pub(crate) async fn look(
+    pub(crate) async fn await_denial(
         &self,
         workload: &Workload,
         tenant: usize,
         subject: SubjectId,
         position: Position,
-    ) -> Look {
+    ) -> ViewDelay {
         let acknowledged = Instant::now();
         let view = &self.views[tenant];
         let before = Position(position.0.saturating_sub(1));
@@ -64,6 +64,6 @@ impl Resource {
         };
         let wrongly_denied = matches!(view.check(&bystander), Verdict::Denied(_));
         let tenant = workload.tenants[tenant].clone();
-        Look { tenant, subject, position, denied_after, let_in, wrongly_denied }
+        ViewDelay { tenant, subject, position, denied_after, let_in, wrongly_denied }
     }
 }

@@ -34,8 +34,8 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<Resource>) {
         if let (Some(at), None) = (at, device) {
             let (workload, resource) = (Arc::clone(&workload), Arc::clone(&resource));
             looks.spawn(async move {
-                let look = resource.look(&workload, user.tenant, user.subject, at).await;
-                workload.recorder.look(look);
+                let delay = resource.await_denial(&workload, user.tenant, user.subject, at).await;
+                workload.recorder.view_delay(delay);
             });
         }
     }

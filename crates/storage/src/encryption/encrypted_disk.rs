@@ -35,7 +35,7 @@ const VERSION: u32 = 1;
 const CHUNK_BYTES: usize = 4096;
 const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + SEAL_BYTES;
 
-/// See the module.
+/// A disk that encrypts its files, and stores them on another disk.
 pub struct EncryptedDisk {
     below: Arc<dyn Disk>,
     keyring: Arc<Keyring>,

@@ -263,7 +263,7 @@ impl Shared {
         to: u64,
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, LogError> {
-        let mut found = Found { entries: Vec::new(), bytes: 0, bytes_max };
+        let mut found = CollectedEntries { entries: Vec::new(), bytes: 0, bytes_max };
         let mut truncations = None;
         let mut next = from;
         loop {
@@ -316,7 +316,7 @@ impl Shared {
     }
 
     fn run(&self) {
-        let _end = End(self);
+        let _end = StopGuard(self);
         self.mark();
         let mut is_marked = true;
         loop {
@@ -413,9 +413,9 @@ impl Shared {
 
 /// Fails all waiting and later writes when the flusher's thread ends, even if a callback panicked.
 /// Otherwise their callers would wait forever.
-struct End<'a>(&'a Shared);
+struct StopGuard<'a>(&'a Shared);
 
-impl Drop for End<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.spare.stop();
         let mut core = self.0.core.lock();
@@ -514,13 +514,13 @@ impl Op {
 }
 
 /// Entries collected by a read.
-struct Found {
+struct CollectedEntries {
     entries: Vec<(u64, Bytes)>,
     bytes: usize,
     bytes_max: usize,
 }
 
-impl Found {
+impl CollectedEntries {
     /// Adds an entry if it fits into `bytes_max`. The first entry always fits.
     fn add(&mut self, index: u64, entry: Bytes) -> bool {
         let bytes = self.bytes + entry.len();

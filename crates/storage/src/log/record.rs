@@ -71,7 +71,9 @@ pub fn size(payload_bytes: usize) -> usize {
 /// Appends a record to `buffer` and returns its header's crc.
 pub fn encode(
     buffer: &mut Vec<u8>,
-    (kind, index, payload): (Kind, u64, &[u8]),
+    kind: Kind,
+    index: u64,
+    payload: &[u8],
     previous: u32,
     synced_to: u32,
 ) -> u32 {

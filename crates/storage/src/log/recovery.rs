@@ -125,7 +125,7 @@ struct Newest {
 }
 
 /// Why the records of a segment end.
-enum End {
+enum SegmentEnd {
     Sealed,
     At(usize),
 }
@@ -158,8 +158,8 @@ impl Replay {
         }
         self.index.add_segment(sequence, file.clone(), self.kept.next);
         let end = self.records(sequence, &file, content)?;
-        self.last = Some((sequence, matches!(end, End::Sealed)));
-        if let End::At(at) = end {
+        self.last = Some((sequence, matches!(end, SegmentEnd::Sealed)));
+        if let SegmentEnd::At(at) = end {
             self.torn = self.judge_tail(sequence, content, at)?;
             let crc = self.crc.unwrap_or(0);
             self.tail = Some(Tail { sequence, file, bytes: content.len(), at, crc });
@@ -173,7 +173,7 @@ impl Replay {
         sequence: u64,
         file: &SegmentFile,
         content: &[u8],
-    ) -> Result<End, LogError> {
+    ) -> Result<SegmentEnd, LogError> {
         let path = segment::path(&self.dir, sequence);
         let mut at = FIRST_RECORD;
         loop {
@@ -205,10 +205,10 @@ impl Replay {
             let (file, synced_to) = (file.clone(), header.synced_to as usize);
             self.newest = Some(Newest { sequence, file, synced_to, end: at });
             if header.kind == Kind::Seal {
-                return Ok(End::Sealed);
+                return Ok(SegmentEnd::Sealed);
             }
         }
-        Ok(End::At(at))
+        Ok(SegmentEnd::At(at))
     }
 
     fn take(&mut self, header: &record::Header, payload: Bytes, at: usize) -> Result<(), String> {
@@ -356,7 +356,7 @@ mod tests {
         disk.create_dir_all(dir).unwrap();
         let file = segment::create(&disk, dir, 1, 4_096)?;
         let mut begin = Vec::new();
-        record::encode(&mut begin, (Kind::Begin, next, &first.to_le_bytes()), 0, 0);
+        record::encode(&mut begin, Kind::Begin, next, &first.to_le_bytes(), 0, 0);
         file.write_at(&begin, FIRST_RECORD as u64).unwrap();
         recover(&disk, dir, 4_096)
     }

@@ -83,7 +83,9 @@ impl SegmentFile {
     /// Encrypts the payload of a record, if this segment is encrypted.
     pub fn seal<'p>(
         &self,
-        (kind, index, payload): (Kind, u64, &'p [u8]),
+        kind: Kind,
+        index: u64,
+        payload: &'p [u8],
         previous: u32,
     ) -> Cow<'p, [u8]> {
         let Some(cipher) = self.cipher.as_ref().filter(|_| !payload.is_empty()) else {

@@ -177,10 +177,10 @@ impl Writer {
 
     fn push(&mut self, kind: Kind, index: u64, payload: &[u8]) -> u32 {
         let at = self.end();
-        let sealed = self.tail.file.seal((kind, index, payload), self.tail.crc);
-        let record = (kind, index, &*sealed);
+        let sealed = self.tail.file.seal(kind, index, payload, self.tail.crc);
         let synced_to = self.synced_to as u32;
-        self.tail.crc = record::encode(&mut self.buffer, record, self.tail.crc, synced_to);
+        self.tail.crc =
+            record::encode(&mut self.buffer, kind, index, &sealed, self.tail.crc, synced_to);
         at as u32
     }
 

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// the filter.
 const KEYS_PER_16_WORDS: usize = 85;
 
-/// A Bloom filter of keys: see the module.
+/// A Bloom filter of keys, with all bits of a key in one word.
 #[derive(Debug, Default)]
 pub(super) struct Filter {
     words: Box<[u64]>,

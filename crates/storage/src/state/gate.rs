@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 use super::error::StateError;
 
 #[derive(Debug, Default)]
-struct Now {
+struct GateState {
     /// Memory of both overlays.
     bytes: usize,
     /// A checkpoint is due because of the active overlay.
@@ -21,7 +21,7 @@ struct Now {
     nudged: bool,
 }
 
-impl Now {
+impl GateState {
     fn check(&self) -> Result<(), StateError> {
         let stopped = self.stopped.clone();
         stopped.map_or(Ok(()), |why| Err(StateError::Stopped(why)))
@@ -30,7 +30,7 @@ impl Now {
 
 #[derive(Debug, Default)]
 pub(super) struct Gate {
-    now: Mutex<Now>,
+    now: Mutex<GateState>,
     changed: Condvar,
 }
 
@@ -59,7 +59,7 @@ impl Gate {
     /// Stops all writes forever.
     pub(super) fn stop(&self, why: &StateError) {
         let mut now = self.now.lock();
-        now.stopped.get_or_insert_with(|| jeton_core::text::error_chain::in_words(why));
+        now.stopped.get_or_insert_with(|| jeton_core::text::error_chain(why));
         self.changed.notify_all();
     }
 
@@ -109,7 +109,7 @@ impl Gate {
         now.bytes < bytes_max && !now.due && !now.disk_full && now.stopped.is_none()
     }
 
-    fn wait_once(&self, at_most: Duration, idle: impl Fn(&Now) -> bool) {
+    fn wait_once(&self, at_most: Duration, idle: impl Fn(&GateState) -> bool) {
         let mut now = self.now.lock();
         if idle(&now) && !now.nudged && now.stopped.is_none() {
             self.changed.wait_for(&mut now, at_most);

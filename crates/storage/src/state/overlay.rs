@@ -56,7 +56,7 @@ const ENTRIES: usize = 500_000;
 /// such a value stays in memory after it was replaced or removed, and is no longer counted.
 const SHARED_BYTES_MAX: usize = 1024;
 
-/// The writes since the last checkpoint: see the module.
+/// The writes since the last checkpoint, for scans and for lookups by key.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
     /// All writes, for scans and files.

@@ -86,6 +86,16 @@ impl<'r> Row<'r> {
 /// Some rows and removals in ascending order of key.
 pub(super) struct Packed(Box<[u8]>);
 
+/// The numbers at the beginning of [`Packed`] rows.
+#[derive(Clone, Copy)]
+struct Layout {
+    count: usize,
+    /// Whether the end of a row takes four bytes instead of two.
+    wide: bool,
+    /// The length of the prefix that all keys share.
+    prefix: usize,
+}
+
 impl Packed {
     /// Packs rows.
     ///
@@ -131,15 +141,15 @@ impl Packed {
         Self(out.into_boxed_slice())
     }
 
-    fn head(&self) -> (usize, bool, usize) {
+    fn head(&self) -> Layout {
         let count = u32::from_ne_bytes(self.0[..4].try_into().expect("four bytes"));
         let prefix = u16::from_ne_bytes(self.0[4..6].try_into().expect("two bytes"));
-        ((count & !WIDE) as usize, count & WIDE != 0, usize::from(prefix))
+        Layout { count: (count & !WIDE) as usize, wide: count & WIDE != 0, prefix: prefix.into() }
     }
 
     /// Number of rows and removals.
     pub(super) fn len(&self) -> usize {
-        self.head().0
+        self.head().count
     }
 
     /// Bytes of memory.
@@ -148,7 +158,8 @@ impl Packed {
     }
 
     /// Start and end of the row at index `at`.
-    fn span(&self, (count, wide, prefix): (usize, bool, usize), at: usize) -> (usize, usize) {
+    fn span(&self, head: Layout, at: usize) -> (usize, usize) {
+        let Layout { count, wide, prefix } = head;
         let ends = HEAD_BYTES + prefix + count;
         let rows = ends + count * if wide { 4 } else { 2 };
         let end = |at: usize| {
@@ -167,11 +178,11 @@ impl Packed {
     pub(super) fn row(&self, at: usize) -> Row<'_> {
         let head = self.head();
         let (tail, value) = self.rest(head, at);
-        Row { head: &self.0[HEAD_BYTES..HEAD_BYTES + head.2], tail, value }
+        Row { head: &self.0[HEAD_BYTES..HEAD_BYTES + head.prefix], tail, value }
     }
 
     /// The row's key without the prefix, and its value.
-    fn rest(&self, head: (usize, bool, usize), at: usize) -> (&[u8], Option<&[u8]>) {
+    fn rest(&self, head: Layout, at: usize) -> (&[u8], Option<&[u8]>) {
         let (from, to) = self.span(head, at);
         let row = &self.0[from..to];
         let rest = u16::from_ne_bytes(row[..2].try_into().expect("two bytes"));
@@ -187,14 +198,14 @@ impl Packed {
     /// The index of a key, or the index where it would be inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let head = self.head();
-        let prefix = &self.0[HEAD_BYTES..HEAD_BYTES + head.2];
+        let prefix = &self.0[HEAD_BYTES..HEAD_BYTES + head.prefix];
         let (start, rest) = key.split_at(prefix.len().min(key.len()));
         match prefix.cmp(start) {
-            Ordering::Less => return Err(head.0),
+            Ordering::Less => return Err(head.count),
             Ordering::Greater => return Err(0),
             Ordering::Equal => {}
         }
-        let (mut low, mut high) = (0, head.0);
+        let (mut low, mut high) = (0, head.count);
         while low < high {
             let middle = low.midpoint(high);
             match self.rest(head, middle).0.cmp(rest) {
@@ -210,9 +221,9 @@ impl Packed {
     /// contain the key.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let head = self.head();
-        let tags = HEAD_BYTES + head.2;
+        let tags = HEAD_BYTES + head.prefix;
         let rest = key.strip_prefix(&self.0[HEAD_BYTES..tags])?;
-        let alike = memchr::memchr_iter(tag(rest), &self.0[tags..tags + head.0]);
+        let alike = memchr::memchr_iter(tag(rest), &self.0[tags..tags + head.count]);
         let mut alike = alike.map(|at| self.rest(head, at));
         alike.find_map(|(tail, value)| (tail == rest).then_some(value))
     }

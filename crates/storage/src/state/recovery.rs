@@ -307,5 +307,5 @@ pub(super) fn damage(error: &StateError) -> Option<String> {
         | StateError::Marker(_) => true,
         _ => false,
     };
-    damaged.then(|| jeton_core::text::error_chain::in_words(error))
+    damaged.then(|| jeton_core::text::error_chain(error))
 }

@@ -4,21 +4,21 @@ use jeton_core::ids::{DurationMs, Fence, TenantId};
 use jeton_core::limits;
 use jeton_core::reply::Flight;
 
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::check::Violation;
 use crate::decode::Consistency;
 use crate::encode;
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::await_response::Outcome;
-use crate::query::{FlightAsked, Query};
+use crate::query::{FlightQuery, Query};
 use crate::response::answer;
 
 /// Builds the request.
 #[must_use]
 pub fn encode(
     tenant: &TenantId,
-    asked: &FlightAsked,
+    asked: &FlightQuery,
     consistency: Consistency,
 ) -> v1::AwaitRequest {
     v1::AwaitRequest {
@@ -37,7 +37,7 @@ pub(crate) fn decode(r: v1::AwaitRequest) -> Result<Query, Violation> {
         return Err(Violation::new("wait_ms", problem));
     }
     let (lock, after) = (read("lock", r.lock)?, Fence(r.after_fence));
-    Ok(Query::Flight(FlightAsked { lock, after, wait }))
+    Ok(Query::Flight(FlightQuery { lock, after, wait }))
 }
 
 /// Builds the response.
@@ -55,7 +55,7 @@ pub fn reply(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse {
 
 answer!(
     /// The result, or who is at it.
-    (r: AwaitResponse, read) -> Seen<Flight> {
+    (r: AwaitResponse, read) -> ReadOutcome<Flight> {
         Outcome::Landed(it) => Flight::Landed { fence: Fence(it.fence), sealed: it.sealed_result },
         Outcome::Flying(it) => Flight::Flying(read("flying", it)?),
         Outcome::Grounded(_) => Flight::Grounded,

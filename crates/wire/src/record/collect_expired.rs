@@ -6,7 +6,7 @@ use jeton_core::limits;
 use jeton_core::reply::Done;
 
 use crate::Failure;
-use crate::answer::{Answered, unless_refused};
+use crate::answer::{WriteOutcome, unless_refused};
 use crate::check::Violation;
 use crate::decode::Write;
 use crate::encode::Header;
@@ -24,7 +24,7 @@ pub struct Collected {
 }
 
 /// The answer to a client.
-pub type Answer = Answered<Collected>;
+pub type Answer = WriteOutcome<Collected>;
 
 message!(
     CollectExpired =

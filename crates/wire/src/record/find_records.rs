@@ -5,14 +5,14 @@ use jeton_core::reply::{RecordPage, RecordView};
 use jeton_core::text::hex;
 
 use super::view;
-use crate::answer::{Page, Seen, page};
+use crate::answer::{Page, ReadOutcome, page};
 use crate::check::Violation;
 use crate::decode::{Consistency, page_size};
 use crate::encode;
 use crate::field::{Wire, read};
 use crate::pb::v1;
 use crate::pb::v1::find_records_response::Outcome;
-use crate::query::{Query, RecordsAsked};
+use crate::query::{Query, RecordPageQuery};
 use crate::response::answer;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
@@ -44,7 +44,7 @@ pub(crate) fn decode(r: v1::FindRecordsRequest) -> Result<Query, Violation> {
         })?),
     };
     let (kind, index) = (read("kind", r.kind)?, read("index_key", r.index_key)?);
-    Ok(Query::Records(RecordsAsked { kind, index, after, records_max }))
+    Ok(Query::Records(RecordPageQuery { kind, index, after, records_max }))
 }
 
 /// Returns the token of the page after `after`.
@@ -65,7 +65,7 @@ pub fn reply(read: v1::ReadMark, page: RecordPage) -> v1::FindRecordsResponse {
 
 answer!(
     /// The page: records in the order of their keys.
-    (r: FindRecordsResponse, read) -> Seen<Page<RecordView>> {
+    (r: FindRecordsResponse, read) -> ReadOutcome<Page<RecordView>> {
         Outcome::Page(it) => page(it.records, it.next_page_token, view::decode)?
     }
 );

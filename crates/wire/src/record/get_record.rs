@@ -6,7 +6,7 @@ use jeton_core::ids::{RecordKind, TenantId};
 use jeton_core::reply::RecordView;
 
 use super::view;
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::check::Violation;
 use crate::decode::Consistency;
 use crate::encode;
@@ -59,5 +59,7 @@ pub fn reply(read: v1::ReadMark, record: RecordView) -> v1::GetRecordResponse {
 
 answer!(
     /// The record.
-    (r: GetRecordResponse, read) -> Seen<RecordView> { Outcome::Record(it) => view::decode(*it)? }
+    (r: GetRecordResponse, read) -> ReadOutcome<RecordView> {
+        Outcome::Record(it) => view::decode(*it)?
+    }
 );

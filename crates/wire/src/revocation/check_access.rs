@@ -4,7 +4,7 @@ use jeton_core::access::{Access, AccessClaims, Basis, Denied};
 use jeton_core::ids::{Position, TenantId, UnixMs};
 use jeton_core::limits;
 
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
 use crate::field::{Wire, choice, message, read, unknown_here};
@@ -93,12 +93,12 @@ fn access(access: Access) -> v1::Access {
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn answer(r: v1::CheckAccessResponse) -> Result<Seen<Vec<Access>>, Violation> {
+pub fn answer(r: v1::CheckAccessResponse) -> Result<ReadOutcome<Vec<Access>>, Violation> {
     let outcome = match r.refusal {
         Some(pb) => Err(refusal::decode(pb)?),
         None => Ok(r.answers.into_iter().map(access_from).collect::<Result<_, _>>()?),
     };
-    Seen::of(r.read, outcome)
+    ReadOutcome::of(r.read, outcome)
 }
 
 fn access_from(pb: v1::Access) -> Result<Access, Violation> {

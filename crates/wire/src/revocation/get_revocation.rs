@@ -4,7 +4,7 @@ use jeton_core::ids::{Position, UnixMs};
 use jeton_core::reply::{RevocationView, SweepProgress};
 
 use super::{criteria_of, excepted, kept};
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::field::{Wire, message, read};
 use crate::pb::v1;
@@ -44,7 +44,7 @@ pub fn reply(read: v1::ReadMark, view: &RevocationView) -> v1::GetRevocationResp
 
 answer!(
     /// The revocation.
-    (r: GetRevocationResponse, read) -> Seen<RevocationView> {
+    (r: GetRevocationResponse, read) -> ReadOutcome<RevocationView> {
         Outcome::Revocation(it) => view(it)?
     }
 );

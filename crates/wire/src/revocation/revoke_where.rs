@@ -6,9 +6,9 @@ use jeton_core::reply::{Done, MatchCount, RevokedWhere};
 
 use super::{criteria_of, except, excepted, kept};
 use crate::Failure;
-use crate::answer::{Answered, unless_refused};
+use crate::answer::{WriteOutcome, unless_refused};
 use crate::check::{self, Violation};
-use crate::decode::{Asked, Consistency, Read, Write, name};
+use crate::decode::{CheckedRequest, Consistency, Read, Write, name};
 use crate::encode::Header;
 use crate::field::{Wire as _, message, read};
 use crate::pb::v1;
@@ -16,7 +16,7 @@ use crate::query::Query;
 use crate::reply::misfit;
 
 /// The answer to a client.
-pub type Answer = Answered<Hit>;
+pub type Answer = WriteOutcome<Hit>;
 
 /// The result of a revocation or a dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub fn encode_dry_run(
     }
 }
 
-pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<Asked, Violation> {
+pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violation> {
     let tenant = check::tenant(&r.tenant)?;
     let request = if r.dry_run { None } else { Some(name(r.request.clone())?) };
     let reason = read("reason", r.reason.clone())?;
@@ -88,7 +88,7 @@ pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<Asked, Violation> {
         return match request {
             Some(request) if r == alone => {
                 let revoke = Operation::RevokeGrant(RevokeGrant { grant, reason });
-                Ok(Asked::Write(Write::of(revoke, None).named(tenant, request)))
+                Ok(CheckedRequest::Write(Write::of(revoke, None).named(tenant, request)))
             }
             _ => {
                 let problem = "can't be combined with other criteria, exceptions or a dry run";
@@ -117,13 +117,13 @@ pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<Asked, Violation> {
         Some(request) => {
             let revoke = Box::new(RevokeWhere { matching, except, reason });
             let revoke = Operation::RevokeWhere(revoke);
-            Asked::Write(Write::of(revoke, None).named(tenant, request))
+            CheckedRequest::Write(Write::of(revoke, None).named(tenant, request))
         }
         None => {
             matching.check()?;
             except.check()?;
             let query = Query::Matching(Box::new((matching, except)));
-            Asked::Read(Read { tenant, query, consistency: Consistency::default() })
+            CheckedRequest::Read(Read { tenant, query, consistency: Consistency::default() })
         }
     })
 }

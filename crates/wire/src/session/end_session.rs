@@ -6,7 +6,7 @@ use jeton_core::reply::Done;
 
 use super::{clients, token};
 use crate::Failure;
-use crate::answer::{Answered, Revocation, next};
+use crate::answer::{Revocation, WriteOutcome, next};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::end_session_response::Outcome;
@@ -46,7 +46,7 @@ pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::EndSessionRespons
 
 answer!(
     /// What it did, and the clients to notify.
-    (r: EndSessionResponse, position) -> Answered<SessionEnded> {
+    (r: EndSessionResponse, position) -> WriteOutcome<SessionEnded> {
         Outcome::Ended(it) => SessionEnded {
             revocation: read("result", it.result)?,
             clients: clients(it.clients)?,

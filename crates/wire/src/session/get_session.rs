@@ -5,7 +5,7 @@ use jeton_core::reply::SessionView;
 
 use super::view;
 use crate::Failure;
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::field::Wire as _;
 use crate::pb::v1;
 use crate::pb::v1::get_session_response::Outcome;
@@ -26,7 +26,7 @@ pub fn reply(read: v1::ReadMark, session: SessionView) -> Result<v1::GetSessionR
 
 answer!(
     /// The session, also if it has ended.
-    (r: GetSessionResponse, read) -> Seen<SessionView> {
+    (r: GetSessionResponse, read) -> ReadOutcome<SessionView> {
         Outcome::Session(it) => view::decode(*it)?
     }
 );

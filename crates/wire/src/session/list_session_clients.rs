@@ -4,14 +4,14 @@ use jeton_core::ids::{ClientId, SessionId, TenantId};
 use jeton_core::reply::Page as Rows;
 
 use super::{after, client, token};
-use crate::answer::{Page, Seen, page};
+use crate::answer::{Page, ReadOutcome, page};
 use crate::check::Violation;
 use crate::decode::{Consistency, page_size};
 use crate::encode;
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_session_clients_response::Outcome;
-use crate::query::{ClientsAsked, Query};
+use crate::query::{ClientPageQuery, Query};
 use crate::response::answer;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
@@ -33,7 +33,7 @@ pub fn encode(
 }
 
 pub(crate) fn decode(r: v1::ListSessionClientsRequest) -> Result<Query, Violation> {
-    Ok(Query::SessionClients(ClientsAsked {
+    Ok(Query::SessionClients(ClientPageQuery {
         session: read("session", r.session)?,
         after: after(&r.page_token, ClientId::new)?,
         rows_max: page_size(r.page_size)?,
@@ -52,7 +52,7 @@ pub fn reply(read: v1::ReadMark, page: Rows<ClientId, ClientId>) -> v1::ListSess
 
 answer!(
     /// The page.
-    (r: ListSessionClientsResponse, read) -> Seen<Page<ClientId>> {
+    (r: ListSessionClientsResponse, read) -> ReadOutcome<Page<ClientId>> {
         Outcome::Page(it) => page(it.clients, it.next_page_token, client)?
     }
 );

@@ -4,13 +4,13 @@ use jeton_core::ids::{SessionId, SubjectId, TenantId};
 use jeton_core::reply::{Page as Rows, SessionView};
 
 use super::{after, token, view};
-use crate::answer::{Page, Seen, page};
+use crate::answer::{Page, ReadOutcome, page};
 use crate::check::Violation;
 use crate::decode::{Consistency, page_size};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_sessions_response::Outcome;
-use crate::query::{Query, SessionsAsked};
+use crate::query::{Query, SessionPageQuery};
 use crate::response::answer;
 use crate::{Failure, encode};
 
@@ -35,7 +35,7 @@ pub fn encode(
 }
 
 pub(crate) fn decode(r: v1::ListSessionsRequest) -> Result<Query, Violation> {
-    Ok(Query::Sessions(SessionsAsked {
+    Ok(Query::Sessions(SessionPageQuery {
         subject: read("subject", r.subject)?,
         ended: r.include_ended,
         after: after(&r.page_token, SessionId::new)?,
@@ -60,7 +60,7 @@ pub fn reply(
 
 answer!(
     /// The page.
-    (r: ListSessionsResponse, read) -> Seen<Page<SessionView>> {
+    (r: ListSessionsResponse, read) -> ReadOutcome<Page<SessionView>> {
         Outcome::Page(it) => page(it.sessions, it.next_page_token, view::decode)?
     }
 );

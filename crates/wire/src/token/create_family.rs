@@ -5,7 +5,7 @@ use jeton_core::ids::{FamilyId, Mac};
 use jeton_core::reply::Done;
 
 use crate::Failure;
-use crate::answer::{Answered, Issued, issued};
+use crate::answer::{Issued, WriteOutcome, issued};
 use crate::check::{self, Violation};
 use crate::field::Wire as _;
 use crate::pb::v1;
@@ -49,7 +49,7 @@ pub(crate) fn reply(done: Done, mac: Option<&Mac>) -> Result<v1::CreateFamilyRes
 
 answer!(
     /// What became of it.
-    (r: CreateFamilyResponse, position) -> Answered<Created> {
+    (r: CreateFamilyResponse, position) -> WriteOutcome<Created> {
         Outcome::Created(token) => {
             let evicted = r.evicted_family_ids.iter();
             let evicted = evicted.map(|family| check::family("evicted_family_ids", family));

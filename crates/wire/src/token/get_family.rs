@@ -5,7 +5,7 @@ use jeton_core::ids::{FamilyId, TenantId};
 use jeton_core::read::FamilyView;
 
 use super::family;
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::check::Violation;
 use crate::decode::{Consistency, presented};
 use crate::field::{Wire as _, read};
@@ -67,5 +67,7 @@ pub fn reply(read: v1::ReadMark, family: FamilyView) -> Result<v1::GetFamilyResp
 
 answer!(
     /// The family, also if it was revoked or has expired.
-    (r: GetFamilyResponse, read) -> Seen<FamilyView> { Outcome::Family(it) => family::decode(*it)? }
+    (r: GetFamilyResponse, read) -> ReadOutcome<FamilyView> {
+        Outcome::Family(it) => family::decode(*it)?
+    }
 );

@@ -9,13 +9,13 @@ use jeton_core::ids::{FamilyId, Position, TenantId};
 use jeton_core::read::{FamilyCursor, FamilyQuery, FamilyView};
 
 use super::family;
-use crate::answer::{Page, Seen, page};
+use crate::answer::{Page, ReadOutcome, page};
 use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_families_response::Outcome;
-use crate::query::{FamiliesAsked, Query};
+use crate::query::{FamilyPageQuery, Query};
 use crate::response::answer;
 use crate::{Failure, encode};
 
@@ -49,7 +49,7 @@ pub(crate) fn decode(r: v1::ListFamiliesRequest) -> Result<Query, Violation> {
             Violation::new("page_token", problem)
         })?),
     };
-    Ok(Query::Families(FamiliesAsked { query, after, families_max }))
+    Ok(Query::Families(FamilyPageQuery { query, after, families_max }))
 }
 
 /// Returns the token of the page after `after`.
@@ -89,7 +89,7 @@ pub fn reply(
 
 answer!(
     /// The page.
-    (r: ListFamiliesResponse, read) -> Seen<Page<FamilyView>> {
+    (r: ListFamiliesResponse, read) -> ReadOutcome<Page<FamilyView>> {
         Outcome::Page(it) => page(it.families, it.next_page_token, family::decode)?
     }
 );

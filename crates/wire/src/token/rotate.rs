@@ -6,7 +6,7 @@ use jeton_core::ids::{Generation, Mac};
 use jeton_core::reply::Done;
 
 use crate::Failure;
-use crate::answer::{Answered, Issued, issued};
+use crate::answer::{Issued, WriteOutcome, issued};
 use crate::check::{self, Violation};
 use crate::decode::{Write, presented};
 use crate::encode::Header;
@@ -115,7 +115,7 @@ pub(crate) fn reply(done: Done, mac: Option<&Mac>) -> Result<v1::RotateResponse,
 
 answer!(
     /// What became of it.
-    (r: RotateResponse, position) -> Answered<Rotated> {
+    (r: RotateResponse, position) -> WriteOutcome<Rotated> {
         Outcome::Rotated(token) => Rotated::Rotated(issued("rotated", &token)?),
         Outcome::Adopted(token) => Rotated::Adopted(issued("adopted", &token)?),
         Outcome::Replayed(replayed) => Rotated::Replayed {

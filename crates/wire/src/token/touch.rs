@@ -5,7 +5,7 @@ use jeton_core::ids::Mac;
 use jeton_core::reply::{Done, Refusal};
 
 use crate::Failure;
-use crate::answer::{Answered, unless_refused};
+use crate::answer::{WriteOutcome, unless_refused};
 use crate::check::Violation;
 use crate::decode::{Write, presented};
 use crate::encode::Header;
@@ -14,7 +14,7 @@ use crate::refusal;
 use crate::reply::misfit;
 
 /// The answer to a client.
-pub type Answer = Answered<()>;
+pub type Answer = WriteOutcome<()>;
 
 /// Builds the request.
 #[must_use]

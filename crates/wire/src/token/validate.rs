@@ -5,7 +5,7 @@ use jeton_core::ids::{ClientId, TenantId};
 use jeton_core::read::FamilyView;
 
 use super::family;
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::check::Violation;
 use crate::decode::{Consistency, presented};
 use crate::field::{Wire as _, read};
@@ -51,5 +51,7 @@ pub fn reply(read: v1::ReadMark, family: FamilyView) -> Result<v1::ValidateRespo
 
 answer!(
     /// The family, if the token is its live head.
-    (r: ValidateResponse, read) -> Seen<FamilyView> { Outcome::Active(it) => family::decode(*it)? }
+    (r: ValidateResponse, read) -> ReadOutcome<FamilyView> {
+        Outcome::Active(it) => family::decode(*it)?
+    }
 );

@@ -58,7 +58,7 @@ fn administer(bytes: &[u8]) {
     }
 }
 
-fn everything() -> Vec<jeton_wire::decode::Asked> {
+fn everything() -> Vec<jeton_wire::decode::CheckedRequest> {
     samples::all().into_iter().chain([crate::transactions::all()]).collect()
 }
 

@@ -5,7 +5,7 @@ use jeton_core::limits;
 use jeton_core::read::{FamilyCursor, FamilyQuery};
 use jeton_wire::answer::Page;
 use jeton_wire::check::Violation;
-use jeton_wire::decode::Asked;
+use jeton_wire::decode::CheckedRequest;
 use jeton_wire::operation::{self, mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
@@ -23,7 +23,7 @@ fn list() -> v1::ListFamiliesRequest {
     request
 }
 
-fn spoilt(spoil: impl FnOnce(&mut v1::ListFamiliesRequest)) -> Result<Asked, Violation> {
+fn spoilt(spoil: impl FnOnce(&mut v1::ListFamiliesRequest)) -> Result<CheckedRequest, Violation> {
     let mut request = list();
     spoil(&mut request);
     operation::decode(Some(Request::ListFamilies(request)))
@@ -60,7 +60,9 @@ fn what_is_wrong_with_a_listing_is_named() {
 #[test]
 fn a_page_holds_a_hundred_unless_asked_and_a_thousand_at_most() {
     for (asked, given) in [(0, 100), (1, 1), (limits::PAGE_ROWS_MAX, limits::PAGE_ROWS_MAX)] {
-        let Ok(Asked::Read(read)) = spoilt(|r| r.page_size = asked) else { panic!("{asked}") };
+        let Ok(CheckedRequest::Read(read)) = spoilt(|r| r.page_size = asked) else {
+            panic!("{asked}")
+        };
         let Query::Families(page) = read.query else { panic!("another query") };
         assert_eq!(page.families_max, given);
     }

@@ -9,14 +9,14 @@ use jeton_core::command::{
 use jeton_core::ids::{DurationMs, Fence, HolderId, LockName, Position, RequestId};
 use jeton_core::limits;
 use jeton_core::reply::{Done, Flight, Granted, HeldView, LockView};
-use jeton_wire::answer::Answered;
+use jeton_wire::answer::WriteOutcome;
 use jeton_wire::check::Violation;
-use jeton_wire::decode::{Asked, Consistency, Read, Write};
+use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
 use jeton_wire::lock::{r#await, get_lock};
 use jeton_wire::operation::{self, Kind, mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
-use jeton_wire::query::{FlightAsked, Query};
+use jeton_wire::query::{FlightQuery, Query};
 
 use crate::arrival::{self, received, through_bytes};
 use crate::samples;
@@ -33,18 +33,22 @@ fn lease(fence: u64) -> LeaseName {
     LeaseName { lock: lock_name(), holder: holder(), fence: Fence(fence) }
 }
 
-fn write(operation: Operation) -> Asked {
+fn write(operation: Operation) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(250) };
     let command = Command { tenant: Some(samples::tenant()), request: Some(request), operation };
-    Asked::Write(Write { command, mac: None, part_macs: Vec::new() })
+    CheckedRequest::Write(Write { command, mac: None, part_macs: Vec::new() })
 }
 
-fn read(query: Query) -> Asked {
-    Asked::Read(Read { tenant: samples::tenant(), query, consistency: Consistency::Linearizable })
+fn read(query: Query) -> CheckedRequest {
+    CheckedRequest::Read(Read {
+        tenant: samples::tenant(),
+        query,
+        consistency: Consistency::Linearizable,
+    })
 }
 
 /// One of each.
-pub fn all() -> Vec<Asked> {
+pub fn all() -> Vec<CheckedRequest> {
     let (lock, holder) = (lock_name(), holder());
     let acquire = Acquire { lock, holder, ttl: DurationMs(15_000), wait: DurationMs(60_000) };
     let withdraw = Withdraw { lock: lock_name(), acquire: RequestId([2; 16]), asked: None };
@@ -54,7 +58,7 @@ pub fn all() -> Vec<Asked> {
         ttl: DurationMs(30_000),
         release: true,
     };
-    let flight = FlightAsked { lock: lock_name(), after: Fence(9), wait: DurationMs(5_000) };
+    let flight = FlightQuery { lock: lock_name(), after: Fence(9), wait: DurationMs(5_000) };
     vec![
         write(Operation::Acquire(acquire)),
         write(Operation::Renew(Renew { leases: vec![lease(1), lease(2)] })),
@@ -80,7 +84,7 @@ macro_rules! blamed {
     }};
 }
 
-fn refused(field: &str) -> Result<Asked, String> {
+fn refused(field: &str) -> Result<CheckedRequest, String> {
     Err(field.to_owned())
 }
 
@@ -141,10 +145,10 @@ fn what_was_done_arrives() {
     let granted = Granted { fence: Fence(1 << 60), ttl: DurationMs(15_000), waited: true };
     let position = Position(99);
     let received = received!(Acquire by lock::acquire: Done::Granted(granted));
-    assert_eq!(received, Answered { position, outcome: Ok(granted) });
+    assert_eq!(received, WriteOutcome { position, outcome: Ok(granted) });
     let received = received!(Renew by lock::renew: Done::Renewed { lost: vec![0, 2] });
-    assert_eq!(received, Answered { position, outcome: Ok(vec![0, 2]) });
-    let nothing = Answered { position, outcome: Ok(()) };
+    assert_eq!(received, WriteOutcome { position, outcome: Ok(vec![0, 2]) });
+    let nothing = WriteOutcome { position, outcome: Ok(()) };
     assert_eq!(received!(Release by lock::release: Done::Released), nothing);
     assert_eq!(received!(Withdraw by lock::withdraw: Done::Withdrawn), nothing);
     assert_eq!(received!(Publish by lock::publish: Done::Published), nothing);

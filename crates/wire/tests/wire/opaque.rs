@@ -4,14 +4,17 @@ use bytes::Bytes;
 use jeton_core::command::Operation;
 use jeton_core::limits;
 use jeton_wire::check::Violation;
-use jeton_wire::decode::Asked;
+use jeton_wire::decode::CheckedRequest;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::{admin, encode, operation};
 
 use crate::samples;
 
-fn spoilt(asked: &Asked, spoil: impl FnOnce(&mut v1::RotateRequest)) -> Result<(), Violation> {
+fn spoilt(
+    asked: &CheckedRequest,
+    spoil: impl FnOnce(&mut v1::RotateRequest),
+) -> Result<(), Violation> {
     let Request::Rotate(mut request) = samples::request(asked) else {
         panic!("the sample is of another kind")
     };

@@ -6,11 +6,11 @@ use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::limits;
 use jeton_core::reply::{ConsumedRecord, Done, RecordPage, RecordView};
-use jeton_wire::decode::{Asked, Consistency, Read, Write};
+use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
 use jeton_wire::operation::{self, mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
-use jeton_wire::query::{Query, RecordsAsked};
+use jeton_wire::query::{Query, RecordPageQuery};
 use jeton_wire::record::collect_expired::Collected;
 use jeton_wire::record::{find_records, get_record};
 use jeton_wire::{Violation, admin};
@@ -91,18 +91,18 @@ fn update() -> UpdateRecord {
     }
 }
 
-fn write(operation: Operation) -> Asked {
+fn write(operation: Operation) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(5) };
     let command = Command { tenant: Some(samples::tenant()), request: Some(request), operation };
-    Asked::Write(Write { command, mac: None, part_macs: Vec::new() })
+    CheckedRequest::Write(Write { command, mac: None, part_macs: Vec::new() })
 }
 
 /// One of each operation.
-pub fn all() -> Vec<Asked> {
+pub fn all() -> Vec<CheckedRequest> {
     let (key, guesser) = (KeyDigest([1; 16]), KeyDigest([2; 16]));
     let read = |query| {
         let tenant = samples::tenant();
-        Asked::Read(Read { tenant, query, consistency: Consistency::AtLeast(Position(9)) })
+        CheckedRequest::Read(Read { tenant, query, consistency: Consistency::AtLeast(Position(9)) })
     };
     let look_up = |by| LookUpRecord { kind: kind(), by, guesser };
     let issuer = IssuerId::new("issuer").expect("a good id");
@@ -140,7 +140,7 @@ pub fn all() -> Vec<Asked> {
         write(Operation::SeenOnce(SeenOnce { kind: kind(), issuer, key, expires_at })),
         read(Query::Record { kind: kind(), by: RecordName::Key(key) }),
         read(Query::Record { kind: kind(), by: RecordName::Index(key) }),
-        read(Query::Records(RecordsAsked {
+        read(Query::Records(RecordPageQuery {
             kind: kind(),
             index: key,
             after: Some(KeyDigest([3; 16])),
@@ -219,14 +219,15 @@ fn reads_arrive_and_pages_lead_on() {
     let (tenant, index, fresh) = (samples::tenant(), KeyDigest([1; 16]), Consistency::Linearizable);
     let token = page.next.expect("more follow");
     let request = find_records::encode(&tenant, &kind(), &index, 10, &token, fresh);
-    let Ok(Asked::Read(read)) = operation::decode(Some(Request::FindRecords(request))) else {
+    let Ok(CheckedRequest::Read(read)) = operation::decode(Some(Request::FindRecords(request)))
+    else {
         panic!("a token of ours is taken")
     };
     assert!(matches!(read.query, Query::Records(asked) if asked.after == next));
 }
 
 /// A good put, spoilt.
-fn spoilt(spoil: impl FnOnce(&mut v1::PutRecordRequest)) -> Result<Asked, Violation> {
+fn spoilt(spoil: impl FnOnce(&mut v1::PutRecordRequest)) -> Result<CheckedRequest, Violation> {
     let request = samples::request(&write(Operation::PutRecord(Box::new(put()))));
     let Request::PutRecord(mut r) = request else { panic!("the sample is a put") };
     spoil(&mut r);

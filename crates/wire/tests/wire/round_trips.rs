@@ -11,9 +11,9 @@ use jeton_core::ids::{
 };
 use jeton_core::read::FamilyView;
 use jeton_core::reply::{
-    ActiveLogins, Adopted, CodeRefusal, Done, FamilyCreated, MatchCount, Refusal, Replayed, Reuse,
-    ReuseClass, RevocationCause, RevocationView, RevokedBy, RevokedWhere, Rotated, SweepProgress,
-    TenantView, Whence,
+    ActiveLogins, Adopted, CodeRefusal, Done, FamilyCreated, MatchCount, OriginMatch, Refusal,
+    Replayed, Reuse, ReuseClass, RevocationCause, RevocationView, RevokedBy, RevokedWhere, Rotated,
+    SweepProgress, TenantView,
 };
 use jeton_core::tracked::StatusPlace;
 use jeton_wire::answer::{Issued, MacKey, Revocation};
@@ -184,15 +184,16 @@ fn rotations_arrive_with_mac_and_seal() {
 
     let seal = Bytes::from_static(b"sealed");
     let successor = jeton_core::ids::SecretDigest([1; 16]);
-    let whence = Whence::default();
-    let replayed = Replayed { rotated: rotated.clone(), successor, seal: seal.clone(), whence };
+    let origin_match = OriginMatch::default();
+    let replayed =
+        Replayed { rotated: rotated.clone(), successor, seal: seal.clone(), origin_match };
     let again = rotate(Done::Replayed(replayed), Some(&mac));
     assert_eq!(again, Ok(RotateOutcome::Replayed { token, seal }));
     assert!(!format!("{again:?}").contains("sealed"), "seals are never printed");
 
     // An opaque token has no mac, and must not be given one.
     let opaque = Rotated { kid: None, ..rotated };
-    let adopted = Adopted { rotated: opaque.clone(), whence };
+    let adopted = Adopted { rotated: opaque.clone(), origin_match };
     let lost = rotate(Done::Adopted(adopted), None);
     assert_eq!(lost, Ok(RotateOutcome::Adopted(Issued { key: None, ..token })));
     assert!(done(Kind::Rotate, Done::Rotated(opaque), Some(&mac)).is_err());

@@ -20,11 +20,13 @@ use jeton_core::read::{FamilyCursor, FamilyQuery};
 use jeton_core::reply::Refusal;
 use jeton_core::signal;
 use jeton_wire::check::Violation;
-use jeton_wire::decode::{Asked, Consistency, Read, Write};
+use jeton_wire::decode::{CheckedRequest, Consistency, Read, Write};
 use jeton_wire::encode::{self, Header};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
-use jeton_wire::query::{ClientsAsked, FamiliesAsked, Query, RecordsAsked, SessionsAsked};
+use jeton_wire::query::{
+    ClientPageQuery, FamilyPageQuery, Query, RecordPageQuery, SessionPageQuery,
+};
 use jeton_wire::{lock, record, revocation, session as sessions, token as tokens};
 
 pub fn tenant() -> TenantId {
@@ -60,13 +62,13 @@ pub fn binding() -> Binding {
     Binding { jkt: Some("0ZcOCORZNYy-DWpqq30jZyJGHTN0d2HglBV3uiguA4I".into()), x5t_s256: None }
 }
 
-fn write(operation: Operation, mac: Option<Mac>) -> Asked {
+fn write(operation: Operation, mac: Option<Mac>) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(250) };
     let command = Command { tenant: Some(tenant()), request: Some(request), operation };
-    Asked::Write(Write { command, mac, part_macs: Vec::new() })
+    CheckedRequest::Write(Write { command, mac, part_macs: Vec::new() })
 }
 
-pub fn rotate() -> Asked {
+pub fn rotate() -> CheckedRequest {
     let rotate = Rotate {
         token: token().into(),
         successor: SecretDigest([11; 16]),
@@ -79,7 +81,7 @@ pub fn rotate() -> Asked {
     write(Operation::Rotate(Box::new(rotate)), Some(Mac([13; 16])))
 }
 
-pub fn create_family() -> Asked {
+pub fn create_family() -> CheckedRequest {
     let create = CreateFamily {
         opaque: true,
         device: Some(device()),
@@ -112,7 +114,7 @@ pub fn create_family() -> Asked {
     write(create.into(), None)
 }
 
-pub fn update_family() -> Asked {
+pub fn update_family() -> CheckedRequest {
     let update = UpdateFamily {
         family: FamilyId([7; 16]),
         version: 5,
@@ -123,23 +125,27 @@ pub fn update_family() -> Asked {
     write(Operation::UpdateFamily(Box::new(update)), None)
 }
 
-pub fn validate() -> Asked {
+pub fn validate() -> CheckedRequest {
     let query = Query::Validate {
         token: token().into(),
         mac: Some(Mac([13; 16])),
         client: Some(client()),
         binding: binding(),
     };
-    Asked::Read(Read { tenant: tenant(), query, consistency: Consistency::AtLeast(Position(8)) })
+    CheckedRequest::Read(Read {
+        tenant: tenant(),
+        query,
+        consistency: Consistency::AtLeast(Position(8)),
+    })
 }
 
-pub fn get_family() -> Asked {
+pub fn get_family() -> CheckedRequest {
     let query = Query::Family(FamilyId([7; 16]));
     let consistency = Consistency::Bounded(Duration::from_millis(500));
-    Asked::Read(Read { tenant: tenant(), query, consistency })
+    CheckedRequest::Read(Read { tenant: tenant(), query, consistency })
 }
 
-pub fn revoke_where(whole_tenant: bool) -> Asked {
+pub fn revoke_where(whole_tenant: bool) -> CheckedRequest {
     let matching = Criteria {
         subject: (!whole_tenant).then(subject),
         device: (!whole_tenant).then(device),
@@ -165,25 +171,25 @@ fn except() -> Except {
     Except { families: vec![FamilyId([7; 16]), FamilyId([8; 16])], sessions: vec![session()] }
 }
 
-pub fn revoke_by_predicate() -> Asked {
+pub fn revoke_by_predicate() -> CheckedRequest {
     let revoke = RevokeWhere { matching: criteria(), except: except(), reason: None };
     write(Operation::RevokeWhere(Box::new(revoke)), None)
 }
 
-pub fn revoke_grant() -> Asked {
+pub fn revoke_grant() -> CheckedRequest {
     let grant = GrantId::new("grant-1").expect("a good id");
     let revoke = RevokeGrant { grant, reason: Some("withdrawn".into()) };
     write(Operation::RevokeGrant(revoke), None)
 }
 
-pub fn dry_run() -> Asked {
+pub fn dry_run() -> CheckedRequest {
     let query = Query::Matching(Box::new((criteria(), except())));
-    Asked::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
-pub fn get_revocation() -> Asked {
+pub fn get_revocation() -> CheckedRequest {
     let query = Query::Revocation(Position(77));
-    Asked::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
 pub fn opaque() -> Presented {
@@ -191,7 +197,7 @@ pub fn opaque() -> Presented {
 }
 
 /// Rotates an opaque token, without a seal.
-pub fn adopt() -> Asked {
+pub fn adopt() -> CheckedRequest {
     let rotate = Rotate {
         token: opaque(),
         successor: SecretDigest([22; 16]),
@@ -204,9 +210,9 @@ pub fn adopt() -> Asked {
     write(Operation::Rotate(Box::new(rotate)), None)
 }
 
-fn family_of(token: Presented, mac: Option<Mac>) -> Asked {
+fn family_of(token: Presented, mac: Option<Mac>) -> CheckedRequest {
     let query = Query::FamilyOf { token, mac };
-    Asked::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
 pub fn families() -> FamilyQuery {
@@ -221,19 +227,23 @@ pub fn families() -> FamilyQuery {
     }
 }
 
-pub fn list_families() -> Asked {
+pub fn list_families() -> CheckedRequest {
     let after = FamilyCursor { created: Position(u64::MAX - 1), family: FamilyId([7; 16]) };
-    let asked = FamiliesAsked { query: families(), after: Some(after), families_max: 1_000 };
+    let asked = FamilyPageQuery { query: families(), after: Some(after), families_max: 1_000 };
     let query = Query::Families(asked);
-    Asked::Read(Read { tenant: tenant(), query, consistency: Consistency::AtLeast(Position(8)) })
+    CheckedRequest::Read(Read {
+        tenant: tenant(),
+        query,
+        consistency: Consistency::AtLeast(Position(8)),
+    })
 }
 
-pub fn count_families() -> Asked {
+pub fn count_families() -> CheckedRequest {
     let query = Query::FamilyCount(families());
-    Asked::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
-pub fn revoke_access_token() -> Asked {
+pub fn revoke_access_token() -> CheckedRequest {
     let revoke = RevokeAccessToken {
         jti: Jti::new("jti-1").expect("a good id"),
         client: client(),
@@ -242,7 +252,7 @@ pub fn revoke_access_token() -> Asked {
     write(Operation::RevokeAccessToken(revoke), None)
 }
 
-pub fn track_access_token() -> Asked {
+pub fn track_access_token() -> CheckedRequest {
     let claims = AccessClaims {
         jti: Some(Jti::new("jti-1").expect("a good id")),
         client: Some(client()),
@@ -253,7 +263,7 @@ pub fn track_access_token() -> Asked {
     write(Operation::TrackAccessToken(Box::new(track)), None)
 }
 
-pub fn send_signal() -> Asked {
+pub fn send_signal() -> CheckedRequest {
     let signal = Signal {
         subject: Some(subject()),
         stream: None,
@@ -263,7 +273,7 @@ pub fn send_signal() -> Asked {
     write(Operation::SendSignal(Box::new(signal)), None)
 }
 
-pub fn check_access() -> Asked {
+pub fn check_access() -> CheckedRequest {
     let all = AccessClaims {
         jti: Some(Jti::new("jti-1").expect("a good id")),
         subject: Some(subject()),
@@ -275,10 +285,10 @@ pub fn check_access() -> Asked {
         issued_at: Some(UnixMs(5)),
     };
     let query = Query::Access(vec![all, AccessClaims::default()]);
-    Asked::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
-pub fn create_session() -> Asked {
+pub fn create_session() -> CheckedRequest {
     let create = CreateSession {
         session: session(),
         subject: subject(),
@@ -298,7 +308,7 @@ fn proof() -> Proof {
     Proof { methods, context: Some("gold".into()), at: None }
 }
 
-pub fn touch_session() -> Asked {
+pub fn touch_session() -> CheckedRequest {
     let touch = TouchSession {
         session: session(),
         version: Some(3),
@@ -310,40 +320,40 @@ pub fn touch_session() -> Asked {
     write(touch.into(), None)
 }
 
-pub fn end_session() -> Asked {
+pub fn end_session() -> CheckedRequest {
     let reason = Some("by the user".into());
     write(Operation::EndSession(EndSession { session: session(), reason }), None)
 }
 
-pub fn suspend(what: Suspendable) -> Asked {
+pub fn suspend(what: Suspendable) -> CheckedRequest {
     write(Operation::Suspend(Suspend { what, reason: Some("fraud".into()) }), None)
 }
 
-pub fn reauthenticate() -> Asked {
+pub fn reauthenticate() -> CheckedRequest {
     let require = RequireReauthentication { subject: subject(), reason: None };
     write(Operation::RequireReauthentication(require), None)
 }
 
-fn about_sessions(query: Query) -> Asked {
-    Asked::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
+fn about_sessions(query: Query) -> CheckedRequest {
+    CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
-pub fn get_session() -> Asked {
+pub fn get_session() -> CheckedRequest {
     about_sessions(Query::Session(session()))
 }
 
-pub fn list_sessions() -> Asked {
+pub fn list_sessions() -> CheckedRequest {
     let (subject, ended, after) = (subject(), true, Some(session()));
-    about_sessions(Query::Sessions(SessionsAsked { subject, ended, after, rows_max: 7 }))
+    about_sessions(Query::Sessions(SessionPageQuery { subject, ended, after, rows_max: 7 }))
 }
 
-pub fn list_session_clients() -> Asked {
+pub fn list_session_clients() -> CheckedRequest {
     let (session, after) = (session(), Some(client()));
-    about_sessions(Query::SessionClients(ClientsAsked { session, after, rows_max: 1_000 }))
+    about_sessions(Query::SessionClients(ClientPageQuery { session, after, rows_max: 1_000 }))
 }
 
 /// One of each operation.
-pub fn all() -> Vec<Asked> {
+pub fn all() -> Vec<CheckedRequest> {
     let reason: Option<Arc<str>> = Some("by the user".into());
     let mac = Some(Mac([13; 16]));
     vec![
@@ -435,14 +445,14 @@ macro_rules! table {
 jeton_wire::operations!(table);
 
 /// The request that a client sends.
-pub fn request(asked: &Asked) -> Request {
+pub fn request(asked: &CheckedRequest) -> Request {
     match asked {
-        Asked::Write(Write { command, mac, part_macs }) => {
+        CheckedRequest::Write(Write { command, mac, part_macs }) => {
             let (tenant, name) = (command.tenant.as_ref().expect("one"), command.request);
             let header = Header::new(tenant, name.expect("one"));
             mutation(header.mac(mac.as_ref()).part_macs(part_macs), &command.operation)
         }
-        Asked::Read(read) => question(read),
+        CheckedRequest::Read(read) => question(read),
     }
 }
 
@@ -460,7 +470,7 @@ fn question(Read { tenant, query, consistency }: &Read) -> Request {
         Query::FamilyOf { token, mac } => {
             Request::GetFamily(tokens::get_family::encode_of(tenant, shown(token, mac), fresh))
         }
-        Query::Families(FamiliesAsked { query, after, families_max }) => {
+        Query::Families(FamilyPageQuery { query, after, families_max }) => {
             let after = after.map(|after| tokens::list_families::token(tenant, query, after));
             let (max, after) = (*families_max, after.unwrap_or_default());
             let request = tokens::list_families::encode(tenant, query, max, &after, fresh);
@@ -475,14 +485,14 @@ fn question(Read { tenant, query, consistency }: &Read) -> Request {
         Query::Session(session) => {
             Request::GetSession(sessions::get_session::encode(tenant, session, fresh))
         }
-        Query::Sessions(SessionsAsked { subject, ended, after, rows_max }) => {
+        Query::Sessions(SessionPageQuery { subject, ended, after, rows_max }) => {
             let after = after.as_ref().map(|after| sessions::token(after.as_str()));
             let (max, after) = (*rows_max, after.unwrap_or_default());
             let request =
                 sessions::list_sessions::encode(tenant, subject, *ended, max, &after, fresh);
             Request::ListSessions(request)
         }
-        Query::SessionClients(ClientsAsked { session, after, rows_max }) => {
+        Query::SessionClients(ClientPageQuery { session, after, rows_max }) => {
             let after = after.as_ref().map(|after| sessions::token(after.as_str()));
             let (max, after) = (*rows_max, after.unwrap_or_default());
             let request =
@@ -501,7 +511,7 @@ fn question(Read { tenant, query, consistency }: &Read) -> Request {
         Query::Record { kind, by } => {
             Request::GetRecord(record::get_record::encode(tenant, kind, by, fresh))
         }
-        Query::Records(RecordsAsked { kind, index, after, records_max }) => {
+        Query::Records(RecordPageQuery { kind, index, after, records_max }) => {
             let after = after.as_ref().map(record::find_records::token).unwrap_or_default();
             let max = *records_max;
             let request = record::find_records::encode(tenant, kind, index, max, &after, fresh);

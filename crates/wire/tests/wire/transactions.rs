@@ -6,16 +6,16 @@ use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::limits;
 use jeton_core::reply::{self, Done, Refusal, Reply, Rotated};
-use jeton_wire::answer::Answered;
-use jeton_wire::decode::{Asked, Write};
-use jeton_wire::operation::Kind;
+use jeton_wire::Violation;
+use jeton_wire::answer::WriteOutcome;
+use jeton_wire::decode::{CheckedRequest, Write};
+use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::token::rotate::Rotated as RotateOutcome;
-use jeton_wire::transaction::part::Answer;
+use jeton_wire::transaction::part::PartAnswer;
 use jeton_wire::transaction::transact::{self, Ran, Transacted};
-use jeton_wire::{Violation, operation};
 
 use crate::arrival::through_bytes;
 use crate::{records, samples};
@@ -25,7 +25,7 @@ fn parts() -> (Vec<Part>, Vec<Option<Mac>>) {
     let all = samples::all().into_iter().chain(records::all());
     let mut rotated = false;
     let all = all.filter_map(|asked| {
-        let Asked::Write(write) = asked else { return None };
+        let CheckedRequest::Write(write) = asked else { return None };
         let part = Part::try_from(write.command.operation).ok()?;
         // One for each family.
         let again = matches!(&part, Part::Rotate(_)) && std::mem::replace(&mut rotated, true);
@@ -45,7 +45,7 @@ fn comparisons() -> Vec<Comparison> {
     ]
 }
 
-pub fn all() -> Asked {
+pub fn all() -> CheckedRequest {
     let (then, part_macs) = parts();
     let otherwise = vec![then[0].clone()];
     let part_macs = part_macs.iter().chain(&part_macs[..1]).copied().collect();
@@ -53,7 +53,7 @@ pub fn all() -> Asked {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(250) };
     let operation = Operation::Transact(Box::new(operation));
     let command = Command { tenant: Some(samples::tenant()), request: Some(request), operation };
-    Asked::Write(Write { command, mac: None, part_macs })
+    CheckedRequest::Write(Write { command, mac: None, part_macs })
 }
 
 fn request() -> v1::TransactRequest {
@@ -63,7 +63,7 @@ fn request() -> v1::TransactRequest {
     }
 }
 
-fn judged(request: v1::TransactRequest) -> Result<Asked, Violation> {
+fn judged(request: v1::TransactRequest) -> Result<CheckedRequest, Violation> {
     operation::decode(Some(Request::Transact(request)))
 }
 
@@ -76,7 +76,7 @@ fn every_part_arrives_as_it_was_meant() {
 
 #[test]
 fn only_native_tokens_are_shown_before_they_are_proposed() {
-    let Asked::Write(write) = all() else { panic!("a mutation") };
+    let CheckedRequest::Write(write) = all() else { panic!("a mutation") };
     let shown: Vec<_> = write.presented().collect();
     assert_eq!(shown.len(), 3, "a rotation, a touch, and the rotation of the other branch");
     assert!(shown.iter().all(|(token, mac)| {
@@ -163,7 +163,11 @@ fn reply(position: u64, outcome: Result<Done, Refusal>) -> Reply {
     Reply { position: Position(position), at: UnixMs(1), outcome }
 }
 
-fn arrived(done: reply::Transacted, kinds: &[Kind], macs: &[Option<Mac>]) -> Answered<Transacted> {
+fn arrived(
+    done: reply::Transacted,
+    kinds: &[Kind],
+    macs: &[Option<Mac>],
+) -> WriteOutcome<Transacted> {
     let response = transact::reply_with(Position(99), done, kinds, macs).expect("a response");
     transact::answer(through_bytes(&response)).expect("well formed")
 }
@@ -179,19 +183,19 @@ fn answers_arrive_in_their_place_with_their_macs() {
     };
     let done = reply::Transacted {
         unmet: Some(4),
-        ran: reply::Ran::Through(vec![
+        ran: reply::TransactionRun::Through(vec![
             reply(99, Ok(Done::RecordPut { version: 5 })),
             reply(77, Ok(Done::Rotated(rotated))),
         ]),
     };
     let kinds = [Kind::PutRecord, Kind::Rotate];
-    let Answered { position, outcome } = arrived(done, &kinds, &[None, Some(Mac([5; 16]))]);
+    let WriteOutcome { position, outcome } = arrived(done, &kinds, &[None, Some(Mac([5; 16]))]);
     assert_eq!(position, Position(99));
     let done = outcome.expect("done");
     assert_eq!(done.unmet, Some(4));
     let Ran::Through(answers) = done.ran else { panic!("all of it was done") };
-    assert!(matches!(&answers[0], Answer::PutRecord(put) if put.outcome == Ok(5)));
-    let Answer::Rotate(Answered { position, outcome }) = &answers[1] else {
+    assert!(matches!(&answers[0], PartAnswer::PutRecord(put) if put.outcome == Ok(5)));
+    let PartAnswer::Rotate(WriteOutcome { position, outcome }) = &answers[1] else {
         panic!("not a rotation")
     };
     assert_eq!(*position, Position(77), "a replay keeps its own");
@@ -203,7 +207,7 @@ fn answers_arrive_in_their_place_with_their_macs() {
 fn what_stopped_it_arrives_with_its_place() {
     let stopped = |answer| reply::Transacted {
         unmet: None,
-        ran: reply::Ran::Stopped { operation: 1, answer: Box::new(answer) },
+        ran: reply::TransactionRun::Stopped { operation: 1, answer: Box::new(answer) },
     };
     let kinds = [Kind::PutRecord, Kind::Rotate];
     for outcome in [Err(Refusal::ClientMismatch), Ok(Done::Superseded { head: Generation(4) })] {
@@ -212,7 +216,7 @@ fn what_stopped_it_arrives_with_its_place() {
             panic!("it was stopped")
         };
         assert_eq!(operation, 1);
-        let Answer::Rotate(rotate) = *answer else { panic!("not a rotation") };
+        let PartAnswer::Rotate(rotate) = *answer else { panic!("not a rotation") };
         let expected = match outcome {
             Err(refusal) => Err(refusal),
             Ok(_) => Ok(RotateOutcome::Superseded { head: Generation(4) }),

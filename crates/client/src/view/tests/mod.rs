@@ -215,7 +215,7 @@ fn both(viewer: &Viewer, node: &Replica, tokens: &[Token]) -> Vec<(AccessClaims,
     let asked = alive.map(|Token { claims, .. }| {
         let of_core =
             read::check_access(&node.tables, clock, &tenant(), std::slice::from_ref(claims));
-        let Ok(of_view) = access::judge(marks, &claims.as_claims());
+        let Ok(of_view) = access::check_claims(marks, &claims.as_claims());
         (claims.clone(), of_core.unwrap()[0], of_view)
     });
     asked.collect()

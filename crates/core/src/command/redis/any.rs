@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::KeyError;
-use super::{Args, NewEnd, Parsed, Spoken, spoken};
+use super::RedisError;
+use super::{Args, NewEnd, Parsed, RedisCommandSpec, commands};
 
 /// Commands on keys of any type.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub enum EndWhen {
     PresentAndEarlier,
 }
 
-spoken! {
+commands! {
     "exists" -2 reads [1 -1 1] |it| Ok(AnyCommand::Count { names: it.all() }.into());
     "touch" -2 reads [1 -1 1] |it| Ok(AnyCommand::Count { names: it.all() }.into());
     "del" -2 writes [1 -1 1] |it| Ok(AnyCommand::Delete { names: it.all() }.into());
@@ -88,18 +88,18 @@ fn set_end(it: &mut Args<'_>, unit: &str) -> Parsed {
             "XX" => present = true,
             "GT" => later = true,
             "LT" => earlier = true,
-            other => return Err(KeyError::new(&format!("ERR Unsupported option {other}"))),
+            other => return Err(RedisError::new(&format!("ERR Unsupported option {other}"))),
         }
     }
     let when = match (absent, present, later, earlier) {
         (true, false, false, false) => EndWhen::Absent,
         (true, ..) => {
             let words = "ERR NX and XX, GT or LT options at the same time are not compatible";
-            return Err(KeyError::new(words));
+            return Err(RedisError::new(words));
         }
         (_, _, true, true) => {
             let words = "ERR GT and LT options at the same time are not compatible";
-            return Err(KeyError::new(words));
+            return Err(RedisError::new(words));
         }
         (_, _, true, _) => EndWhen::Later,
         (_, true, _, true) => EndWhen::PresentAndEarlier,
@@ -117,10 +117,12 @@ fn rename(it: &mut Args<'_>, only_new: bool) -> Parsed {
 fn copy(it: &mut Args<'_>) -> Parsed {
     let (from, to) = (it.text()?, it.text()?);
     if from == to {
-        return Err(KeyError::new("ERR source and destination objects are the same"));
+        return Err(RedisError::new("ERR source and destination objects are the same"));
     }
     if it.skip("DB") {
-        return Err(KeyError::new("ERR Jeton copies keys within one database only: leave DB out"));
+        return Err(RedisError::new(
+            "ERR Jeton copies keys within one database only: leave DB out",
+        ));
     }
     Ok(AnyCommand::Copy { from, to, replace: it.skip("REPLACE") }.into())
 }

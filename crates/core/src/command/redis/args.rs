@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::KeyError;
 use super::NewEnd;
+use super::RedisError;
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 
@@ -27,13 +27,13 @@ impl<'a> Args<'a> {
         self.rest.is_empty()
     }
 
-    fn next(&mut self) -> Result<&'a Bytes, KeyError> {
-        let (next, rest) = self.rest.split_first().ok_or(KeyError::Syntax)?;
+    fn next(&mut self) -> Result<&'a Bytes, RedisError> {
+        let (next, rest) = self.rest.split_first().ok_or(RedisError::Syntax)?;
         self.rest = rest;
         Ok(next)
     }
 
-    pub(super) fn text(&mut self) -> Result<Bytes, KeyError> {
+    pub(super) fn text(&mut self) -> Result<Bytes, RedisError> {
         self.next().cloned()
     }
 
@@ -43,57 +43,57 @@ impl<'a> Args<'a> {
     }
 
     /// This many arguments.
-    pub(super) fn some(&mut self, count: usize) -> Result<Vec<Bytes>, KeyError> {
-        let (some, rest) = self.rest.split_at_checked(count).ok_or(KeyError::Syntax)?;
+    pub(super) fn some(&mut self, count: usize) -> Result<Vec<Bytes>, RedisError> {
+        let (some, rest) = self.rest.split_at_checked(count).ok_or(RedisError::Syntax)?;
         self.rest = rest;
         Ok(some.to_vec())
     }
 
     /// All remaining arguments, which must be pairs.
-    pub(super) fn pairs(&mut self) -> Result<Vec<(Bytes, Bytes)>, KeyError> {
+    pub(super) fn pairs(&mut self) -> Result<Vec<(Bytes, Bytes)>, RedisError> {
         let (pairs, rest) = std::mem::take(&mut self.rest).as_chunks::<2>();
         if pairs.is_empty() || !rest.is_empty() {
-            return Err(KeyError::arity(self.command));
+            return Err(RedisError::arity(self.command));
         }
         Ok(pairs.iter().map(|[name, value]| (name.clone(), value.clone())).collect())
     }
 
-    pub(super) fn int(&mut self) -> Result<i64, KeyError> {
-        integer(self.next()?).ok_or(KeyError::NotInteger)
+    pub(super) fn int(&mut self) -> Result<i64, RedisError> {
+        integer(self.next()?).ok_or(RedisError::NotInteger)
     }
 
     /// A number of elements.
-    pub(super) fn count(&mut self) -> Result<u64, KeyError> {
-        u64::try_from(self.int()?).map_err(|_| KeyError::NotPositive)
+    pub(super) fn count(&mut self) -> Result<u64, RedisError> {
+        u64::try_from(self.int()?).map_err(|_| RedisError::NotPositive)
     }
 
     /// The number of an option.
-    pub(super) fn natural(&mut self, option: &str) -> Result<u64, KeyError> {
+    pub(super) fn natural(&mut self, option: &str) -> Result<u64, RedisError> {
         let number = integer(self.next()?).and_then(|number| u64::try_from(number).ok());
-        number.ok_or_else(|| KeyError::new(&format!("ERR {option} can't be negative")))
+        number.ok_or_else(|| RedisError::new(&format!("ERR {option} can't be negative")))
     }
 
     /// A number of elements, if there is another argument.
-    pub(super) fn optional_count(&mut self) -> Result<Option<u64>, KeyError> {
+    pub(super) fn optional_count(&mut self) -> Result<Option<u64>, RedisError> {
         if self.is_over() { Ok(None) } else { self.count().map(Some) }
     }
 
     /// How many random elements are wanted, if there is another argument. A negative number accepts
     /// the same ones several times.
-    pub(super) fn choices(&mut self) -> Result<Option<i64>, KeyError> {
+    pub(super) fn choices(&mut self) -> Result<Option<i64>, RedisError> {
         if self.is_over() {
             return Ok(None);
         }
         let (count, max) = (self.int()?, limits::KEY_CHOICES_MAX as i64);
         if count < -max {
             let words = format!("ERR value is out of range: ask for up to {max}");
-            return Err(KeyError::over_limit("KEY_CHOICES_MAX", &words));
+            return Err(RedisError::over_limit("KEY_CHOICES_MAX", &words));
         }
         Ok(Some(count))
     }
 
-    pub(super) fn float(&mut self) -> Result<f64, KeyError> {
-        float(self.next()?).ok_or(KeyError::NotFloat)
+    pub(super) fn float(&mut self) -> Result<f64, RedisError> {
+        float(self.next()?).ok_or(RedisError::NotFloat)
     }
 
     /// The next argument in upper case, if there is one.
@@ -112,34 +112,34 @@ impl<'a> Args<'a> {
 
     /// The key and the pattern of `HSCAN` and its like. They return everything in one page, so the
     /// cursor and the number are only checked.
-    pub(super) fn scan(&mut self) -> Result<(Bytes, Option<Bytes>), KeyError> {
+    pub(super) fn scan(&mut self) -> Result<(Bytes, Option<Bytes>), RedisError> {
         let name = self.text()?;
-        integer(self.next()?).ok_or_else(|| KeyError::new("ERR invalid cursor"))?;
+        integer(self.next()?).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
         let mut pattern = None;
         while let Some(option) = self.option() {
             match &*option {
                 "MATCH" => pattern = Some(self.text()?),
                 "COUNT" if self.int()? > 0 => {}
-                _ => return Err(KeyError::Syntax),
+                _ => return Err(RedisError::Syntax),
             }
         }
         Ok((name, pattern))
     }
 
     /// An end of at least `least` milliseconds, given in a unit: `EX`, `PX`, `EXAT` or `PXAT`.
-    pub(super) fn end(&mut self, unit: &str, least: i64) -> Result<NewEnd, KeyError> {
+    pub(super) fn end(&mut self, unit: &str, least: i64) -> Result<NewEnd, RedisError> {
         let (is_time, scale) = match unit {
             "EX" => (false, 1_000),
             "PX" => (false, 1),
             "EXAT" => (true, 1_000),
             "PXAT" => (true, 1),
-            _ => return Err(KeyError::Syntax),
+            _ => return Err(RedisError::Syntax),
         };
         let max = if is_time { i64::MAX } else { END_MAX };
         let ms = self.int()?.checked_mul(scale).filter(|ms| (least..=max).contains(ms));
         let command = self.command;
         let ms = ms.ok_or_else(|| {
-            KeyError::new(&format!("ERR invalid expire time in '{command}' command"))
+            RedisError::new(&format!("ERR invalid expire time in '{command}' command"))
         })?;
         let ms = u64::try_from(ms).unwrap_or_default();
         Ok(match is_time || ms == 0 {

@@ -11,7 +11,7 @@ use crate::limits;
 /// Rows contain these errors for some seconds, so all releases must agree on them. Their words may
 /// change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum KeyError {
+pub enum RedisError {
     /// The key has a value of another type.
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
     WrongType,
@@ -91,7 +91,7 @@ pub enum KeyError {
     },
 }
 
-impl KeyError {
+impl RedisError {
     /// An error in these words, which begin with a code like `ERR`.
     #[must_use]
     pub fn new(words: &str) -> Self {

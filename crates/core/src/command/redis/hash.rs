@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Args, Parsed, Spoken, spoken};
+use super::{Args, Parsed, RedisCommandSpec, commands};
 
 /// Commands on hashes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub enum HashCommand {
     AddFloat { name: Bytes, field: Bytes, by: f64 },
 }
 
-spoken! {
+commands! {
     "hget" 3 reads [1 1 1] |it| {
         Ok(HashCommand::Get { name: it.text()?, field: it.text()? }.into())
     };

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::KeyError;
-use super::{Args, Parsed, Spoken, spoken};
+use super::RedisError;
+use super::{Args, Parsed, RedisCommandSpec, commands};
 
 /// Commands on lists. `front`: at the first element instead of the last.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub enum ListCommand {
     Trim { name: Bytes, from: i64, to: i64 },
 }
 
-spoken! {
+commands! {
     "llen" 2 reads [1 1 1] |it| Ok(ListCommand::Count { name: it.text()? }.into());
     "lindex" 3 reads [1 1 1] |it| {
         Ok(ListCommand::Get { name: it.text()?, index: it.int()? }.into())
@@ -65,7 +65,7 @@ spoken! {
         let name = it.text()?;
         let before = it.skip("BEFORE");
         if !before && !it.skip("AFTER") {
-            return Err(KeyError::Syntax);
+            return Err(RedisError::Syntax);
         }
         Ok(ListCommand::Insert { name, before, pivot: it.text()?, value: it.text()? }.into())
     };
@@ -84,16 +84,16 @@ fn push(it: &mut Args<'_>, front: bool, only_existing: bool) -> Parsed {
 fn pop(it: &mut Args<'_>, front: bool) -> Parsed {
     let (name, count) = (it.text()?, it.optional_count()?);
     if !it.is_over() {
-        return Err(KeyError::arity(if front { "lpop" } else { "rpop" }));
+        return Err(RedisError::arity(if front { "lpop" } else { "rpop" }));
     }
     Ok(ListCommand::Pop { name, count, front }.into())
 }
 
-fn side(it: &mut Args<'_>) -> Result<bool, KeyError> {
+fn side(it: &mut Args<'_>) -> Result<bool, RedisError> {
     match it.skip("LEFT") {
         true => Ok(true),
         false if it.skip("RIGHT") => Ok(false),
-        false => Err(KeyError::Syntax),
+        false => Err(RedisError::Syntax),
     }
 }
 
@@ -105,11 +105,11 @@ fn find(it: &mut Args<'_>) -> Parsed {
             "RANK" => rank = it.int()?,
             "COUNT" => count = Some(it.natural("COUNT")?),
             "MAXLEN" => looks_max = it.natural("MAXLEN")?,
-            _ => return Err(KeyError::Syntax),
+            _ => return Err(RedisError::Syntax),
         }
     }
     if rank == 0 || rank == i64::MIN {
-        return Err(KeyError::new(
+        return Err(RedisError::new(
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or \
              use negative to start from the end of the list",
         ));

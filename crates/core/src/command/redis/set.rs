@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::KeyError;
-use super::{Args, Parsed, Spoken, spoken};
+use super::RedisError;
+use super::{Args, Parsed, RedisCommandSpec, commands};
 
 /// Commands on sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub enum Combination {
     Difference,
 }
 
-spoken! {
+commands! {
     "smembers" 2 reads [1 1 1] |it| Ok(SetCommand::Members { name: it.text()? }.into());
     "sismember" 3 reads [1 1 1] |it| {
         Ok(SetCommand::Has { name: it.text()?, member: it.text()? }.into())
@@ -91,10 +91,10 @@ fn combine(it: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
 fn count_common(it: &mut Args<'_>) -> Parsed {
     let count = it.int().ok().and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| *count > 0);
-    let count = count.ok_or_else(|| KeyError::new("ERR numkeys should be greater than 0"))?;
+    let count = count.ok_or_else(|| RedisError::new("ERR numkeys should be greater than 0"))?;
     let names = it.some(count);
     let names = names
-        .map_err(|_| KeyError::new("ERR Number of keys can't be greater than number of args"))?;
+        .map_err(|_| RedisError::new("ERR Number of keys can't be greater than number of args"))?;
     let max = match it.skip("LIMIT") {
         true => it.natural("LIMIT")?,
         false => 0,

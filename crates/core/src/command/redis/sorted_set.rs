@@ -7,9 +7,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::KeyError;
+use super::RedisError;
 use super::args::float;
-use super::{Args, Parsed, Spoken, spoken};
+use super::{Args, Parsed, RedisCommandSpec, commands};
 
 /// Commands on sorted sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ pub struct ScoreWhen {
     pub less: bool,
 }
 
-spoken! {
+commands! {
     "zcard" 2 reads [1 1 1] |it| Ok(SortedCommand::Count { name: it.text()? }.into());
     "zscore" 3 reads [1 1 1] |it| {
         Ok(SortedCommand::Score { name: it.text()?, member: it.text()? }.into())
@@ -144,33 +144,33 @@ fn pop(it: &mut Args<'_>, max: bool) -> Parsed {
     Ok(SortedCommand::Pop { name: it.text()?, count: it.optional_count()?, max }.into())
 }
 
-fn ranks(it: &mut Args<'_>) -> Result<SortedSpan, KeyError> {
+fn ranks(it: &mut Args<'_>) -> Result<SortedSpan, RedisError> {
     Ok(SortedSpan::Ranks(it.int()?, it.int()?))
 }
 
 /// Two scores; `reversed`: the higher one comes first.
-fn scores(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, KeyError> {
+fn scores(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
     let mut bound = || {
         let text = it.text()?;
         let excluded = text.strip_prefix(b"(");
         let number = float(excluded.unwrap_or(&text));
-        let number = number.ok_or_else(|| KeyError::new("ERR min or max is not a float"))?;
+        let number = number.ok_or_else(|| RedisError::new("ERR min or max is not a float"))?;
         let bound = if excluded.is_some() { Bound::Excluded } else { Bound::Included };
-        Ok::<_, KeyError>(bound(number))
+        Ok::<_, RedisError>(bound(number))
     };
     let (one, other) = (bound()?, bound()?);
     Ok(if reversed { SortedSpan::Scores(other, one) } else { SortedSpan::Scores(one, other) })
 }
 
 /// Two names; `reversed`: the last one comes first.
-fn names(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, KeyError> {
+fn names(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
     let (one, other) = (it.text()?, it.text()?);
     let (from, to) = if reversed { (other, one) } else { (one, other) };
     let bound = |text: &Bytes| match text.first() {
         Some(b'(') => Ok(Bound::Excluded(text.slice(1..))),
         Some(b'[') => Ok(Bound::Included(text.slice(1..))),
         Some(b'-' | b'+') if text.len() == 1 => Ok(Bound::Unbounded),
-        _ => Err(KeyError::new("ERR min or max not valid string range item")),
+        _ => Err(RedisError::new("ERR min or max not valid string range item")),
     };
     let (begin, end) = (bound(&from)?, bound(&to)?);
     // From the last name on, or up to the first one.
@@ -185,18 +185,18 @@ fn range(it: &mut Args<'_>) -> Parsed {
     let has = |word: &str| rest.iter().any(|it| it.eq_ignore_ascii_case(word.as_bytes()));
     let (by_score, by_name, reverse) = (has("BYSCORE"), has("BYLEX"), has("REV"));
     if has("LIMIT") && !by_score && !by_name {
-        return Err(KeyError::new(
+        return Err(RedisError::new(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     }
     if has("WITHSCORES") && by_name {
-        return Err(KeyError::new(
+        return Err(RedisError::new(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
     }
     let mut bounds = Args::new("zrange", &bounds, 0);
     let span = match (by_score, by_name) {
-        (true, true) => return Err(KeyError::Syntax),
+        (true, true) => return Err(RedisError::Syntax),
         (true, _) => scores(&mut bounds, reverse)?,
         (_, true) => names(&mut bounds, reverse)?,
         _ => ranks(&mut bounds)?,
@@ -222,7 +222,7 @@ fn options(it: &mut Args<'_>, name: Bytes, span: SortedSpan, reverse: bool) -> P
                 range.skip = u64::try_from(skip).unwrap_or(u64::MAX);
                 range.max = u64::try_from(max).ok();
             }
-            _ => return Err(KeyError::Syntax),
+            _ => return Err(RedisError::Syntax),
         }
     }
     Ok(SortedCommand::Range(range).into())
@@ -247,18 +247,18 @@ fn add(it: &mut Args<'_>) -> Parsed {
             None => break,
         }
     }
-    let pairs = it.pairs().map_err(|_| KeyError::Syntax)?;
+    let pairs = it.pairs().map_err(|_| RedisError::Syntax)?;
     if when.absent && when.present {
         let words = "ERR XX and NX options at the same time are not compatible";
-        return Err(KeyError::new(words));
+        return Err(RedisError::new(words));
     }
     if when.greater && when.less || when.absent && (when.greater || when.less) {
         let words = "ERR GT, LT, and/or NX options at the same time are not compatible";
-        return Err(KeyError::new(words));
+        return Err(RedisError::new(words));
     }
     let scored = |(score, member): &(Bytes, Bytes)| Some((float(score)?, member.clone()));
     let pairs: Option<Vec<_>> = pairs.iter().map(scored).collect();
-    let mut pairs = pairs.ok_or(KeyError::NotFloat)?;
+    let mut pairs = pairs.ok_or(RedisError::NotFloat)?;
     Ok(match adds {
         false => SortedCommand::Add { name, pairs, when, changes }.into(),
         true if pairs.len() == 1 => {
@@ -267,7 +267,7 @@ fn add(it: &mut Args<'_>) -> Parsed {
         }
         true => {
             let words = "ERR INCR option supports a single increment-element pair";
-            return Err(KeyError::new(words));
+            return Err(RedisError::new(words));
         }
     })
 }

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::KeyError;
-use super::{Args, NewEnd, Parsed, Spoken, spoken};
+use super::RedisError;
+use super::{Args, NewEnd, Parsed, RedisCommandSpec, commands};
 
 /// Commands on strings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ pub enum SetAnswer {
     Number,
 }
 
-spoken! {
+commands! {
     "get" 2 reads [1 1 1] |it| Ok(TextCommand::Get { name: it.text()? }.into());
     "mget" -2 reads [1 -1 1] |it| Ok(TextCommand::GetMany { names: it.all() }.into());
     "strlen" 2 reads [1 1 1] |it| Ok(TextCommand::Length { name: it.text()? }.into());
@@ -108,7 +108,7 @@ spoken! {
     "incrby" 3 writes [1 1 1] |it| Ok(TextCommand::Add { name: it.text()?, by: it.int()? }.into());
     "decrby" 3 writes [1 1 1] |it| {
         let (name, by) = (it.text()?, it.int()?);
-        let by = by.checked_neg().ok_or(KeyError::new("ERR decrement would overflow"))?;
+        let by = by.checked_neg().ok_or(RedisError::new("ERR decrement would overflow"))?;
         Ok(TextCommand::Add { name, by }.into())
     };
     "incrbyfloat" 3 writes [1 1 1] |it| {
@@ -134,7 +134,7 @@ fn set(it: &mut Args<'_>) -> Parsed {
             "GET" => answer = SetAnswer::Old,
             "KEEPTTL" if end.is_none() => end = Some(EndChange::Keep),
             unit if end.is_none() => end = Some(EndChange::Set(it.end(unit, 1)?)),
-            _ => return Err(KeyError::Syntax),
+            _ => return Err(RedisError::Syntax),
         }
     }
     plain(name, value, end.unwrap_or(EndChange::Remove), when, answer)
@@ -157,6 +157,6 @@ fn get_set_end(it: &mut Args<'_>) -> Parsed {
 
 fn overwrite(it: &mut Args<'_>) -> Parsed {
     let (name, at) = (it.text()?, it.int()?);
-    let at = u64::try_from(at).map_err(|_| KeyError::new("ERR offset is out of range"))?;
+    let at = u64::try_from(at).map_err(|_| RedisError::new("ERR offset is out of range"))?;
     Ok(TextCommand::Overwrite { name, at, value: it.text()? }.into())
 }

@@ -1,4 +1,5 @@
-//! Adds the rows from before [`Level::OF_BUDGETS`] to the [index by subject](crate::context::subject_index).
+//! Adds the rows from before [`Level::OF_BUDGETS`] to the [index by
+//! subject](crate::context::subject_index).
 //!
 //! The command that raises the level takes the first step, which is enough for a new cluster. If
 //! rows remain, one row records the progress, and the sweep continues. So does every erasure, which
@@ -14,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::rows::names_in;
 use super::step::{RowCursor, Step};
 use crate::codec::{FORMAT, decode_row, encode};
-use crate::context::Turn;
-use crate::context::expiry::{self, Fate};
+use crate::context::Context;
+use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult, Tables};
@@ -46,66 +47,66 @@ pub(super) fn is_complete(tables: &impl ReadTables) -> RowsResult<bool> {
 }
 
 /// Takes the first step if the level has just risen from `before` to one with the index.
-pub(crate) fn begin<T: Tables>(turn: &mut Turn<'_, T>, before: Level) -> RowsResult<()> {
+pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>, before: Level) -> RowsResult<()> {
     if before < Level::OF_BUDGETS
-        && turn.level >= Level::OF_BUDGETS
-        && let Some(progress) = step(turn, Backfill::default(), limits::SWEEP_ROWS_MAX)?
+        && ctx.level >= Level::OF_BUDGETS
+        && let Some(progress) = step(ctx, Backfill::default(), limits::SWEEP_ROWS_MAX)?
     {
-        expiry::put(turn, keys::subject::backfill().to_vec(), None, &progress, turn.now)?;
+        expiry::put(ctx, keys::subject::backfill().to_vec(), None, &progress, ctx.now)?;
     }
     Ok(())
 }
 
 /// Takes another step if one is missing. Returns whether it did.
-pub(super) fn resume<T: Tables>(turn: &mut Turn<'_, T>, rows_max: u32) -> RowsResult<bool> {
+pub(super) fn resume<T: Tables>(ctx: &mut Context<'_, T>, rows_max: u32) -> RowsResult<bool> {
     let key = keys::subject::backfill();
-    let Some(old) = turn.tables.get(&key)? else { return Ok(false) };
-    if let Fate::Bulk { next: None, .. } = visit(turn, &key, rows_max)? {
+    let Some(old) = ctx.tables.get(&key)? else { return Ok(false) };
+    if let VisitResult::Bulk { next: None, .. } = visit(ctx, &key, rows_max)? {
         // The sweep removes its entry in the expiry index, which is due.
-        turn.delete(&key, &old);
+        ctx.delete(&key, &old);
     }
     Ok(true)
 }
 
 /// Called by the sweep: takes another step.
 pub(crate) fn visit<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     rows_max: u32,
-) -> RowsResult<Fate> {
-    let old = turn.tables.get(key)?.expect("the caller has found it");
-    let progress = step(turn, decode_row(&old)?, rows_max)?;
+) -> RowsResult<VisitResult> {
+    let old = ctx.tables.get(key)?.expect("the caller has found it");
+    let progress = step(ctx, decode_row(&old)?, rows_max)?;
     if let Some(progress) = &progress {
-        turn.put(key.to_vec(), Some(&old), encode(progress));
+        ctx.put(key.to_vec(), Some(&old), encode(progress));
     }
-    Ok(Fate::Bulk { rows: 0, next: progress.map(|_| turn.now) })
+    Ok(VisitResult::Bulk { rows: 0, next: progress.map(|_| ctx.now) })
 }
 
 /// Writes the missing entries of the next rows. Returns the new progress; `None` at the end.
 fn step<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     Backfill { mut after }: Backfill,
     rows_max: u32,
 ) -> RowsResult<Option<Backfill>> {
     let step = Step::new(rows_max as usize);
     for kind in INDEXED {
         let mut rows = RowCursor::new(keys::all(kind), Some(&after));
-        while let Some((key, value)) = rows.next(&step.counting(turn.tables))? {
+        while let Some((key, value)) = rows.next(&step.counting(ctx.tables))? {
             let names = match kind {
                 kind::FAMILY => {
-                    let tables = step.counting(turn.tables);
+                    let tables = step.counting(ctx.tables);
                     family::index::retired_name(&tables, &key, &value)?.into_iter().collect()
                 }
-                _ => names_in(turn.tables, &key, &value)?,
+                _ => names_in(ctx.tables, &key, &value)?,
             };
             for entry in names.into_iter().map(|name| keys::subject::entry(name, &key)) {
-                if step.counting(turn.tables).get(&entry)?.is_none() {
+                if step.counting(ctx.tables).get(&entry)?.is_none() {
                     step.count_bytes(entry.len());
-                    turn.put(entry, None, vec![FORMAT]);
+                    ctx.put(entry, None, vec![FORMAT]);
                 }
             }
             after = key;
-            if !step.admits_row(turn.tables) {
+            if !step.admits_row(ctx.tables) {
                 return Ok(Some(Backfill { after }));
             }
         }

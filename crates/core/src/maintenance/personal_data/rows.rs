@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Candidate, Remainder, cutoff_of, nobody};
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::Binding;
-use crate::context::Turn;
+use crate::context::Context;
 use crate::context::expiry::LED_TO;
 use crate::context::level::Level;
 use crate::context::subject_index::{self, NameDigest};
@@ -22,9 +22,6 @@ use crate::rows::keys::{self, kind};
 use crate::session::SessionRow;
 use crate::signals::tracked::Tracked;
 use crate::tables::{ReadTables, RowsResult, Tables};
-
-type Found = RowsResult<bool>;
-type Leaves = RowsResult<Remainder>;
 
 /// The names under which the index by subject lists a row. Families are listed by
 /// [`index::retire`] instead, because their rows don't say whether they are.
@@ -47,47 +44,51 @@ pub(super) fn names_in(
 
 /// Removes a row from the index by subject. The caller must remove the row itself.
 pub(crate) fn unlist<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     key: &[u8],
     value: &[u8],
 ) -> RowsResult<()> {
-    if turn.level < Level::OF_BUDGETS {
+    if ctx.level < Level::OF_BUDGETS {
         return Ok(());
     }
-    let names = names_in(turn.tables, key, value)?;
-    subject_index::update(turn, key, &names, &[])
+    let names = names_in(ctx.tables, key, value)?;
+    subject_index::update(ctx, key, &names, &[])
 }
 
 /// For rows that are found by the subject's name.
-pub(crate) fn is_named(_: &impl ReadTables, _: Candidate<'_>) -> Found {
+pub(crate) fn is_named(_: &impl ReadTables, _: Candidate<'_>) -> RowsResult<bool> {
     Ok(true)
 }
 
 /// A roster contains the families that count towards a cap. It is removed with the last family.
-pub(crate) fn roster<T: Tables>(turn: &Turn<'_, T>, of: Candidate<'_>, _: Position) -> Leaves {
+pub(crate) fn roster<T: Tables>(
+    ctx: &Context<'_, T>,
+    of: Candidate<'_>,
+    _: Position,
+) -> RowsResult<Remainder> {
     let families = keys::family_index(of.id, keys::index::SUBJECT, &[of.subject.as_str()]);
-    let is_last = index::scan(turn.tables, &families, None, 1)?.is_empty();
+    let is_last = index::scan(ctx.tables, &families, None, 1)?.is_empty();
     Ok(if is_last { Remainder::Nothing } else { Remainder::Unchanged })
 }
 
-pub(crate) fn is_family_of(_: &impl ReadTables, row: Candidate<'_>) -> Found {
+pub(crate) fn is_family_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(FamilyRow::decode(row.bytes)?.subject == *row.subject)
 }
 
 pub(crate) fn without_name<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     of: Candidate<'_>,
     cutoff: Position,
-) -> Leaves {
+) -> RowsResult<Remainder> {
     let mut row = FamilyRow::decode(of.bytes)?;
     let Some((_, family)) = keys::family_of(of.key) else { return Ok(Remainder::Unchanged) };
     if row.created >= cutoff {
         return Ok(Remainder::Unchanged);
     }
-    index::remove(turn, of.id, family, &row)?;
+    index::remove(ctx, of.id, family, &row)?;
     match &mut row.dead {
         Some(dead) => dead.reason = None,
-        None => row.die(by_cutoff(turn, cutoff)),
+        None => row.die(by_cutoff(ctx, cutoff)),
     }
     (row.subject, row.device, row.ip) = (nobody(), None, None);
     (row.suspended, row.binding) = (None, Binding::default());
@@ -95,32 +96,32 @@ pub(crate) fn without_name<T: Tables>(
     Ok(Remainder::Row(row.encode()))
 }
 
-fn by_cutoff<T>(turn: &Turn<'_, T>, position: Position) -> RevokedBy {
-    RevokedBy { cause: RevocationCause::Cutoff, position, at: turn.now, reason: None }
+fn by_cutoff<T>(ctx: &Context<'_, T>, position: Position) -> RevokedBy {
+    RevokedBy { cause: RevocationCause::Cutoff, position, at: ctx.now, reason: None }
 }
 
-pub(crate) fn is_session_of(_: &impl ReadTables, row: Candidate<'_>) -> Found {
+pub(crate) fn is_session_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(decode_row::<SessionRow>(row.bytes)?.subject == *row.subject)
 }
 
 pub(crate) fn session_without_name<T: Tables>(
-    turn: &Turn<'_, T>,
+    ctx: &Context<'_, T>,
     of: Candidate<'_>,
     cutoff: Position,
-) -> Leaves {
+) -> RowsResult<Remainder> {
     let mut row: SessionRow = decode_row(of.bytes)?;
     if row.created >= cutoff {
         return Ok(Remainder::Unchanged);
     }
     let dead = row.dead.take().map(|dead| RevokedBy { reason: None, ..dead });
-    row.dead = Some(dead.unwrap_or_else(|| by_cutoff(turn, cutoff)));
+    row.dead = Some(dead.unwrap_or_else(|| by_cutoff(ctx, cutoff)));
     (row.subject, row.device, row.proof) = (nobody(), None, None);
     (row.attributes, row.payload) = (Vec::new(), Bytes::new());
     Ok(Remainder::Row(encode(&row)))
 }
 
 /// Whether a record belongs to the subject, or to one of its sessions or families.
-pub(crate) fn is_record_of(tables: &impl ReadTables, row: Candidate<'_>) -> Found {
+pub(crate) fn is_record_of(tables: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(first_root(tables, row)?.is_some())
 }
 
@@ -146,7 +147,7 @@ fn has_session(
     id: &TenantId,
     subject: &SubjectId,
     session: Option<&SessionId>,
-) -> Found {
+) -> RowsResult<bool> {
     let Some(session) = session else { return Ok(false) };
     let row: Option<SessionRow> = read_row(tables, &keys::session(id, session))?;
     Ok(row.is_some_and(|row| row.subject == *subject))
@@ -157,17 +158,17 @@ fn has_family(
     id: &TenantId,
     subject: &SubjectId,
     family: Option<FamilyId>,
-) -> Found {
+) -> RowsResult<bool> {
     let Some(family) = family else { return Ok(false) };
     let Some(row) = tables.get(&keys::family(id, family))? else { return Ok(false) };
     Ok(FamilyRow::decode(&row)?.subject == *subject)
 }
 
 pub(crate) fn no_record<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     of: Candidate<'_>,
     cutoff: Position,
-) -> Leaves {
+) -> RowsResult<Remainder> {
     let row: RecordRow = decode_row(of.bytes)?;
     let Some((_, kind, name)) = keys::record::record_of(of.key) else {
         return Ok(Remainder::Unchanged);
@@ -176,38 +177,38 @@ pub(crate) fn no_record<T: Tables>(
         return Ok(Remainder::Unchanged);
     }
     let place = RecordPath { id: of.id, kind: &kind, key: &name };
-    record::write(turn, place, Some((of.bytes, &row)), None)?;
+    record::write(ctx, place, Some((of.bytes, &row)), None)?;
     Ok(Remainder::AlreadyRemoved)
 }
 
-pub(crate) fn is_key_of(tables: &impl ReadTables, row: Candidate<'_>) -> Found {
+pub(crate) fn is_key_of(tables: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let owner = KeyHead::decode(tables, row.bytes)?.owner;
     Ok(owner.is_some_and(|owner| owner.subject == *row.subject))
 }
 
 pub(crate) fn no_key<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     of: Candidate<'_>,
     cutoff: Position,
-) -> Leaves {
-    let owner = KeyHead::decode(turn.tables, of.bytes)?.owner;
+) -> RowsResult<Remainder> {
+    let owner = KeyHead::decode(ctx.tables, of.bytes)?.owner;
     if owner.is_none_or(|owner| owner.since >= cutoff) {
         return Ok(Remainder::Unchanged);
     }
-    redis::remove(turn, of.key, of.bytes)?;
+    redis::remove(ctx, of.key, of.bytes)?;
     Ok(Remainder::AlreadyRemoved)
 }
 
-pub(crate) fn is_change_of(_: &impl ReadTables, row: Candidate<'_>) -> Found {
+pub(crate) fn is_change_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let changes = decode_row::<FeedRow>(row.bytes)?.changes;
     Ok(changes.iter().any(|change| change.subject() == Some(row.subject)))
 }
 
 pub(crate) fn without_changes<T: Tables>(
-    _: &Turn<'_, T>,
+    _: &Context<'_, T>,
     of: Candidate<'_>,
     cutoff: Position,
-) -> Leaves {
+) -> RowsResult<Remainder> {
     let mut row: FeedRow = decode_row(of.bytes)?;
     if keys::feed_position(of.key).is_none_or(|position| position >= cutoff) {
         return Ok(Remainder::Unchanged);
@@ -218,7 +219,7 @@ pub(crate) fn without_changes<T: Tables>(
 
 /// Finds expiry index entries that lead to removed rows, or to the cutoff that is removed with its
 /// mark.
-pub(crate) fn led_to_subject(tables: &impl ReadTables, row: Candidate<'_>) -> Found {
+pub(crate) fn led_to_subject(tables: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let target = keys::expiry_target(row.key).filter(|it| LED_TO.contains(&it[0]));
     let of_tenant = |target: &&[u8]| keys::tenant_of(target).as_ref() == Some(row.id);
     match target.filter(of_tenant) {
@@ -229,18 +230,22 @@ pub(crate) fn led_to_subject(tables: &impl ReadTables, row: Candidate<'_>) -> Fo
     }
 }
 
-pub(crate) fn nothing<T: Tables>(_: &Turn<'_, T>, _: Candidate<'_>, _: Position) -> Leaves {
+pub(crate) fn nothing<T: Tables>(
+    _: &Context<'_, T>,
+    _: Candidate<'_>,
+    _: Position,
+) -> RowsResult<Remainder> {
     Ok(Remainder::Nothing)
 }
 
 /// The row is removed a day after the revocation is complete.
-pub(crate) fn is_revocation_of(_: &impl ReadTables, row: Candidate<'_>) -> Found {
+pub(crate) fn is_revocation_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(decode_row::<Predicate>(row.bytes)?.matching.subject.as_ref() == Some(row.subject))
 }
 
 /// The row is kept until the token expires, which is soon: its claims are needed to keep it
 /// revoked.
-pub(crate) fn is_token_of(_: &impl ReadTables, row: Candidate<'_>) -> Found {
+pub(crate) fn is_token_of(_: &impl ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let is_count = keys::tracked_index(row.key).is_none();
     Ok(!is_count && decode_row::<Tracked>(row.bytes)?.claims.subject.as_ref() == Some(row.subject))
 }

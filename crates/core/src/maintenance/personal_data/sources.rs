@@ -6,12 +6,10 @@ use crate::ids::{SubjectId, TenantId};
 use crate::revocation::{self, suspension};
 use crate::rows::keys::{self, SessionIndex, kind, range};
 use crate::rows::kinds::every_kind;
-
-/// The first key of some rows, and the key after them.
-pub(super) type KeyRange = (Vec<u8>, Vec<u8>);
+use crate::tables::KeyRange;
 
 /// Rows that may be about a subject.
-pub(super) enum Source {
+pub(super) enum RowSource {
     /// The rows in a range.
     Rows(KeyRange),
     /// The rows that the index entries with this prefix lead to.
@@ -19,7 +17,7 @@ pub(super) enum Source {
 }
 
 /// The kinds that may contain personal data, in the order in which they are searched. The order
-/// must never change within a level, because a `Place` contains the index of a source.
+/// must never change within a level, because a `SubjectCursor` contains the index of a source.
 const SEARCHED: &[u8] = &[
     kind::FEED,
     // Before sessions and families, which are needed to find out whose record it is.
@@ -88,10 +86,10 @@ pub(super) fn unindexed(
 }
 
 /// The sources with the index by subject. The records of a family or session are found through it.
-pub(super) fn indexed(id: &TenantId, subject: &SubjectId, erases: bool) -> Vec<Source> {
+pub(super) fn indexed(id: &TenantId, subject: &SubjectId, erases: bool) -> Vec<RowSource> {
     let name = subject.as_str();
     let listed =
-        |kind| Source::Index(keys::subject::entries(id, NameDigest::of_subject(name), kind));
+        |kind| RowSource::Index(keys::subject::entries(id, NameDigest::of_subject(name), kind));
     let of_kind = |kind: &u8| match *kind {
         // An erasure changes none of these rows.
         kind::REVOCATION | kind::PREDICATE | kind::TRACKED if erases => Vec::new(),
@@ -99,10 +97,10 @@ pub(super) fn indexed(id: &TenantId, subject: &SubjectId, erases: bool) -> Vec<S
         // In this order, because the sweep may move a family from the first index to the second.
         kind::FAMILY => {
             let recent = keys::family_index(id, keys::index::SUBJECT, &[name]);
-            vec![Source::Index(recent), listed(kind::FAMILY)]
+            vec![RowSource::Index(recent), listed(kind::FAMILY)]
         }
         kind::SESSION => {
-            vec![Source::Index(keys::session_index(id, SessionIndex::OfSubject, name))]
+            vec![RowSource::Index(keys::session_index(id, SessionIndex::OfSubject, name))]
         }
         kind::FEED
         | kind::RECORD
@@ -111,7 +109,7 @@ pub(super) fn indexed(id: &TenantId, subject: &SubjectId, erases: bool) -> Vec<S
         | kind::TRACKED
         | kind::EXPIRY => vec![listed(*kind)],
         // Their keys begin with the subject, or there are few of them: `limits::PREDICATES_MAX`.
-        other => ranges(id, subject, other).into_iter().map(Source::Rows).collect(),
+        other => ranges(id, subject, other).into_iter().map(RowSource::Rows).collect(),
     };
     SEARCHED.iter().flat_map(of_kind).collect()
 }

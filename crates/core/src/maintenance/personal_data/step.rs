@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::budget::Budget;
 use crate::limits;
 use crate::rows::keys::{self, kind};
+use crate::tables::KeyRange;
 use crate::tables::{Pages, ReadTables, RowsResult};
 
 /// The work that one step has done, and may still do.
@@ -77,7 +78,8 @@ pub(super) struct RowCursor {
 
 impl RowCursor {
     /// The rows of one kind in a range, after the key `after`.
-    pub(super) fn new((begin, to): (Vec<u8>, Vec<u8>), after: Option<&[u8]>) -> Self {
+    pub(super) fn new(range: KeyRange, after: Option<&[u8]>) -> Self {
+        let (begin, to) = range;
         let rows = match begin[0] {
             kind::FEED | kind::RECORD | kind::REDIS_KEY => 3,
             kind::FAMILY | kind::SESSION => 8,

@@ -1,10 +1,10 @@
-//! A step of an erasure below [`Level::OF_BUDGETS`](crate::context::level::Level), where there is no index
+//! A step of an erasure below [`Level::OF_BUDGETS`](crate::level::Level), where there is no index
 //! by subject. It reads the rows of the whole tenant, and the expiry index of all tenants.
 //!
 //! Members with release 0.2.0 apply the same commands, so each step must end at the same row.
 
-use super::{Candidate, EraseSubject, Place, remove, sources};
-use crate::context::Turn;
+use super::{Candidate, EraseSubject, SubjectCursor, remove, sources};
+use crate::context::Context;
 use crate::ids::Position;
 use crate::limits;
 use crate::maintenance::dispatch;
@@ -16,21 +16,21 @@ const FOUND_BYTES: usize = 1 << 20;
 
 /// Erases the next rows of one source. Returns their number, and where to continue.
 pub(super) fn erase<T: Tables>(
-    turn: &mut Turn<'_, T>,
+    ctx: &mut Context<'_, T>,
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
     cutoff: Position,
-) -> RowsResult<(u32, Option<Place>)> {
-    let Place { source, after, .. } = place.clone().unwrap_or_default();
-    let sources = sources::unindexed(id, subject, true, turn.level);
+) -> RowsResult<(u32, Option<SubjectCursor>)> {
+    let SubjectCursor { source, after, .. } = place.clone().unwrap_or_default();
+    let sources = sources::unindexed(id, subject, true, ctx.level);
     let Some((begin, to)) = sources.get(usize::from(source)) else { return Ok((0, None)) };
     let from = after.map(|after| keys::behind(&after)).unwrap_or_default().max(begin.clone());
     let rows_max = (*rows_max).clamp(1, limits::SWEEP_ROWS_MAX) as usize;
-    let rows = if from < *to { turn.tables.scan(&from, to, rows_max)? } else { Vec::new() };
+    let rows = if from < *to { ctx.tables.scan(&from, to, rows_max)? } else { Vec::new() };
     let (mut found, mut found_bytes) = (Vec::new(), 0);
     let mut last = rows.last().filter(|_| rows.len() == rows_max).map(|(key, _)| key);
     for (key, bytes) in &rows {
         let row = Candidate { id, subject, key, bytes };
-        if dispatch::is_about(turn.tables, row)? {
+        if dispatch::is_about(ctx.tables, row)? {
             found.push(row);
             found_bytes += bytes.len();
         }
@@ -41,11 +41,11 @@ pub(super) fn erase<T: Tables>(
     }
     let mut erased = 0;
     for row in found {
-        erased += u32::from(remove(turn, row, cutoff)?);
+        erased += u32::from(remove(ctx, row, cutoff)?);
     }
     let next = match last {
-        Some(key) => Some(Place { source, after: Some(key.to_vec()), after_record: None }),
-        None => (usize::from(source) + 1 < sources.len()).then(|| Place::at(source + 1)),
+        Some(key) => Some(SubjectCursor { source, after: Some(key.to_vec()), after_record: None }),
+        None => (usize::from(source) + 1 < sources.len()).then(|| SubjectCursor::at(source + 1)),
     };
     Ok((erased, next))
 }

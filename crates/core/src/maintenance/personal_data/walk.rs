@@ -9,9 +9,9 @@
 use bytes::Bytes;
 
 use super::rows::first_root;
-use super::sources::{self, Source};
+use super::sources::{self, RowSource};
 use super::step::{RowCursor, Step};
-use super::{Candidate, Place, Row, backfill};
+use super::{Candidate, SubjectCursor, SubjectRow, backfill};
 use crate::context::level::Level;
 use crate::context::subject_index::NameDigest;
 use crate::ids::{SubjectId, TenantId};
@@ -24,12 +24,12 @@ use crate::tables::{ReadTables, RowsResult};
 const FIRST_INDEXED: u8 = 128;
 
 /// A pass over the rows of a subject.
-pub(super) struct Walk<'a> {
+pub(super) struct SubjectWalk<'a> {
     id: &'a TenantId,
     subject: &'a SubjectId,
     erases: bool,
-    sources: Vec<Source>,
-    place: Place,
+    sources: Vec<RowSource>,
+    place: SubjectCursor,
     /// The rest of the current source.
     cursor: Option<RowCursor>,
     root: Option<PendingRoot>,
@@ -40,21 +40,21 @@ pub(super) struct Walk<'a> {
 struct PendingRoot {
     /// The index entry that led to it.
     entry: Bytes,
-    row: Row,
+    row: SubjectRow,
     /// The prefix of the index entries of its records.
     records: Vec<u8>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> SubjectWalk<'a> {
     /// The walk of an erasure, which needs a complete index. An erasure that began without the
     /// index begins again with it, and no longer finds what it has erased.
     pub(super) fn of_erasure(
         id: &'a TenantId,
         subject: &'a SubjectId,
-        place: Option<&Place>,
+        place: Option<&SubjectCursor>,
     ) -> Self {
         let place = place.filter(|place| place.source >= FIRST_INDEXED).cloned();
-        let place = place.unwrap_or(Place::at(FIRST_INDEXED));
+        let place = place.unwrap_or(SubjectCursor::at(FIRST_INDEXED));
         let sources = sources::indexed(id, subject, true);
         Self { id, subject, erases: true, sources, place, cursor: None, root: None }
     }
@@ -65,16 +65,16 @@ impl<'a> Walk<'a> {
         tables: &impl ReadTables,
         id: &'a TenantId,
         subject: &'a SubjectId,
-        place: Option<&Place>,
+        place: Option<&SubjectCursor>,
     ) -> RowsResult<Self> {
         let first = if backfill::is_complete(tables)? { FIRST_INDEXED } else { 0 };
         let place = place.filter(|place| place.source < FIRST_INDEXED || first == FIRST_INDEXED);
-        let place = place.cloned().unwrap_or(Place::at(first));
+        let place = place.cloned().unwrap_or(SubjectCursor::at(first));
         let sources = if place.source >= FIRST_INDEXED {
             sources::indexed(id, subject, false)
         } else {
             let ranges = sources::unindexed(id, subject, false, Level::in_force(tables)?);
-            ranges.into_iter().map(Source::Rows).collect()
+            ranges.into_iter().map(RowSource::Rows).collect()
         };
         Ok(Self { id, subject, erases: false, sources, place, cursor: None, root: None })
     }
@@ -84,7 +84,7 @@ impl<'a> Walk<'a> {
         &mut self,
         tables: &impl ReadTables,
         step: &Step,
-    ) -> RowsResult<Option<Row>> {
+    ) -> RowsResult<Option<SubjectRow>> {
         while self.source().is_some() && step.admits_row(tables) {
             let tables = step.counting(tables);
             let found = match self.root.take() {
@@ -99,36 +99,36 @@ impl<'a> Walk<'a> {
     }
 
     /// Where to continue; `None` at the end.
-    pub(super) fn into_place(self) -> Option<Place> {
+    pub(super) fn into_place(self) -> Option<SubjectCursor> {
         self.source().is_some().then_some(self.place)
     }
 
-    fn source(&self) -> Option<&Source> {
+    fn source(&self) -> Option<&RowSource> {
         self.sources.get(usize::from(self.place.source % FIRST_INDEXED))
     }
 
     /// Moves on by one row of the current source, or to the next source.
-    fn visit_source(&mut self, tables: &impl ReadTables) -> RowsResult<Option<Row>> {
+    fn visit_source(&mut self, tables: &impl ReadTables) -> RowsResult<Option<SubjectRow>> {
         let Some(source) = self.sources.get(usize::from(self.place.source % FIRST_INDEXED)) else {
             return Ok(None);
         };
         let cursor = self.cursor.get_or_insert_with(|| {
             let range = match source {
-                Source::Rows(range) => range.clone(),
-                Source::Index(prefix) => keys::range(prefix.clone()),
+                RowSource::Rows(range) => range.clone(),
+                RowSource::Index(prefix) => keys::range(prefix.clone()),
             };
             RowCursor::new(range, self.place.after.as_deref())
         });
         let Some((key, value)) = cursor.next(tables)? else {
-            (self.place, self.cursor) = (Place::at(self.place.source + 1), None);
+            (self.place, self.cursor) = (SubjectCursor::at(self.place.source + 1), None);
             return Ok(None);
         };
         let found = match source {
-            Source::Rows(_) => self.filter(tables, None, (key.to_vec(), value))?,
-            Source::Index(prefix) => self.follow(tables, prefix, &key)?,
+            RowSource::Rows(_) => self.filter(tables, None, (key.to_vec(), value))?,
+            RowSource::Index(prefix) => self.follow(tables, prefix, &key)?,
         };
         let root = found.as_ref().and_then(|(key, _)| root_name(key));
-        match (found, root.filter(|_| matches!(source, Source::Index(_)))) {
+        match (found, root.filter(|_| matches!(source, RowSource::Index(_)))) {
             (Some(row), Some(name)) => {
                 let records = keys::subject::entries(self.id, name, kind::RECORD);
                 self.visit_record(tables, PendingRoot { entry: key, row, records })
@@ -145,7 +145,7 @@ impl<'a> Walk<'a> {
         &mut self,
         tables: &impl ReadTables,
         root: PendingRoot,
-    ) -> RowsResult<Option<Row>> {
+    ) -> RowsResult<Option<SubjectRow>> {
         let (first, to) = keys::range(root.records.clone());
         // The place may be from another root, which was removed since the last step.
         let after = self.place.after_record.take().filter(|it| it.starts_with(&root.records));
@@ -165,7 +165,7 @@ impl<'a> Walk<'a> {
         tables: &impl ReadTables,
         prefix: &[u8],
         entry: &[u8],
-    ) -> RowsResult<Option<Row>> {
+    ) -> RowsResult<Option<SubjectRow>> {
         let key = match entry[0] {
             kind::FAMILY_INDEX => {
                 keys::index_target(entry).map(|(_, it)| keys::family(self.id, it))
@@ -185,8 +185,8 @@ impl<'a> Walk<'a> {
         &self,
         tables: &impl ReadTables,
         entry: Option<&[u8]>,
-        (key, bytes): Row,
-    ) -> RowsResult<Option<Row>> {
+        (key, bytes): SubjectRow,
+    ) -> RowsResult<Option<SubjectRow>> {
         let row = Candidate { id: self.id, subject: self.subject, key: &key, bytes: &bytes };
         let is_found = match entry {
             // Up to three entries lead to a record, and an export must return it only once.

@@ -22,7 +22,7 @@ macro_rules! table {
     ) => {
         /// The answer to an operation of a transaction.
         #[derive(Debug, Clone, PartialEq)]
-        pub enum Answer {
+        pub enum PartAnswer {
             $(
                 #[doc = concat!("To `", stringify!($name), "`.")]
                 $name(crate::$folder::$label::Answer),
@@ -73,9 +73,9 @@ macro_rules! table {
         }
 
         /// What became of it.
-        pub(super) fn answer(answer: Pb) -> Result<Answer, Violation> {
+        pub(super) fn answer(answer: Pb) -> Result<PartAnswer, Violation> {
             match answer {
-                $(Pb::$name(r) => crate::$folder::$label::answer(r).map(Answer::$name),)*
+                $(Pb::$name(r) => crate::$folder::$label::answer(r).map(PartAnswer::$name),)*
             }
         }
 

@@ -6,9 +6,8 @@ use jeton_core::command::{Comparison, Operation, Part, RecordKey, Transact};
 use jeton_core::ids::{Fence, Mac, Position};
 use jeton_core::reply::{self, Done};
 
-use super::part::{self, Answer as PartAnswer};
-use crate::Failure;
-use crate::answer::Answered;
+use super::part::{self, PartAnswer};
+use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Write;
 use crate::encode::Header;
@@ -17,11 +16,11 @@ use crate::operation::Kind;
 use crate::pb::v1;
 use crate::pb::v1::refusal::Code;
 use crate::pb::v1::transact_response::Outcome;
-use crate::refusal;
 use crate::reply::bug;
+use crate::{Failure, refusal};
 
 /// The answer to a client.
-pub type Answer = Answered<Transacted>;
+pub type Answer = WriteOutcome<Transacted>;
 
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
@@ -161,13 +160,13 @@ pub fn reply_with(
         part::reply(*kind, answer, mac)
     };
     let outcome = match done.ran {
-        reply::Ran::Through(answers) => {
+        reply::TransactionRun::Through(answers) => {
             let answers = answers.into_iter().enumerate();
             let answers = answers
                 .map(|(at, answer)| worded(at, answer, macs.get(at).and_then(Option::as_ref)));
             Outcome::Done(v1::Transacted { answers: answers.collect::<Result<_, _>>()? })
         }
-        reply::Ran::Stopped { operation, answer } => {
+        reply::TransactionRun::Stopped { operation, answer } => {
             let answer = Some(worded(operation as usize, *answer, None)?);
             Outcome::Stopped(v1::TransactionStopped { operation, answer })
         }
@@ -211,5 +210,5 @@ pub fn answer(r: v1::TransactResponse) -> Result<Answer, Violation> {
         }),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
     };
-    Answered::of(r.position, ran.map(|ran| Transacted { unmet: r.unmet, ran }))
+    WriteOutcome::of(r.position, ran.map(|ran| Transacted { unmet: r.unmet, ran }))
 }

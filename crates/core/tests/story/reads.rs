@@ -14,7 +14,7 @@ use super::{Store, Story, binding, named, records, signals};
 
 impl<S: Store> Story<S> {
     /// What changes nothing.
-    pub(super) fn look(&mut self, words: &Words) -> Option<String> {
+    pub(super) fn answer_read(&mut self, words: &Words) -> Option<String> {
         let mut out = String::new();
         match words.verb() {
             "clock" => {
@@ -55,7 +55,7 @@ impl<S: Store> Story<S> {
                 }
             }
             "streams" | "issuers" | "tracked" => {
-                let text = signals::look(words, &self.store, &self.tenant);
+                let text = signals::answer_read(words, &self.store, &self.tenant);
                 out.push_str(&text.unwrap());
             }
             "failover" => self.leased = DurationMs(0),
