@@ -14,8 +14,7 @@ use jeton_core::ids::{
 };
 use jeton_wire::decode::Consistency;
 
-use crate::builder::{Checks, millis};
-use crate::builder::{carries, proves_keys, replaces, request_id, setters};
+use crate::builder::{Checks, carries, millis, proves_keys, replaces, request_id, setters};
 use crate::error::Error;
 use crate::id::IntoId;
 use crate::record::Consumption;

@@ -25,8 +25,7 @@ use serde::de::DeserializeOwned;
 use crate::command::level::Level;
 use crate::command::{Command, Entry};
 use crate::limits;
-use crate::tables::KeyRange;
-use crate::tables::{ReadTables, RowsResult, TablesError};
+use crate::tables::{KeyRange, ReadTables, RowsResult, TablesError};
 
 mod old;
 mod output;

@@ -20,8 +20,7 @@ use subtle::ConstantTimeEq as _;
 use zeroize::{ZeroizeOnDrop, Zeroizing};
 
 use crate::command::PresentedToken;
-use crate::ids::first_bytes;
-use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId};
+use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId, first_bytes};
 
 /// The prefix of every native token, by which secret scanners can find it.
 pub const PREFIX: &str = "jrt_";

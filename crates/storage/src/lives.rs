@@ -17,8 +17,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::data_dir::LIVES;
-use crate::data_dir::{DataDir, Incarnation};
+use crate::data_dir::{DataDir, Incarnation, LIVES};
 use crate::disk;
 
 const MAGIC: [u8; 8] = *b"JETONLIV";

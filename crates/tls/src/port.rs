@@ -13,8 +13,7 @@ use tokio::net::TcpStream;
 use crate::accepted::Accepted;
 use crate::material::revoked::RevokedCertificates;
 use crate::material::{Certificate, Files, Material, TlsError, provider, text_of};
-use crate::mode::Callers;
-use crate::mode::{Mode, Oldest};
+use crate::mode::{Callers, Mode, Oldest};
 use crate::verify::OfAuthority;
 
 /// A port that accepts connections with TLS, and with [`Mode::Prefer`] also without.

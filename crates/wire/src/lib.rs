@@ -10,7 +10,8 @@
 //!   folder of its service: [`token`], [`revocation`], [`session`], [`lock`], [`record`],
 //!   [`transaction`].
 //! * [`encode`], [`decode`], [`reply`] and [`answer`] contain what the operations share. Most
-//!   operations define their steps by lists of fields (`field`) and single lines (`response`).
+//!   operations define their steps by lists of fields (`field`, `request`) and single lines
+//!   (`response`). [`query`] contains what the reads ask.
 //! * [`failure::Failure`] is the common form of all gRPC errors. Its details are sent as
 //!   `google.rpc` messages.
 //! * [`resp`] reads requests of the Redis protocol, and writes the answers.

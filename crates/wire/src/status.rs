@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prost::Message;
 use prost_types::Any;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::check::Violation;
 use crate::failure::{DOMAIN, Failure, reason};

@@ -41,7 +41,7 @@ pub struct Replayed {
     /// The successor, sealed for the holder of the presented token.
     pub seal: Bytes,
     /// The origin of this presentation, compared with the family's device and address.
-    #[serde(rename = "whence")]
+    #[serde(rename = "whence")] // the name in dumps of rows
     pub origin_match: OriginMatch,
 }
 
@@ -51,7 +51,7 @@ pub struct Adopted {
     /// The reply to the earlier rotation. The caller's own token has the same generation.
     pub rotated: Rotated,
     /// The origin of this presentation, compared with the family's device and address.
-    #[serde(rename = "whence")]
+    #[serde(rename = "whence")] // the name in dumps of rows
     pub origin_match: OriginMatch,
 }
 

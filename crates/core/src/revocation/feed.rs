@@ -17,11 +17,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_rows};
-use crate::command::Signal;
-use crate::command::{Except, Suspendable};
-use crate::context::Context;
+use crate::command::{Except, Signal, Suspendable};
 use crate::context::subject_index::{self, NameDigest};
-use crate::context::{clock, expiry};
+use crate::context::{Context, clock, expiry};
 use crate::ids::{
     ClientId, DeviceId, FamilyId, Jti, Position, SessionId, SubjectId, TenantId, UnixMs,
 };

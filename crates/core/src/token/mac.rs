@@ -9,8 +9,7 @@ use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 
 use crate::command::{KeyMaterial, PresentedToken};
-use crate::ids::first_bytes;
-use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId};
+use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId, first_bytes};
 
 /// Separates these codes from any other use of a tenant's key.
 const DOMAIN: &[u8] = b"jeton/mac/1";

@@ -36,16 +36,14 @@
 mod encrypted_disk;
 mod keyring;
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::{fmt, io};
 
 use zeroize::Zeroizing;
 
-use crate::data_dir::KEYS;
-use crate::data_dir::{AUDIT, DataDir, DataDirError};
+use crate::data_dir::{AUDIT, DataDir, DataDirError, KEYS};
 use crate::disk::{self, Disk, DiskFile as _, tmp_path};
 use crate::sealed::{Cost, Passphrase, SealedError, SealedFile, SealedWriter};
 pub use encrypted_disk::EncryptedDisk;

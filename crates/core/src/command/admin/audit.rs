@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::command::KeyMaterial;
-use crate::ids::Mac;
-use crate::ids::first_bytes;
+use crate::ids::{Mac, first_bytes};
 use crate::text::hex;
 
 /// Identifies a chain: the first bytes of the SHA-256 of its key.

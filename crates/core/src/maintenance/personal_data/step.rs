@@ -9,8 +9,7 @@ use bytes::Bytes;
 use crate::budget::Budget;
 use crate::limits;
 use crate::rows::keys::{self, kind};
-use crate::tables::KeyRange;
-use crate::tables::{Pages, ReadTables, RowsResult};
+use crate::tables::{KeyRange, Pages, ReadTables, RowsResult};
 
 /// The work that one step has done, and may still do.
 pub(super) struct Step {
