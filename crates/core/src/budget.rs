@@ -12,8 +12,9 @@
 //!
 //! From [`Level::OF_BUDGETS`] on, the prices decide what apply does. So a price can only change
 //! with a level, and what apply reads must never depend on a cache or on the kind of build: see
-//! [`unmetered`].
+//! `unmetered`.
 //!
+//! [`ReadTables::is_spent`]: crate::tables::ReadTables::is_spent
 //! [`Operation::budget`]: crate::command::Operation::budget
 //! [`Level::OF_BUDGETS`]: crate::level::Level::OF_BUDGETS
 

@@ -8,7 +8,8 @@
 //!
 //! [`RealDisk`] uses the operating system. [`MemDisk`] is for tests and simulation: it can lose
 //! exactly what a real disk may lose, flip bits, fail syncs, fill up, and stop after any number of
-//! calls. [`EncryptedDisk`] encrypts what it passes on to one of them.
+//! calls. [`EncryptedDisk`](crate::encryption::EncryptedDisk) encrypts what it passes on to one of
+//! them.
 
 mod mem;
 mod real;
