@@ -9,7 +9,9 @@ use jeton_core::ids::{ClientId, FamilyId, Generation, Mac, Position, SecretDiges
 use jeton_core::read::FamilyView;
 use jeton_core::reply::Refusal;
 use jeton_core::token::{PREFIX, opaque_digest};
-use jeton_wire::answer::{self, Answered};
+use jeton_seal as seal;
+use jeton_seal::NONCE_BYTES;
+use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode;
 use jeton_wire::pb::v1::operation::Request;
@@ -18,12 +20,11 @@ use zeroize::Zeroizing;
 
 use crate::answer::Read;
 use crate::client::Deadline;
+use crate::client::tenant::{self, Tenant, decoded, split};
 use crate::error::Error;
 use crate::family::{NewFamily, RotateContext};
-use crate::tenant::{self, Tenant, decoded, split};
 use crate::token::{Issued, RefreshToken};
 use crate::transport::retry::Repeat;
-use jeton_seal::{self as seal, NONCE_BYTES};
 
 pub use jeton_core::token::{OPAQUE_BYTES_MAX, OPAQUE_BYTES_MIN};
 
@@ -254,7 +255,7 @@ impl Tenant {
         &self,
         family: FamilyId,
         first: &OpaqueToken,
-        answered: Answered<create_family::Created>,
+        answered: WriteOutcome<create_family::Created>,
     ) -> Result<Issued<OpaqueToken>, Error> {
         let (created, position) = tenant::first(family, answered)?;
         let issued = self.issued(first, &created.token, position)?;
@@ -311,9 +312,9 @@ impl Tenant {
     pub(crate) fn opaque_rotation(
         &self,
         brought: &OpaqueRotationParts,
-        answered: Answered<rotate::Rotated>,
+        answered: WriteOutcome<rotate::Rotated>,
     ) -> Result<OpaqueRotation, Error> {
-        let Answered { position, outcome } = answered;
+        let WriteOutcome { position, outcome } = answered;
         let OpaqueRotationParts { token, successor, client, losers } = brought;
         let issued = |token: &OpaqueToken, issued| self.issued(token, issued, position);
         Ok(match outcome {

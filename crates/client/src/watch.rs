@@ -14,20 +14,20 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jeton_core::feed::FeedEntry;
-use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_client::WatchServiceClient;
-use jeton_wire::watch::{self as wire, FeedPlace};
+use jeton_wire::watch::FeedPlace;
+use jeton_wire::{Failure, watch as wire};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use v1::watch_response::Response;
 
-use crate::api_key::Line;
+use crate::api_key::KeyedChannel;
+use crate::client::tenant::Tenant;
 use crate::entropy;
-use crate::tenant::Tenant;
 use crate::transport::node;
 
 /// Longest pause after a node that could not be watched. It doubles with every round of all nodes.
@@ -219,7 +219,7 @@ impl Watcher {
 
     async fn take_snapshot(
         &self,
-        client: &mut WatchServiceClient<Line>,
+        client: &mut WatchServiceClient<KeyedChannel>,
     ) -> Result<(Vec<FeedEntry>, FeedPlace), String> {
         let tenant = self.tenant.tenant.as_str().to_owned();
         let request = v1::SnapshotRevocationsRequest { tenant };
@@ -239,7 +239,10 @@ impl Watcher {
         Err("the snapshot was cut off".to_owned())
     }
 
-    async fn start(&mut self, client: &mut WatchServiceClient<Line>) -> Result<OpenStream, Status> {
+    async fn start(
+        &mut self,
+        client: &mut WatchServiceClient<KeyedChannel>,
+    ) -> Result<OpenStream, Status> {
         let (requests, queued) = mpsc::channel(PROBES_MAX + 1);
         let tenant = self.tenant.tenant.as_str().to_owned();
         let from = self.place.as_ref().map(wire::place);

@@ -4,43 +4,45 @@
 //! `now` is the later of the machine's clock and the stamp of a confirmed read index. So a read may
 //! report an expiry earlier than apply does, by at most the clocks' bound, but never later.
 
+pub mod login_counter;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::access::{self, Access, AccessClaims};
-use crate::admission;
 use crate::codec::{read_row, read_rows};
 use crate::command::{Binding, Presented, RecordKindSettings, RequestName, Rotate};
 use crate::error::Error;
 use crate::family::rotate::{self, Presentation};
-use crate::family::{self, Place, opaque};
+use crate::family::{self, ChainPlace, opaque};
 use crate::ids::{
     ClientId, FamilyId, KeyDigest, RecordKind, SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
-use crate::keys;
 use crate::limits;
-use crate::liveness::Liveness;
-use crate::meta::Meta;
 use crate::record::{kind, view};
 use crate::reply::{RecordPage, RecordView, Refusal, Reply, TenantView};
+use crate::request::admission;
+use crate::revocation::access::{self, Access, AccessClaims};
+use crate::revocation::liveness::Liveness;
+use crate::rows::keys;
+use crate::rows::meta::Meta;
 use crate::session::SessionRow;
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::{self, Tenant, TenantRow};
 
 pub use crate::family::FamilyView;
 pub use crate::family::list::{FamilyCursor, FamilyQuery, FamilySlice};
-pub use crate::lease::view::{flight, lock, next_lease_due, settled};
-pub use crate::mac::TenantKeys;
+pub use crate::lock::view::{flight, lock, next_lease_due, settled};
 pub use crate::revocation::view::{
-    Counted, DueSweep, MatchWalk, next_revocation_sweep, revocation,
+    DueSweep, MatchScope, MatchWalk, next_revocation_sweep, revocation,
 };
 pub use crate::session::list::{session, session_clients, sessions, signed_in};
+pub use crate::token::mac::TenantKeys;
 
 /// The result of evaluating a rotation as a read.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Judged {
+pub enum RotationRead {
     /// The final reply. It needs no change.
     Settled(Reply),
     /// The rotation changes rows or raises an event: propose the command, and return apply's reply.
@@ -49,7 +51,7 @@ pub enum Judged {
 
 /// A cache of decoded tenants, because every rotation needs its tenant.
 #[derive(Debug, Default)]
-pub struct Tenants {
+pub struct DecodedTenants {
     /// By id: the row, and the tenant decoded from it. At most [`limits::TENANTS_MAX`].
     seen: BTreeMap<TenantId, (Bytes, KnownTenant)>,
 }
@@ -58,14 +60,14 @@ pub struct Tenants {
 #[derive(Debug, Clone)]
 pub struct KnownTenant(pub(crate) Arc<Tenant>);
 
-impl Tenants {
+impl DecodedTenants {
     /// Returns the tenant in `tables`; `None` if there is none. It decodes the row again only if
     /// the row was written since. Whenever a predicate begins or ends, its number in this row
     /// changes too.
     ///
     /// # Errors
     /// [`TablesError`] if the store below failed.
-    pub fn look<T: ReadTables>(
+    pub fn get<T: ReadTables>(
         &mut self,
         tables: &T,
         id: &TenantId,
@@ -212,9 +214,9 @@ pub fn validate<T: ReadTables>(
     }
     let head = row.head.generation;
     match row.place(&token) {
-        Place::Head => Ok(family::view(token.family, loaded, now)),
-        Place::Foreign => Err(Refusal::Integrity { head }.into()),
-        Place::Ring(_) | Place::Older => Err(Refusal::Spent { head }.into()),
+        ChainPlace::Head => Ok(family::view(token.family, loaded, now)),
+        ChainPlace::Foreign => Err(Refusal::Integrity { head }.into()),
+        ChainPlace::Ring(_) | ChainPlace::Older => Err(Refusal::Spent { head }.into()),
     }
 }
 
@@ -348,7 +350,7 @@ pub fn check_access<T: ReadTables>(
     }
     let known = Tenant::known(tables, tenant)?;
     let rows = known.rows(tables, now);
-    let judged = tokens.iter().map(|claims| access::judge(&rows, &claims.as_claims()));
+    let judged = tokens.iter().map(|claims| access::check_claims(&rows, &claims.as_claims()));
     Ok(judged.collect::<Result<_, _>>()?)
 }
 
@@ -398,28 +400,28 @@ pub fn tenant_keys<T: ReadTables>(
 ///
 /// # Errors
 /// [`TablesError`] if the store below failed.
-pub fn judge_rotation<T: ReadTables>(
+pub fn try_rotation<T: ReadTables>(
     tables: &T,
     meta: &Meta,
     now: UnixMs,
-    (_, known): (&TenantId, Option<&KnownTenant>),
+    known: Option<&KnownTenant>,
     request: &RequestName,
     rotate: &Rotate,
-) -> Result<Judged, TablesError> {
+) -> Result<RotationRead, TablesError> {
     let now = now.max(meta.clock);
     let plain = |outcome| Reply { position: meta.position, at: now, outcome };
     let request = match admission::request(Some(request)) {
         Ok(request) => request,
-        Err(refusal) => return Ok(Judged::Settled(plain(Err(refusal)))),
+        Err(refusal) => return Ok(RotationRead::Settled(plain(Err(refusal)))),
     };
     let Some(KnownTenant(known)) = known else {
-        return Ok(Judged::Settled(plain(Err(Refusal::TenantUnknown))));
+        return Ok(RotationRead::Settled(plain(Err(Refusal::TenantUnknown))));
     };
     let shown = Presentation { command: rotate, request, now };
     let rows = known.rows(tables, now);
-    let (case, verdict) = rotate::decide(rows, &shown)?;
-    if rotate::needs_entry(&verdict) {
-        return Ok(Judged::Enter);
+    let (case, decision) = rotate::decide(rows, &shown)?;
+    if rotate::needs_entry(&decision) {
+        return Ok(RotationRead::Enter);
     }
-    Ok(Judged::Settled(rotate::answer(case.as_ref(), verdict, plain)))
+    Ok(RotationRead::Settled(rotate::answer(case.as_ref(), decision, plain)))
 }

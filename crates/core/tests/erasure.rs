@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::codec;
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
+use jeton_core::personal_data::{SubjectCursor, erased, page};
 use jeton_core::reply::*;
-use jeton_core::rows;
-use jeton_core::subject::{Place, erased, page};
+use jeton_core::{codec, inspect};
 
 use crate::fixture::{self, State, acme, family, number};
 
@@ -94,14 +93,19 @@ pub fn traces(state: &State, name: &str) -> BTreeMap<&'static str, usize> {
     let named = |bytes: &[u8]| bytes.windows(name.len()).any(|part| part == name.as_bytes());
     for (key, value) in state.tables.rows() {
         if named(key) || named(value) {
-            *found.entry(rows::kind_name(key)).or_default() += 1;
+            *found.entry(inspect::kind_name(key)).or_default() += 1;
         }
     }
     found
 }
 
 /// One step; where to go on.
-pub fn erase(state: &mut State, name: &str, place: Option<Place>, rows_max: u32) -> Option<Place> {
+pub fn erase(
+    state: &mut State,
+    name: &str,
+    place: Option<SubjectCursor>,
+    rows_max: u32,
+) -> Option<SubjectCursor> {
     let step = EraseSubject { tenant: acme(), subject: subject(name), place, rows_max };
     match state.ask(Operation::EraseSubject(Box::new(step))) {
         // As it travels to the caller, and back.
@@ -237,7 +241,7 @@ fn large_values_come_on_pages_that_fit_into_an_answer() {
     }
     assert_eq!(count, 20);
     erase_all(&mut state, "alice", 1_000);
-    let left = state.tables.rows().filter(|(key, _)| rows::kind_name(key) == "record");
+    let left = state.tables.rows().filter(|(key, _)| inspect::kind_name(key) == "record");
     assert_eq!(left.count(), 0);
 }
 
@@ -282,7 +286,7 @@ fn what_follows_after_an_erasure_has_begun_is_refused_if_it_is_older() {
     let done = state.ask(Operation::RevokeFamily(update)).unwrap();
     assert_eq!(done, Done::Revoked { already: true }, "dead from the first step on");
     let unknown = SubjectId::new("carol").unwrap();
-    let place = Some(Place::default());
+    let place = Some(SubjectCursor::default());
     let step = EraseSubject { tenant: acme(), subject: unknown, place, rows_max: 9 };
     assert!(state.ask(Operation::EraseSubject(Box::new(step))).is_err(), "it was never begun");
 }

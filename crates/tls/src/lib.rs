@@ -15,24 +15,28 @@
 
 #![forbid(unsafe_code)]
 
-mod accepted;
-pub mod addresses;
-mod dial;
-mod material;
 mod mode;
 mod names;
 mod network;
-mod port;
 mod probation;
-mod revoked;
-mod verify;
 pub mod waiting;
 
-pub use accepted::{Accepted, ConnectionInfo, Shown};
-pub use dial::{Answerer, ClientTls, Dial, Dialed};
+// Certificates and addresses.
+pub mod addresses;
+mod material;
+mod verify;
+
+// Incoming and outgoing connections.
+mod accepted;
+mod dial;
+mod port;
+
+pub use accepted::{Accepted, ConnectionInfo, Handshake};
+pub use dial::{ClientTls, Dial, Dialed, PeerVerifier};
 pub use material::{Certificate, Files, TlsError};
+pub use mode::Callers;
 pub use mode::{Mode, Oldest};
 pub use names::Names;
 pub use network::{Network, Stream};
-pub use port::{Callers, Port};
+pub use port::Port;
 pub use probation::{IDENTIFY_WITHIN, OpenConnections, Probation};

@@ -293,7 +293,8 @@ impl Wire<(Option<u64>, bool)> for Option<Grace> {
         (self.map(|it| it.time().0), self.is_some_and(Grace::is_until_used))
     }
 
-    fn from_wire((time, until_used): (Option<u64>, bool)) -> Result<Self, Violation> {
+    fn from_wire(fields: (Option<u64>, bool)) -> Result<Self, Violation> {
+        let (time, until_used) = fields;
         Ok(Grace::of(time.map(DurationMs), until_used))
     }
 }
@@ -358,66 +359,3 @@ macro_rules! message {
     };
 }
 pub(crate) use message;
-
-/// Defines the request of a mutation whose command has these fields. `checked` runs before the
-/// fields are decoded. Without fields: another file defines them with [`message!`].
-macro_rules! request {
-    ($ours:ident = $pb:ident { $($fields:tt)* }
-        $(beside { $($beside:ident),* })? $(without { $($without:ident),* })?
-        $(, checked by $check:path)?) => {
-        $crate::field::message!(
-            $ours = $pb { $($fields)* }
-                beside { tenant, request $(, $($beside),*)? } $(without { $($without),* })?
-        );
-        $crate::field::request!($ours = $pb $(, checked by $check)?);
-    };
-    ($ours:ident = $pb:ident $(, checked by $check:path)?) => {
-        /// The request.
-        #[must_use]
-        pub fn encode(
-            header: $crate::encode::Header<'_>,
-            command: &$ours,
-        ) -> $crate::pb::v1::$pb {
-            $crate::pb::v1::$pb {
-                tenant: header.tenant(),
-                request: header.request(),
-                ..$crate::field::Wire::to_wire(command)
-            }
-        }
-
-        pub(crate) fn decode(
-            r: $crate::pb::v1::$pb,
-        ) -> Result<$crate::decode::Write, $crate::check::Violation> {
-            $($check(&r)?;)?
-            let command: $ours = $crate::field::Wire::from_wire(r)?;
-            Ok($crate::decode::Write::of(command, None))
-        }
-    };
-}
-pub(crate) use request;
-
-/// Defines the request of a read with a single field for its question.
-macro_rules! question {
-    ($pb:ident { $field:ident: $about:ty } => $query:path) => {
-        /// The request.
-        #[must_use]
-        pub fn encode(
-            tenant: &jeton_core::ids::TenantId,
-            $field: $about,
-            consistency: $crate::decode::Consistency,
-        ) -> $crate::pb::v1::$pb {
-            $crate::pb::v1::$pb {
-                tenant: $crate::field::Wire::to_wire(tenant),
-                $field: $field.to_wire(),
-                consistency: $crate::encode::consistency(consistency),
-            }
-        }
-
-        pub(crate) fn decode(
-            r: $crate::pb::v1::$pb,
-        ) -> Result<$crate::decode::Query, $crate::check::Violation> {
-            $crate::field::read(stringify!($field), r.$field).map($query)
-        }
-    };
-}
-pub(crate) use question;

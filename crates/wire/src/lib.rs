@@ -10,7 +10,8 @@
 //!   folder of its service: [`token`], [`revocation`], [`session`], [`lock`], [`record`],
 //!   [`transaction`].
 //! * [`encode`], [`decode`], [`reply`] and [`answer`] contain what the operations share. Most
-//!   operations define their steps by lists of fields (`field`) and single lines (`response`).
+//!   operations define their steps by lists of fields (`field`, `request`) and single lines
+//!   (`response`). [`query`] contains what the reads ask.
 //! * [`failure::Failure`] is the common form of all gRPC errors. Its details are sent as
 //!   `google.rpc` messages.
 //! * [`resp`] reads requests of the Redis protocol, and writes the answers.
@@ -20,37 +21,46 @@
 //! This crate checks all input from outside, and names the wrong field. It never makes decisions of
 //! the state machine, and uses no socket and no clock.
 
-pub mod admin;
-pub mod answer;
+// Checks and errors. Bytes on the wire.
 pub mod check;
 pub mod codec;
+pub mod failure;
+pub mod parts;
+mod redact;
+pub mod resp;
+pub mod rpc;
+pub mod status;
+
+// What the messages of all operations share.
+pub mod answer;
 pub mod decode;
 pub mod encode;
-pub mod failure;
 mod field;
+pub mod query;
+pub mod refusal;
+pub mod reply;
+mod request;
+mod response;
+
+// The messages of each service.
+pub mod admin;
 pub mod identity;
 pub mod lock;
 pub mod login;
 pub mod oauth_client;
-pub mod operation;
-pub mod parts;
 pub mod record;
-mod redact;
-pub mod refusal;
-pub mod reply;
-pub mod resp;
-mod response;
 pub mod revocation;
-pub mod rpc;
 pub mod session;
 pub mod signals;
-pub mod status;
 pub mod token;
-pub mod transaction;
 pub mod watch;
+
+// The table of all operations and the transactions that combine them.
+pub mod operation;
 
 pub use check::Violation;
 pub use failure::Failure;
+pub use operation::transaction;
 
 /// The API's description, a `google.protobuf.FileDescriptorSet` with all comments. Reflection
 /// returns it, and the JSON gateway and the OpenAPI document are derived from it.

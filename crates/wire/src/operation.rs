@@ -4,6 +4,8 @@
 //! To add an operation, add a row. The compiler then asks for the file that the row names, with the
 //! operation's four steps, as in [`crate::token`].
 
+pub mod transaction;
+
 use bytes::Bytes;
 use jeton_core::ids::{DurationMs, Mac, Position};
 use jeton_core::reply::{Refusal, Reply};
@@ -11,7 +13,7 @@ use prost::Message as _;
 
 use crate::check::{self, Violation};
 use crate::codec::decode_message;
-use crate::decode::{self, Asked, Read};
+use crate::decode::{self, CheckedRequest, Read};
 use crate::encode::Header;
 use crate::failure::Failure;
 use crate::pb::v1;
@@ -120,7 +122,7 @@ macro_rules! refusal_in {
         $response.refusal.as_ref()
     };
     (parts $response:ident) => {
-        $crate::transaction::transact::refusal($response)
+        $crate::operation::transaction::transact::refusal($response)
     };
     ($outcome:ident $response:ident) => {
         match &$response.outcome {
@@ -172,13 +174,13 @@ macro_rules! asked {
     (reads $folder:ident $label:ident $request:ident) => {{
         let (tenant, fresh) = (check::tenant(&$request.tenant)?, $request.consistency);
         let query = crate::$folder::$label::decode($request)?;
-        Asked::Read(Read { tenant, query, consistency: decode::consistency(fresh)? })
+        CheckedRequest::Read(Read { tenant, query, consistency: decode::consistency(fresh)? })
     }};
     ($writes:ident $folder:ident $label:ident $request:ident) => {{
         let mut request = $request;
         let tenant = check::tenant(&request.tenant)?;
         let name = decode::name(request.request.take())?;
-        Asked::Write(crate::$folder::$label::decode(request)?.named(tenant, name))
+        CheckedRequest::Write(crate::$folder::$label::decode(request)?.named(tenant, name))
     }};
 }
 
@@ -308,11 +310,11 @@ macro_rules! table {
         ///
         /// # Errors
         /// [`Violation`] names the field, relative to the operation's own request.
-        pub fn decode(request: Option<Request>) -> Result<Asked, Violation> {
+        pub fn decode(request: Option<Request>) -> Result<CheckedRequest, Violation> {
             let asked = match check::required("request", request)? {
                 $($(Request::$name(r) => asked!($sort $folder $label r),)*)*
             };
-            if let Asked::Write(write) = &asked {
+            if let CheckedRequest::Write(write) = &asked {
                 write.command.operation.check()?;
             }
             Ok(asked)
@@ -379,7 +381,7 @@ macro_rules! table {
         /// # Errors
         /// [`Failure`] for refusals that the table in [`crate::refusal`] makes errors of.
         pub fn refuse(kind: Kind, at: v1::ReadMark, refusal: Refusal) -> Result<Response, Failure> {
-            let refusal = refusal::encode_for(kind, refusal)?;
+            let refusal = encode_refusal(kind, refusal)?;
             Ok(match kind {
                 $($(
                     Kind::$name => response_with(Response::$name, |response| {
@@ -403,6 +405,34 @@ macro_rules! table {
     };
 }
 operations!(table);
+
+/// Encodes a refusal with a message that fits the operation: for a record, a message about tokens
+/// or signing in would be wrong.
+fn encode_refusal(kind: Kind, refusal: Refusal) -> Result<v1::Refusal, Failure> {
+    let words = refusal_message(kind, &refusal);
+    let mut pb = refusal::encode(refusal)?;
+    if let Some(words) = words {
+        pb.message = words.to_owned();
+    }
+    Ok(pb)
+}
+
+/// Returns the message for an operation on records, if [`refusal::message`] would speak of
+/// tokens.
+#[must_use]
+pub fn refusal_message(kind: Kind, refusal: &Refusal) -> Option<&'static str> {
+    if !kind.path().starts_with("/jeton.v1.RecordService/") {
+        return None;
+    }
+    Some(match refusal {
+        Refusal::NotFound => "there is no such record, or it has ended",
+        Refusal::Revoked(_) => "what the record belongs to was revoked",
+        Refusal::Suspended(_) => "what the record belongs to is suspended: try again later",
+        Refusal::Expired { .. } => "the record or proof has expired",
+        Refusal::AlreadyExists => "there is a record under this key already",
+        _ => return None,
+    })
+}
 
 fn response_with<R: Default>(wrap: fn(R) -> Response, fill: impl FnOnce(&mut R)) -> Response {
     let mut response = R::default();

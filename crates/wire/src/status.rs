@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prost::Message;
 use prost_types::Any;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::check::Violation;
 use crate::failure::{DOMAIN, Failure, reason};
@@ -119,15 +119,5 @@ fn detail_into(failure: &mut Failure, detail: &Any) {
                 .collect();
         }
         _ => {}
-    }
-}
-
-/// Returns whether the caller may repeat the call under the same request id.
-#[must_use]
-pub fn retryable(failure: &Failure) -> bool {
-    match failure.code {
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => true,
-        Code::ResourceExhausted => failure.retry_after.is_some(),
-        _ => false,
     }
 }

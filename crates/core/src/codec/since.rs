@@ -2,6 +2,9 @@
 //! add a field to stored data, add it at the end of its structure, and here.
 //!
 //! Its default value must mean the same as its absence: `None`, `false`, zero, empty.
+//!
+//! The codec finds a structure in this list by the name that serde reports. Each listed structure
+//! pins that name with `#[serde(rename)]`, so that renaming its type can't change stored bytes.
 
 use crate::command::level::Level;
 
@@ -36,7 +39,7 @@ since! {
     RecordView { idle: OF_GRANTS }
     SessionRow { proof: OF_GRANTS }
     TenantRow { older_tokens_until: OF_SIGNALS }
-    Places { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
+    StatusPlaces { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
     Erased { open: OF_LASTING_REVOCATIONS }
     Place { after_record: OF_BUDGETS }
     Stream { pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS }

@@ -14,14 +14,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Precondition, RecordRoots};
+use crate::context::subject_index::NameDigest;
 use crate::ids::{DurationMs, FamilyId, KeyDigest, Position, RecordKind, TenantId, UnixMs};
-use crate::keys;
 use crate::limits;
-use crate::roots::{Itself, Roots};
-use crate::subject_index::NameDigest;
+use crate::revocation::roots::{Roots, RootsOwner};
+use crate::rows::keys;
 
 /// The stored data of a record.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "RecordRow")]
 pub(crate) struct RecordRow {
     /// Empty once the record is consumed: the winner's reply then contains the value.
     pub(crate) value: Bytes,
@@ -81,7 +82,7 @@ impl RecordRow {
 
     pub(crate) fn roots(&self) -> Roots<'_> {
         Roots {
-            itself: Itself::Record,
+            itself: RootsOwner::Record,
             subject: self.roots.subject.as_ref(),
             client: self.roots.client.as_ref(),
             device: self.roots.device.as_ref(),

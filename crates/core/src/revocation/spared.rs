@@ -7,21 +7,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::Claims;
+use super::{Cutoff, mask_of};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
-use crate::family;
+use crate::context::level::Level;
 use crate::ids::{FamilyId, Position, SessionId};
-use crate::keys;
-use crate::level::Level;
-use crate::limits;
-use crate::liveness::Liveness;
-use crate::roots::{Itself, Roots};
-use crate::session;
+use crate::revocation::access::Claims;
+use crate::revocation::liveness::Liveness;
+use crate::revocation::roots::{Roots, RootsOwner};
+use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::TenantRows;
-
-use super::{Cutoff, mask_of};
+use crate::{family, limits, session};
 
 /// The cutoff that a new one with the same keys replaces, if it is in force. Earlier releases
 /// ignore it.
@@ -107,9 +104,9 @@ impl Spared {
         };
         let (same, since) = (|life| life == roots.created, |life: Position| life <= roots.created);
         match roots.itself {
-            Itself::Session => session(&same),
-            Itself::Family(own) => family(own, &same) || session(&since),
-            Itself::Record => {
+            RootsOwner::Session => session(&same),
+            RootsOwner::Family(own) => family(own, &same) || session(&since),
+            RootsOwner::Record => {
                 roots.family.is_some_and(|bound| family(bound, &since)) || session(&since)
             }
         }

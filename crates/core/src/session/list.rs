@@ -2,15 +2,14 @@
 
 use bytes::Bytes;
 
+use super::{LoadedSession, index};
 use crate::error::Error;
 use crate::ids::{ClientId, SessionId, SubjectId, TenantId, UnixMs};
 use crate::limits;
-use crate::liveness::Liveness;
 use crate::reply::{Page, Refusal, SessionView};
+use crate::revocation::liveness::Liveness;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
-
-use super::{Loaded, index};
 
 /// Returns a session. One that has ended contains the cause.
 ///
@@ -118,7 +117,7 @@ fn known<T: ReadTables>(
     now: UnixMs,
     tenant: &TenantId,
     session: &SessionId,
-) -> Result<Loaded, Error> {
+) -> Result<LoadedSession, Error> {
     let known = Tenant::known(tables, tenant)?;
     let rows = known.rows(tables, now);
     let loaded = super::load(rows, session)?;
@@ -126,7 +125,7 @@ fn known<T: ReadTables>(
     Ok(loaded.ok_or(Refusal::NotFound)?)
 }
 
-fn view(session: SessionId, loaded: Loaded, now: UnixMs) -> SessionView {
+fn view(session: SessionId, loaded: LoadedSession, now: UnixMs) -> SessionView {
     let dead = loaded.liveness(now).refusal();
     let row = loaded.row;
     SessionView {

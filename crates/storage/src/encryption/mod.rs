@@ -33,25 +33,24 @@
 //!
 //! So no start needs a key that the one before did not have, and none fails because of a crash.
 
+mod encrypted_disk;
 mod keyring;
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::{fmt, io};
 
 use zeroize::Zeroizing;
 
-use crate::data_dir::{AUDIT, DataDir, DataDirError};
-use crate::disk::{self, Disk, DiskFile as _, EncryptedDisk, tmp_path};
+use crate::data_dir::{AUDIT, DataDir, DataDirError, KEYS};
+use crate::disk::{self, Disk, DiskFile as _, tmp_path};
 use crate::sealed::{Cost, Passphrase, SealedError, SealedFile, SealedWriter};
+pub use encrypted_disk::EncryptedDisk;
 pub use keyring::Keyring;
 use keyring::{DataKey, Random};
 pub(crate) use keyring::{FileCipher, FileId, HEAD_BYTES, SEAL_BYTES, finish_head, id_of};
 
-/// Name of the file with the data keys.
-pub(crate) const KEYS: &str = "KEYS";
 /// First byte of its content.
 const VERSION: u8 = 1;
 const KEY_BYTES: usize = 32;

@@ -1,31 +1,19 @@
 //! `FindRecords`: lists the records with an index key, page by page.
 
-use jeton_core::hex;
 use jeton_core::ids::{KeyDigest, RecordKind, TenantId};
 use jeton_core::reply::{RecordPage, RecordView};
+use jeton_core::text::hex;
 
 use super::view;
-use crate::answer::{Page, Seen, page};
+use crate::answer::{Page, ReadOutcome, page};
 use crate::check::Violation;
-use crate::decode::{Consistency, Query, page_size};
+use crate::decode::{Consistency, page_size};
 use crate::encode;
 use crate::field::{Wire, read};
 use crate::pb::v1;
 use crate::pb::v1::find_records_response::Outcome;
+use crate::query::{Query, RecordPageQuery};
 use crate::response::answer;
-
-/// The request for a page.
-#[derive(Debug, Clone, PartialEq)]
-pub struct RecordsAsked {
-    /// The kind of the records.
-    pub kind: RecordKind,
-    /// The index key.
-    pub index: KeyDigest,
-    /// The key of the last record of the page before; `None` for the first page.
-    pub after: Option<KeyDigest>,
-    /// Most records in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
-    pub records_max: u32,
-}
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -56,7 +44,7 @@ pub(crate) fn decode(r: v1::FindRecordsRequest) -> Result<Query, Violation> {
         })?),
     };
     let (kind, index) = (read("kind", r.kind)?, read("index_key", r.index_key)?);
-    Ok(Query::Records(RecordsAsked { kind, index, after, records_max }))
+    Ok(Query::Records(RecordPageQuery { kind, index, after, records_max }))
 }
 
 /// Returns the token of the page after `after`.
@@ -77,7 +65,7 @@ pub fn reply(read: v1::ReadMark, page: RecordPage) -> v1::FindRecordsResponse {
 
 answer!(
     /// The page: records in the order of their keys.
-    (r: FindRecordsResponse, read) -> Seen<Page<RecordView>> {
+    (r: FindRecordsResponse, read) -> ReadOutcome<Page<RecordView>> {
         Outcome::Page(it) => page(it.records, it.next_page_token, view::decode)?
     }
 );

@@ -6,13 +6,14 @@ use jeton_core::ids::{RecordKind, TenantId};
 use jeton_core::reply::RecordView;
 
 use super::view;
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::check::Violation;
-use crate::decode::{Consistency, Query};
+use crate::decode::Consistency;
 use crate::encode;
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::get_record_response::Outcome;
+use crate::query::Query;
 use crate::response::answer;
 
 /// Builds the request.
@@ -58,5 +59,7 @@ pub fn reply(read: v1::ReadMark, record: RecordView) -> v1::GetRecordResponse {
 
 answer!(
     /// The record.
-    (r: GetRecordResponse, read) -> Seen<RecordView> { Outcome::Record(it) => view::decode(*it)? }
+    (r: GetRecordResponse, read) -> ReadOutcome<RecordView> {
+        Outcome::Record(it) => view::decode(*it)?
+    }
 );

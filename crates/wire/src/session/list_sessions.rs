@@ -4,28 +4,15 @@ use jeton_core::ids::{SessionId, SubjectId, TenantId};
 use jeton_core::reply::{Page as Rows, SessionView};
 
 use super::{after, token, view};
-use crate::Failure;
-use crate::answer::{Page, Seen, page};
+use crate::answer::{Page, ReadOutcome, page};
 use crate::check::Violation;
-use crate::decode::{Consistency, Query, page_size};
-use crate::encode;
+use crate::decode::{Consistency, page_size};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_sessions_response::Outcome;
+use crate::query::{Query, SessionPageQuery};
 use crate::response::answer;
-
-/// The request for a page.
-#[derive(Debug, Clone, PartialEq)]
-pub struct SessionsAsked {
-    /// The subject.
-    pub subject: SubjectId,
-    /// Whether to include ended sessions.
-    pub ended: bool,
-    /// The last session of the page before; `None` for the first page.
-    pub after: Option<SessionId>,
-    /// Most sessions in the page: 1 to [`jeton_core::limits::PAGE_ROWS_MAX`].
-    pub rows_max: u32,
-}
+use crate::{Failure, encode};
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -48,7 +35,7 @@ pub fn encode(
 }
 
 pub(crate) fn decode(r: v1::ListSessionsRequest) -> Result<Query, Violation> {
-    Ok(Query::Sessions(SessionsAsked {
+    Ok(Query::Sessions(SessionPageQuery {
         subject: read("subject", r.subject)?,
         ended: r.include_ended,
         after: after(&r.page_token, SessionId::new)?,
@@ -73,7 +60,7 @@ pub fn reply(
 
 answer!(
     /// The page.
-    (r: ListSessionsResponse, read) -> Seen<Page<SessionView>> {
+    (r: ListSessionsResponse, read) -> ReadOutcome<Page<SessionView>> {
         Outcome::Page(it) => page(it.sessions, it.next_page_token, view::decode)?
     }
 );

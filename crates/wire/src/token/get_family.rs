@@ -5,15 +5,15 @@ use jeton_core::ids::{FamilyId, TenantId};
 use jeton_core::read::FamilyView;
 
 use super::family;
-use crate::Failure;
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::check::Violation;
-use crate::decode::{Consistency, Query, presented};
-use crate::encode;
+use crate::decode::{Consistency, presented};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::get_family_response::Outcome;
+use crate::query::Query;
 use crate::response::answer;
+use crate::{Failure, encode};
 
 /// Builds the request with a family's id.
 #[must_use]
@@ -67,5 +67,7 @@ pub fn reply(read: v1::ReadMark, family: FamilyView) -> Result<v1::GetFamilyResp
 
 answer!(
     /// The family, also if it was revoked or has expired.
-    (r: GetFamilyResponse, read) -> Seen<FamilyView> { Outcome::Family(it) => family::decode(*it)? }
+    (r: GetFamilyResponse, read) -> ReadOutcome<FamilyView> {
+        Outcome::Family(it) => family::decode(*it)?
+    }
 );

@@ -5,15 +5,15 @@ use jeton_core::ids::{ClientId, TenantId};
 use jeton_core::read::FamilyView;
 
 use super::family;
-use crate::Failure;
-use crate::answer::Seen;
+use crate::answer::ReadOutcome;
 use crate::check::Violation;
-use crate::decode::{Consistency, Query, presented};
-use crate::encode;
+use crate::decode::{Consistency, presented};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::validate_response::Outcome;
+use crate::query::Query;
 use crate::response::answer;
+use crate::{Failure, encode};
 
 /// Builds the request for a token. See [`encode::presented`].
 #[must_use]
@@ -51,5 +51,7 @@ pub fn reply(read: v1::ReadMark, family: FamilyView) -> Result<v1::ValidateRespo
 
 answer!(
     /// The family, if the token is its live head.
-    (r: ValidateResponse, read) -> Seen<FamilyView> { Outcome::Active(it) => family::decode(*it)? }
+    (r: ValidateResponse, read) -> ReadOutcome<FamilyView> {
+        Outcome::Active(it) => family::decode(*it)?
+    }
 );

@@ -1,0 +1,152 @@
+//! The handle of one tenant, and what all its operations share. The operations are in the files of
+//! their topics.
+
+use jeton_core::command::RequestName;
+use jeton_core::ids::{DurationMs, FamilyId, Position, RequestId, TenantId};
+use jeton_wire::Violation;
+use jeton_wire::answer::{self, WriteOutcome};
+use jeton_wire::encode::Header;
+use jeton_wire::operation::Mutation;
+use jeton_wire::pb::v1::operation_result::Response;
+use jeton_wire::token::create_family;
+
+use crate::answer::{Revoked, Updated};
+use crate::client::{Client, Deadline};
+use crate::error::Error;
+use crate::transport::retry::Repeat;
+
+/// Decodes the response `$variant`. Any other response is a protocol error.
+macro_rules! decoded {
+    ($response:expr, $variant:ident, $decode:path) => {
+        crate::client::tenant::answer_or_error(match $response {
+            jeton_wire::pb::v1::operation_result::Response::$variant(response) => {
+                Some($decode(response))
+            }
+            _ => None,
+        })
+    };
+}
+pub(crate) use decoded;
+
+/// Sends a read whose request is built from these arguments, and decodes its response.
+macro_rules! read {
+    ($tenant:ident, $variant:ident by $module:ident($($asked:expr),*), $deadline:ident) => {{
+        let make = || {
+            let request = $module::encode($tenant.id(), $($asked),*);
+            jeton_wire::pb::v1::operation::Request::$variant(request)
+        };
+        let repeat = crate::transport::retry::Repeat::Read;
+        let response = $tenant.client.call(repeat, $deadline.into(), make).await?;
+        let seen = crate::client::tenant::decoded!(response, $variant, $module::answer);
+        seen.and_then(crate::answer::Read::of)
+    }};
+}
+pub(crate) use read;
+
+/// Returns the decoded answer, or a protocol error.
+pub(crate) fn answer_or_error<T>(answer: Option<Result<T, Violation>>) -> Result<T, Error> {
+    match answer {
+        Some(answer) => answer.map_err(|violation| Error::protocol(violation.to_string())),
+        None => Err(Error::protocol("the answer belongs to another operation")),
+    }
+}
+
+/// Decodes the answer to a mutation.
+pub(crate) fn answer_to<M: Mutation>(response: Response) -> Result<M::Answer, Error> {
+    answer_or_error(M::answer(response))
+}
+
+/// The operations of one tenant. Cheap to clone.
+///
+/// Every call has a deadline, and any number of tasks may call at once. Every mutation has a
+/// request id, which the client draws if the caller gives none. The client repeats a failed
+/// mutation under the same id, so that it takes effect only once.
+///
+/// Dropping a call's future stops waiting for the answer. A request that was already sent may still
+/// take effect.
+#[derive(Debug, Clone)]
+pub struct Tenant {
+    pub(crate) client: Client,
+    pub(crate) tenant: TenantId,
+}
+
+impl Tenant {
+    pub(crate) fn new(client: Client, tenant: TenantId) -> Self {
+        Self { client, tenant }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns the tenant's name.
+    #[must_use]
+    pub fn id(&self) -> &TenantId {
+        &self.tenant
+    }
+
+    /// Sends one mutation, and repeats it under the request id in its header.
+    pub(crate) async fn change<M: Mutation + Sync>(
+        &self,
+        header: Header<'_>,
+        mutation: &M,
+        deadline: impl Into<Deadline>,
+    ) -> Result<M::Answer, Error> {
+        let make = || mutation.request(header);
+        answer_to::<M>(self.client.call(Repeat::Named, deadline.into(), make).await?)
+    }
+
+    /// Builds the header of a mutation, with a new request id if none is given.
+    pub(crate) fn header(&self, given: Option<RequestId>) -> Result<Header<'_>, Error> {
+        Ok(Header::new(&self.tenant, self.name(given)?))
+    }
+
+    /// Returns the request id of a mutation. Its age is written when the request is sent.
+    pub(crate) fn name(&self, given: Option<RequestId>) -> Result<RequestName, Error> {
+        let id = match given {
+            Some(id) => id,
+            None => self.client.new_request_id()?,
+        };
+        Ok(RequestName { id, age: DurationMs(0) })
+    }
+}
+
+/// Returns the result of a creation, after checking that it describes a first token of `family`.
+pub(crate) fn first(
+    family: FamilyId,
+    answered: WriteOutcome<create_family::Created>,
+) -> Result<(create_family::Created, Position), Error> {
+    let (created, position) = done(answered)?;
+    if (created.token.generation.0, created.token.family) != (0, family) {
+        return Err(Error::protocol("the first token is of another family or generation"));
+    }
+    Ok((created, position))
+}
+
+/// Splits off the first `N` random bytes. Returns them with the remaining ones.
+pub(crate) fn split<const N: usize>(random: &[u8]) -> ([u8; N], &[u8]) {
+    let (first, rest) = random.split_first_chunk().expect("enough randomness was drawn");
+    (*first, rest)
+}
+
+/// Returns a mutation's result and position, or its refusal as an error.
+pub(crate) fn done<T>(answered: WriteOutcome<T>) -> Result<(T, Position), Error> {
+    let WriteOutcome { position, outcome } = answered;
+    outcome.map(|done| (done, position)).map_err(Error::Refused)
+}
+
+pub(crate) fn unless_refused<T>(answered: WriteOutcome<T>) -> Result<T, Error> {
+    done(answered).map(|(done, _)| done)
+}
+
+pub(crate) fn positioned(answered: WriteOutcome<()>) -> Result<Position, Error> {
+    done(answered).map(|((), position)| position)
+}
+
+pub(crate) fn updated(answered: WriteOutcome<u64>) -> Result<Updated, Error> {
+    done(answered).map(|(version, position)| Updated { position, version })
+}
+
+pub(crate) fn revoked(answered: WriteOutcome<answer::Revocation>) -> Result<Revoked, Error> {
+    done(answered).map(|(outcome, position)| Revoked { position, outcome })
+}

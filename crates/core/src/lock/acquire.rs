@@ -1,0 +1,158 @@
+//! `Acquire` and `Withdraw`: get a lock or a place in its queue, and give that up.
+//!
+//! | the request | the lock | answer |
+//! |---|---|---|
+//! | got the lock, and still holds it | | `GRANTED`, the same |
+//! | got the lock, and lost it since | | `LOST` |
+//! | waits already | | `QUEUED`, with the same place |
+//! | was refused | | the same refusal |
+//! | is new, or was removed from the queue | free | `GRANTED` |
+//! | | held, and the request does not wait (any more) | `HELD` |
+//! | | held, and 10,000 callers wait | `LIMIT_REACHED` |
+//! | | held | `QUEUED` |
+//!
+//! The reply is remembered by its request id, like any other. While the request waits, the
+//! remembered reply contains its place; the grant then replaces it. The queue is part of the state,
+//! so a crash does not change it.
+
+use super::loaded::LoadedLock;
+use super::row::Waiter;
+use crate::codec::{decode_row, read_row};
+use crate::command::{Acquire, Command, Operation, RequestName, Withdraw};
+use crate::context::Context;
+use crate::error::Outcome;
+use crate::ids::{DurationMs, Position, TenantId};
+use crate::limits;
+use crate::reply::{Done, Refusal, Reply};
+use crate::request::{self, RecallOutcome, admission};
+use crate::rows::keys;
+use crate::tables::{RowsResult, Tables};
+
+pub(crate) fn acquire<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    name: RequestName,
+    operation: &Operation,
+    command: &Acquire,
+) -> RowsResult<Reply> {
+    let digest = request::digest(operation);
+    // If the id belongs to another request, the lock must not even be read.
+    let was_seen = match request::recall(ctx, id, name, digest)? {
+        RecallOutcome::Reply(refused) if refused.outcome.is_err() => return Ok(refused),
+        RecallOutcome::Reply(_) => true,
+        RecallOutcome::Nothing(_) => false,
+    };
+    if let Err(wrong) = command.check() {
+        let (reply, old) = (ctx.reply(Err(wrong.into())), request::row(ctx.tables, id, name.id)?);
+        request::remember(ctx, id, name, digest, operation, &reply, old.as_ref())?;
+        return Ok(reply);
+    }
+    let mut lock = LoadedLock::load(ctx, id, &command.lock)?;
+    lock.settle(ctx)?;
+    // This may have granted the lock to this very request.
+    let known = if was_seen { request::remembered(ctx.tables, id, name.id)? } else { None };
+    if let Some(reply) = known
+        && let Some(again) = answer_again(ctx, id, command, &mut lock, reply)?
+    {
+        lock.store(ctx);
+        return Ok(again);
+    }
+    let reply = grant_or_queue(ctx, name, command, &mut lock);
+    lock.store(ctx);
+    let old = request::row(ctx.tables, id, name.id)?;
+    request::remember(ctx, id, name, digest, operation, &reply, old.as_ref())?;
+    Ok(reply)
+}
+
+/// The reply to a request that was seen before; `None` if nothing remains of it.
+fn answer_again<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    command: &Acquire,
+    lock: &mut LoadedLock<'_>,
+    reply: Reply,
+) -> RowsResult<Option<Reply>> {
+    match &reply.outcome {
+        Ok(Done::Granted(granted)) => match &mut lock.row.held {
+            Some(held) if held.fence == granted.fence => {
+                held.asked = ctx.position;
+                Ok(Some(reply))
+            }
+            _ => Ok(Some(ctx.reply(Err(Refusal::Lost)))),
+        },
+        Ok(Done::Queued { .. }) => {
+            let key = keys::lock_waiter(id, &command.lock, reply.position);
+            let waiter: Option<Waiter> = read_row(ctx.tables, &key)?;
+            let Some(waiter) = waiter else { return Ok(None) };
+            ctx.write(key, &Waiter { asked: ctx.position, ..waiter })?;
+            let outcome = Ok(Done::Queued { asked: ctx.position });
+            Ok(Some(Reply { outcome, ..reply }))
+        }
+        _ => Ok(Some(reply)),
+    }
+}
+
+/// The reply to a request that neither waits for the lock nor holds it.
+fn grant_or_queue<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    name: RequestName,
+    command: &Acquire,
+    lock: &mut LoadedLock<'_>,
+) -> Reply {
+    let (holder, ttl, asked) = (command.holder.clone(), command.ttl, ctx.position);
+    let left = DurationMs(command.wait.0.saturating_sub(name.age.0));
+    let deadline = ctx.lease_now.plus(left);
+    let waiter = Waiter { holder, ttl, request: name.id, asked, deadline };
+    let Some(held) = &lock.row.held else { return lock.grant(ctx, waiter, false) };
+    if left.0 == 0 {
+        let refusal = held.refusal(ctx.lease_now);
+        return ctx.reply(Err(refusal));
+    }
+    if lock.row.waiters >= limits::LOCK_WAITERS_MAX {
+        let max = limits::LOCK_WAITERS_MAX as usize;
+        return ctx.reply(Err(Refusal::limit("LOCK_WAITERS_MAX", max)));
+    }
+    lock.queue(ctx, &waiter)
+}
+
+/// `Withdraw`. It can be repeated without harm, so its reply is not remembered. A node can propose
+/// it without a request id.
+pub(crate) fn withdraw<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    command: &Command,
+    withdraw: &Withdraw,
+) -> Outcome {
+    if command.request.is_some() {
+        admission::request(command.request.as_ref())?;
+    }
+    let id = admission::tenant(command)?;
+    ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
+    let Some(reply) = request::remembered(ctx.tables, id, withdraw.acquire)? else {
+        return Ok(Done::Withdrawn);
+    };
+    let mut lock = LoadedLock::load(ctx, id, &withdraw.lock)?;
+    let since = |asked: Position| withdraw.asked.is_none_or(|known| known == asked);
+    match reply.outcome {
+        Ok(Done::Granted(granted)) => {
+            let held = lock.row.held.as_ref();
+            if held.is_some_and(|held| held.fence == granted.fence && since(held.asked)) {
+                lock.vacate(ctx);
+            }
+        }
+        Ok(Done::Queued { .. }) => {
+            let key = keys::lock_waiter(id, &withdraw.lock, reply.position);
+            if let Some(bytes) = ctx.tables.get(&key)? {
+                let waiter: Waiter = decode_row(&bytes)?;
+                if since(waiter.asked) {
+                    lock.remove_waiter(ctx, &key, &bytes, &waiter);
+                    let answer = ctx.reply(Err(Refusal::Lost));
+                    lock.send_reply(ctx, &key, answer);
+                }
+            }
+        }
+        _ => {}
+    }
+    lock.settle(ctx)?;
+    lock.store(ctx);
+    Ok(Done::Withdrawn)
+}

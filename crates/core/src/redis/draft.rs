@@ -1,0 +1,492 @@
+//! Runs commands on keys without writing rows.
+//!
+//! A draft reads each key once, and remembers what it read and changed. Its creator decides what
+//! becomes of the changes: apply writes them, reads have none, and a script's commands become an
+//! entry, with what the script read as guards.
+//!
+//! A command that spends the draft's budget may have done half of its work. Its answer is
+//! [`RedisError::TooCostly`], and the draft's changes must then be dropped.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::row::{FoundKey, KeyEnd, KeyOwner, KeyState, KeyValue, StoredKey, Typed};
+use crate::budget::{Budget, Work};
+use crate::command::{EndChange, NewEnd, RedisCommand, RedisError, RedisKeyGuard};
+use crate::ids::{Position, SubjectId, UnixMs};
+use crate::limits;
+use crate::reply::RedisAnswer;
+use crate::tables::{RowsResult, TablesError};
+
+/// Finds the keys of a database.
+pub trait KeySource {
+    /// The row of a key, even if the key doesn't exist any more.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below can't answer.
+    fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError>;
+}
+
+/// A key in a draft.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Key {
+    pub(super) value: KeyValue,
+    pub(super) end: Option<KeyEnd>,
+    pub(super) owner: Option<KeyOwner>,
+}
+
+impl Key {
+    pub(super) fn new(value: KeyValue, end: Option<KeyEnd>) -> Self {
+        Self { value, end, owner: None }
+    }
+}
+
+/// What a draft knows of a key.
+#[derive(Debug, Clone, Default)]
+struct Touched {
+    /// The key now; `None`: there is none.
+    key: Option<Arc<Key>>,
+    is_changed: bool,
+    /// Position of the last change that was read; `None`: there was no such key.
+    seen: Option<Position>,
+    /// Whether `seen` comes from a row. After a flush, no rows are read.
+    was_read: bool,
+    /// The owner in the row, and whether the key existed.
+    owner: Option<(KeyOwner, KeyState)>,
+    /// The value has at most this size. Changes in place don't measure it again.
+    bytes_max: usize,
+    /// The size for whose writing the draft has paid.
+    bytes_paid: usize,
+}
+
+impl Touched {
+    /// Marks the key as changed, and returns what writing it costs in addition.
+    fn change(&mut self, name: &Bytes) -> Work {
+        let grown = self.bytes_max.saturating_sub(self.bytes_paid);
+        self.bytes_paid += grown;
+        match std::mem::replace(&mut self.is_changed, true) {
+            true => Work::written(grown),
+            // The old row is read again, and the expiry index changes.
+            false => Work::rows(3) + Work::written(name.len() + grown),
+        }
+    }
+}
+
+/// A late write of a request that was in progress can't bring a key back whose subject was revoked
+/// less than this before.
+pub(super) const IN_PROGRESS_MS: u64 = 10_000;
+
+/// The keys that commands have read and changed, before any row is written.
+#[derive(Clone)]
+pub struct Draft<S> {
+    source: S,
+    pub(super) now: UnixMs,
+    position: Position,
+    touched: BTreeMap<Bytes, Touched>,
+    /// `Some(true)`: all databases of the tenant.
+    flushed: Option<bool>,
+    /// Bytes of the values that were read.
+    read: usize,
+    budget: Budget,
+}
+
+/// The answers to the first of some commands.
+pub(super) struct Run {
+    pub(super) answers: Vec<RedisAnswer>,
+    /// The next command ran, too, but there was no room for it. Its changes are in the draft.
+    pub(super) went_too_far: bool,
+}
+
+/// Why a command has no regular answer.
+#[derive(Debug)]
+pub(super) enum Stop {
+    Refused(RedisError),
+    Failed(TablesError),
+}
+
+impl From<RedisError> for Stop {
+    fn from(error: RedisError) -> Self {
+        Self::Refused(error)
+    }
+}
+
+impl From<TablesError> for Stop {
+    fn from(error: TablesError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+pub(super) type CommandResult = Result<RedisAnswer, Stop>;
+
+/// Checks the length of a key's name, and the size of its value.
+pub(super) fn check(name: &Bytes, bytes: usize) -> Result<(), RedisError> {
+    if name.len() > limits::KEY_NAME_BYTES_MAX {
+        return Err(RedisError::NameTooLong { bytes: name.len() as u64 });
+    }
+    if bytes > limits::KEY_VALUE_BYTES_MAX {
+        return Err(RedisError::ValueTooLarge { bytes: bytes as u64 });
+    }
+    Ok(())
+}
+
+/// At most what these elements add to the size of a collection.
+pub(super) fn growth<'a>(elements: impl IntoIterator<Item = &'a Bytes>) -> usize {
+    let most = |element: &Bytes| element.len() + limits::KEY_ELEMENT_BYTES + size_of::<f64>();
+    elements.into_iter().map(most).sum()
+}
+
+impl<S: KeySource> Draft<S> {
+    /// A draft over the keys of `source`. `position` is that of the entry, if there is one.
+    #[must_use]
+    pub fn new(source: S, now: UnixMs, position: Position) -> Self {
+        let (touched, flushed) = (BTreeMap::new(), None);
+        let budget = Budget::new(Work::COMMAND);
+        Self { source, now, position, touched, flushed, read: 0, budget }
+    }
+
+    /// The same draft with another budget than that of a command.
+    pub(super) fn within(self, max: Work) -> Self {
+        Self { budget: Budget::new(max), ..self }
+    }
+
+    /// The budget of all its commands together.
+    #[must_use]
+    pub fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    /// Runs one command. If it is refused, it has changed nothing: a command that changes several
+    /// keys first does what can be refused. The exception is [`RedisError::TooCostly`].
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below can't answer.
+    pub fn run(&mut self, command: &RedisCommand) -> Result<RedisAnswer, TablesError> {
+        let ran = match command {
+            RedisCommand::Any(command) => command.run(self),
+            RedisCommand::Text(command) => command.run(self),
+            RedisCommand::Hash(command) => command.run(self),
+            RedisCommand::List(command) => command.run(self),
+            RedisCommand::Set(command) => command.run(self),
+            RedisCommand::Sorted(command) => command.run(self),
+        };
+        let answer = match ran {
+            Ok(answer) => answer,
+            Err(Stop::Refused(error)) => error.into(),
+            Err(Stop::Failed(error)) => return Err(error),
+        };
+        let bytes = answer.bytes();
+        // The same value may have been named many times.
+        let is_too_much = bytes > limits::KEY_READ_BYTES_MAX;
+        // An answer is copied several times on its way.
+        self.budget.spend(Work::built(2) + Work::read(if is_too_much { 0 } else { 4 * bytes }));
+        Ok(match (self.budget.is_spent(), is_too_much) {
+            (true, _) => RedisError::TooCostly.into(),
+            (false, true) => RedisError::TooMuch.into(),
+            (false, false) => answer,
+        })
+    }
+
+    /// Whether a command was refused because of what it and those before it have read or done.
+    pub(super) fn has_no_room(&self, answer: &RedisAnswer) -> bool {
+        let has_read_too_much = self.read > limits::KEY_READ_BYTES_MAX;
+        self.budget.is_spent() || has_read_too_much && *answer == RedisError::TooMuch.into()
+    }
+
+    /// Runs commands as long as there is room for their answers and for what they read, and until
+    /// they have done `enough` work.
+    pub(super) fn run_all(&mut self, commands: &[RedisCommand], enough: Work) -> RowsResult<Run> {
+        let (mut answers, mut bytes) = (Vec::with_capacity(commands.len()), 0);
+        for command in commands {
+            if self.budget.spent() > enough {
+                break;
+            }
+            let answer = self.run(command)?;
+            bytes += answer.bytes();
+            let has_no_room = self.budget.is_spent()
+                || bytes > limits::KEY_ANSWER_BYTES_MAX
+                || !answers.is_empty() && self.has_no_room(&answer);
+            if has_no_room {
+                return Ok(Run { answers, went_too_far: true });
+            }
+            answers.push(answer);
+        }
+        Ok(Run { answers, went_too_far: false })
+    }
+
+    /// What must still be true for the changes to be correct: all keys that were read.
+    #[must_use]
+    pub fn guards(&self) -> Vec<RedisKeyGuard> {
+        let read = self.touched.iter().filter(|(_, touched)| touched.was_read);
+        read.map(|(name, touched)| RedisKeyGuard { name: name.clone(), changed: touched.seen })
+            .collect()
+    }
+
+    /// Whether the commands have left all keys as they were.
+    #[must_use]
+    pub fn is_unchanged(&self) -> bool {
+        let is_same = |touched: &Touched| {
+            // Deleting what isn't there changes nothing, unless its subject is only suspended.
+            let was_absent = touched.seen.is_none() && touched.owner.is_none();
+            !touched.is_changed || was_absent && touched.key.is_none()
+        };
+        self.flushed.is_none() && self.touched.values().all(is_same)
+    }
+
+    /// The time by which keys end.
+    #[must_use]
+    pub fn now(&self) -> UnixMs {
+        self.now
+    }
+
+    /// Whether nothing has changed since these guards were made: neither rows, nor in this draft.
+    ///
+    /// # Errors
+    /// [`TablesError`] if the store below can't answer.
+    pub fn holds(&mut self, guards: &[RedisKeyGuard]) -> Result<bool, TablesError> {
+        for guard in guards {
+            match self.touch(&guard.name) {
+                Ok(touched) if touched.is_changed || touched.seen != guard.changed => {
+                    return Ok(false);
+                }
+                Ok(_) | Err(Stop::Refused(_)) => {}
+                Err(Stop::Failed(error)) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Pays for work, and ends the command if the budget is spent.
+    pub(super) fn pay(&self, work: Work) -> Result<(), Stop> {
+        self.budget.spend(work);
+        if self.budget.is_spent() { Err(RedisError::TooCostly.into()) } else { Ok(()) }
+    }
+
+    /// Pays for one pass over the value of a key, at the `price` of its elements.
+    pub(super) fn pay_for_pass(
+        &mut self,
+        name: &Bytes,
+        price: fn(usize) -> Work,
+    ) -> Result<(), Stop> {
+        let elements = self.get(name)?.map_or(0, |key| key.value.elements());
+        self.pay(price(elements) + Work::read(self.touched[name].bytes_max))
+    }
+
+    fn touch(&mut self, name: &Bytes) -> Result<&mut Touched, Stop> {
+        check(name, 0)?;
+        self.pay(Work::NONE)?;
+        if !self.touched.contains_key(name) {
+            let was_read = self.flushed.is_none();
+            let found = if was_read { self.source.find(name)? } else { None };
+            let mut touched = Touched { was_read, ..Touched::default() };
+            self.budget.spend(Work::rows(1));
+            if let Some(FoundKey { key, state }) = found {
+                let StoredKey { value, end, changed, owner, due: _ } = key;
+                let (bytes, elements) = (value.bytes(), value.elements());
+                // An owner has cutoffs and suspensions.
+                let roots = Work::rows(if owner.is_some() { 2 } else { 0 });
+                self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
+                touched.owner = owner.clone().map(|owner| (owner, state));
+                if state == KeyState::Exists {
+                    self.read += bytes;
+                    touched.bytes_max = bytes;
+                    touched.seen = Some(changed);
+                    touched.key = Some(Arc::new(Key { value, end, owner }));
+                }
+            }
+            self.touched.insert(name.clone(), touched);
+        }
+        Ok(self.touched.get_mut(name).expect("it was inserted"))
+    }
+
+    /// The key with this name.
+    pub(super) fn get(&mut self, name: &Bytes) -> Result<Option<&Arc<Key>>, Stop> {
+        self.touch(name)?;
+        if self.read > limits::KEY_READ_BYTES_MAX {
+            return Err(RedisError::TooMuch.into());
+        }
+        Ok(self.touched[name].key.as_ref())
+    }
+
+    /// The value of a key, which must have this type.
+    pub(super) fn value<V: Typed>(&mut self, name: &Bytes) -> Result<Option<&V>, Stop> {
+        let Some(key) = self.get(name)? else { return Ok(None) };
+        Ok(Some(V::of(&key.value).ok_or(RedisError::WrongType)?))
+    }
+
+    /// The same for a command that works through all its elements, at this `price`. It may pay for
+    /// more work from the budget.
+    pub(super) fn all_of<V: Typed>(
+        &mut self,
+        name: &Bytes,
+        price: fn(usize) -> Work,
+    ) -> Result<(Option<&V>, &Budget), Stop> {
+        self.pay_for_pass(name, price)?;
+        let key = self.touched[name].key.as_ref();
+        let value = key.map(|key| V::of(&key.value).ok_or(RedisError::WrongType)).transpose()?;
+        Ok((value, &self.budget))
+    }
+
+    /// Creates or replaces a key. Its value counts as newly built.
+    pub(super) fn put(&mut self, name: &Bytes, key: Key) -> Result<(), Stop> {
+        let bytes = key.value.bytes();
+        self.pay(Work::built(key.value.elements()))?;
+        check(name, bytes)?;
+        let is_over = key.value.is_empty() || key.end.is_some_and(|end| end.at <= self.now);
+        let touched = self.touch(name)?;
+        touched.key = (!is_over).then(|| Arc::new(key));
+        touched.bytes_max = if is_over { 0 } else { bytes };
+        let writing = touched.change(name);
+        self.pay(writing)
+    }
+
+    /// Replaces a key's value, or creates the key. The end stays.
+    pub(super) fn put_value(&mut self, name: &Bytes, value: KeyValue) -> Result<(), Stop> {
+        let key = match self.get(name)? {
+            Some(key) => Key { value, end: key.end, owner: key.owner.clone() },
+            None => Key::new(value, None),
+        };
+        self.put(name, key)
+    }
+
+    /// Changes a collection, which is created if there is none. `edit` adds at most `growth` bytes,
+    /// and returns whether it changed anything. It must change nothing before it refuses.
+    pub(super) fn edit<V: Typed, A>(
+        &mut self,
+        name: &Bytes,
+        growth: usize,
+        edit: impl FnOnce(&mut V) -> Result<(A, bool), RedisError>,
+    ) -> Result<A, Stop> {
+        if self.get(name)?.is_none() || !self.has_room(name, growth)? {
+            return self.edit_copy(name, edit);
+        }
+        let touched = self.touched.get_mut(name).expect("it was read");
+        let key = unshare(touched.key.as_mut().expect("it exists"), &self.budget);
+        let value = V::of_mut(&mut key.value).ok_or(RedisError::WrongType)?;
+        let (answer, is_changed) = edit(value)?;
+        if is_changed {
+            touched.bytes_max += growth;
+            if key.value.is_empty() {
+                (touched.key, touched.bytes_max) = (None, 0);
+            }
+            self.budget.spend(touched.change(name));
+        }
+        Ok(answer)
+    }
+
+    /// Whether a value is certainly small enough after it has grown by this much.
+    fn has_room(&mut self, name: &Bytes, growth: usize) -> Result<bool, Stop> {
+        let fits = |touched: &Touched| touched.bytes_max + growth <= limits::KEY_VALUE_BYTES_MAX;
+        if !fits(&self.touched[name]) {
+            self.pay_for_pass(name, Work::visited)?;
+            let touched = self.touch(name)?;
+            touched.bytes_max = touched.key.as_ref().map_or(0, |key| key.value.bytes());
+        }
+        Ok(fits(&self.touched[name]))
+    }
+
+    /// Like [`Self::edit`], but changes a copy, which is dropped if it is too large.
+    pub(super) fn edit_copy<V: Typed, A>(
+        &mut self,
+        name: &Bytes,
+        edit: impl FnOnce(&mut V) -> Result<(A, bool), RedisError>,
+    ) -> Result<A, Stop> {
+        self.pay_for_pass(name, Work::built)?;
+        let old = self.get(name)?.map(|key| Key::clone(key));
+        let mut key = old.unwrap_or_else(|| Key::new(V::default().into(), None));
+        let value = V::of_mut(&mut key.value).ok_or(RedisError::WrongType)?;
+        let (answer, is_changed) = edit(value)?;
+        if is_changed {
+            self.put(name, key)?;
+        }
+        Ok(answer)
+    }
+
+    /// Deletes a key, and returns whether there was one.
+    pub(super) fn delete(&mut self, name: &Bytes) -> Result<bool, Stop> {
+        let touched = self.touch(name)?;
+        // A row without a key is removed, too. The subject may be suspended only for a while.
+        let deleted = touched.key.take();
+        touched.bytes_max = 0;
+        let removal = touched.change(name);
+        self.budget.spend(removal);
+        // A deleted value takes no memory.
+        self.read -= deleted.as_ref().map_or(0, |key| key.value.bytes()).min(self.read);
+        Ok(deleted.is_some())
+    }
+
+    /// Sets or removes the end of a key.
+    pub(super) fn set_end(&mut self, name: &Bytes, change: EndChange) -> Result<bool, Stop> {
+        let Some(old) = self.get(name)?.map(|key| key.end) else { return Ok(false) };
+        let end = self.end(change, old);
+        if end == old {
+            return Ok(true);
+        }
+        let touched = self.touched.get_mut(name).expect("it was read");
+        match touched.key.as_mut().filter(|_| end.is_none_or(|end| end.at > self.now)) {
+            Some(key) => unshare(key, &self.budget).end = end,
+            None => (touched.key, touched.bytes_max) = (None, 0),
+        }
+        self.budget.spend(touched.change(name));
+        Ok(true)
+    }
+
+    /// The end after a change.
+    pub(super) fn end(&self, change: EndChange, old: Option<KeyEnd>) -> Option<KeyEnd> {
+        match change {
+            EndChange::Keep => old,
+            EndChange::Remove => None,
+            EndChange::Set(NewEnd::At(at)) => Some(KeyEnd { at, set: Position::default() }),
+            EndChange::Set(NewEnd::After(span)) => {
+                Some(KeyEnd { at: self.now.plus(span), set: self.position })
+            }
+        }
+    }
+
+    /// Deletes all keys of the database, or of all databases.
+    pub(super) fn flush(&mut self, all: bool) {
+        self.flushed = Some(all || self.flushed == Some(true));
+        self.budget.spend(Work::visited(self.touched.len()));
+        for touched in self.touched.values_mut() {
+            (touched.key, touched.bytes_max) = (None, 0);
+        }
+    }
+
+    /// What became of the keys: whether the database was flushed before (`true`: all databases),
+    /// and the changed keys.
+    pub(super) fn into_changes(self) -> (Option<bool>, Vec<(Bytes, Option<Key>)>) {
+        let changed = self.touched.into_iter().filter(|(_, touched)| touched.is_changed);
+        let keys = changed.map(|(name, Touched { key, bytes_max, .. })| {
+            debug_assert!(key.as_ref().is_none_or(|key| key.value.bytes() <= bytes_max));
+            (name, key.map(Arc::unwrap_or_clone))
+        });
+        (self.flushed, keys.collect())
+    }
+
+    /// Notes the subjects to which changed keys belong.
+    pub(super) fn own(&mut self, owners: &[(Bytes, SubjectId)]) {
+        for (name, subject) in owners {
+            let Some(touched) = self.touched.get_mut(name) else { continue };
+            let Some(key) = touched.key.as_mut().filter(|_| touched.is_changed) else { continue };
+            let since = touched.owner.as_ref().filter(|(owner, state)| {
+                let is_same = match state {
+                    KeyState::Exists => true,
+                    KeyState::Revoked(at) => self.now.since(*at).0 < IN_PROGRESS_MS,
+                    KeyState::Over | KeyState::Suspended => false,
+                };
+                is_same && owner.subject == *subject
+            });
+            let since = since.map_or(self.position, |(owner, _)| owner.since);
+            Arc::make_mut(key).owner = Some(KeyOwner { subject: subject.clone(), since });
+        }
+    }
+}
+
+/// Makes a key changeable. It is copied if a copy of the draft shares it.
+fn unshare<'a>(key: &'a mut Arc<Key>, budget: &Budget) -> &'a mut Key {
+    if Arc::strong_count(key) > 1 {
+        budget.spend(Work::built(key.value.elements()));
+    }
+    Arc::make_mut(key)
+}

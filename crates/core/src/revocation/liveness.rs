@@ -1,0 +1,65 @@
+//! Decides whether a family or a session is active. All other rules about them come after this.
+//!
+//! A family or session ends with the first of its causes, and its retention starts then. The store
+//! keeps only the newest cutoff of a key. So if a cutoff is repeated, answers may again name a
+//! cause that they no longer contained. Nothing ever becomes active again.
+
+use crate::ids::UnixMs;
+use crate::limits;
+use crate::reply::{Refusal, RevokedBy};
+
+/// The state of a family or a session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Liveness {
+    /// Active.
+    Alive,
+    /// It ended so long ago that answers no longer name the cause.
+    Gone,
+    /// It, or one of its roots, is revoked.
+    Revoked(RevokedBy),
+    /// It, or one of its roots, is suspended. This may end, and starts no retention.
+    Suspended(RevokedBy),
+    /// Its absolute or idle lifetime has ended.
+    Expired { absolute: UnixMs, idle: UnixMs },
+}
+
+impl Liveness {
+    /// The refusal for this state; `None` if it is active.
+    pub(crate) fn refusal(self) -> Option<Refusal> {
+        match self {
+            Self::Alive => None,
+            Self::Gone => Some(Refusal::NotFound),
+            Self::Revoked(by) | Self::Suspended(by) => Some(Refusal::Revoked(by)),
+            Self::Expired { absolute, idle } => Some(Refusal::Expired { absolute, idle }),
+        }
+    }
+
+    /// Returns the refusal as an error unless it is active.
+    pub(crate) fn alive(self) -> Result<(), Refusal> {
+        self.refusal().map_or(Ok(()), Err)
+    }
+}
+
+/// Evaluates absolute expiry, idle expiry and revocations. Retention is compared with `now`; expiry
+/// with `at`, the time of the caller's first attempt.
+pub(crate) fn liveness(
+    absolute: UnixMs,
+    idle: UnixMs,
+    revoked: Option<&RevokedBy>,
+    now: UnixMs,
+    at: UnixMs,
+) -> Liveness {
+    let killed = revoked.filter(|by| by.is_for_ever());
+    let ended_at = killed.map_or(idle, |by| by.at.min(idle));
+    if ended_at.passed(limits::RETENTION, now) {
+        Liveness::Gone
+    } else if let Some(by) = killed {
+        Liveness::Revoked(by.clone())
+    } else if let Some(by) = revoked {
+        Liveness::Suspended(by.clone())
+    } else if at >= idle || at >= absolute {
+        Liveness::Expired { absolute, idle }
+    } else {
+        Liveness::Alive
+    }
+}

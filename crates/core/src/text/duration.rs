@@ -1,0 +1,15 @@
+//! Formats durations for people.
+
+use std::time::Duration;
+
+/// Formats a duration in its largest unit: the seconds of a day don't matter.
+#[must_use]
+pub fn rounded_duration(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        7_200..172_800 => format!("{} h", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}

@@ -1,0 +1,36 @@
+//! Converts an error and its causes to text, for logs, reports and users.
+
+use std::error::Error;
+
+/// Returns the error and its causes in one line. A cause is omitted if the text before it already
+/// ends with it.
+pub fn error_chain(error: &dyn Error) -> String {
+    let mut words = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_words = cause.to_string();
+        if !words.ends_with(&cause_words) {
+            words.push_str(": ");
+            words.push_str(&cause_words);
+        }
+        source = cause.source();
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("{0}")]
+    struct Failure(&'static str, #[source] Option<Box<Failure>>);
+
+    #[test]
+    fn each_cause_is_named_once() {
+        let disk = Failure("no space left", None);
+        let file = Failure("cannot write a: no space left", Some(Box::new(disk)));
+        let top = Failure("not saved", Some(Box::new(file)));
+        assert_eq!(error_chain(&top), "not saved: cannot write a: no space left");
+    }
+}

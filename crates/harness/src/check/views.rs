@@ -1,0 +1,62 @@
+//! Checks that local views deny what was revoked, as soon as they claim to be new enough.
+
+use super::{CheckReport, Rule};
+use crate::history::History;
+
+/// Checks that every acknowledged revocation reached the view. The view must not have allowed
+/// access while it claimed to be newer, and must not have denied other users.
+pub(super) fn check(history: &History, report: &mut CheckReport) {
+    for delay in &history.view_delays {
+        let (tenant, subject, at) = (&delay.tenant, &delay.subject, delay.position);
+        if delay.denied_after.is_none() {
+            let detail =
+                format!("a view of {tenant} never received the revocation of {subject} at {at}");
+            report.add(Rule::Lost, detail);
+        }
+        if delay.let_in > 0 {
+            let detail = format!(
+                "a view of {tenant} let {subject} in {} times, cut at {at}, which it knew",
+                delay.let_in
+            );
+            report.add(Rule::StaleView, detail);
+        }
+        if delay.wrongly_denied {
+            let detail = format!("a view of {tenant} denied a subject that nobody revoked");
+            report.add(Rule::FalseRevocation, detail);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use jeton_core::ids::{Position, SubjectId, TenantId};
+
+    use super::*;
+    use crate::history::ViewDelay;
+
+    fn rules(change: impl FnOnce(&mut ViewDelay)) -> Vec<Rule> {
+        let mut delay = ViewDelay {
+            tenant: TenantId::new("acme").unwrap(),
+            subject: SubjectId::new("alice").unwrap(),
+            position: Position(7),
+            denied_after: Some(Duration::from_millis(2)),
+            let_in: 0,
+            wrongly_denied: false,
+        };
+        change(&mut delay);
+        let history = History { view_delays: vec![delay], ..History::default() };
+        let mut report = CheckReport::default();
+        check(&history, &mut report);
+        report.violations.iter().map(|violation| violation.rule).collect()
+    }
+
+    #[test]
+    fn a_view_that_misses_or_invents_a_revocation_is_a_violation() {
+        assert_eq!(rules(|_| {}), []);
+        assert_eq!(rules(|delay| delay.denied_after = None), [Rule::Lost]);
+        assert_eq!(rules(|delay| delay.let_in = 1), [Rule::StaleView]);
+        assert_eq!(rules(|delay| delay.wrongly_denied = true), [Rule::FalseRevocation]);
+    }
+}

@@ -1,0 +1,214 @@
+//! `Transact`.
+
+use std::sync::LazyLock;
+
+use jeton_core::command::{Comparison, Operation, Part, RecordKey, Transact};
+use jeton_core::ids::{Fence, Mac, Position};
+use jeton_core::reply::{self, Done};
+
+use super::part::{self, PartAnswer};
+use crate::answer::WriteOutcome;
+use crate::check::{self, Violation};
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire, each, inside, read};
+use crate::operation::Kind;
+use crate::pb::v1;
+use crate::pb::v1::refusal::Code;
+use crate::pb::v1::transact_response::Outcome;
+use crate::reply::bug;
+use crate::{Failure, refusal};
+
+/// The answer to a client.
+pub type Answer = WriteOutcome<Transacted>;
+
+/// The result of a transaction.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Transacted {
+    /// Index of the first comparison that did not hold; then `otherwise` ran. `None` if all held.
+    pub unmet: Option<u32>,
+    /// The results of its operations.
+    pub ran: Ran,
+}
+
+/// How far the operations of a transaction got.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Ran {
+    /// All operations took effect. Contains their answers, in order.
+    Through(Vec<PartAnswer>),
+    /// One operation was refused, or its rotation was superseded. None took effect.
+    Stopped {
+        /// The operation's index in its branch.
+        operation: u32,
+        /// The operation's answer.
+        answer: Box<PartAnswer>,
+    },
+}
+
+/// Builds the request.
+#[must_use]
+pub fn encode(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
+    let mut macs = header.macs_of_parts().iter();
+    let mut branch = |parts: &[Part]| {
+        let parts = parts.iter().map(|it| part::encode(it, macs.next().and_then(Option::as_ref)));
+        parts.collect()
+    };
+    let (then, otherwise) = (branch(&transact.then), branch(&transact.otherwise));
+    v1::TransactRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        compare: transact.compare.iter().map(Wire::to_wire).collect(),
+        then,
+        otherwise,
+    }
+}
+
+pub(crate) fn decode(r: v1::TransactRequest) -> Result<Write, Violation> {
+    let compare = each(r.compare).map_err(|wrong| inside("compare", wrong))?;
+    let mut part_macs = Vec::with_capacity(r.then.len() + r.otherwise.len());
+    let mut branch = |name: &str, parts: Vec<v1::TransactOperation>| {
+        let parts = parts.into_iter().enumerate();
+        let parts = parts.map(|(at, it)| {
+            let (part, mac) = part(it).map_err(|wrong| inside(&format!("{name}[{at}]"), wrong))?;
+            part_macs.push(mac);
+            Ok(part)
+        });
+        parts.collect::<Result<Vec<_>, Violation>>()
+    };
+    let (then, otherwise) = (branch("then", r.then)?, branch("otherwise", r.otherwise)?);
+    let command = Transact { compare, then, otherwise };
+    let write = Write::of(Operation::Transact(Box::new(command)), None);
+    Ok(Write { part_macs, ..write })
+}
+
+impl Wire<v1::Comparison> for Comparison {
+    fn to_wire(&self) -> v1::Comparison {
+        use v1::comparison::Holds;
+        let holds = match self {
+            Self::RecordVersion { kind, key, version, created } => {
+                let (kind, key, version) = (kind.to_wire(), key.to_wire(), *version);
+                let created_position = created.to_wire();
+                Holds::RecordVersion(v1::RecordAtVersion { kind, key, version, created_position })
+            }
+            Self::RecordExists { kind, key } => {
+                Holds::RecordExists(v1::RecordKey { kind: kind.to_wire(), key: key.to_wire() })
+            }
+            Self::RecordAbsent { kind, key } => {
+                Holds::RecordAbsent(v1::RecordKey { kind: kind.to_wire(), key: key.to_wire() })
+            }
+            Self::FamilyAlive { family } => Holds::FamilyAlive(family.to_wire()),
+            Self::LockHeld { lock, fence } => {
+                Holds::LockHeld(v1::HeldLock { lock: lock.to_wire(), fence: fence.0 })
+            }
+        };
+        v1::Comparison { holds: Some(holds) }
+    }
+
+    fn from_wire(pb: v1::Comparison) -> Result<Self, Violation> {
+        use v1::comparison::Holds;
+        Ok(match check::required("holds", pb.holds)? {
+            Holds::RecordVersion(it) => Self::RecordVersion {
+                kind: read("record_version.kind", it.kind)?,
+                key: read("record_version.key", it.key)?,
+                version: it.version,
+                created: it.created_position.map(Position),
+            },
+            Holds::RecordExists(it) => {
+                let RecordKey { kind, key } = read("record_exists", it)?;
+                Self::RecordExists { kind, key }
+            }
+            Holds::RecordAbsent(it) => {
+                let RecordKey { kind, key } = read("record_absent", it)?;
+                Self::RecordAbsent { kind, key }
+            }
+            Holds::FamilyAlive(it) => Self::FamilyAlive { family: read("family_alive", it)? },
+            Holds::LockHeld(it) => {
+                Self::LockHeld { lock: read("lock_held.lock", it.lock)?, fence: Fence(it.fence) }
+            }
+        })
+    }
+}
+
+fn part(it: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violation> {
+    let (field, write) = part::decode(check::required("operation", it.operation)?);
+    let read = write.and_then(|Write { command, mac, .. }| {
+        command.operation.check()?;
+        let part = Part::try_from(command.operation);
+        Ok((part.map_err(|no| Violation::new("operation", no.to_string()))?, mac))
+    });
+    read.map_err(|wrong| inside(field, wrong))
+}
+
+/// A transaction's response also needs its operations: see [`reply_with`].
+pub(crate) fn reply(_: Done, _: Option<&Mac>) -> Result<v1::TransactResponse, Failure> {
+    Err(bug("a transaction was answered without its operations"))
+}
+
+/// Builds the response to a transaction. `kinds` are the operations of the branch that ran. `macs`
+/// are those of the tokens that they issue; a refused operation has none.
+///
+/// # Errors
+/// [`Failure`] if the reply does not fit, which is a bug.
+pub fn reply_with(
+    position: Position,
+    done: reply::Transacted,
+    kinds: &[Kind],
+    macs: &[Option<Mac>],
+) -> Result<v1::TransactResponse, Failure> {
+    let worded = |at: usize, answer, mac: Option<&Mac>| {
+        let kind = kinds.get(at).ok_or_else(|| bug("more answers than operations"))?;
+        part::reply(*kind, answer, mac)
+    };
+    let outcome = match done.ran {
+        reply::TransactionRun::Through(answers) => {
+            let answers = answers.into_iter().enumerate();
+            let answers = answers
+                .map(|(at, answer)| worded(at, answer, macs.get(at).and_then(Option::as_ref)));
+            Outcome::Done(v1::Transacted { answers: answers.collect::<Result<_, _>>()? })
+        }
+        reply::TransactionRun::Stopped { operation, answer } => {
+            let answer = Some(worded(operation as usize, *answer, None)?);
+            Outcome::Stopped(v1::TransactionStopped { operation, answer })
+        }
+    };
+    let (position, unmet, outcome) = (position.0, done.unmet, Some(outcome));
+    Ok(v1::TransactResponse { position, unmet, outcome })
+}
+
+/// Returns why a transaction had no effect: its own refusal, or that of the operation that stopped
+/// it.
+pub(crate) fn refusal(response: &v1::TransactResponse) -> Option<&v1::Refusal> {
+    /// A superseded rotation has no refusal of its own.
+    static SUPERSEDED: LazyLock<v1::Refusal> =
+        LazyLock::new(|| v1::Refusal { code: Code::Spent.into(), ..v1::Refusal::default() });
+    match response.outcome.as_ref()? {
+        Outcome::Done(_) => None,
+        Outcome::Refusal(refusal) => Some(refusal),
+        Outcome::Stopped(stopped) => {
+            let answer = stopped.answer.as_ref().and_then(|it| it.answer.as_ref());
+            answer.and_then(part::refusal).or(Some(&SUPERSEDED))
+        }
+    }
+}
+
+/// Decodes the response.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn answer(r: v1::TransactResponse) -> Result<Answer, Violation> {
+    let one = |answer: Option<v1::TransactAnswer>| {
+        part::answer(check::required("answer", answer.and_then(|it| it.answer))?)
+    };
+    let ran = match check::required("outcome", r.outcome)? {
+        Outcome::Done(done) => {
+            let answers = done.answers.into_iter().map(|it| one(Some(it)));
+            Ok(Ran::Through(answers.collect::<Result<_, _>>()?))
+        }
+        Outcome::Stopped(stopped) => Ok(Ran::Stopped {
+            operation: stopped.operation,
+            answer: Box::new(one(stopped.answer)?),
+        }),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::of(r.position, ran.map(|ran| Transacted { unmet: r.unmet, ran }))
+}
