@@ -5,9 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_core::token::NativeToken;
 use jeton_server::config::Layers;
-use jeton_server::fuzzing;
-use jeton_server::text;
-use jeton_wire::decode::Asked;
+use jeton_server::{fuzzing, text};
+use jeton_wire::decode::CheckedRequest;
 use jeton_wire::pb::v1;
 use jeton_wire::{codec, operation};
 
@@ -32,8 +31,8 @@ pub fn request(input: &[u8]) -> bool {
     let (mut commands, mut reads) = (Vec::new(), 0);
     for asked in asked {
         match asked {
-            Asked::Write(write) => commands.push(Arc::new(write.command)),
-            Asked::Read(_) => reads += 1,
+            CheckedRequest::Write(write) => commands.push(Arc::new(write.command)),
+            CheckedRequest::Read(_) => reads += 1,
         }
     }
     let accepted = reads + commands.len() > 0;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use jeton_core::backup::{self, Header, Plan, Survey};
 use jeton_core::ids::{LogIndex, UnixMs};
-use jeton_core::rows;
+use jeton_core::inspect;
 use jeton_core::tables::{MemTables, ReadTables as _, Tables as _};
 use jeton_storage::disk::{Disk, DiskFile, MemDisk};
 use jeton_storage::log::{LogOptions, RaftLog};
@@ -58,7 +58,7 @@ pub fn state(input: &[u8]) -> bool {
         return false;
     };
     let found = state.view().scan(&[], &[0xff], usize::MAX).expect("they were checked");
-    found.iter().for_each(|(key, value)| drop(rows::check(key, value)));
+    found.iter().for_each(|(key, value)| drop(inspect::check(key, value)));
     !found.is_empty()
 }
 

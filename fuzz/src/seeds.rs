@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use jeton_core::backup::{self, Header};
-use jeton_core::hex;
 use jeton_core::ids::{ClusterId, UnixMs};
 use jeton_core::machine::Meta;
+use jeton_core::text::hex;
 use jeton_server::{Config, fuzzing};
 use jeton_storage::state::write_backup;
 

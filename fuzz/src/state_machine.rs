@@ -7,13 +7,13 @@ use bytes::Bytes;
 use jeton_core::backup::{self, Survey};
 use jeton_core::codec::{self, DecodeError};
 use jeton_core::command::{Command, Entry, Operation};
-use jeton_core::digest::row_digest;
 use jeton_core::ids::{DurationMs, LogIndex, UnixMs};
+use jeton_core::inspect;
 use jeton_core::level::Level;
 use jeton_core::limits::BATCH_COMMANDS_MAX;
 use jeton_core::machine::{ApplyError, Machine, Meta};
 use jeton_core::reply::{Event, Replies, Reply};
-use jeton_core::rows;
+use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{MemTables, Tables as _};
 
 use crate::seeds::golden;
@@ -78,8 +78,8 @@ fn apply(entry: &Entry) {
     let digest = digests.fold(0, u128::wrapping_add);
     assert_eq!(digest, machine.meta().rows, "the digest is not that of the rows");
     for (key, value) in tables.rows() {
-        rows::check(key, value)
-            .unwrap_or_else(|error| panic!("{error}: {}", rows::json(key, value)));
+        inspect::check(key, value)
+            .unwrap_or_else(|error| panic!("{error}: {}", inspect::json(key, value)));
     }
 }
 
@@ -98,10 +98,10 @@ pub fn row(input: &[u8]) -> bool {
     let Some((len, rest)) = input.split_first() else { return false };
     let (key, value) = rest.split_at(rest.len().min(usize::from(*len)));
     let value = Bytes::copy_from_slice(value);
-    let readable = rows::check(key, &value).is_ok();
-    let shown: serde_json::Value = serde_json::from_str(&rows::json(key, &value)).expect("JSON");
+    let readable = inspect::check(key, &value).is_ok();
+    let shown: serde_json::Value = serde_json::from_str(&inspect::json(key, &value)).expect("JSON");
     assert_eq!(readable, shown.get("damaged").is_none(), "{shown}");
-    let _ = (rows::payload(key, &value), rows::tenant_of(key), backup::strip(key, &value));
+    let _ = (inspect::payload(key, &value), inspect::tenant_of(key), backup::strip(key, &value));
     let _ = Survey::default().add(key, &value);
     readable
 }

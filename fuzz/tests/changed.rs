@@ -3,7 +3,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use jeton_core::hex;
+use jeton_core::text::hex;
 use jeton_fuzz::{TARGETS, Target};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

@@ -46,7 +46,7 @@ fn needles(token: &RefreshToken) -> Vec<Vec<u8>> {
     let body = &text[4..];
     let raw = decode_base64url(body);
     let secret = &raw[SECRET_AT..SECRET_AT + 32];
-    let hex = jeton_core::hex::encode(secret);
+    let hex = jeton_core::text::hex::encode(secret);
     // Half a secret is enough to betray it; the text is cut where only secret characters are.
     vec![text.to_vec(), body[44..80].to_vec(), secret[..16].to_vec(), hex.into_bytes()]
 }

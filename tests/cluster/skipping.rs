@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use jeton_client::{Check, Cut, RedisConnection, Validation};
 use jeton_core::ids::TenantId;
-use jeton_core::reply::KeyAnswer;
+use jeton_core::reply::RedisAnswer;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -85,7 +85,7 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     // The level with keys may not be in force yet.
     let set = [words(&["SET", "template", &"x".repeat(250_000)])];
     let stored = async {
-        while matches!(app.ask(&set).await?[..], [KeyAnswer::Error(_)]) {
+        while matches!(app.ask(&set).await?[..], [RedisAnswer::Error(_)]) {
             sleep(POLL).await;
         }
         anyhow::Ok(())
@@ -96,7 +96,7 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     transaction.push(words(&["EXEC"]));
     // The node ends before it answers, or reports that the outcome is unknown.
     let answer = app.ask(&transaction).await.map(|mut answers| answers.pop());
-    ensure!(matches!(answer, Err(_) | Ok(Some(KeyAnswer::Error(_)))), "the nodes had the memory");
+    ensure!(matches!(answer, Err(_) | Ok(Some(RedisAnswer::Error(_)))), "the nodes had the memory");
     let cluster = &mut world.cluster;
     majority_ends(cluster).await?;
 
@@ -150,7 +150,7 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
         }
         let exists = [words(&["EXISTS", "template"]), words(&["EXISTS", "0", "8999"])];
         let found = redis(&world.cluster, node).await?.ask(&exists).await?;
-        ensure!(found == [KeyAnswer::Int(1), KeyAnswer::Int(0)], "{found:?}");
+        ensure!(found == [RedisAnswer::Int(1), RedisAnswer::Int(0)], "{found:?}");
     }
     let after = world.families("bob", 1).await?[0].position;
     let deadline = Instant::now() + PATIENCE;

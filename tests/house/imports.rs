@@ -15,8 +15,42 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("jeton-pki", &[]),
     ("jeton-raft", &["jeton-core", "jeton-storage", "jeton-tls"]),
     (
-        "jeton-server",
+        "jeton-server-base",
         &["jeton-core", "jeton-wire", "jeton-seal", "jeton-raft", "jeton-storage", "jeton-tls"],
+    ),
+    (
+        "jeton-server-api",
+        &["jeton-core", "jeton-wire", "jeton-raft", "jeton-storage", "jeton-server-base"],
+    ),
+    (
+        "jeton-server-oauth",
+        &[
+            "jeton-core",
+            "jeton-wire",
+            "jeton-raft",
+            "jeton-storage",
+            "jeton-tls",
+            "jeton-server-base",
+            "jeton-server-api",
+        ],
+    ),
+    (
+        "jeton-server-redis",
+        &["jeton-core", "jeton-wire", "jeton-raft", "jeton-storage", "jeton-server-base"],
+    ),
+    (
+        "jeton-server",
+        &[
+            "jeton-core",
+            "jeton-wire",
+            "jeton-raft",
+            "jeton-storage",
+            "jeton-tls",
+            "jeton-server-base",
+            "jeton-server-api",
+            "jeton-server-oauth",
+            "jeton-server-redis",
+        ],
     ),
     ("jeton-client", &["jeton-core", "jeton-wire", "jeton-seal", "jeton-tls"]),
     ("jeton-harness", &["jeton-core", "jeton-wire", "jeton-client", "jeton-pki"]),
@@ -44,9 +78,10 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     ("rustls", &["jeton-tls"]),
     ("rcgen", &["jeton-pki"]),
     ("toml", &["jeton-server"]),
-    ("axum", &["jeton-server"]),
-    ("mlua", &["jeton-server"]),
-    ("prost-reflect", &["jeton-server"]),
+    ("axum", &["jeton-server", "jeton-server-base", "jeton-server-api", "jeton-server-oauth"]),
+    ("mlua", &["jeton-server-redis"]),
+    ("jsonwebtoken", &["jeton-server-oauth"]),
+    ("prost-reflect", &["jeton-server-base", "jeton-server-api"]),
 ];
 
 /// What the pure core must not even be able to reach.
@@ -120,4 +155,24 @@ fn only_the_codec_knows_bincode() {
             assert!(!text.contains("bincode::"), "{} uses bincode", super::shown(&path));
         }
     }
+}
+
+/// The only files of the server that pass commands to the node. The audit log stands below the
+/// admission, and proposes only its own last line.
+const PROPOSERS: [&str; 2] =
+    ["crates/server-base/src/admission/permit.rs", "crates/server-base/src/audit.rs"];
+
+#[test]
+fn only_a_permit_proposes_commands_for_callers() {
+    let mut found = Vec::new();
+    for path in super::files(&super::root().join("crates"), "rs") {
+        let text = std::fs::read_to_string(&path).expect("source is text");
+        let (name, code) = (super::shown(&path), text.replace(char::is_whitespace, ""));
+        let calls = ["node.submit(", "node.propose(", "Node::submit", "Node::propose"];
+        if name.starts_with("crates/server") && calls.iter().any(|call| code.contains(call)) {
+            found.push(name);
+        }
+    }
+    found.sort();
+    assert_eq!(found, PROPOSERS, "get a Permit from Admission::admit, and propose with that");
 }

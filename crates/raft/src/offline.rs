@@ -34,7 +34,6 @@ use std::sync::{Arc, mpsc};
 use jeton_core::backup::{self, Header, LastingRecord, Plan, RestoreError, Survey};
 use jeton_core::codec::DecodeError;
 use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId};
-use jeton_core::rows;
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encryption::{self, EncryptionError};
@@ -231,7 +230,7 @@ fn read_all(source: &Source) -> Result<Verified, OfflineError> {
         for (key, value) in &page {
             survey.add(key, value).map_err(|error| OfflineError::Row {
                 row: survey.rows,
-                kind: rows::kind_name(key),
+                kind: jeton_core::inspect::kind_name(key),
                 why: error.to_string(),
             })?;
         }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use jeton_core::command::{Command, Operation, Part};
 use jeton_core::ids::TenantId;
-use jeton_core::read::{Judged, Tenants};
+use jeton_core::read::{DecodedTenants, RotationRead};
 use jeton_core::reply::{Refusal, Reply};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -52,7 +52,7 @@ pub(crate) struct Writes {
     /// Why this cluster accepts no logins; `None` if it does.
     logins_refused: Mutex<Option<Arc<str>>>,
     /// Cache of the tenants that rotations look up.
-    tenants: Mutex<Tenants>,
+    tenants: Mutex<DecodedTenants>,
     /// Since the start: batches proposed here, their commands, and rotations answered together.
     batches: AtomicU64,
     commands: AtomicU64,
@@ -115,8 +115,8 @@ impl Writes {
         // the exception: from an older state, a rate only ever looks slower.
         let now = self.replica.stamps().estimate().unwrap_or_default();
         match self.check_rotation(&waiting.command, now) {
-            Ok(None | Some(Judged::Enter)) => self.enqueue(waiting),
-            Ok(Some(Judged::Settled(reply))) => {
+            Ok(None | Some(RotationRead::Enter)) => self.enqueue(waiting),
+            Ok(Some(RotationRead::Settled(reply))) => {
                 if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) {
                     self.answer(waiting, Ok(reply));
                 } else {

@@ -11,9 +11,9 @@
 //!                                   └─ /admin/v1/…            ─▶ the same Routes, in-process
 //! ```
 //!
-//! The [gate](jeton_server::port::gate) has already checked the callers, except those of probes, OAuth and
-//! Shared Signals. This module contains no rule of the state machine, and no request may make it
-//! panic. Answers and log lines never contain what a caller sent as a token or a secret.
+//! The [gate](jeton_server::port::gate) has already checked the callers, except those of probes,
+//! OAuth and Shared Signals. This module contains no rule of the state machine, and no request may
+//! make it panic. Answers and log lines never contain what a caller sent as a token or a secret.
 
 mod batch;
 pub mod body;

@@ -1,5 +1,5 @@
-//! What calls of every protocol have in common: deadlines, failures, reads of this node's state, and
-//! the relay to the leader.
+//! What calls of every protocol have in common: deadlines, failures, reads of this node's state,
+//! and the relay to the leader.
 
 pub mod deadline;
 pub mod descriptors;

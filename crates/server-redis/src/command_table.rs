@@ -1,10 +1,9 @@
 //! The commands that Jeton has beside those on keys, and those that it doesn't have, and why.
 
-
-use jeton_core::reply::KeyError;
+use jeton_core::command::RedisError;
 
 /// Commands that are answered here, besides those on keys: with the number of their words as in
-/// [`jeton_core::command::Spoken`], and a flag of `COMMAND`.
+/// [`jeton_core::command::RedisCommandSpec`], and a flag of `COMMAND`.
 pub(crate) const OWN: [(&str, i64, &str); 39] = [
     ("asking", 1, "fast"),
     ("auth", -2, "noscript"),
@@ -191,9 +190,11 @@ pub(crate) fn is_of_redis(name: &str) -> bool {
 }
 
 /// The error for a command that scripts can't call here.
-pub(crate) fn in_script(name: &str) -> KeyError {
+pub(crate) fn in_script(name: &str) -> RedisError {
     let why = reason(name).map(|(_, why)| format!(": {why}")).unwrap_or_default();
-    KeyError::new(&format!("ERR This Redis command is not allowed from script here: '{name}'{why}"))
+    RedisError::new(&format!(
+        "ERR This Redis command is not allowed from script here: '{name}'{why}"
+    ))
 }
 
 /// A command that Jeton doesn't have, and why.

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use jeton_core::command::Spoken;
+use jeton_core::command::{RedisCommandSpec, RedisError};
 use jeton_core::ids::TenantId;
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::reply::RedisAnswer;
 use jeton_raft::Consistency;
 use jeton_server_base::access::Caller;
 use jeton_server_base::admission::Action;
@@ -109,14 +109,14 @@ impl Output {
 
     /// Writes an answer, and sends what is ready if it is much. Only its encoded form stays in
     /// memory until then.
-    pub(super) async fn put(&mut self, version: Version, answer: KeyAnswer) -> io::Result<()> {
+    pub(super) async fn put(&mut self, version: Version, answer: RedisAnswer) -> io::Result<()> {
         if self.slot.unread.takes(answer.bytes()) {
             version.write(&answer, &mut self.bytes);
         } else {
             let words = "ERR the command was executed, but its answer is too large now, since \
                          other clients don't read theirs: ask for less at once, or use another \
                          node";
-            version.write(&KeyError::new(words).into(), &mut self.bytes);
+            version.write(&RedisError::new(words).into(), &mut self.bytes);
         }
         drop(answer);
         if self.bytes.len() >= SEND_BYTES { self.send().await } else { Ok(()) }
@@ -157,7 +157,7 @@ impl Session {
         let slot = Arc::clone(&self.slot);
         let mut out = Output { connection, slot, bytes: Vec::new() };
         if !self.slot.is_within_limit() && !self.slot.wait(Instant::now() + CONNECTION_WAIT).await {
-            let error = KeyError::new("ERR max number of clients reached: use another node");
+            let error = RedisError::new("ERR max number of clients reached: use another node");
             self.version.write(&error.into(), &mut out.bytes);
             // The client may have gone.
             let _ = out.send().await;
@@ -173,7 +173,7 @@ impl Session {
                     Ok(Some(request)) => taken.push(request),
                     Ok(None) => break,
                     Err(error) => {
-                        broken = Some(KeyError::new(&format!("ERR {error}")));
+                        broken = Some(RedisError::new(&format!("ERR {error}")));
                         break;
                     }
                 }
@@ -238,7 +238,7 @@ impl Session {
                 }
             };
             let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();
-            if let Some(spoken) = Spoken::find(&name) {
+            if let Some(spoken) = RedisCommandSpec::find(&name) {
                 match &mut self.queue {
                     Some(queue) => group.answer(queue.push(spoken, &words)),
                     None => self.add(&mut group, spoken, &words, out).await?,
@@ -299,7 +299,7 @@ impl Session {
         name: &str,
         args: &[Bytes],
         out: &mut Vec<u8>,
-    ) -> Option<KeyAnswer> {
+    ) -> Option<RedisAnswer> {
         let begun = Instant::now();
         let answered = match self.connecting(name, args).await {
             Some(answered) => answered,
@@ -353,7 +353,7 @@ impl Session {
 
     /// Admits a command that counts towards no limit, and returns the tenant whose keys the client
     /// uses. This looks up the client's identity again, and logs it in if it needs no password.
-    pub(super) async fn authorize(&mut self) -> Result<TenantId, KeyError> {
+    pub(super) async fn authorize(&mut self) -> Result<TenantId, RedisError> {
         let (server, until) = (Arc::clone(&self.server), Instant::now() + PATIENCE);
         if self.tenant.is_none() && !(server.access.is_on() && self.caller.is_anonymous()) {
             // A client certificate is enough; without access control, so is nothing.
@@ -364,7 +364,7 @@ impl Session {
         match (admitted.await, &self.tenant) {
             (Ok(_), Some(tenant)) => Ok(tenant.clone()),
             (Err(failure), Some(_)) => Err(error_of(&failure)),
-            (_, None) => Err(KeyError::new("NOAUTH Authentication required.")),
+            (_, None) => Err(RedisError::new("NOAUTH Authentication required.")),
         }
     }
 
@@ -373,7 +373,7 @@ impl Session {
         &mut self,
         user: &[u8],
         password: &[u8],
-    ) -> Result<TenantId, KeyError> {
+    ) -> Result<TenantId, RedisError> {
         let until = Instant::now() + PATIENCE;
         let node = self.server.serving()?.node.clone();
         let access = &self.server.access;
@@ -413,17 +413,17 @@ impl Session {
 }
 
 /// The error for a request that was skipped.
-fn too_large(words: usize, bytes: usize) -> KeyError {
+fn too_large(words: usize, bytes: usize) -> RedisError {
     let limit = if words > REQUEST_WORDS_MAX { "REQUEST_WORDS_MAX" } else { "REQUEST_BYTES_MAX" };
     let words = format!(
         "ERR a command has at most {REQUEST_WORDS_MAX} words and {REQUEST_BYTES_MAX} bytes, this \
          one {words} and {bytes}: name fewer keys at once, and keep pages and files elsewhere"
     );
-    KeyError::over_limit(limit, &words)
+    RedisError::over_limit(limit, &words)
 }
 
 /// The tenant of an identity whose client names none.
-fn only_tenant(grants: &[jeton_core::identity::Grant]) -> Result<TenantId, KeyError> {
+fn only_tenant(grants: &[jeton_core::identity::Grant]) -> Result<TenantId, RedisError> {
     use jeton_core::identity::Role;
     let grants = grants.iter().filter(|grant| grant.role == Role::AuthServer);
     let tenants: Option<Vec<&TenantId>> = grants.map(|grant| grant.tenant.as_ref()).collect();
@@ -440,7 +440,7 @@ fn only_tenant(grants: &[jeton_core::identity::Grant]) -> Result<TenantId, KeyEr
                     "WRONGPASS this key is for several tenants: name one of \
                                      {names} as the user"
                 );
-                Err(KeyError::new(&words))
+                Err(RedisError::new(&words))
             }
         },
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::{Stream, StreamExt as _};
-use jeton_core::reply::KeyError;
+use jeton_core::command::RedisError;
 use jeton_server_base::access::Caller;
 use jeton_server_base::connections::accept::Connection;
 use jeton_server_base::connections::limit::ConnectionSlot;
@@ -86,14 +86,14 @@ impl Session {
     pub(super) fn check_connection_limit(
         &self,
         requests: &mut Vec<Request>,
-        error: &mut Option<KeyError>,
+        error: &mut Option<RedisError>,
     ) {
         if !self.server.access.is_on() && !requests.is_empty() {
             self.slot.remote.identify();
         }
         if !self.slot.is_within_limit() {
             requests.clear();
-            *error = Some(KeyError::new("ERR max number of clients reached: use another node"));
+            *error = Some(RedisError::new("ERR max number of clients reached: use another node"));
         }
     }
 }

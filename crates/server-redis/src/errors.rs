@@ -1,8 +1,8 @@
 //! Converts failures and refusals into errors as clients of Redis recognize them.
 
-
+use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
-use jeton_core::reply::{KeyError, Refusal};
+use jeton_core::reply::Refusal;
 use jeton_server_base::metrics::{Metrics, REQUEST_SIZE};
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -10,7 +10,7 @@ use tonic::Code;
 
 /// A failure as clients of Redis recognize it. Only what was certainly not executed gets a code
 /// that they repeat by themselves.
-pub(crate) fn error_of(failure: &Failure) -> KeyError {
+pub(crate) fn error_of(failure: &Failure) -> RedisError {
     let code = match (failure.code, &*failure.reason) {
         (_, reason::SHUTTING_DOWN) if failure.not_executed => "LOADING",
         (Code::Unauthenticated, _) => "WRONGPASS",
@@ -22,17 +22,17 @@ pub(crate) fn error_of(failure: &Failure) -> KeyError {
     };
     let words = format!("{code} {}", failure.message);
     match &*failure.reason {
-        reason::OVERLOADED => KeyError::over_limit(reason::OVERLOADED, &words),
-        reason::TOO_LARGE => KeyError::over_limit(REQUEST_SIZE, &words),
-        _ => KeyError::new(&words),
+        reason::OVERLOADED => RedisError::over_limit(reason::OVERLOADED, &words),
+        reason::TOO_LARGE => RedisError::over_limit(REQUEST_SIZE, &words),
+        _ => RedisError::new(&words),
     }
 }
 
 /// A refusal by the state machine.
-pub(crate) fn by_state(tenant: &TenantId, refusal: &Refusal) -> KeyError {
-    KeyError::new(&match refusal {
+pub(crate) fn by_state(tenant: &TenantId, refusal: &Refusal) -> RedisError {
+    RedisError::new(&match refusal {
         // Commands on keys have no other limit that refuses them all.
-        Refusal::LimitReached { .. } => return KeyError::TooCostly,
+        Refusal::LimitReached { .. } => return RedisError::TooCostly,
         Refusal::TenantUnknown => format!(
             "ERR there is no tenant {tenant}: create it with `jeton tenant create {tenant}`, or \
              name another one as the user in the URL"
@@ -44,7 +44,7 @@ pub(crate) fn by_state(tenant: &TenantId, refusal: &Refusal) -> KeyError {
 }
 
 /// Counts an error, if it is a refusal for size or cost.
-pub(crate) fn count_refusal(metrics: &Metrics, tenant: Option<&TenantId>, error: &KeyError) {
+pub(crate) fn count_refusal(metrics: &Metrics, tenant: Option<&TenantId>, error: &RedisError) {
     if let Some(limit) = error.limit() {
         metrics.over_limit.count(tenant.map_or("", TenantId::as_str), limit, error);
     }

@@ -31,12 +31,13 @@ pub(crate) fn sha1(text: &[u8]) -> String {
 mod tests;
 mod values;
 
-use bytes::Bytes;
-use jeton_core::hex;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use jeton_core::reply::{KeyAnswer, KeyError};
+use bytes::Bytes;
+use jeton_core::command::RedisError;
+use jeton_core::reply::RedisAnswer;
+use jeton_core::text::hex;
 use mlua::chunk::ChunkMode;
 use mlua::{
     Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState,
@@ -56,7 +57,7 @@ const GARBAGE_BYTES: usize = SCRIPT_MEMORY_BYTES_MAX / 4;
 const NAME: &str = "@user_script";
 
 /// Runs a command that a script calls. It has at least one word.
-pub(crate) type Commands = Rc<dyn Fn(&[Bytes]) -> mlua::Result<KeyAnswer>>;
+pub(crate) type Commands = Rc<dyn Fn(&[Bytes]) -> mlua::Result<RedisAnswer>>;
 
 /// A Lua state in which the scripts of one job run.
 pub(crate) struct Interpreter {
@@ -91,7 +92,7 @@ impl Interpreter {
     }
 
     /// Runs a script. If the budget has a refusal afterwards, the answer means nothing.
-    pub(crate) fn run(&self, script: &Script) -> KeyAnswer {
+    pub(crate) fn run(&self, script: &Script) -> RedisAnswer {
         self.interpret(script).unwrap_or_else(|error| {
             if errors::is_lack_of_memory(&error) {
                 self.budget.exceed_memory();
@@ -103,7 +104,7 @@ impl Interpreter {
         })
     }
 
-    fn interpret(&self, script: &Script) -> mlua::Result<KeyAnswer> {
+    fn interpret(&self, script: &Script) -> mlua::Result<RedisAnswer> {
         let (lua, budget) = (&self.lua, &*self.budget);
         if lua.used_memory() > GARBAGE_BYTES {
             lua.gc_collect()?;
@@ -117,7 +118,7 @@ impl Interpreter {
         if let Value::Table(table) = &raised
             && let Value::String(text) = table.raw_get("err")?
         {
-            return Ok(KeyError::new(&values::line_of(budget, &text)?).into());
+            return Ok(RedisError::new(&values::line_of(budget, &text)?).into());
         }
         Ok(match lua.coerce_string(raised)? {
             Some(text) => error_answer(&values::line_of(budget, &text)?),
@@ -148,9 +149,9 @@ fn steps_to_compile(text: &[u8]) -> usize {
     text.len().saturating_add(jumps.saturating_mul(jumps) / 8)
 }
 
-fn error_answer(text: &str) -> KeyAnswer {
+fn error_answer(text: &str) -> RedisAnswer {
     let line = text.trim_start_matches("ERR ").lines().next().unwrap_or_default();
-    KeyError::new(&format!("ERR {line}")).into()
+    RedisError::new(&format!("ERR {line}")).into()
 }
 
 /// The functions that scripts call as `redis.…`.
@@ -167,7 +168,7 @@ fn library(lua: &Lua, budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::R
             }
             drop(parts);
             match commands(&words)? {
-                KeyAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
+                RedisAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
                 answer => values::value_of(lua, &budget, &answer),
             }
         };

@@ -9,8 +9,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
-use jeton_core::reply::KeyError;
 use parking_lot::Mutex;
 
 /// Bytes that all clients of a node pin together; with little memory down to a quarter of this.
@@ -74,7 +74,7 @@ impl Claim {
         self.bytes
     }
 
-    pub(crate) fn add(&mut self, more: usize) -> Result<(), KeyError> {
+    pub(crate) fn add(&mut self, more: usize) -> Result<(), RedisError> {
         self.set_for(self.tenant.clone().as_ref(), self.bytes + more)
     }
 
@@ -83,7 +83,7 @@ impl Claim {
         &mut self,
         tenant: Option<&TenantId>,
         bytes: usize,
-    ) -> Result<(), KeyError> {
+    ) -> Result<(), RedisError> {
         let tenant = tenant.cloned();
         if bytes.max(self.bytes) > SMALL_BYTES {
             let mut held = self.pinned.held.lock();
@@ -97,7 +97,7 @@ impl Claim {
                      (PINNED_BYTES_MAX). Nothing was changed: send fewer of them at once, or use \
                      another node"
                 );
-                return Err(KeyError::over_limit("PINNED_BYTES_MAX", &words));
+                return Err(RedisError::over_limit("PINNED_BYTES_MAX", &words));
             }
             held.take(&tenant, bytes);
         }

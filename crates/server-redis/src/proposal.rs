@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use jeton_core::command::{Command, Operation, RequestName, RunKeys};
+use jeton_core::command::{Command, Operation, RedisError, RequestName, RunKeys};
 use jeton_core::ids::{DurationMs, RequestId, TenantId};
-use jeton_core::reply::{Done, KeyAnswer, KeyError, Reply};
+use jeton_core::reply::{Done, RedisAnswer, Reply};
 use jeton_raft::{Node, ProposeError};
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::failures;
@@ -23,7 +23,7 @@ pub(crate) async fn propose(
     node: &Node,
     tenant: &TenantId,
     run: RunKeys,
-) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
     let (begun, id) = (
         Instant::now(),
         jeton_server_base::resources::random::random().map_err(|why| error_of(&why))?,
@@ -47,10 +47,10 @@ pub(crate) async fn propose(
     }
 }
 
-fn answers(tenant: &TenantId, reply: Reply) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+fn answers(tenant: &TenantId, reply: Reply) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
     match reply.outcome {
         Ok(Done::KeysRan(ran)) => Ok(ran.answers),
-        Ok(other) => Err(KeyError::new(&format!("ERR the node answered {other:?}"))),
+        Ok(other) => Err(RedisError::new(&format!("ERR the node answered {other:?}"))),
         Err(refusal) => Err(by_state(tenant, &refusal)),
     }
 }

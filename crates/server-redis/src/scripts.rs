@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::command::{KeyCommand, KeyGuard, RunKeys};
+use jeton_core::command::{RedisCommand, RedisError, RedisKeyGuard, RunKeys};
 use jeton_core::ids::{DurationMs, Position, TenantId, UnixMs};
-use jeton_core::keyspace::{self, Draft, Found, Source};
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::redis::{self, Draft, FoundKey, KeySource};
+use jeton_core::reply::RedisAnswer;
 use jeton_core::tables::TablesError;
 use jeton_raft::{Consistency, Node};
 use jeton_server_base::admission::Permit;
@@ -56,16 +56,16 @@ const TOGETHER_MAX: usize = 256;
 /// A command of a transaction.
 pub(crate) enum Item {
     Step {
-        command: KeyCommand,
+        command: RedisCommand,
         writes: bool,
     },
     Script(Script),
     /// Its answer was known at once.
-    Answer(KeyAnswer),
+    Answer(RedisAnswer),
 }
 
 impl Item {
-    pub(crate) fn step(&self) -> Option<&KeyCommand> {
+    pub(crate) fn step(&self) -> Option<&RedisCommand> {
         if let Self::Step { command, .. } = self { Some(command) } else { None }
     }
 }
@@ -73,7 +73,7 @@ impl Item {
 /// What one client wants to be run at once, within one budget.
 pub(crate) struct Job {
     items: Vec<Item>,
-    guards: Vec<KeyGuard>,
+    guards: Vec<RedisKeyGuard>,
     departure: Departure,
     permit: Permit,
     /// It is refused if it has not begun by then.
@@ -83,7 +83,7 @@ pub(crate) struct Job {
 impl Job {
     pub(crate) fn new(
         items: Vec<Item>,
-        guards: Vec<KeyGuard>,
+        guards: Vec<RedisKeyGuard>,
         departure: Departure,
         permit: Permit,
     ) -> Self {
@@ -92,7 +92,7 @@ impl Job {
 }
 
 /// The answers to one [`Job`]; `None`: a guard failed.
-type JobResult = Result<Option<Vec<KeyAnswer>>, KeyError>;
+type JobResult = Result<Option<Vec<RedisAnswer>>, RedisError>;
 
 /// A job that waits for its turn, and where its answers go. A connection has at most one.
 type Waiting = (Arc<Job>, oneshot::Sender<JobResult>);
@@ -143,7 +143,7 @@ impl Scripts {
         }
         answered
             .await
-            .unwrap_or_else(|_| Err(KeyError::new("ERR the script ended without an answer")))
+            .unwrap_or_else(|_| Err(RedisError::new("ERR the script ended without an answer")))
     }
 }
 
@@ -155,10 +155,10 @@ struct NodeKeys {
     now: UnixMs,
 }
 
-impl Source for NodeKeys {
-    fn find(&self, name: &[u8]) -> Result<Option<Found>, TablesError> {
+impl KeySource for NodeKeys {
+    fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError> {
         let found = self.node.ask(|rows, meta| {
-            keyspace::find(rows, self.now.max(meta.clock), (&self.tenant, self.db), name)
+            redis::find(rows, self.now.max(meta.clock), &self.tenant, self.db, name)
         })?;
         // Without the tenant, the entry is refused.
         Ok(found.unwrap_or_default())
@@ -207,7 +207,7 @@ impl KeyWorker {
 
     /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
     /// runs them again. Returns the answers of the first jobs: the others wait for the next batch.
-    async fn run_batch(&self, jobs: &Arc<[Arc<Job>]>) -> Result<Vec<JobResult>, KeyError> {
+    async fn run_batch(&self, jobs: &Arc<[Arc<Job>]>) -> Result<Vec<JobResult>, RedisError> {
         let (tenant, first) = (&self.turn.0, &jobs[0]);
         loop {
             let point =
@@ -234,7 +234,7 @@ impl KeyWorker {
                 Ok(false) if Instant::now() < first.until => continue,
                 Ok(false) => {
                     let words = "TRYAGAIN other clients keep changing the keys of this script";
-                    return Ok(vec![Err(KeyError::new(words))]);
+                    return Ok(vec![Err(RedisError::new(words))]);
                 }
                 Err(error) => error,
             };
@@ -247,7 +247,7 @@ impl KeyWorker {
         permit: ThreadPermit,
         now: UnixMs,
         jobs: Arc<[Arc<Job>]>,
-    ) -> Result<Batch, KeyError> {
+    ) -> Result<Batch, RedisError> {
         let (tenant, db, _) = self.turn.clone();
         let keys = NodeKeys { node: self.services.node.clone(), tenant, db, now };
         let (sender, done) = oneshot::channel();
@@ -259,7 +259,7 @@ impl KeyWorker {
             let _ = sender.send(batch);
         };
         background::start_deep("jeton-script", STACK_BYTES, run).map_err(|error| {
-            KeyError::new(&format!("ERR the node can't start a thread for the script: {error}"))
+            RedisError::new(&format!("ERR the node can't start a thread for the script: {error}"))
         })?;
         let done = timeout(THREAD_TIME_MAX, done).await.map_err(|_| {
             let words = format!(
@@ -267,7 +267,7 @@ impl KeyWorker {
                  (SCRIPT_TIME_MAX). Nothing was changed: divide the work among several calls",
                 THREAD_TIME_MAX.as_secs()
             );
-            KeyError::over_limit("SCRIPT_TIME_MAX", &words)
+            RedisError::over_limit("SCRIPT_TIME_MAX", &words)
         })?;
         done.map_err(|_| not_run())
     }
@@ -277,35 +277,36 @@ impl KeyWorker {
         &self,
         permit: &Permit,
         now: UnixMs,
-        guards: Vec<KeyGuard>,
-        steps: Vec<KeyCommand>,
-    ) -> Result<bool, KeyError> {
+        guards: Vec<RedisKeyGuard>,
+        steps: Vec<RedisCommand>,
+    ) -> Result<bool, RedisError> {
         let (tenant, db, _) = &self.turn;
         if steps.is_empty() {
-            let held = self.services.node.ask(|rows, meta| {
-                keyspace::holds(rows, now.max(meta.clock), (tenant, *db), &guards)
-            });
+            let held = self
+                .services
+                .node
+                .ask(|rows, meta| redis::holds(rows, now.max(meta.clock), tenant, *db, &guards));
             let held = held.map_err(|error| error_of(&unreadable(&error)))?;
             return held.map_err(|refusal| by_state(tenant, &refusal));
         }
         let (count, owners) = (steps.len(), self.scripts.subjects.of(&steps));
         let run = RunKeys { db: *db, guards, steps, whole: true, owners };
         match propose(permit, &self.services.node, tenant, run).await? {
-            Some(ran) if ran.len() < count => Err(KeyError::TooMuch),
+            Some(ran) if ran.len() < count => Err(RedisError::TooMuch),
             ran => Ok(ran.is_some()),
         }
     }
 }
 
-fn waited_too_long() -> KeyError {
+fn waited_too_long() -> RedisError {
     let words = format!(
         "TRYAGAIN the script has waited {} s for other scripts, and was not run (SCRIPT_WAIT_MAX): \
          send this tenant's slow scripts less often, or use another node",
         SCRIPT_WAIT_MAX.as_secs()
     );
-    KeyError::over_limit("SCRIPT_WAIT_MAX", &words)
+    RedisError::over_limit("SCRIPT_WAIT_MAX", &words)
 }
 
-fn not_run() -> KeyError {
-    KeyError::new("ERR the script could not be run")
+fn not_run() -> RedisError {
+    RedisError::new("ERR the script could not be run")
 }

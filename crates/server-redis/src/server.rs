@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
-use jeton_core::reply::KeyError;
 use jeton_raft::bootstrap::StartProgress;
 use jeton_server_base::access::Access;
 use jeton_server_base::resources::shares::Shares;
@@ -68,14 +68,14 @@ impl RedisServer {
     }
 
     /// The started node.
-    pub(crate) fn services(&self) -> Result<&Arc<Services>, KeyError> {
+    pub(crate) fn services(&self) -> Result<&Arc<Services>, RedisError> {
         self.services.get().ok_or_else(|| {
-            KeyError::new(&format!("LOADING this node has not started: {}", self.progress.why()))
+            RedisError::new(&format!("LOADING this node has not started: {}", self.progress.why()))
         })
     }
 
     /// The same, unless it is stopping. This is for commands that need no admission.
-    pub(crate) fn serving(&self) -> Result<&Arc<Services>, KeyError> {
+    pub(crate) fn serving(&self) -> Result<&Arc<Services>, RedisError> {
         let services = self.services()?;
         services.admission.check_not_draining().map_err(|failure| error_of(&failure))?;
         Ok(services)

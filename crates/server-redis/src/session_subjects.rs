@@ -2,7 +2,7 @@
 //! `redis_subjects` names, such as `passport.user`.
 
 use bytes::Bytes;
-use jeton_core::command::{HashCommand, KeyCommand, TextCommand};
+use jeton_core::command::{HashCommand, RedisCommand, TextCommand};
 use jeton_core::ids::SubjectId;
 use serde_json::Value;
 
@@ -16,17 +16,17 @@ impl SessionSubjects {
     }
 
     /// The subjects of the keys that these commands write.
-    pub(crate) fn of(&self, steps: &[KeyCommand]) -> Vec<(Bytes, SubjectId)> {
+    pub(crate) fn of(&self, steps: &[RedisCommand]) -> Vec<(Bytes, SubjectId)> {
         if self.0.is_empty() {
             return Vec::new();
         }
         let mut owners = Vec::new();
         for step in steps {
             match step {
-                KeyCommand::Text(TextCommand::Set(set)) => {
+                RedisCommand::Text(TextCommand::Set(set)) => {
                     owners.extend(self.find(&set.value).map(|it| (set.name.clone(), it)));
                 }
-                KeyCommand::Hash(HashCommand::Set { name, pairs, .. }) => {
+                RedisCommand::Hash(HashCommand::Set { name, pairs, .. }) => {
                     let subject = pairs.iter().find_map(|(field, value)| {
                         self.named(field, value).or_else(|| self.find(value))
                     });
@@ -65,14 +65,14 @@ impl SessionSubjects {
 
 #[cfg(test)]
 mod tests {
-    use jeton_core::command::Spoken;
+    use jeton_core::command::RedisCommandSpec;
 
     use super::*;
 
     fn subjects(line: &[&str]) -> Vec<String> {
         let places = SessionSubjects::new(&["passport.user".to_owned(), "userId".to_owned()]);
         let words: Vec<_> = line.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
-        let step = Spoken::find(line[0]).expect("a command").parse(&words[1..], 0);
+        let step = RedisCommandSpec::find(line[0]).expect("a command").parse(&words[1..], 0);
         let found = places.of(&[step.expect("it is right")]);
         found.into_iter().map(|(_, subject)| subject.to_string()).collect()
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use jeton_core::ids::UnixMs;
-use jeton_core::reply::KeyAnswer;
+use jeton_core::reply::RedisAnswer;
 
 /// The latest time that this process has returned, in microseconds.
 static LATEST: AtomicU64 = AtomicU64::new(0);
@@ -24,7 +24,7 @@ pub(crate) fn unique_micros(now: UnixMs) -> u64 {
 }
 
 /// The answer of `TIME`.
-pub(crate) fn time_answer(micros: u64) -> KeyAnswer {
+pub(crate) fn time_answer(micros: u64) -> RedisAnswer {
     let parts = [micros / 1_000_000, micros % 1_000_000];
-    KeyAnswer::List(parts.map(|it| KeyAnswer::Text(it.to_string().into())).to_vec())
+    RedisAnswer::List(parts.map(|it| RedisAnswer::Text(it.to_string().into())).to_vec())
 }

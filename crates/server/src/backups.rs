@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jeton_core::backup::PROOFS_LIVE;
-use jeton_core::causes::in_words;
 use jeton_core::ids::{DurationMs, UnixMs};
+use jeton_core::text::error_chain;
 use jeton_raft::{Clock as _, SystemClock};
 use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::files::text;
@@ -70,7 +70,7 @@ const TRIAL_ROOM: u64 = 4;
 type BackupError = String;
 
 fn explain(error: impl std::error::Error) -> BackupError {
-    in_words(&error)
+    error_chain(&error)
 }
 
 /// Makes the backups of this node.

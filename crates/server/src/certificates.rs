@@ -7,7 +7,7 @@ pub(crate) mod checks;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use jeton_core::causes;
+use jeton_core::text::error_chain;
 use jeton_server_base::files::reread;
 use jeton_tls::{Callers, Certificate, Files, Mode, Oldest, Port, TlsError};
 use tracing::{error, info};
@@ -70,7 +70,7 @@ impl Certificates {
                     }
                 }
                 Err(error) => {
-                    let error = causes::in_words(&error);
+                    let error = error_chain(&error);
                     if !served.stale.swap(true, Ordering::AcqRel) {
                         error!(
                             port = served.key,

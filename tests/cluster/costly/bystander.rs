@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use futures::future::try_join_all;
-use jeton_client::{Check, Client, Config, Cut, Issued, NewFamily, Reach, RedisConnection};
-use jeton_client::{Refusal, Tenant, Validation};
-use jeton_core::reply::KeyAnswer;
+use jeton_client::{
+    Check, Client, Config, Cut, Issued, NewFamily, Reach, RedisConnection, Refusal, Tenant,
+    Validation,
+};
+use jeton_core::reply::RedisAnswer;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -185,13 +187,13 @@ async fn lock(address: &str, pool: &Mutex<Vec<RedisConnection>>, name: &str) -> 
         None => {
             let mut connection = RedisConnection::connect(address, None).await?;
             let answers = connection.ask(&[vec!["AUTH", BYSTANDER, "any"]]).await?;
-            ensure!(answers == [KeyAnswer::Ok], "the login was answered {answers:?}");
+            ensure!(answers == [RedisAnswer::Ok], "the login was answered {answers:?}");
             connection
         }
     };
     for script in [TAKE, RELEASE] {
         let answers = connection.ask(&[vec!["EVAL", script, "1", name, "holder"]]).await?;
-        ensure!(answers == [KeyAnswer::Int(1)], "the script answered {answers:?}");
+        ensure!(answers == [RedisAnswer::Int(1)], "the script answered {answers:?}");
     }
     pool.lock().push(connection);
     Ok(())

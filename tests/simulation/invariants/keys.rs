@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use futures::future::join_all;
-use jeton_harness::linear::{Operation, Recording, Verdict, check};
+use jeton_harness::linear::{Linearizability, Operation, Recording, check};
 use jeton_harness::plays::KINDS;
 use jeton_tls::{Network as _, Stream};
 use rand::Rng;
@@ -275,8 +275,8 @@ async fn play(callers: &Callers, round: usize) -> Result<usize> {
         .collect::<Result<()>>()?;
     let history = recording.history();
     match check(&history) {
-        Verdict::Linearizable => Ok(history.0.len()),
-        Verdict::Contradiction(shortest) => bail!("{key}: {shortest}"),
-        Verdict::Undecided => bail!("{key}: undecided, {} commands", history.0.len()),
+        Linearizability::Linearizable => Ok(history.0.len()),
+        Linearizability::Contradiction(shortest) => bail!("{key}: {shortest}"),
+        Linearizability::Undecided => bail!("{key}: undecided, {} commands", history.0.len()),
     }
 }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use jeton_client::admin::{Admin, OauthClient};
 use jeton_client::{KeyHash, OauthKind, OauthReach, OauthSecret, OsEntropy};
-use jeton_core::hex;
+use jeton_core::text::hex;
 
 use crate::admin::key_options::{self, KeyOptions, store_then_register};
 use crate::input::connect;

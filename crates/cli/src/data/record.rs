@@ -8,8 +8,7 @@ use jeton_client::{
     Collected, Consistency, Consumption, Error, FamilyId, NewRecord, Position, RecordName,
     RecordUpdate, Seen, Tenant, UnixMs, Updated,
 };
-use jeton_wire::operation::Kind;
-use jeton_wire::refusal::message_of;
+use jeton_wire::operation::{Kind, refusal_message};
 
 use crate::input::connect;
 use crate::input::flags::InTenant;
@@ -284,7 +283,7 @@ pub struct SeenArgs {
 pub async fn run(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
     execute(args, format).await.map_err(|error| {
         let words = match error.downcast_ref::<Error>() {
-            Some(Error::Refused(refusal)) => message_of(Kind::GetRecord, refusal),
+            Some(Error::Refused(refusal)) => refusal_message(Kind::GetRecord, refusal),
             _ => None,
         };
         match words {

@@ -1,7 +1,7 @@
 //! Parses the values of flags that several commands have.
 
 use jeton_client::FamilyId;
-use jeton_core::hex;
+use jeton_core::text::hex;
 
 /// Parses an address for others to use. Rejects one that they can't use.
 pub fn host_port(text: &str) -> Result<String, String> {

@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::Args;
 use jeton_client::admin::{IssuerChange, SettingsChange};
 use jeton_client::{Client, Config as ClientConfig, Error, Tls};
-use jeton_core::hex;
+use jeton_core::text::hex;
 use jeton_harness::pki::Pki;
 use jeton_harness::scratch::Scratch;
 use jeton_server::StartError;

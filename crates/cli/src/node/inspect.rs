@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use clap::Args;
 use jeton_core::ids::TenantId;
-use jeton_core::rows;
+use jeton_core::inspect;
 use jeton_harness::scratch::Scratch;
 use jeton_server::offline::inspect::{
     CommandSeen, CommandSummary, EntryContent, EntrySeen, Inspection, LogSeen, RowsSeen, StateSeen,
@@ -75,9 +75,9 @@ pub struct InspectArgs {
 /// Runs the command.
 pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     if let Some(kind) = &args.rows
-        && rows::range_of(kind).is_none()
+        && inspect::range_of(kind).is_none()
     {
-        let kinds = rows::kinds().collect::<Vec<_>>().join(", ");
+        let kinds = inspect::kinds().collect::<Vec<_>>().join(", ");
         return Err(Usage::error(format!("--rows {kind}: no such kind; there are {kinds}")));
     }
     let within = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
@@ -138,8 +138,8 @@ fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow
     let tenant = tenant.map_err(|error| Usage::error(format!("--tenant: {error}")))?;
     let mut lines = LineWriter::new(args.limit);
     inspection.rows(kind, |key, value| {
-        let wanted = tenant.is_none() || rows::tenant_of(key) == tenant;
-        !wanted || lines.print(&rows::json(key, value))
+        let wanted = tenant.is_none() || inspect::tenant_of(key) == tenant;
+        !wanted || lines.print(&inspect::json(key, value))
     })?;
     lines.finish()
 }

@@ -36,7 +36,7 @@ async fn of_an_erased_subject_new_backups_know_only_that_it_was_revoked() {
     let dir = cluster.dir().join("restored").display().to_string();
     let restored = jeton(&format!("backup restore {backup} --data-dir {dir}"), "").await;
     assert_eq!(code(&restored), 0, "{}", errors(&restored));
-    for kind in jeton_core::rows::kinds() {
+    for kind in jeton_core::inspect::kinds() {
         let may_name = ["cutoff", "erased", "expiry", "feed", "reply"].contains(&kind);
         assert!(may_name || !has(kind, "alice", &dir).await, "{kind}");
     }

@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::causes::in_words;
-use jeton_core::digest::row_digest;
 use jeton_core::ids::{TenantId, UnixMs};
 use jeton_core::machine::Meta;
+use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables as _, TablesError};
-use jeton_core::{codec, rows};
+use jeton_core::text::error_chain;
+use jeton_core::{codec, inspect};
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Stamp};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encryption::{self, EncryptionError, OperatorKeys};
@@ -286,7 +286,7 @@ impl Inspection {
                 error @ (LogError::Damaged { .. }
                 | LogError::Missing { .. }
                 | LogError::NewerFormat { .. }),
-            ) => self.problems.push(in_words(&error)),
+            ) => self.problems.push(error_chain(&error)),
             Err(error) => return Err(InspectError::Log(error)),
         }
         Ok(())
@@ -352,7 +352,7 @@ impl Inspection {
             self.problems.push(ownership(error)?);
         }
         if let Err(error) = stores::meet(&log.state(), applied, base) {
-            self.problems.push(in_words(&error));
+            self.problems.push(error_chain(&error));
         }
         Ok(())
     }
@@ -547,14 +547,14 @@ impl Inspection {
     pub fn count(&self) -> Result<RowsSeen, InspectError> {
         let mut seen = RowsSeen::default();
         self.scan(&[], &BEHIND_ALL, |key, value| {
-            let kind = rows::kind_name(key);
+            let kind = inspect::kind_name(key);
             seen.all.add(key, value);
             seen.kinds.entry(kind).or_default().add(key, value);
             seen.digest = seen.digest.wrapping_add(row_digest(key, value));
             if kind == "tenant" {
-                seen.tenants.extend(rows::tenant_of(key));
+                seen.tenants.extend(inspect::tenant_of(key));
             }
-            if let Err(error) = rows::check(key, value) {
+            if let Err(error) = inspect::check(key, value) {
                 let first = || (0, format!("a row ({kind}) can't be read: {error}"));
                 seen.damaged.get_or_insert_with(first).0 += 1;
             }
@@ -563,8 +563,8 @@ impl Inspection {
         Ok(seen)
     }
 
-    /// Passes the rows of a kind ([`rows::kinds`]) to `each`, in the order of their keys, until it
-    /// returns `false`.
+    /// Passes the rows of a kind ([`inspect::kinds`]) to `each`, in the order of their keys, until
+    /// it returns `false`.
     ///
     /// # Errors
     /// [`InspectError::Rows`] if the store below fails.
@@ -573,7 +573,7 @@ impl Inspection {
         kind: &str,
         each: impl FnMut(&[u8], &Bytes) -> bool,
     ) -> Result<(), InspectError> {
-        rows::range_of(kind).map_or(Ok(()), |(from, to)| self.scan(&from, &to, each))
+        inspect::range_of(kind).map_or(Ok(()), |(from, to)| self.scan(&from, &to, each))
     }
 
     fn scan(
@@ -602,7 +602,7 @@ fn entry_seen(index: u64, record: Bytes) -> EntrySeen {
     let entry = match decode_record(index, record) {
         Ok(entry) => entry,
         Err(error) => {
-            let content = EntryContent::Damaged(in_words(&error));
+            let content = EntryContent::Damaged(error_chain(&error));
             return EntrySeen { index, term: 0, leader: 0, bytes, content };
         }
     };
@@ -620,7 +620,7 @@ fn entry_seen(index: u64, record: Bytes) -> EntrySeen {
                 }
                 EntryContent::Commands { stamp: entry.stamp, operations }
             }
-            Err(error) => EntryContent::Damaged(in_words(&error)),
+            Err(error) => EntryContent::Damaged(error_chain(&error)),
         },
     };
     let leader = entry.log_id.committed_leader_id();
@@ -631,7 +631,7 @@ fn entry_seen(index: u64, record: Bytes) -> EntrySeen {
 fn damage(error: StateError) -> Result<String, InspectError> {
     match error {
         StateError::Disk { .. } => Err(InspectError::State(error)),
-        found => Ok(in_words(&found)),
+        found => Ok(error_chain(&found)),
     }
 }
 
@@ -639,7 +639,7 @@ fn damage(error: StateError) -> Result<String, InspectError> {
 fn ownership(error: OwnershipError) -> Result<String, InspectError> {
     match error {
         OwnershipError::Io { .. } => Err(InspectError::Ownership(error)),
-        found => Ok(in_words(&found)),
+        found => Ok(error_chain(&found)),
     }
 }
 

@@ -7,12 +7,12 @@ use std::path::Path;
 use jeton_core::command::{
     Command, CreateTenant, Entry, KeyMaterial, Operation, RequestName, SeenOnce, TenantSettings,
 };
-use jeton_core::digest::row_digest;
 use jeton_core::ids::{IssuerId, KeyDigest, RecordKind, RequestId, UnixMs};
 use jeton_core::level::Level;
 use jeton_core::machine::Machine;
 use jeton_core::reply::{Event, Replies, Reply};
 use jeton_core::tables::ReadTables as _;
+use jeton_core::tables::digest::row_digest;
 use jeton_storage::data_dir::Stamp;
 use jeton_storage::disk::{Loss, MemDisk};
 use jeton_storage::sealed::Cost;
@@ -156,7 +156,7 @@ impl Attempt {
         let rows = state.view().scan(&[], &[0xff], usize::MAX).unwrap();
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
         assert_eq!(digests.fold(0, u128::wrapping_add), form.meta().rows);
-        let proofs = rows.iter().filter(|(key, _)| rows::kind_name(key) == "seen");
+        let proofs = rows.iter().filter(|(key, _)| jeton_core::inspect::kind_name(key) == "seen");
         assert_eq!(proofs.count(), usize::from(PROOFS));
     }
 }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_core::ids::{ClusterId, Position, UnixMs};
 use jeton_core::tables::TablesError;
-use jeton_core::{backup, rows};
+use jeton_core::{backup, inspect};
 use jeton_storage::state::{Marker, write_backup};
 
 use super::file::Source;
@@ -112,7 +112,7 @@ pub fn recover(
 /// As for a backup, but keeps the answers to rotations: a client that did not receive its new token
 /// before the cluster was lost may still ask for it. Nobody else can decrypt it.
 fn keep(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
-    match rows::kind_name(key) {
+    match inspect::kind_name(key) {
         "family" => Ok(Some(value.clone())),
         _ => backup::strip(key, value),
     }

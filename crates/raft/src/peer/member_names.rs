@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use jeton_core::command::NameMember;
-use jeton_tls::{Accepted, Answerer, Dial, Mode, Names, Port, Shown};
+use jeton_tls::{Accepted, Dial, Handshake, Mode, Names, PeerVerifier, Port};
 use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
@@ -51,7 +51,7 @@ impl MemberNames {
     /// Connects to members over TLS, if they speak it.
     pub(crate) fn connector(self: &Arc<Self>) -> Option<Arc<dyn Connector>> {
         let port = Arc::clone(self.port.as_ref()?);
-        Some(Arc::new(TlsConnector(Dial::members(port, Arc::clone(self) as Arc<dyn Answerer>))))
+        Some(Arc::new(TlsConnector(Dial::members(port, Arc::clone(self) as Arc<dyn PeerVerifier>))))
     }
 
     /// Accepts an incoming connection from a member.
@@ -74,9 +74,9 @@ impl MemberNames {
     }
 
     /// Checks whether a caller with this certificate may act as a member.
-    pub(crate) fn check(&self, node: NodeId, shown: Option<&Shown>) -> Result<(), String> {
+    pub(crate) fn check(&self, node: NodeId, shown: Option<&Handshake>) -> Result<(), String> {
         // A caller that needs a certificate but has none was refused before.
-        let certificate = shown.and_then(Shown::certificate);
+        let certificate = shown.and_then(Handshake::certificate);
         certificate.map_or(Ok(()), |certificate| self.check_names(node, &certificate.names))
     }
 
@@ -214,7 +214,7 @@ fn check_identity(
     }
 }
 
-impl Answerer for MemberNames {
+impl PeerVerifier for MemberNames {
     fn admit(&self, member: Option<NodeId>, names: &Names) -> Result<(), String> {
         // Any other node has yet to identify itself.
         member.map_or(Ok(()), |member| self.check_names(member, names))

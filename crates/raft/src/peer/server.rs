@@ -18,7 +18,7 @@ use futures::{Stream, StreamExt};
 use jeton_core::ids::{Position, UnixMs};
 use jeton_core::level::Level;
 use jeton_storage::data_dir::Incarnation;
-use jeton_tls::{ConnectionInfo, Shown};
+use jeton_tls::{ConnectionInfo, Handshake};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
@@ -170,7 +170,7 @@ impl<H: PeerHandler> PeerServer<H> {
 }
 
 /// The result of the caller's TLS handshake, if the port may speak TLS.
-fn shown<T>(request: &Request<T>) -> Option<&Shown> {
+fn shown<T>(request: &Request<T>) -> Option<&Handshake> {
     request.extensions().get::<ConnectionInfo>().map(|connection| &*connection.shown)
 }
 
@@ -374,7 +374,8 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     async fn report(&self, request: Request<pb::ReportRequest>) -> RpcReply<pb::ReportResponse> {
         use pb::report_response::Result as Case;
         let (node, from) = self.admit(&request)?;
-        let certificate = shown(&request).and_then(Shown::certificate).map(|it| it.names.clone());
+        let certificate =
+            shown(&request).and_then(Handshake::certificate).map(|it| it.names.clone());
         let report = request.into_inner();
         let report = HealthReport {
             node: from,

@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use jeton_core::budget::Work;
-use jeton_core::causes::in_words;
 use jeton_core::codec;
 use jeton_core::command::{Command, Entry as CoreEntry};
 use jeton_core::ids::{DurationMs, LeaseMs, LogIndex, Position, SubjectId, TenantId};
 use jeton_core::machine::{ApplyError, Machine};
 use jeton_core::planted::Fault;
 use jeton_core::reply::{Event, LeaseNotice, LoginEvent, Replies, Reply, StateDigest};
+use jeton_core::text::error_chain;
 use jeton_storage::state::{Changes, Marker, State, StateError};
 use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
@@ -251,7 +251,7 @@ impl Applier {
                         self.progress.levels.stop(beyond);
                         return Err(io::Error::other(beyond));
                     }
-                    Ok(Err(error)) => return Err(self.failure(id, &core, &in_words(&error))),
+                    Ok(Err(error)) => return Err(self.failure(id, &core, &error_chain(&error))),
                     Err(_) => return Err(self.failure(id, &core, "a rule panicked")),
                 }
                 out.commands = core.commands.len();

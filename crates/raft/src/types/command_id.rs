@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use jeton_core::codec::Needs;
 use jeton_core::command::{Command, Operation};
-use jeton_core::digest::row_digest;
 use jeton_core::ids::{ClusterId, TenantId};
+use jeton_core::tables::digest::row_digest;
 
 use super::{LogId, NodeId, log_id};
 

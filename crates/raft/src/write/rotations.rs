@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jeton_core::command::{Command, Operation};
 use jeton_core::ids::UnixMs;
-use jeton_core::read::{self, Judged};
+use jeton_core::read::{self, RotationRead};
 use jeton_core::tables::TablesError;
 use tokio::time::Instant;
 
@@ -71,10 +71,10 @@ impl Writes {
         }
         waiting.age(now);
         match self.check_rotation(&waiting.command, confirmed.stamp_at(now)) {
-            Ok(Some(Judged::Settled(reply))) => self.answer(waiting, Ok(reply)),
+            Ok(Some(RotationRead::Settled(reply))) => self.answer(waiting, Ok(reply)),
             // The rotation does change something. It enters the queue alone: its equals were
             // judged in the same way.
-            Ok(Some(Judged::Enter) | None) => self.queue.push(waiting, false),
+            Ok(Some(RotationRead::Enter) | None) => self.queue.push(waiting, false),
             Err(error) => self.fail_read(waiting, &error),
         }
     }
@@ -84,16 +84,16 @@ impl Writes {
         &self,
         command: &Command,
         now: UnixMs,
-    ) -> Result<Option<Judged>, TablesError> {
+    ) -> Result<Option<RotationRead>, TablesError> {
         let (Operation::Rotate(rotate), Some(tenant), Some(request)) =
             (&command.operation, &command.tenant, &command.request)
         else {
             return Ok(None);
         };
         self.replica.with_view(|view, meta| {
-            let known = self.tenants.lock().look(view, tenant)?;
-            let tenant = (tenant, known.as_ref());
-            read::judge_rotation(view, meta, now.max(meta.clock), tenant, request, rotate).map(Some)
+            let known = self.tenants.lock().get(view, tenant)?;
+            let tenant = known.as_ref();
+            read::try_rotation(view, meta, now.max(meta.clock), tenant, request, rotate).map(Some)
         })?
     }
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use jeton_core::digest::row_digest;
 use jeton_core::ids::{ClusterId, Generation};
+use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables, Tables};
 use jeton_raft::{Consistency, Health, Node, NodeConfig, ReadError, StartError};
 use jeton_storage::data_dir::{DataDir, Expect, Incarnation};

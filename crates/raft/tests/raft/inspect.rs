@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use jeton_core::ids::Generation;
-use jeton_core::rows;
+use jeton_core::inspect;
 use jeton_raft::Node;
 use jeton_raft::offline::inspect::{EntryContent, InspectError, Inspection};
 use jeton_storage::data_dir::DataDirError;
@@ -62,7 +62,7 @@ fn content(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn generation(inspection: &Inspection) -> Option<Generation> {
     let mut found = None;
     let show = |key: &[u8], value: &bytes::Bytes| {
-        let row: serde_json::Value = serde_json::from_str(&rows::json(key, value)).unwrap();
+        let row: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         let generation = row["row"]["head"]["generation"].as_str().unwrap();
         found = Some(Generation(generation.parse().unwrap()));
         true

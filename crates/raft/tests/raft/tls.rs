@@ -10,7 +10,7 @@ use jeton_raft::peer::handler::Identity;
 use jeton_raft::peer::{Connector, Peers, TcpConnector};
 use jeton_raft::{Member, Node, NodeId, StartError};
 use jeton_storage::disk::MemDisk;
-use jeton_tls::{Answerer, Callers, Dial, Files, Mode, Names, Oldest, Port};
+use jeton_tls::{Callers, Dial, Files, Mode, Names, Oldest, PeerVerifier, Port};
 use tempfile::TempDir;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -70,7 +70,7 @@ async fn named(cluster: &Cluster) -> Vec<String> {
 
 struct AnyCaller;
 
-impl Answerer for AnyCaller {
+impl PeerVerifier for AnyCaller {
     fn admit(&self, _: Option<u64>, _: &Names) -> Result<(), String> {
         Ok(())
     }

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use jeton_core::command::{EraseSubject, Operation};
 use jeton_core::ids::{SubjectId, TenantId};
 use jeton_core::limits::SWEEP_ROWS_MAX;
+use jeton_core::personal_data::{self, SubjectCursor};
 use jeton_core::reply::{Done, Refusal};
-use jeton_core::subject::{self, Place};
-use jeton_core::{codec, read, rows};
+use jeton_core::{codec, inspect, read};
 use jeton_server_base::calls::local_state::read_state;
 use jeton_wire::pb::v1;
 use jeton_wire::{Failure, Violation, check, refusal, reply};
@@ -41,7 +41,7 @@ fn parse_request(
     tenant: &str,
     subject: &str,
     place: &Bytes,
-) -> Result<(TenantId, SubjectId, Option<Place>), Failure> {
+) -> Result<(TenantId, SubjectId, Option<SubjectCursor>), Failure> {
     let tenant = check::tenant(tenant)?;
     let subject = SubjectId::new(subject);
     let subject = subject.map_err(|error| Violation::new("subject", error.to_string()))?;
@@ -64,10 +64,10 @@ async fn export_subject(
     loop {
         let (found, next) = read_state(&call.services.node, |tables, _| {
             let (found, next) =
-                subject::page(tables, &tenant, &subject, place.as_ref(), LOOK_ROWS)?;
-            let row = |(key, value): &subject::Row| {
-                let payload = rows::payload(key, value)?.unwrap_or_default();
-                Ok(v1::KeptRow { json: rows::json(key, value), payload })
+                personal_data::page(tables, &tenant, &subject, place.as_ref(), LOOK_ROWS)?;
+            let row = |(key, value): &personal_data::SubjectRow| {
+                let payload = inspect::payload(key, value)?.unwrap_or_default();
+                Ok(v1::KeptRow { json: inspect::json(key, value), payload })
             };
             Ok((found.iter().map(row).collect::<Result<Vec<_>, _>>()?, next))
         })?;
@@ -112,6 +112,6 @@ async fn erase_subject(
     }
 }
 
-fn token(place: Option<&Place>) -> Bytes {
+fn token(place: Option<&SubjectCursor>) -> Bytes {
     place.map_or_else(Bytes::new, |place| codec::encode(place).into())
 }

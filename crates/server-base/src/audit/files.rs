@@ -31,8 +31,8 @@ use std::sync::Arc;
 
 use jeton_core::audit::{self, ChainId};
 use jeton_core::command::KeyMaterial;
-use jeton_core::hex;
 use jeton_core::ids::Mac;
+use jeton_core::text::hex;
 use jeton_storage::disk::{self, Disk, DiskFile};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};

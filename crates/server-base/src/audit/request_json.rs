@@ -1,7 +1,7 @@
 //! Converts requests to JSON for the log. Fields of bytes are left out, since they contain secrets,
 //! digests and payloads.
 
-use jeton_core::hex;
+use jeton_core::text::hex;
 use jeton_wire::pb::v1;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey};

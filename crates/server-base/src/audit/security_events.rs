@@ -152,12 +152,12 @@ impl EventLog {
 /// device or address than the family's. Such an answer changes no replicated state, so only the
 /// node that answers logs it.
 pub(crate) fn answered(tenant: &TenantId, reply: &Reply) {
-    let (rotated, whence, adopted) = match &reply.outcome {
-        Ok(Done::Replayed(it)) => (&it.rotated, it.whence, false),
-        Ok(Done::Adopted(it)) => (&it.rotated, it.whence, true),
+    let (rotated, origin_match, adopted) = match &reply.outcome {
+        Ok(Done::Replayed(it)) => (&it.rotated, it.origin_match, false),
+        Ok(Done::Adopted(it)) => (&it.rotated, it.origin_match, true),
         _ => return,
     };
-    if !whence.is_elsewhere() {
+    if !origin_match.is_elsewhere() {
         return;
     }
     let family = rotated.family.to_string();
@@ -169,8 +169,8 @@ pub(crate) fn answered(tenant: &TenantId, reply: &Reply) {
         tenant = tenant.as_str(),
         family,
         generation = rotated.generation.0,
-        same_device = whence.same_device,
-        same_ip = whence.same_ip,
+        same_device = origin_match.same_device,
+        same_ip = origin_match.same_ip,
         adopted,
     );
 }

@@ -145,7 +145,8 @@ pub fn not_started(progress: &StartProgress) -> Failure {
     failure.retry_after(Duration::from_millis(100))
 }
 
-/// The connection was [beyond the limit](crate::connections::limit), and no other one closed in time.
+/// The connection was [beyond the limit](crate::connections::limit), and no other one closed in
+/// time.
 pub fn no_connection_left() -> Failure {
     let words = "all client connections of this node are taken, as many as its setting \
                  connections_max allows; it was not executed: use another node";
@@ -153,7 +154,8 @@ pub fn no_connection_left() -> Failure {
     failure.retry_after(Duration::from_secs(1))
 }
 
-/// The connection has [too many unread answers](crate::resources::unread_responses). `what` names their kind.
+/// The connection has [too many unread answers](crate::resources::unread_responses). `what` names
+/// their kind.
 pub fn not_taken(what: &str) -> Failure {
     let words = format!(
         "this connection has {what} that the client has not read; the request was not executed: \

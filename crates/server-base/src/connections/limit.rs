@@ -14,7 +14,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use jeton_tls::{OpenConnections, Probation, Shown};
+use jeton_tls::{Handshake, OpenConnections, Probation};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -61,7 +61,7 @@ pub struct ConnectionSizes {
 /// Where a connection comes from, and its caller's certificate.
 #[derive(Default)]
 pub struct Remote {
-    pub(crate) shown: Arc<Shown>,
+    pub(crate) shown: Arc<Handshake>,
     /// The caller's address.
     pub from: Option<SocketAddr>,
     /// It comes from this machine, even if a proxy here forwards it.
@@ -78,7 +78,7 @@ pub struct Remote {
 
 impl Remote {
     /// A connection whose other end is `from`.
-    pub(crate) fn new(shown: Arc<Shown>, from: Option<SocketAddr>) -> Self {
+    pub(crate) fn new(shown: Arc<Handshake>, from: Option<SocketAddr>) -> Self {
         let is_near = from.is_some_and(|from| from.ip().to_canonical().is_loopback());
         Self { shown, is_near, ..Self::default() }.coming_from(from)
     }

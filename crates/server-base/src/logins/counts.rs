@@ -1,18 +1,18 @@
 //! Keeps the numbers of active logins of this node up to date, beside everything else.
 //!
 //! A background thread judges the rows that were written since its last look
-//! ([`jeton_core::login_counter`]), then counts. Applying only copies the keys of those rows. After
-//! a start, or if another node has sent the state, it first judges all rows.
+//! ([`jeton_core::read::login_counter`]), then counts. Applying only copies the keys of those rows.
+//! After a start, or if another node has sent the state, it first judges all rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_core::budget::{Budget, Metered, Work};
+use jeton_core::budget::{Budget, Work};
 use jeton_core::ids::{Position, TenantId, UnixMs};
-use jeton_core::login_counter::LoginCounter;
+use jeton_core::read::login_counter::LoginCounter;
 use jeton_core::reply::ActiveLogins;
-use jeton_core::tables::TablesError;
+use jeton_core::tables::{Metered, TablesError};
 use jeton_raft::{Consistency, Node};
 use jeton_storage::background;
 use parking_lot::RwLock;
@@ -125,7 +125,9 @@ fn count_step(
             }
             keys.iter().for_each(|key| known.touched(key));
             Ok((
-                known.look(&Metered::new(rows, &budget), now, PAGE_ROWS)?.then_some(meta.position),
+                known
+                    .catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?
+                    .then_some(meta.position),
                 None,
             ))
         })?;

@@ -20,25 +20,25 @@
 //! After a start, the erasures that the state still remembers are repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
+use std::{io, iter};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
 use jeton_core::ids::{DurationMs, Position, SubjectId, TenantId, UnixMs};
+use jeton_core::personal_data::{self, Erasure};
 use jeton_core::reply::LoginEvent;
-use jeton_core::subject::{self, Erasure};
 use jeton_raft::{Clock, Node};
 use jeton_storage::background;
 use jeton_storage::disk::{self, Disk, RealDisk};
 use jeton_storage::history::{self, Entry};
 use jeton_wire::login;
-use jeton_wire::pb::v1::{self, login_event::Kind};
+use jeton_wire::pb::v1;
+use jeton_wire::pb::v1::login_event::Kind;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::oneshot;
@@ -160,7 +160,7 @@ impl History {
     fn repeat_erasures(&self, node: &Node) {
         let mut last = None;
         loop {
-            let page = node.view(|rows, _| subject::erased(rows, last.as_ref(), ERASED_PAGE));
+            let page = node.view(|rows, _| personal_data::erased(rows, last.as_ref(), ERASED_PAGE));
             let Ok(page) = page else { return self.void() };
             let Some(erasure) = page.last() else { return };
             last = Some(erasure.clone());

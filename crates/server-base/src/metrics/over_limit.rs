@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use jeton_core::ids::TenantId;
-use jeton_core::reply::{Done, Ran, Refusal};
+use jeton_core::reply::{Done, Refusal, TransactionRun};
 use jeton_wire::failure::reason;
 use jeton_wire::{Failure, refusal};
 use parking_lot::Mutex;
@@ -91,7 +91,7 @@ impl OverLimit {
         match outcome {
             Err(refused) => self.count_refusal(tenant, refused),
             Ok(Done::Transacted(transacted)) => {
-                if let Ran::Stopped { answer, .. } = &transacted.ran {
+                if let TransactionRun::Stopped { answer, .. } = &transacted.ran {
                     self.count_outcome(tenant, &answer.outcome);
                 }
             }

@@ -20,7 +20,7 @@ use jeton_core::command::{Command, Operation};
 use jeton_core::ids::TenantId;
 use jeton_core::reply::{Done, Refusal, Reply};
 use jeton_raft::ReplySink;
-use jeton_wire::decode::{self, Asked, Write};
+use jeton_wire::decode::{self, CheckedRequest, Write};
 use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
@@ -219,13 +219,13 @@ impl Dispatcher {
         let relayed =
             self.services.node.lags().then(|| relayed::handed_on(request.clone(), deadline));
         match operation::decode(Some(request))? {
-            Asked::Read(read) => {
+            CheckedRequest::Read(read) => {
                 let slot = caller.open(pending);
                 let fresh = read.consistency == decode::Consistency::Linearizable;
                 let relayed = relayed.filter(|_| fresh);
                 asking.push(PendingRead { read, relayed, kind, slot, deadline });
             }
-            Asked::Write(write) => {
+            CheckedRequest::Write(write) => {
                 if let Operation::SendSignal(signal) = &write.command.operation {
                     caep::check(signal)?;
                 }

@@ -24,10 +24,11 @@ use jeton_core::read;
 use jeton_core::reply::{Done, Flight, LeaseNotice, Refusal, Reply};
 use jeton_raft::{Node, ProposeError, ReplySink};
 use jeton_wire::Failure;
-use jeton_wire::lock::r#await::{self, FlightAsked};
+use jeton_wire::lock::r#await;
 use jeton_wire::operation::{self, Kind, mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
+use jeton_wire::query::FlightQuery;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -122,7 +123,7 @@ struct Waiting {
 /// A caller that waits for the result of a flight.
 pub(crate) struct Awaiting {
     pub(crate) tenant: TenantId,
-    pub(crate) asked: FlightAsked,
+    pub(crate) asked: FlightQuery,
     pub(crate) by: WaitingCaller,
 }
 

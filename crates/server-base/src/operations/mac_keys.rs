@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use jeton_core::command::Presented;
 use jeton_core::ids::{Kid, Mac, SecretDigest, TenantId};
-use jeton_core::mac::TenantKeys;
 use jeton_core::read;
 use jeton_core::reply::{Refusal, Rotated};
+use jeton_core::token::mac::TenantKeys;
 use jeton_raft::Node;
 use jeton_wire::Failure;
 use parking_lot::RwLock;

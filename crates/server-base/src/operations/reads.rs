@@ -11,9 +11,10 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join, join_all, join3};
 use jeton_raft::{Consistency, ReadPoint};
 use jeton_wire::Failure;
-use jeton_wire::decode::{self, Query, Read};
+use jeton_wire::decode::{self, Read};
 use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1::operation_result::Response;
+use jeton_wire::query::Query;
 use tokio::time::Instant;
 
 use crate::calls::failures;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use jeton_core::ids::Mac;
-use jeton_core::reply::{Done, Ran, Reply, Transacted};
+use jeton_core::reply::{Done, Reply, Transacted, TransactionRun};
 use jeton_raft::Consistency;
 use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1::operation_result::Response;
@@ -96,7 +96,7 @@ impl ResponseWriter {
         parts: &Parts,
         done: &Transacted,
     ) -> Result<Option<Vec<Option<Mac>>>, Failure> {
-        let Ran::Through(answers) = &done.ran else { return Ok(Some(Vec::new())) };
+        let TransactionRun::Through(answers) = &done.ran else { return Ok(Some(Vec::new())) };
         let mut macs = Vec::with_capacity(answers.len());
         for (part, answer) in parts.branch(done.unmet.is_none()).iter().zip(answers) {
             let Some(digest) = part.minted else {
@@ -128,7 +128,7 @@ pub(crate) fn audit(pending: &Pending, reply: &Reply) {
     match (&pending.needs, &reply.outcome) {
         (Followup::Mac(minted), _) => security_events::answered(&minted.tenant, reply),
         (Followup::Macs(parts), Ok(Done::Transacted(done))) => {
-            if let Ran::Through(answers) = &done.ran {
+            if let TransactionRun::Through(answers) = &done.ran {
                 answers.iter().for_each(|answer| security_events::answered(&parts.tenant, answer));
             }
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, Position};
-use jeton_core::read::Counted;
+use jeton_core::read::MatchScope;
 use jeton_core::reply::{Done, MatchCount, Refusal, Reply};
 use jeton_raft::{Consistency, Node};
 use jeton_wire::pb::v1::operation_result::Response;
@@ -97,5 +97,5 @@ async fn hits(
     let point = reads.node.read_point(Consistency::AtLeast(position), deadline).await.ok()?;
     let rows = RowReader::new(reads, &point, deadline);
     let matching = revocation.matching.clone();
-    count_matching(&rows, matching, Counted::Has(position)).await.ok()
+    count_matching(&rows, matching, MatchScope::Has(position)).await.ok()
 }

@@ -10,7 +10,8 @@
 //! The owners of the accounts decide how much a caller may use, and how it is refused. Where
 //! callers wait for room (within `connections_max`, and for pages of listings), semaphores are
 //! used: an account lets nobody wait. An operation that may bring a large answer weighs more in its
-//! [queue](crate::operations::response_queue), but not here: that is an estimate, and this counts what exists.
+//! [queue](crate::operations::response_queue), but not here: that is an estimate, and this counts
+//! what exists.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_core::budget::{Budget, Metered, Work};
+use jeton_core::budget::{Budget, Work};
 use jeton_core::error::Error;
 use jeton_core::ids::TenantId;
 use jeton_core::machine::Meta;
 use jeton_core::reply::Refusal;
-use jeton_core::tables::TablesError;
+use jeton_core::tables::{Metered, TablesError};
 use jeton_raft::{Node, RecentTenants, WorkDebt, timed_work};
 use jeton_storage::state::View;
 use jeton_wire::Failure;

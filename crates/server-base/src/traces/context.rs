@@ -5,7 +5,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use jeton_core::hex;
+use jeton_core::text::hex;
 use jeton_wire::Failure;
 use jeton_wire::operation::Kind;
 use parking_lot::Mutex;

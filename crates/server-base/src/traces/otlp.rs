@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use jeton_core::ids::Position;
-use jeton_core::{hex, release};
+use jeton_core::release;
+use jeton_core::text::hex;
 use jeton_raft::{Clock, Node};
 use jeton_wire::Failure;
 use jeton_wire::operation::Kind;

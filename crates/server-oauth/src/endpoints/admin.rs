@@ -8,7 +8,7 @@ use jeton_raft::Node;
 use jeton_server_api::grpc::admin::access::merged;
 use jeton_server_api::grpc::method_table::{Call, MethodResult, MethodTable};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
-use jeton_wire::oauth_client::Asked;
+use jeton_wire::oauth_client::RequestedClient;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, oauth_client as wire, refusal};
 
@@ -19,7 +19,8 @@ pub fn methods(table: MethodTable) -> MethodTable {
 async fn set_oauth_client(
     call: Call<pb::SetOauthClientRequest>,
 ) -> MethodResult<pb::SetOauthClientResponse> {
-    let Asked { tenant, id, client, secrets, version } = wire::asked(call.asked.client.as_ref())?;
+    let RequestedClient { tenant, id, client, secrets, version } =
+        wire::asked(call.asked.client.as_ref())?;
     let before = call.read_rows(|rows, _| oauth_client::of(rows, &tenant, &id)).await?;
     let found = before.as_ref().map_or(0, |kept| kept.version);
     if found != version {

@@ -1,5 +1,6 @@
 //! Clients that sign who they are: `private_key_jwt` (RFC 7523 §3), and identity providers that
-//! call [Global Token Revocation](super::global_revocation). The setting `gateway_clients` names their keys.
+//! call [Global Token Revocation](super::global_revocation). The setting `gateway_clients` names
+//! their keys.
 
 use std::sync::Arc;
 

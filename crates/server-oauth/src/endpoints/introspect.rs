@@ -11,8 +11,9 @@
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
+use jeton_core::issuer;
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
-use jeton_core::{hex, issuer};
+use jeton_core::text::hex;
 use jeton_server_base::calls::failures::not_created;
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_wire::pb::v1;

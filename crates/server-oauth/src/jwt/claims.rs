@@ -3,9 +3,9 @@
 //! A token is valid from `nbf` to `exp`. Both are seconds, possibly with a fraction or as a string.
 //! If they can't be parsed, the token is treated as inactive.
 
-use jeton_core::hex;
 use jeton_core::ids::UnixMs;
 use jeton_core::limits::ID_BYTES_MAX;
+use jeton_core::text::hex;
 use jeton_wire::pb::v1;
 use serde_json::{Map, Value};
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
-use jeton_core::causes;
+use jeton_core::text::error_chain;
 use jeton_server_base::files::reread;
 use jeton_server_base::files::text::{self, TextError};
 use jsonwebtoken::errors::ErrorKind;
@@ -174,7 +174,7 @@ impl TokenVerifier {
                 }
                 Err(error) => {
                     if !source.stale.swap(true, Ordering::AcqRel) {
-                        let why = causes::in_words(&error);
+                        let why = error_chain(&error);
                         error!(tenant, why, "the keys of access tokens can't be reloaded");
                     }
                 }

@@ -24,7 +24,7 @@ use jeton_core::reply::RevocationCause;
 use jeton_core::signal::{self, Signal};
 use jeton_core::stream::Stream;
 use jeton_core::tables::{ReadTables, TablesError};
-use jeton_core::{read, subject};
+use jeton_core::{personal_data, read};
 use jeton_server_base::resources::random::random;
 use jeton_wire::Failure;
 use serde_json::{Map, Value, json};
@@ -286,7 +286,7 @@ impl<T: ReadTables> EventConverter<'_, T> {
 
     /// A user; `None` if it was erased meanwhile.
     fn user(&self, subject: &SubjectId) -> Option<Value> {
-        let is_known = *subject != subject::nobody();
+        let is_known = *subject != personal_data::nobody();
         let user = || json!({ "format": "iss_sub", "iss": self.issuer, "sub": subject.as_str() });
         is_known.then(user)
     }
@@ -365,7 +365,7 @@ impl<T: ReadTables> EventConverter<'_, T> {
                 let sid = session.as_str();
                 logout(
                     sid,
-                    match pairwise || user == subject::nobody() {
+                    match pairwise || user == personal_data::nobody() {
                         true => json!({ "sid": sid }),
                         false => json!({ "sub": user.as_str(), "sid": sid }),
                     },

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::command::KeyGuard;
+use jeton_core::command::{RedisError, RedisKeyGuard};
 use jeton_core::ids::TenantId;
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::reply::RedisAnswer;
 use jeton_server_base::admission::Permit;
 
 use super::Session;
@@ -19,7 +19,7 @@ impl Session {
         tenant: &TenantId,
         name: &str,
         args: &[Bytes],
-    ) -> Result<KeyAnswer, KeyError> {
+    ) -> Result<RedisAnswer, RedisError> {
         let script = self.parse_script(tenant, name, args);
         if let Some(queue) = &mut self.queue {
             return match script {
@@ -39,7 +39,7 @@ impl Session {
             }
         };
 
-        Ok(answers.into_iter().next().unwrap_or(KeyAnswer::Nil))
+        Ok(answers.into_iter().next().unwrap_or(RedisAnswer::Nil))
     }
 
     fn parse_script(
@@ -47,24 +47,24 @@ impl Session {
         tenant: &TenantId,
         name: &str,
         args: &[Bytes],
-    ) -> Result<Script, KeyError> {
+    ) -> Result<Script, RedisError> {
         let [text, count, rest @ ..] = args else {
-            return Err(KeyError::new(&format!(
+            return Err(RedisError::new(&format!(
                 "ERR wrong number of arguments for '{name}' command"
             )));
         };
         let count = std::str::from_utf8(count).ok().and_then(|count| count.parse::<i64>().ok());
-        let count = count.ok_or(KeyError::NotInteger)?;
+        let count = count.ok_or(RedisError::NotInteger)?;
         let count = usize::try_from(count)
-            .map_err(|_| KeyError::new("ERR Number of keys can't be negative"))?;
+            .map_err(|_| RedisError::new("ERR Number of keys can't be negative"))?;
         let (keys, args) = rest.split_at_checked(count).ok_or_else(|| {
-            KeyError::new("ERR Number of keys can't be greater than number of args")
+            RedisError::new("ERR Number of keys can't be greater than number of args")
         })?;
         let cache = &self.server.scripts.cache;
         let (digest, text) = if name.starts_with("evalsha") {
             let digest = digest_in(text);
             let found = cache.lock().get(tenant, &digest);
-            let unknown = || KeyError::new("NOSCRIPT No matching script. Please use EVAL.");
+            let unknown = || RedisError::new("NOSCRIPT No matching script. Please use EVAL.");
             (digest, found.ok_or_else(unknown)?)
         } else {
             let digest = sha1(text).into();
@@ -77,28 +77,32 @@ impl Session {
     }
 
     /// `SCRIPT`.
-    pub(crate) fn script_texts(&self, what: &str, args: &[Bytes]) -> Result<KeyAnswer, KeyError> {
+    pub(crate) fn script_texts(
+        &self,
+        what: &str,
+        args: &[Bytes],
+    ) -> Result<RedisAnswer, RedisError> {
         let tenant =
-            self.tenant().ok_or_else(|| KeyError::new("NOAUTH Authentication required."))?;
+            self.tenant().ok_or_else(|| RedisError::new("NOAUTH Authentication required."))?;
         let cache = &self.server.scripts.cache;
         Ok(match (what, args) {
             ("load", [text]) => {
                 let digest = sha1(text);
                 cache.lock().put(tenant, &digest.as_str().into(), text);
-                KeyAnswer::Text(digest.into())
+                RedisAnswer::Text(digest.into())
             }
             ("exists", digests) => {
                 let is_known = |digest: Arc<str>| cache.lock().get(tenant, &digest).is_some();
-                KeyAnswer::List(digests.iter().map(|it| is_known(digest_in(it)).into()).collect())
+                RedisAnswer::List(digests.iter().map(|it| is_known(digest_in(it)).into()).collect())
             }
             ("flush", _) => {
                 cache.lock().flush(tenant);
-                KeyAnswer::Ok
+                RedisAnswer::Ok
             }
             ("kill", _) => {
-                return Err(KeyError::new("NOTBUSY No scripts in execution right now."));
+                return Err(RedisError::new("NOTBUSY No scripts in execution right now."));
             }
-            _ => return Err(KeyError::new("ERR unknown subcommand of SCRIPT")),
+            _ => return Err(RedisError::new("ERR unknown subcommand of SCRIPT")),
         })
     }
 
@@ -108,8 +112,8 @@ impl Session {
         permit: &Permit,
         tenant: &TenantId,
         items: Vec<Item>,
-        guards: Vec<KeyGuard>,
-    ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+        guards: Vec<RedisKeyGuard>,
+    ) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
         let job = Job::new(items, guards, self.departure.clone(), permit.clone());
         self.server.scripts.run(self.server.services()?, tenant, self.db, job).await
     }

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use jeton_core::budget::{Budget, Work};
-use jeton_core::command::Spoken;
-use jeton_core::keyspace::pattern;
+use jeton_core::command::{RedisCommandSpec, RedisError};
+use jeton_core::redis::pattern;
 use jeton_core::release;
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::reply::RedisAnswer;
 use jeton_wire::resp::Version;
 use tokio::time::Instant;
 
@@ -31,10 +31,10 @@ const SETTINGS: [(&str, &str); 6] = [
     ("timeout", "0"),
 ];
 
-type CommandResult = Result<KeyAnswer, KeyError>;
+type CommandResult = Result<RedisAnswer, RedisError>;
 
-pub(crate) fn text(text: impl Into<String>) -> KeyAnswer {
-    KeyAnswer::Text(Bytes::from(text.into()))
+pub(crate) fn text(text: impl Into<String>) -> RedisAnswer {
+    RedisAnswer::Text(Bytes::from(text.into()))
 }
 
 fn lower(word: &[u8]) -> String {
@@ -49,11 +49,11 @@ impl Session {
             match (name, args) {
                 ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
                 | ("eval" | "evalsha" | "eval_ro" | "evalsha_ro", _) => {}
-                ("ping", []) => return Some(Ok(queue.answer(KeyAnswer::Word("PONG".into())))),
+                ("ping", []) => return Some(Ok(queue.answer(RedisAnswer::Word("PONG".into())))),
                 // Its keys are compared before anything is run.
-                ("unwatch", _) => return Some(Ok(queue.answer(KeyAnswer::Ok))),
+                ("unwatch", _) => return Some(Ok(queue.answer(RedisAnswer::Ok))),
                 ("ping" | "echo", [it]) => {
-                    return Some(Ok(queue.answer(KeyAnswer::Text(Bytes::copy_from_slice(it)))));
+                    return Some(Ok(queue.answer(RedisAnswer::Text(Bytes::copy_from_slice(it)))));
                 }
                 _ => {
                     let error = self.refuse_in_transaction(name, args);
@@ -63,28 +63,30 @@ impl Session {
         }
         Some(match (name, args) {
             ("hello", _) => self.hello(args).await,
-            ("auth", [password]) => self.log_in(b"", password).await.map(|_| KeyAnswer::Ok),
-            ("auth", [user, password]) => self.log_in(user, password).await.map(|_| KeyAnswer::Ok),
-            ("auth", _) => Err(KeyError::arity("auth")),
+            ("auth", [password]) => self.log_in(b"", password).await.map(|_| RedisAnswer::Ok),
+            ("auth", [user, password]) => {
+                self.log_in(user, password).await.map(|_| RedisAnswer::Ok)
+            }
+            ("auth", _) => Err(RedisError::arity("auth")),
             ("quit", _) => {
                 self.ends = true;
-                Ok(KeyAnswer::Ok)
+                Ok(RedisAnswer::Ok)
             }
             ("reset", _) => {
                 self.reset();
-                Ok(KeyAnswer::Word("RESET".into()))
+                Ok(RedisAnswer::Word("RESET".into()))
             }
-            ("ping", []) => Ok(KeyAnswer::Word("PONG".into())),
-            ("ping", [it]) => Ok(KeyAnswer::Text(it.clone())),
-            ("ping", _) => Err(KeyError::arity("ping")),
+            ("ping", []) => Ok(RedisAnswer::Word("PONG".into())),
+            ("ping", [it]) => Ok(RedisAnswer::Text(it.clone())),
+            ("ping", _) => Err(RedisError::arity("ping")),
             ("multi", _) if self.queue.is_some() => {
-                Err(KeyError::new("ERR MULTI calls can not be nested"))
+                Err(RedisError::new("ERR MULTI calls can not be nested"))
             }
             // Only for clients that have logged in: what they queue takes memory.
             ("multi", _) => match self.authorize().await {
                 Ok(tenant) => {
                     self.queue = Some(Queue::new(self.server.pinned.claim(Some(&tenant))));
-                    Ok(KeyAnswer::Ok)
+                    Ok(RedisAnswer::Ok)
                 }
                 Err(error) => {
                     // Commands that the client has sent with it must not run one by one. Without a
@@ -94,27 +96,27 @@ impl Session {
                 }
             },
             ("discard", _) if self.queue.is_none() => {
-                Err(KeyError::new("ERR DISCARD without MULTI"))
+                Err(RedisError::new("ERR DISCARD without MULTI"))
             }
             ("discard", _) => {
                 (self.queue, self.watched) = (None, Watched::default());
-                Ok(KeyAnswer::Ok)
+                Ok(RedisAnswer::Ok)
             }
             ("unwatch", _) => {
                 self.watched = Watched::default();
-                Ok(KeyAnswer::Ok)
+                Ok(RedisAnswer::Ok)
             }
             ("watch", _) if self.queue.is_some() => {
-                Err(KeyError::new("ERR WATCH inside MULTI is not allowed"))
+                Err(RedisError::new("ERR WATCH inside MULTI is not allowed"))
             }
             _ => return None,
         })
     }
 
-    fn refuse_in_transaction(&mut self, name: &str, args: &[Bytes]) -> KeyError {
+    fn refuse_in_transaction(&mut self, name: &str, args: &[Bytes]) -> RedisError {
         let error = match crate::command_table::known(name) {
             "other" => self.refuse(name, args),
-            known => KeyError::new(&format!("ERR {known} isn't possible within MULTI here")),
+            known => RedisError::new(&format!("ERR {known} isn't possible within MULTI here")),
         };
         if let Some(queue) = &mut self.queue {
             queue.refuse(error.clone());
@@ -128,18 +130,18 @@ impl Session {
             None => self.version,
             Some(b"2") => Version::Two,
             Some(b"3") => Version::Three,
-            Some(_) => return Err(KeyError::new("NOPROTO unsupported protocol version")),
+            Some(_) => return Err(RedisError::new("NOPROTO unsupported protocol version")),
         };
         while let Some(option) = rest.next() {
             match &*lower(option) {
                 "auth" => {
                     let (Some(user), Some(password)) = (rest.next(), rest.next()) else {
-                        return Err(KeyError::Syntax);
+                        return Err(RedisError::Syntax);
                     };
                     self.log_in(user, password).await?;
                 }
-                "setname" => self.set_name(rest.next().ok_or(KeyError::Syntax)?)?,
-                _ => return Err(KeyError::Syntax),
+                "setname" => self.set_name(rest.next().ok_or(RedisError::Syntax)?)?,
+                _ => return Err(RedisError::Syntax),
             }
         }
         // Without a login, clients must learn that they need one.
@@ -148,20 +150,20 @@ impl Session {
         let fields = [
             ("server", text("redis")),
             ("version", text(REDIS)),
-            ("proto", KeyAnswer::Int(version.number())),
-            ("id", KeyAnswer::Int(self.number as i64)),
+            ("proto", RedisAnswer::Int(version.number())),
+            ("id", RedisAnswer::Int(self.number as i64)),
             ("mode", text("standalone")),
             ("role", text("master")),
-            ("modules", KeyAnswer::List(Vec::new())),
+            ("modules", RedisAnswer::List(Vec::new())),
         ];
-        Ok(KeyAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect()))
+        Ok(RedisAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect()))
     }
 
     /// `TIME`: the cluster's clock.
     pub(crate) async fn time(&self) -> CommandResult {
         let node = self.server.serving()?.node.clone();
         let now = node.time(Instant::now() + PATIENCE).await;
-        let now = now.map_err(|error| KeyError::new(&format!("ERR {error}")))?;
+        let now = now.map_err(|error| RedisError::new(&format!("ERR {error}")))?;
         Ok(time_answer(unique_micros(now)))
     }
 
@@ -173,11 +175,11 @@ impl Session {
                 let in_range = |db: &u8| *db < jeton_core::limits::KEY_DATABASES;
                 self.db = db.filter(in_range).ok_or_else(|| {
                     let last = jeton_core::limits::KEY_DATABASES - 1;
-                    KeyError::new(&format!("ERR DB index is out of range: use 0 to {last}"))
+                    RedisError::new(&format!("ERR DB index is out of range: use 0 to {last}"))
                 })?;
-                Ok(KeyAnswer::Ok)
+                Ok(RedisAnswer::Ok)
             }
-            ("echo", [it]) => Ok(KeyAnswer::Text(it.clone())),
+            ("echo", [it]) => Ok(RedisAnswer::Text(it.clone())),
             ("client", [what, rest @ ..]) => self.client(&lower(what), rest),
             ("info", _) => Ok(text(self.info())),
             ("config", [what, patterns @ ..]) if lower(what) == "get" => {
@@ -191,49 +193,53 @@ impl Session {
                 };
                 let found = SETTINGS.into_iter().filter(|(name, _)| fits(name));
                 let found = found.map(|(name, value)| (text(name), text(value))).collect();
-                if budget.is_spent() { Err(KeyError::TooCostly) } else { Ok(KeyAnswer::Map(found)) }
+                if budget.is_spent() {
+                    Err(RedisError::TooCostly)
+                } else {
+                    Ok(RedisAnswer::Map(found))
+                }
             }
-            ("config", [what, ..]) if lower(what) == "resetstat" => Ok(KeyAnswer::Ok),
-            ("config", _) => Err(KeyError::new(
+            ("config", [what, ..]) if lower(what) == "resetstat" => Ok(RedisAnswer::Ok),
+            ("config", _) => Err(RedisError::new(
                 "ERR CONFIG SET isn't supported by Jeton: its own settings are in its file",
             )),
             ("command", args) => Ok(commands(args)),
-            ("role", []) => Ok(KeyAnswer::List(vec![
+            ("role", []) => Ok(RedisAnswer::List(vec![
                 text("master"),
-                KeyAnswer::Int(0),
-                KeyAnswer::List(vec![]),
+                RedisAnswer::Int(0),
+                RedisAnswer::List(vec![]),
             ])),
             ("lastsave", []) => {
                 // Everything that was answered is on disk.
                 let at = self.server.serving()?.node.view(|_, meta| Ok(meta.clock));
-                let at = at.map_err(|error| KeyError::new(&format!("ERR {error}")))?.0;
-                Ok(KeyAnswer::Int((at / 1_000) as i64))
+                let at = at.map_err(|error| RedisError::new(&format!("ERR {error}")))?.0;
+                Ok(RedisAnswer::Int((at / 1_000) as i64))
             }
-            ("readonly" | "readwrite" | "asking", _) => Ok(KeyAnswer::Ok),
-            ("wait", [_, _]) => Ok(KeyAnswer::count(self.copies()?)),
+            ("readonly" | "readwrite" | "asking", _) => Ok(RedisAnswer::Ok),
+            ("wait", [_, _]) => Ok(RedisAnswer::count(self.copies()?)),
             ("cluster", [what, rest @ ..]) => self.cluster(&lower(what), rest),
             ("sentinel", [what, rest @ ..]) => self.sentinel(&lower(what), rest),
             ("script", [what, rest @ ..]) => self.script_texts(&lower(what), rest),
-            ("unsubscribe" | "punsubscribe", _) => Ok(KeyAnswer::Ok),
-            ("exec", _) => Err(KeyError::new("ERR EXEC without MULTI")),
+            ("unsubscribe" | "punsubscribe", _) => Ok(RedisAnswer::Ok),
+            ("exec", _) => Err(RedisError::new("ERR EXEC without MULTI")),
             (name, args) if matches!(name, "subscribe" | "psubscribe" | "ssubscribe") => {
                 Err(self.refuse(name, args))
             }
             (name, args) => match crate::command_table::known(name) {
                 "other" => Err(self.refuse(name, args)),
-                known => Err(KeyError::arity(known)),
+                known => Err(RedisError::arity(known)),
             },
         }
     }
 
-    fn set_name(&mut self, name: &[u8]) -> Result<(), KeyError> {
+    fn set_name(&mut self, name: &[u8]) -> Result<(), RedisError> {
         if name.len() > CLIENT_NAME_BYTES_MAX {
             let words = format!(
                 "ERR a client's name has at most {CLIENT_NAME_BYTES_MAX} bytes, this one {}: \
                  choose a shorter one",
                 name.len()
             );
-            return Err(KeyError::over_limit("CLIENT_NAME_BYTES_MAX", &words));
+            return Err(RedisError::over_limit("CLIENT_NAME_BYTES_MAX", &words));
         }
         self.name = Bytes::copy_from_slice(name);
         Ok(())
@@ -243,21 +249,21 @@ impl Session {
         Ok(match (what, args) {
             ("setname", [name]) => {
                 self.set_name(name)?;
-                KeyAnswer::Ok
+                RedisAnswer::Ok
             }
-            ("getname", []) if self.name.is_empty() => KeyAnswer::Nil,
-            ("getname", []) => KeyAnswer::Text(self.name.clone()),
-            ("id", []) => KeyAnswer::Int(self.number as i64),
+            ("getname", []) if self.name.is_empty() => RedisAnswer::Nil,
+            ("getname", []) => RedisAnswer::Text(self.name.clone()),
+            ("id", []) => RedisAnswer::Int(self.number as i64),
             ("setinfo", [what, value]) => {
                 if lower(what) == "lib-name" {
                     let value = String::from_utf8_lossy(&value[..value.len().min(64)]);
                     self.library = value.into_owned();
                 }
-                KeyAnswer::Ok
+                RedisAnswer::Ok
             }
-            ("no-evict" | "no-touch", [_]) => KeyAnswer::Ok,
+            ("no-evict" | "no-touch", [_]) => RedisAnswer::Ok,
             // No such message ever comes: a node that stops closes its connections.
-            ("maint_notifications", _) => KeyAnswer::Ok,
+            ("maint_notifications", _) => RedisAnswer::Ok,
             ("info" | "list", _) => {
                 let address = self.slot.remote.from.map_or_else(String::new, |it| it.to_string());
                 let (number, name) =
@@ -270,7 +276,7 @@ impl Session {
             }
             (what, _) => {
                 let words = format!("ERR CLIENT {} isn't supported by Jeton", what.to_uppercase());
-                return Err(KeyError::new(&words));
+                return Err(RedisError::new(&words));
             }
         })
     }
@@ -307,7 +313,7 @@ impl Session {
         }
         let begun = Instant::now();
         for (count, channel) in (1..).zip(channels) {
-            let parts = [text(name), KeyAnswer::Text(channel.clone()), KeyAnswer::Int(count)];
+            let parts = [text(name), RedisAnswer::Text(channel.clone()), RedisAnswer::Int(count)];
             self.version.push(&parts, out);
         }
         self.count("subscribe", begun);
@@ -316,31 +322,31 @@ impl Session {
 }
 
 /// `COMMAND`, from which some clients learn where keys are.
-fn commands(args: &[Bytes]) -> KeyAnswer {
+fn commands(args: &[Bytes]) -> RedisAnswer {
     let line = |(name, arity, flag, keys): &(&str, i64, &str, [i64; 3])| {
-        let (name, arity) = (text(*name), KeyAnswer::Int(*arity));
-        let flags = KeyAnswer::List(vec![KeyAnswer::Word((*flag).into())]);
-        let [first, last, step] = keys.map(KeyAnswer::Int);
-        KeyAnswer::List(vec![name, arity, flags, first, last, step])
+        let (name, arity) = (text(*name), RedisAnswer::Int(*arity));
+        let flags = RedisAnswer::List(vec![RedisAnswer::Word((*flag).into())]);
+        let [first, last, step] = keys.map(RedisAnswer::Int);
+        RedisAnswer::List(vec![name, arity, flags, first, last, step])
     };
-    let flag = |it: &Spoken| if it.writes { "write" } else { "readonly" };
-    let on_keys = Spoken::all().map(|it| (it.name, it.arity, flag(it), it.keys));
+    let flag = |it: &RedisCommandSpec| if it.writes { "write" } else { "readonly" };
+    let on_keys = RedisCommandSpec::all().map(|it| (it.name, it.arity, flag(it), it.keys));
     let others = OWN.map(|(name, arity, flag)| (name, arity, flag, [0; 3]));
     let all: Vec<_> = on_keys.chain(others).collect();
     let what = args.first().map(|what| lower(what));
     match (what.as_deref(), args) {
-        (None, _) | (Some("info"), [_]) => KeyAnswer::List(all.iter().map(line).collect()),
-        (Some("count"), _) => KeyAnswer::count(all.len()),
-        (Some("list"), _) => KeyAnswer::List(all.iter().map(|it| text(it.0)).collect()),
+        (None, _) | (Some("info"), [_]) => RedisAnswer::List(all.iter().map(line).collect()),
+        (Some("count"), _) => RedisAnswer::count(all.len()),
+        (Some("list"), _) => RedisAnswer::List(all.iter().map(|it| text(it.0)).collect()),
         (Some("info"), [_, names @ ..]) => {
             let find = |name: &Bytes| all.iter().find(|it| it.0 == lower(name));
-            let found = names.iter().map(|it| find(it).map_or(KeyAnswer::NilList, line));
-            KeyAnswer::List(found.collect())
+            let found = names.iter().map(|it| find(it).map_or(RedisAnswer::NilList, line));
+            RedisAnswer::List(found.collect())
         }
         (Some("getkeys"), [_, words @ ..]) => {
-            let spoken = words.first().and_then(|name| Spoken::find(&lower(name)));
-            spoken.map_or(KeyAnswer::NilList, |it| KeyAnswer::texts(it.names(words)))
+            let spoken = words.first().and_then(|name| RedisCommandSpec::find(&lower(name)));
+            spoken.map_or(RedisAnswer::NilList, |it| RedisAnswer::texts(it.names(words)))
         }
-        _ => KeyAnswer::Map(Vec::new()),
+        _ => RedisAnswer::Map(Vec::new()),
     }
 }

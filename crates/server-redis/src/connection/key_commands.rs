@@ -5,11 +5,11 @@ use std::io;
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use jeton_core::budget::Work;
-use jeton_core::command::{KeyCommand, RunKeys, Spoken};
+use jeton_core::command::{RedisCommand, RedisCommandSpec, RedisError, RunKeys};
 use jeton_core::error::Error;
 use jeton_core::ids::{TenantId, UnixMs};
-use jeton_core::keyspace;
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::redis;
+use jeton_core::reply::RedisAnswer;
 use jeton_raft::Consistency;
 use jeton_server_base::admission::{Action, Counting, Denial, Permit};
 use jeton_server_base::calls::failures::unreadable;
@@ -30,13 +30,13 @@ const BYTES_MAX: usize = 32 * 1024;
 #[derive(Default)]
 pub(crate) struct CommandGroup {
     /// One for each request, in order. `None`: the answer of the next step.
-    answers: Vec<Option<KeyAnswer>>,
-    steps: Vec<KeyCommand>,
+    answers: Vec<Option<RedisAnswer>>,
+    steps: Vec<RedisCommand>,
     names: Vec<&'static str>,
     writes: bool,
     bytes: usize,
     /// The result of checking the client's login, which is done once for a group.
-    tenant: Option<Result<TenantId, KeyError>>,
+    tenant: Option<Result<TenantId, RedisError>>,
     /// One for each step. They count as in flight until the group is dropped.
     permits: Vec<Permit>,
     /// When the refusals of limits may be sent.
@@ -45,7 +45,7 @@ pub(crate) struct CommandGroup {
 
 impl CommandGroup {
     /// Adds a request whose answer is known.
-    pub(crate) fn answer(&mut self, answer: impl Into<KeyAnswer>) {
+    pub(crate) fn answer(&mut self, answer: impl Into<RedisAnswer>) {
         self.answers.push(Some(answer.into()));
     }
 
@@ -59,7 +59,7 @@ impl Session {
     pub(crate) async fn add(
         &mut self,
         group: &mut CommandGroup,
-        spoken: &'static Spoken,
+        spoken: &'static RedisCommandSpec,
         words: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
@@ -109,7 +109,7 @@ impl Session {
         tenant: &TenantId,
         counting: Counting,
         flushes: bool,
-    ) -> Result<Permit, (KeyError, Option<Instant>)> {
+    ) -> Result<Permit, (RedisError, Option<Instant>)> {
         let admission = &self.server.services().map_err(|error| (error, None))?.admission;
         let action = Action::method(METHOD).counted(counting);
         let action = action.audited_as(flushes.then_some("FlushKeys"));
@@ -125,7 +125,7 @@ impl Session {
         &self,
         tenant: &TenantId,
         flushes: bool,
-    ) -> Result<Permit, KeyError> {
+    ) -> Result<Permit, RedisError> {
         match self.admit(tenant, Counting::Always, flushes) {
             Ok(permit) => Ok(permit),
             Err((error, until)) => {
@@ -154,9 +154,9 @@ impl Session {
             let ran = self.run_steps(permit, tenant, &steps, writes).await;
             let ran = match ran {
                 // Not even the first answer fits.
-                Ok(ran) if ran.is_empty() => vec![KeyError::TooMuch.into()],
+                Ok(ran) if ran.is_empty() => vec![RedisError::TooMuch.into()],
                 Ok(ran) => ran,
-                Err(error) => vec![KeyAnswer::Error(error); steps.len()],
+                Err(error) => vec![RedisAnswer::Error(error); steps.len()],
             };
             steps.drain(..ran.len());
             for answer in ran {
@@ -180,14 +180,15 @@ impl Session {
     }
 
     /// Writes an answer, and counts the refusals for size or cost in it.
-    pub(crate) async fn reply(&self, out: &mut Output, answer: KeyAnswer) -> io::Result<()> {
+    pub(crate) async fn reply(&self, out: &mut Output, answer: RedisAnswer) -> io::Result<()> {
         // The answer of a transaction is a list of answers.
         let answers = match &answer {
-            KeyAnswer::List(answers) => &answers[..],
+            RedisAnswer::List(answers) => &answers[..],
             one => std::slice::from_ref(one),
         };
         for answer in answers {
-            if let (KeyAnswer::Error(error), Some(services)) = (answer, self.server.services.get())
+            if let (RedisAnswer::Error(error), Some(services)) =
+                (answer, self.server.services.get())
             {
                 count_refusal(&services.metrics, self.tenant(), error);
             }
@@ -200,9 +201,9 @@ impl Session {
         &mut self,
         permit: &Permit,
         tenant: &TenantId,
-        steps: &[KeyCommand],
+        steps: &[RedisCommand],
         writes: bool,
-    ) -> Result<Vec<KeyAnswer>, KeyError> {
+    ) -> Result<Vec<RedisAnswer>, RedisError> {
         loop {
             let run = RunKeys {
                 db: self.db,
@@ -228,19 +229,23 @@ impl Session {
         permit: &Permit,
         tenant: &TenantId,
         run: RunKeys,
-    ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+    ) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
         let node = &self.server.services()?.node;
         if node.lags() {
             // The state machine answers with newer rows than this node has.
             return self.write(permit, tenant, run).await;
         }
         let (keys, space) = (self.key_reader(tenant, "redis").await?, (tenant, run.db));
-        let look =
-            |rows: &MeteredRows<'_, '_>, now| match keyspace::holds(rows, now, space, &run.guards)?
-            {
-                true => keyspace::answer(rows, now, space, &run.steps, run.whole).map(Some),
-                false => Ok(None),
-            };
+        let look = |rows: &MeteredRows<'_, '_>, now| match redis::holds(
+            rows,
+            now,
+            space.0,
+            space.1,
+            &run.guards,
+        )? {
+            true => redis::answer(rows, now, space.0, space.1, &run.steps, run.whole).map(Some),
+            false => Ok(None),
+        };
         keys.read_rows(look).await
     }
 
@@ -250,7 +255,7 @@ impl Session {
         &'a self,
         tenant: &'a TenantId,
         kind: &'static str,
-    ) -> Result<KeyReader<'a>, KeyError> {
+    ) -> Result<KeyReader<'a>, RedisError> {
         let services = self.server.services()?;
         let (node, pacer) = (&services.node, &services.read_pacer);
         let point = reach(node, Consistency::Linearizable, Instant::now() + PATIENCE).await;
@@ -265,7 +270,7 @@ impl Session {
         permit: &Permit,
         tenant: &TenantId,
         run: RunKeys,
-    ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+    ) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
         propose(permit, &self.server.services()?.node, tenant, run).await
     }
 }
@@ -281,7 +286,7 @@ impl KeyReader<'_> {
     pub(crate) async fn read_rows<T>(
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>, UnixMs) -> Result<T, Error>,
-    ) -> Result<T, KeyError> {
+    ) -> Result<T, RedisError> {
         let turn = self.reads.turn(Instant::now() + PATIENCE).await;
         let _turn = turn.map_err(|failure| error_of(&failure))?;
         let found = self

@@ -4,10 +4,11 @@
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use jeton_core::budget::{Budget, Work};
+use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
-use jeton_core::keyspace::{self, pattern};
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::redis::{self, pattern};
+use jeton_core::reply::RedisAnswer;
 use jeton_core::tables::ReadTables as _;
 use jeton_server_base::calls::failures;
 use tokio::time::timeout;
@@ -49,16 +50,16 @@ impl Keys<'_> {
         cursor: u64,
         rows_max: usize,
         wanted: &ScanOptions<'_>,
-    ) -> Result<(Vec<KeyAnswer>, u64), KeyError> {
+    ) -> Result<(Vec<RedisAnswer>, u64), RedisError> {
         let space = self.space;
         let page = self.reader.read_rows(|rows, now| {
-            let page = keyspace::page(rows, now, space, cursor, rows_max)?;
+            let page = redis::page(rows, now, space.0, space.1, cursor, rows_max)?;
             let budget = Budget::new(Work::STEP);
-            let fits = |(name, kind): &(Bytes, keyspace::KeyType)| {
+            let fits = |(name, kind): &(Bytes, redis::KeyType)| {
                 wanted.pattern.is_none_or(|wanted| pattern::matches(wanted, name, &budget))
                     && wanted.kind.as_ref().is_none_or(|wanted| wanted == kind.name())
             };
-            let names = page.keys.into_iter().filter(fits).map(|(name, _)| KeyAnswer::Text(name));
+            let names = page.keys.into_iter().filter(fits).map(|(name, _)| RedisAnswer::Text(name));
             let names = names.collect();
             rows.spend(budget.spent());
             Ok((names, page.next, budget))
@@ -66,7 +67,7 @@ impl Keys<'_> {
         let (names, next, budget) = page.await?;
         self.unusual.spend(budget.spent() - Work::pattern(rows_max * USUAL_STEPS));
         if budget.is_spent() || self.unusual.is_spent() {
-            return Err(KeyError::TooCostly);
+            return Err(RedisError::TooCostly);
         }
         if next != 0 {
             tokio::task::yield_now().await;
@@ -81,7 +82,7 @@ impl Session {
         tenant: &TenantId,
         name: &str,
         args: &[Bytes],
-    ) -> Result<KeyAnswer, KeyError> {
+    ) -> Result<RedisAnswer, RedisError> {
         let _permit = self.admit_alone(tenant, false).await?;
         let walk = self.server.walks.take(tenant, 1);
         let walk = matches!(name, "keys" | "dbsize").then(|| timeout(PATIENCE, walk));
@@ -102,11 +103,11 @@ impl Session {
                     names.extend(page);
                     if names.len() > KEYS_MAX {
                         let words = format!("ERR more than {KEYS_MAX} keys match: use SCAN");
-                        return Err(KeyError::over_limit("KEYS_MAX", &words));
+                        return Err(RedisError::over_limit("KEYS_MAX", &words));
                     }
                     cursor = next;
                     if cursor == 0 {
-                        return Ok(KeyAnswer::List(names));
+                        return Ok(RedisAnswer::List(names));
                     }
                 }
             }
@@ -116,7 +117,7 @@ impl Session {
                     let (page, next) = keys.page(cursor, ROWS_MAX, &all).await?;
                     (count, cursor) = (count + page.len(), next);
                     if cursor == 0 {
-                        return Ok(KeyAnswer::count(count));
+                        return Ok(RedisAnswer::count(count));
                     }
                 }
             }
@@ -135,9 +136,9 @@ impl Session {
                         }
                     }
                 }
-                Ok(KeyAnswer::Nil)
+                Ok(RedisAnswer::Nil)
             }
-            (name, _) => Err(KeyError::arity(name)),
+            (name, _) => Err(RedisError::arity(name)),
         }
     }
 }
@@ -146,9 +147,9 @@ async fn scan(
     keys: &mut Keys<'_>,
     cursor: &[u8],
     options: &[Bytes],
-) -> Result<KeyAnswer, KeyError> {
+) -> Result<RedisAnswer, RedisError> {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
-    let mut cursor = number(cursor).ok_or_else(|| KeyError::new("ERR invalid cursor"))?;
+    let mut cursor = number(cursor).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
     let (mut wanted, mut count) = (ScanOptions { pattern: None, kind: None }, 10);
     let (pairs, rest) = options.as_chunks::<2>();
     for [option, value] in pairs {
@@ -156,17 +157,17 @@ async fn scan(
             b"match" => wanted.pattern = Some(value),
             b"type" => wanted.kind = Some(String::from_utf8_lossy(value).to_ascii_lowercase()),
             b"count" => {
-                let number = number(value).ok_or(KeyError::NotInteger)?;
+                let number = number(value).ok_or(RedisError::NotInteger)?;
                 count = usize::try_from(number).unwrap_or(COUNT_MAX);
                 if count == 0 {
-                    return Err(KeyError::Syntax);
+                    return Err(RedisError::Syntax);
                 }
             }
-            _ => return Err(KeyError::Syntax),
+            _ => return Err(RedisError::Syntax),
         }
     }
     if !rest.is_empty() {
-        return Err(KeyError::Syntax);
+        return Err(RedisError::Syntax);
     }
     let (mut names, mut left) = (Vec::new(), count.min(COUNT_MAX));
     while left > 0 {
@@ -178,6 +179,6 @@ async fn scan(
             break;
         }
     }
-    let cursor = KeyAnswer::Text(cursor.to_string().into());
-    Ok(KeyAnswer::List(vec![cursor, KeyAnswer::List(names)]))
+    let cursor = RedisAnswer::Text(cursor.to_string().into());
+    Ok(RedisAnswer::List(vec![cursor, RedisAnswer::List(names)]))
 }

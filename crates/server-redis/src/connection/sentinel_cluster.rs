@@ -5,7 +5,8 @@
 //! does the same.
 
 use bytes::Bytes;
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::command::RedisError;
+use jeton_core::reply::RedisAnswer;
 
 use super::Session;
 use super::handshake::text;
@@ -15,7 +16,7 @@ const NAMES: [&str; 2] = ["jeton", "mymaster"];
 /// Slots of a Redis cluster.
 const SLOTS: i64 = 16_384;
 
-type CommandResult = Result<KeyAnswer, KeyError>;
+type CommandResult = Result<RedisAnswer, RedisError>;
 
 /// A node of the cluster, as its clients reach it.
 struct Place {
@@ -24,8 +25,8 @@ struct Place {
     port: i64,
 }
 
-fn map(fields: impl IntoIterator<Item = (&'static str, KeyAnswer)>) -> KeyAnswer {
-    KeyAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
+fn map(fields: impl IntoIterator<Item = (&'static str, RedisAnswer)>) -> RedisAnswer {
+    RedisAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
 }
 
 impl Place {
@@ -35,24 +36,24 @@ impl Place {
         Some(Self { id: format!("{node:040x}"), host, port: port.parse().ok()? })
     }
 
-    fn slot_owner(&self) -> KeyAnswer {
-        let (host, port) = (text(&*self.host), KeyAnswer::Int(self.port));
-        KeyAnswer::List(vec![host, port, text(&*self.id), KeyAnswer::List(Vec::new())])
+    fn slot_owner(&self) -> RedisAnswer {
+        let (host, port) = (text(&*self.host), RedisAnswer::Int(self.port));
+        RedisAnswer::List(vec![host, port, text(&*self.id), RedisAnswer::List(Vec::new())])
     }
 
-    fn shard_node(&self, role: &str) -> KeyAnswer {
+    fn shard_node(&self, role: &str) -> RedisAnswer {
         map([
             ("id", text(&*self.id)),
-            ("port", KeyAnswer::Int(self.port)),
+            ("port", RedisAnswer::Int(self.port)),
             ("ip", text(&*self.host)),
             ("endpoint", text(&*self.host)),
             ("role", text(role)),
-            ("replication-offset", KeyAnswer::Int(1)),
+            ("replication-offset", RedisAnswer::Int(1)),
             ("health", text("online")),
         ])
     }
 
-    fn sentinel(&self, name: &str, flags: &str, others: usize) -> KeyAnswer {
+    fn sentinel(&self, name: &str, flags: &str, others: usize) -> RedisAnswer {
         map([
             ("name", text(name)),
             ("ip", text(&*self.host)),
@@ -67,11 +68,11 @@ impl Place {
 
 impl Session {
     /// This node, and the others that can take its place.
-    fn places(&self) -> Result<(Place, Vec<Place>), KeyError> {
+    fn places(&self) -> Result<(Place, Vec<Place>), RedisError> {
         let status = self.server.serving()?.node.status();
         if !status.ready() {
             let words = "LOADING this node can't answer now: use another one";
-            return Err(KeyError::new(words));
+            return Err(RedisError::new(words));
         }
         let (mut own, mut others) = (None, Vec::new());
         for member in &status.members {
@@ -82,31 +83,31 @@ impl Session {
             }
         }
         let words = "ERR this node has no address for clients: set client_advertise";
-        Ok((own.ok_or_else(|| KeyError::new(words))?, others))
+        Ok((own.ok_or_else(|| RedisError::new(words))?, others))
     }
 
     /// How many other nodes have every acknowledged write on disk.
-    pub(crate) fn copies(&self) -> Result<usize, KeyError> {
+    pub(crate) fn copies(&self) -> Result<usize, RedisError> {
         let status = self.server.serving()?.node.status();
         Ok(status.members.iter().filter(|member| member.voter).count() / 2)
     }
 
     pub(crate) fn cluster(&self, what: &str, args: &[Bytes]) -> CommandResult {
         let (own, others) = self.places()?;
-        let all_slots = || [0, SLOTS - 1].map(KeyAnswer::Int);
+        let all_slots = || [0, SLOTS - 1].map(RedisAnswer::Int);
         Ok(match what {
             "slots" => {
                 let nodes = std::iter::once(&own).chain(&others).map(Place::slot_owner);
-                KeyAnswer::List(vec![KeyAnswer::List(
+                RedisAnswer::List(vec![RedisAnswer::List(
                     all_slots().into_iter().chain(nodes).collect(),
                 )])
             }
             "shards" => {
                 let replicas = others.iter().map(|it| it.shard_node("replica"));
                 let nodes = std::iter::once(own.shard_node("master")).chain(replicas);
-                KeyAnswer::List(vec![map([
-                    ("slots", KeyAnswer::List(all_slots().to_vec())),
-                    ("nodes", KeyAnswer::List(nodes.collect())),
+                RedisAnswer::List(vec![map([
+                    ("slots", RedisAnswer::List(all_slots().to_vec())),
+                    ("nodes", RedisAnswer::List(nodes.collect())),
                 ])])
             }
             "nodes" => {
@@ -126,8 +127,8 @@ impl Session {
                 others.len() + 1
             )),
             "myid" => text(own.id),
-            "countkeysinslot" | "keyslot" if !args.is_empty() => KeyAnswer::Int(0),
-            _ => return Err(KeyError::new("ERR unknown subcommand of CLUSTER")),
+            "countkeysinslot" | "keyslot" if !args.is_empty() => RedisAnswer::Int(0),
+            _ => return Err(RedisError::new("ERR unknown subcommand of CLUSTER")),
         })
     }
 
@@ -136,7 +137,7 @@ impl Session {
         let count = others.len();
         Ok(match what {
             "get-master-addr-by-name" => {
-                KeyAnswer::List(vec![text(own.host), text(own.port.to_string())])
+                RedisAnswer::List(vec![text(own.host), text(own.port.to_string())])
             }
             "master" => {
                 let name =
@@ -144,13 +145,15 @@ impl Session {
                 own.sentinel(&name, "master", count)
             }
             // redis-py looks for its name here.
-            "masters" => KeyAnswer::List(NAMES.map(|it| own.sentinel(it, "master", count)).into()),
+            "masters" => {
+                RedisAnswer::List(NAMES.map(|it| own.sentinel(it, "master", count)).into())
+            }
             "sentinels" => {
                 let others = others.iter().map(|it| it.sentinel(&it.id, "sentinel", count));
-                KeyAnswer::List(others.collect())
+                RedisAnswer::List(others.collect())
             }
-            "slaves" | "replicas" => KeyAnswer::List(Vec::new()),
-            _ => return Err(KeyError::new("ERR unknown subcommand of SENTINEL")),
+            "slaves" | "replicas" => RedisAnswer::List(Vec::new()),
+            _ => return Err(RedisError::new("ERR unknown subcommand of SENTINEL")),
         })
     }
 }

@@ -4,11 +4,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::command::{KeyCommand, KeyGuard, RunKeys, Spoken};
+use jeton_core::command::{RedisCommand, RedisCommandSpec, RedisError, RedisKeyGuard, RunKeys};
 use jeton_core::ids::TenantId;
-use jeton_core::keyspace;
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::redis;
+use jeton_core::reply::RedisAnswer;
 use jeton_server_base::admission::Permit;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
@@ -43,9 +43,13 @@ impl Queue {
     }
 
     /// Adds a command on keys. Errors in its arguments become its answer, as in Redis.
-    pub(crate) fn push(&mut self, spoken: &'static Spoken, words: &[Bytes]) -> KeyAnswer {
+    pub(crate) fn push(
+        &mut self,
+        spoken: &'static RedisCommandSpec,
+        words: &[Bytes],
+    ) -> RedisAnswer {
         if !spoken.takes(words.len()) {
-            return self.refuse(KeyError::arity(spoken.name));
+            return self.refuse(RedisError::arity(spoken.name));
         }
         let item = match spoken.parse(&copies(&words[1..]), random()) {
             Ok(command) => Item::Step { command, writes: spoken.writes },
@@ -55,20 +59,20 @@ impl Queue {
     }
 
     /// Adds a command whose answer is known already.
-    pub(crate) fn answer(&mut self, answer: KeyAnswer) -> KeyAnswer {
+    pub(crate) fn answer(&mut self, answer: RedisAnswer) -> RedisAnswer {
         let bytes = answer.bytes();
         self.bytes += bytes;
         self.add(Item::Answer(answer), &[], bytes)
     }
 
-    pub(crate) fn script(&mut self, script: Script, args: &[Bytes]) -> KeyAnswer {
+    pub(crate) fn script(&mut self, script: Script, args: &[Bytes]) -> RedisAnswer {
         let is_new = !self.is_spoiled && self.digests.insert(Arc::clone(&script.digest));
         let text_bytes = if is_new { script.text.len() } else { 0 };
         self.add(Item::Script(script), args, text_bytes)
     }
 
     /// `more_bytes`: what the item keeps in memory besides its words.
-    fn add(&mut self, item: Item, words: &[Bytes], more_bytes: usize) -> KeyAnswer {
+    fn add(&mut self, item: Item, words: &[Bytes], more_bytes: usize) -> RedisAnswer {
         self.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
         let is_full = self.items.len() >= MULTI_COMMANDS_MAX;
         if is_full || self.bytes > MULTI_BYTES_MAX {
@@ -77,7 +81,7 @@ impl Queue {
                  bytes: use a pipeline without MULTI, in redis-py pipeline(transaction=False)"
             );
             let limit = if is_full { "MULTI_COMMANDS_MAX" } else { "MULTI_BYTES_MAX" };
-            return self.refuse(KeyError::over_limit(limit, &words));
+            return self.refuse(RedisError::over_limit(limit, &words));
         }
         if !self.is_spoiled {
             if let Err(error) = self.memory.add(size_of::<Item>() + bytes_of(words) + more_bytes) {
@@ -85,10 +89,10 @@ impl Queue {
             }
             self.items.push(item);
         }
-        KeyAnswer::Word("QUEUED".into())
+        RedisAnswer::Word("QUEUED".into())
     }
 
-    pub(crate) fn refuse(&mut self, error: KeyError) -> KeyAnswer {
+    pub(crate) fn refuse(&mut self, error: RedisError) -> RedisAnswer {
         self.is_spoiled = true;
         error.into()
     }
@@ -98,7 +102,7 @@ impl Queue {
 #[derive(Default)]
 pub(crate) struct Watched {
     /// With their databases.
-    keys: Vec<(u8, KeyGuard)>,
+    keys: Vec<(u8, RedisKeyGuard)>,
     memory: Option<Claim>,
     /// Whether a command has found one changed, or a `WATCH` has failed, so that `EXEC` fails.
     pub(crate) is_changed: bool,
@@ -107,7 +111,7 @@ pub(crate) struct Watched {
 impl Watched {
     /// What commands before `MULTI` check: a key that was absent could be created, read, and be
     /// absent again at `EXEC`.
-    pub(crate) fn absent(&self, db: u8) -> Vec<KeyGuard> {
+    pub(crate) fn absent(&self, db: u8) -> Vec<RedisKeyGuard> {
         let keys = self.keys.iter().filter(|(of, guard)| *of == db && guard.changed.is_none());
         keys.filter(|_| !self.is_changed).map(|(_, guard)| guard.clone()).collect()
     }
@@ -118,56 +122,56 @@ impl Session {
         &mut self,
         tenant: &TenantId,
         names: &[Bytes],
-    ) -> Result<KeyAnswer, KeyError> {
+    ) -> Result<RedisAnswer, RedisError> {
         if names.is_empty() {
-            return Err(KeyError::arity("watch"));
+            return Err(RedisError::arity("watch"));
         }
         if let Some(long) = names.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
-            return Err(KeyError::NameTooLong { bytes: long.len() as u64 });
+            return Err(RedisError::NameTooLong { bytes: long.len() as u64 });
         }
         if self.watched.keys.len() + names.len() > WATCHED_KEYS_MAX {
             let words = format!("ERR a connection can watch {WATCHED_KEYS_MAX} keys: use UNWATCH");
-            return Err(KeyError::over_limit("WATCHED_KEYS_MAX", &words));
+            return Err(RedisError::over_limit("WATCHED_KEYS_MAX", &words));
         }
         let memory = self.watched.memory.get_or_insert_with(|| self.server.pinned.claim(None));
         memory.set_for(Some(tenant), memory.bytes() + bytes_of(names))?;
         let (keys, db) = (self.key_reader(tenant, "redis watch").await?, self.db);
         let guards = keys.read_rows(|rows, now| {
-            let guard = |name: &Bytes| keyspace::guard(rows, now, (tenant, db), name);
+            let guard = |name: &Bytes| redis::guard(rows, now, tenant, db, name);
             names.iter().map(guard).collect::<Result<Vec<_>, _>>()
         });
         let guards = guards.await?;
         self.watched.keys.extend(guards.into_iter().map(|guard| (db, guard)));
-        Ok(KeyAnswer::Ok)
+        Ok(RedisAnswer::Ok)
     }
 
-    pub(crate) async fn exec(&mut self, tenant: &TenantId) -> Result<KeyAnswer, KeyError> {
+    pub(crate) async fn exec(&mut self, tenant: &TenantId) -> Result<RedisAnswer, RedisError> {
         let Some(queue) = self.queue.take() else {
-            return Err(KeyError::new("ERR EXEC without MULTI"));
+            return Err(RedisError::new("ERR EXEC without MULTI"));
         };
         let watched = std::mem::take(&mut self.watched);
         if queue.is_spoiled {
             let words = "EXECABORT Transaction discarded because of previous errors.";
-            return Err(KeyError::new(words));
+            return Err(RedisError::new(words));
         }
         if watched.is_changed {
-            return Ok(KeyAnswer::NilList);
+            return Ok(RedisAnswer::NilList);
         }
         if let Some((db, _)) = watched.keys.iter().find(|(db, _)| *db != self.db) {
-            return Err(KeyError::new(&format!(
+            return Err(RedisError::new(&format!(
                 "EXECABORT a key of database {db} is watched, and this transaction is in database \
                  {}: use one database for both",
                 self.db
             )));
         }
         let guards = watched.keys.into_iter().map(|(_, guard)| guard).collect();
-        let flushes = queue.items.iter().filter_map(Item::step).any(KeyCommand::flushes);
+        let flushes = queue.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
         let permit = self.admit_alone(tenant, flushes).await?;
         let answers = match queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
             true => self.run_scripts(&permit, tenant, queue.items, guards).await?,
             false => self.run_queue(&permit, tenant, queue, guards).await?,
         };
-        Ok(answers.map_or(KeyAnswer::NilList, KeyAnswer::List))
+        Ok(answers.map_or(RedisAnswer::NilList, RedisAnswer::List))
     }
 
     async fn run_queue(
@@ -175,8 +179,8 @@ impl Session {
         permit: &Permit,
         tenant: &TenantId,
         queue: Queue,
-        guards: Vec<KeyGuard>,
-    ) -> Result<Option<Vec<KeyAnswer>>, KeyError> {
+        guards: Vec<RedisKeyGuard>,
+    ) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
         let steps: Vec<_> = queue.items.iter().filter_map(Item::step).cloned().collect();
         let (count, owners) = (steps.len(), self.server.subjects.of(&steps));
         let run = RunKeys { db: self.db, guards, steps, whole: true, owners };
@@ -187,7 +191,7 @@ impl Session {
         };
         let Some(ran) = ran else { return Ok(None) };
         if ran.len() < count {
-            return Err(KeyError::over_limit(
+            return Err(RedisError::over_limit(
                 if writes { "KEY_ANSWER_BYTES_MAX" } else { "PAGE_BYTES_MAX" },
                 "EXECABORT the answers of this transaction are too large together. Nothing was \
                  changed: read large values outside of it",
@@ -196,7 +200,7 @@ impl Session {
         let mut ran = ran.into_iter();
         let answers = queue.items.into_iter().map(|item| match item {
             Item::Answer(answer) => answer,
-            Item::Step { .. } | Item::Script(_) => ran.next().unwrap_or(KeyAnswer::Nil),
+            Item::Step { .. } | Item::Script(_) => ran.next().unwrap_or(RedisAnswer::Nil),
         });
         Ok(Some(answers.collect()))
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::reply::KeyError;
+use jeton_core::command::RedisError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
@@ -38,7 +38,7 @@ const LOGGED_MAX: usize = 1_000;
 
 impl Session {
     /// The error for a command that Jeton doesn't have.
-    pub(crate) fn refuse(&self, name: &str, args: &[Bytes]) -> KeyError {
+    pub(crate) fn refuse(&self, name: &str, args: &[Bytes]) -> RedisError {
         let (known, words) = match reason(name) {
             Some((known, why)) => (known, format!("ERR unknown command '{name}': {why}")),
             None => {
@@ -52,7 +52,7 @@ impl Session {
             }
         };
         self.note_refusal(known, name);
-        KeyError::new(&words)
+        RedisError::new(&words)
     }
 
     /// `name` is for the log: metrics would keep all names that clients invent.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use jeton_core::reply::KeyError;
+use jeton_core::command::RedisError;
 use jeton_storage::background;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
@@ -55,7 +55,8 @@ pub(crate) fn thread_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// The steps, memory and time that a script has used, and their limits. It belongs to the thread that made it.
+/// The steps, memory and time that a script has used, and their limits. It belongs to the thread
+/// that made it.
 pub(crate) struct ScriptBudget {
     steps_left: Cell<usize>,
     copied_bytes_left: Cell<usize>,
@@ -64,7 +65,7 @@ pub(crate) struct ScriptBudget {
     time_max: Duration,
     next_look: Cell<Instant>,
     departure: Departure,
-    refusal: OnceCell<KeyError>,
+    refusal: OnceCell<RedisError>,
 }
 
 impl ScriptBudget {
@@ -116,7 +117,7 @@ impl ScriptBudget {
         }
         if self.departure.has_left.load(Ordering::Relaxed) {
             self.departure.has_stopped_script.store(true, Ordering::Relaxed);
-            return Err(self.refuse(KeyError::new(
+            return Err(self.refuse(RedisError::new(
                 "ERR the script was stopped, because its client has closed the connection. \
                  Nothing was changed: keep the connection open until a slow script has answered",
             )));
@@ -179,17 +180,17 @@ impl ScriptBudget {
             "ERR the script {what} ({limit}; all scripts of a transaction count together). \
              Nothing was changed: divide the work among several calls"
         );
-        self.refuse(KeyError::over_limit(limit, &words))
+        self.refuse(RedisError::over_limit(limit, &words))
     }
 
     /// Ends the budget, unless it has ended before. Returns the error that stops Lua.
-    pub(crate) fn refuse(&self, refusal: KeyError) -> mlua::Error {
+    pub(crate) fn refuse(&self, refusal: RedisError) -> mlua::Error {
         self.refusal.get_or_init(|| refusal);
         stop()
     }
 
     /// Why the budget has ended, if it has.
-    pub(crate) fn refusal(&self) -> Option<&KeyError> {
+    pub(crate) fn refusal(&self) -> Option<&RedisError> {
         self.refusal.get()
     }
 }

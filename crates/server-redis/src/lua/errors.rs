@@ -3,7 +3,7 @@
 //! Every error that Lua catches passes [`readable`], so no script gets past a spent budget or a
 //! lack of memory, and none keeps an error of the node with its traceback.
 
-use jeton_core::reply::KeyError;
+use jeton_core::command::RedisError;
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, Table, Value};
 
 use super::budget::ScriptBudget;
@@ -40,7 +40,7 @@ pub(super) fn readable(lua: &Lua, budget: &ScriptBudget, raised: Value) -> mlua:
     if error.downcast_ref::<Rethrown>().is_some() {
         return lua.named_registry_value(RETHROWN);
     }
-    if let Some(error) = error.downcast_ref::<KeyError>() {
+    if let Some(error) = error.downcast_ref::<RedisError>() {
         return Ok(Value::Table(error_table(lua, &error.to_string())?));
     }
     let text = text.trim_start_matches("runtime error: ").lines().next().unwrap_or_default();

@@ -8,7 +8,7 @@ use super::*;
 const NO_HURRY: Duration = Duration::from_secs(600);
 
 fn interpreter(budget: &Rc<ScriptBudget>) -> Interpreter {
-    let last: Commands = Rc::new(|words| Ok(KeyAnswer::text(words.last())));
+    let last: Commands = Rc::new(|words| Ok(RedisAnswer::text(words.last())));
     Interpreter::new(budget, &last).unwrap()
 }
 
@@ -17,11 +17,11 @@ fn script(text: &str) -> Script {
     Script { digest, text: text.to_owned().into(), ..Script::default() }
 }
 
-fn shown(answer: KeyAnswer) -> String {
+fn shown(answer: RedisAnswer) -> String {
     match answer {
-        KeyAnswer::Text(text) => String::from_utf8_lossy(&text).into_owned(),
-        KeyAnswer::Int(number) => number.to_string(),
-        KeyAnswer::Error(error) => error.to_string(),
+        RedisAnswer::Text(text) => String::from_utf8_lossy(&text).into_owned(),
+        RedisAnswer::Int(number) => number.to_string(),
+        RedisAnswer::Error(error) => error.to_string(),
         other => format!("{other:?}"),
     }
 }
@@ -166,7 +166,7 @@ fn work_that_is_not_counted_ends_at_the_clock_within_a_few_instructions() {
         let budget = Rc::new(ScriptBudget::of(usize::MAX, Duration::from_millis(10)));
         let interpreter = interpreter(&budget);
         interpreter.run(&Script { args: vec![vec![byte; 3 << 20].into()], ..script(&text) });
-        assert_eq!(budget.refusal().and_then(KeyError::limit), Some("SCRIPT_TIME_MAX"), "{work}");
+        assert_eq!(budget.refusal().and_then(RedisError::limit), Some("SCRIPT_TIME_MAX"), "{work}");
         interpreter.lua.remove_hook();
         let list: Table = interpreter.globals.raw_get("table").unwrap();
         assert!(!list.raw_get::<bool>("is_done").unwrap(), "{work}");
@@ -203,12 +203,12 @@ fn scripts_of_one_interpreter_share_its_budget_and_a_text_is_compiled_once() {
     let interpreter = interpreter(&budget);
     let long = script(&format!("return 1 --{}", "-".repeat(100_000)));
     for _ in 0..100 {
-        assert_eq!(interpreter.run(&long), KeyAnswer::Int(1));
+        assert_eq!(interpreter.run(&long), RedisAnswer::Int(1));
     }
     let half = script("for _ = 1, 60000 do end");
-    assert_eq!(interpreter.run(&half), KeyAnswer::Nil);
+    assert_eq!(interpreter.run(&half), RedisAnswer::Nil);
     interpreter.run(&half);
-    assert_eq!(budget.refusal().and_then(KeyError::limit), Some("SCRIPT_STEPS_MAX"));
+    assert_eq!(budget.refusal().and_then(RedisError::limit), Some("SCRIPT_STEPS_MAX"));
 }
 
 #[test]
@@ -254,10 +254,10 @@ fn patterns_behave_as_those_of_lua() {
         let expected: Vec<LuaString> = lua.load(&text).set_name(NAME).call(()).unwrap();
         let budget = Rc::new(ScriptBudget::of(usize::MAX, NO_HURRY));
         let answer = interpreter(&budget).run(&script(&text));
-        let KeyAnswer::List(found) = answer else { panic!("seed {seed}: {answer:?}") };
+        let RedisAnswer::List(found) = answer else { panic!("seed {seed}: {answer:?}") };
         assert_eq!(found.len(), expected.len());
         for (found, expected) in found.iter().zip(expected) {
-            let expected = KeyAnswer::Text(expected.as_bytes().to_vec().into());
+            let expected = RedisAnswer::Text(expected.as_bytes().to_vec().into());
             assert_eq!(*found, expected, "seed {seed}");
         }
     }

@@ -2,7 +2,8 @@
 //! before it is copied: a table or a call can contain the same text many times.
 
 use bytes::Bytes;
-use jeton_core::reply::{KeyAnswer, KeyError, float_text};
+use jeton_core::command::RedisError;
+use jeton_core::reply::{RedisAnswer, float_text};
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::budget::ScriptBudget;
@@ -52,7 +53,7 @@ pub(super) fn table_of(lua: &Lua, budget: &ScriptBudget, texts: &[Bytes]) -> mlu
 pub(super) fn value_of(
     lua: &Lua,
     budget: &ScriptBudget,
-    answer: &KeyAnswer,
+    answer: &RedisAnswer,
 ) -> mlua::Result<Value> {
     budget.spend(VALUE_STEPS)?;
     let text = |text: &[u8]| {
@@ -60,7 +61,7 @@ pub(super) fn value_of(
         lua.create_string(text).map(Value::String)
     };
     let status = |word: &str| lua.create_table_from([("ok", word)]).map(Value::Table);
-    let list = |answers: &mut dyn Iterator<Item = &KeyAnswer>| {
+    let list = |answers: &mut dyn Iterator<Item = &RedisAnswer>| {
         let table = lua.create_table()?;
         for answer in answers {
             table.raw_push(value_of(lua, budget, answer)?)?;
@@ -68,15 +69,15 @@ pub(super) fn value_of(
         Ok(Value::Table(table))
     };
     match answer {
-        KeyAnswer::Ok => status("OK"),
-        KeyAnswer::Word(word) => status(word),
-        KeyAnswer::Error(error) => error_table(lua, &error.to_string()).map(Value::Table),
-        KeyAnswer::Nil | KeyAnswer::NilList => Ok(Value::Boolean(false)),
-        KeyAnswer::Int(number) => Ok(Value::Number(*number as f64)),
-        KeyAnswer::Text(bytes) => text(bytes),
-        KeyAnswer::Float(number) => text(float_text(*number).as_bytes()),
-        KeyAnswer::List(answers) | KeyAnswer::Set(answers) => list(&mut answers.iter()),
-        KeyAnswer::Map(pairs) | KeyAnswer::Pairs(pairs) => {
+        RedisAnswer::Ok => status("OK"),
+        RedisAnswer::Word(word) => status(word),
+        RedisAnswer::Error(error) => error_table(lua, &error.to_string()).map(Value::Table),
+        RedisAnswer::Nil | RedisAnswer::NilList => Ok(Value::Boolean(false)),
+        RedisAnswer::Int(number) => Ok(Value::Number(*number as f64)),
+        RedisAnswer::Text(bytes) => text(bytes),
+        RedisAnswer::Float(number) => text(float_text(*number).as_bytes()),
+        RedisAnswer::List(answers) | RedisAnswer::Set(answers) => list(&mut answers.iter()),
+        RedisAnswer::Map(pairs) | RedisAnswer::Pairs(pairs) => {
             list(&mut pairs.iter().flat_map(|(one, other)| [one, other]))
         }
     }
@@ -94,24 +95,24 @@ pub(super) fn answer_of(
     budget: &ScriptBudget,
     value: &Value,
     depth: usize,
-) -> mlua::Result<KeyAnswer> {
+) -> mlua::Result<RedisAnswer> {
     budget.spend(VALUE_STEPS)?;
-    budget.answer(size_of::<KeyAnswer>())?;
+    budget.answer(size_of::<RedisAnswer>())?;
     Ok(match value {
-        Value::Integer(number) => KeyAnswer::Int(*number),
+        Value::Integer(number) => RedisAnswer::Int(*number),
         // Fractions are cut off, as in Redis.
-        Value::Number(number) => KeyAnswer::Int(*number as i64),
+        Value::Number(number) => RedisAnswer::Int(*number as i64),
         Value::String(text) => {
             budget.answer(text.as_bytes().len())?;
-            KeyAnswer::Text(Bytes::copy_from_slice(&text.as_bytes()))
+            RedisAnswer::Text(Bytes::copy_from_slice(&text.as_bytes()))
         }
-        Value::Boolean(true) => KeyAnswer::Int(1),
+        Value::Boolean(true) => RedisAnswer::Int(1),
         Value::Table(table) if depth < DEPTH_MAX => {
             if let Some(text) = table.raw_get::<Option<LuaString>>("err")? {
-                return Ok(KeyError::new(&line_of(budget, &text)?).into());
+                return Ok(RedisError::new(&line_of(budget, &text)?).into());
             }
             if let Some(text) = table.raw_get::<Option<LuaString>>("ok")? {
-                return Ok(KeyAnswer::Word(line_of(budget, &text)?.into()));
+                return Ok(RedisAnswer::Word(line_of(budget, &text)?.into()));
             }
             let mut answers = Vec::new();
             // Up to the first hole.
@@ -121,9 +122,9 @@ pub(super) fn answer_of(
                     value => answers.push(answer_of(budget, &value, depth + 1)?),
                 }
             }
-            KeyAnswer::List(answers)
+            RedisAnswer::List(answers)
         }
-        Value::Table(_) => KeyError::new("ERR reached lua stack limit").into(),
-        _ => KeyAnswer::Nil,
+        Value::Table(_) => RedisError::new("ERR reached lua stack limit").into(),
+        _ => RedisAnswer::Nil,
     })
 }

@@ -15,10 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_core::budget::Work;
 use jeton_core::codec::encode;
-use jeton_core::command::{KeyCommand, KeyGuard, Spoken};
-use jeton_core::keyspace::{Draft, Source};
+use jeton_core::command::{RedisCommand, RedisCommandSpec, RedisError, RedisKeyGuard};
 use jeton_core::limits::KEY_ANSWER_BYTES_MAX;
-use jeton_core::reply::{KeyAnswer, KeyError};
+use jeton_core::redis::{Draft, KeySource};
+use jeton_core::reply::RedisAnswer;
 use jeton_core::tables::TablesError;
 use jeton_server_base::calls::failures::unreadable;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
@@ -45,18 +45,18 @@ pub(super) struct Batch {
     /// For the first jobs, at least one. The others are left for the next batch.
     pub(super) answers: Vec<JobResult>,
     pub(super) answer_bytes: usize,
-    pub(super) guards: Vec<KeyGuard>,
-    pub(super) steps: Vec<KeyCommand>,
+    pub(super) guards: Vec<RedisKeyGuard>,
+    pub(super) steps: Vec<RedisCommand>,
     /// Processor time that the tenant is charged for.
     pub(super) time: Duration,
     /// Refusals for size that scripts have received, and not passed on.
-    pub(super) swallowed: Vec<KeyError>,
+    pub(super) swallowed: Vec<RedisError>,
 }
 
 /// Where scripts read and write.
 struct State<S> {
     draft: Draft<S>,
-    steps: Vec<KeyCommand>,
+    steps: Vec<RedisCommand>,
     /// Bytes of these steps, and of their answers.
     written: usize,
     answered: usize,
@@ -66,14 +66,14 @@ struct State<S> {
     /// What the current script has received as its time, in microseconds.
     time: Option<u64>,
     /// The last refusal for size that it has received from a command.
-    refusal: Option<KeyError>,
+    refusal: Option<RedisError>,
     /// Those that the scripts of the current job have not passed on.
-    swallowed: Vec<KeyError>,
+    swallowed: Vec<RedisError>,
 }
 
 impl Batch {
     /// Runs jobs in order.
-    pub(super) fn run<S: Source + 'static>(draft: Draft<S>, jobs: &[Arc<Job>]) -> Self {
+    pub(super) fn run<S: KeySource + 'static>(draft: Draft<S>, jobs: &[Arc<Job>]) -> Self {
         let state = Rc::new(RefCell::new(State::new(draft)));
         let (mut batch, mut step_count, begun) = (Self::default(), 0, thread_time());
         for job in jobs {
@@ -111,11 +111,11 @@ impl Batch {
 }
 
 /// `None`: a guard failed.
-fn run_job<S: Source + 'static>(
+fn run_job<S: KeySource + 'static>(
     state: &Rc<RefCell<State<S>>>,
     job: &Job,
     budget: &Rc<ScriptBudget>,
-) -> mlua::Result<Option<Vec<KeyAnswer>>> {
+) -> mlua::Result<Option<Vec<RedisAnswer>>> {
     if !state.borrow_mut().holds(&job.guards, budget)? {
         return Ok(None);
     }
@@ -138,7 +138,7 @@ fn run_job<S: Source + 'static>(
                 // Passed on by a script, a refusal has lost the name of its limit.
                 let mut state = state.borrow_mut();
                 match (answer, state.refusal.take()) {
-                    (KeyAnswer::Error(KeyError::Said(words)), Some(refusal))
+                    (RedisAnswer::Error(RedisError::Said(words)), Some(refusal))
                         if *words == refusal.to_string() =>
                     {
                         refusal.into()
@@ -154,7 +154,7 @@ fn run_job<S: Source + 'static>(
     Ok(Some(answers))
 }
 
-impl<S: Source> State<S> {
+impl<S: KeySource> State<S> {
     fn new(draft: Draft<S>) -> Self {
         let (steps, time, refusal) = (Vec::new(), None, None);
         let (is_full, only_reads, swallowed) = (false, false, Vec::new());
@@ -176,33 +176,33 @@ impl<S: Source> State<S> {
     }
 
     /// Whether an entry with all steps so far is far from every limit.
-    fn is_small(&self, guards: &[KeyGuard]) -> bool {
+    fn is_small(&self, guards: &[RedisKeyGuard]) -> bool {
         let guard_bytes: usize = guards.iter().map(|guard| guard.name.len() + 16).sum();
         (self.written + guard_bytes).max(self.answered) <= SMALL_BYTES
             && self.draft.budget().spent() <= Work::STEP
     }
 
-    fn holds(&mut self, guards: &[KeyGuard], budget: &ScriptBudget) -> mlua::Result<bool> {
+    fn holds(&mut self, guards: &[RedisKeyGuard], budget: &ScriptBudget) -> mlua::Result<bool> {
         let holds = self.draft.holds(guards).map_err(|error| failed(budget, &error))?;
         // Then the draft has not looked at all of them.
         self.is_full = self.draft.budget().is_spent();
-        if self.is_full { Err(budget.refuse(KeyError::TooCostly)) } else { Ok(holds) }
+        if self.is_full { Err(budget.refuse(RedisError::TooCostly)) } else { Ok(holds) }
     }
 
     /// Runs a command on keys. What it changes is remembered as a step.
     fn run(
         &mut self,
-        command: &KeyCommand,
+        command: &RedisCommand,
         writes: bool,
         budget: &ScriptBudget,
-    ) -> mlua::Result<KeyAnswer> {
+    ) -> mlua::Result<RedisAnswer> {
         let answer = self.draft.run(command).map_err(|error| failed(budget, &error))?;
         match &answer {
-            KeyAnswer::Error(error @ (KeyError::TooCostly | KeyError::TooMuch)) => {
+            RedisAnswer::Error(error @ (RedisError::TooCostly | RedisError::TooMuch)) => {
                 self.is_full = true;
                 return Err(budget.refuse(error.clone()));
             }
-            KeyAnswer::Error(error) => self.note(error),
+            RedisAnswer::Error(error) => self.note(error),
             _ if writes => self.keep(command, &answer, budget)?,
             _ => {}
         }
@@ -211,8 +211,8 @@ impl<S: Source> State<S> {
 
     fn keep(
         &mut self,
-        command: &KeyCommand,
-        answer: &KeyAnswer,
+        command: &RedisCommand,
+        answer: &RedisAnswer,
         budget: &ScriptBudget,
     ) -> mlua::Result<()> {
         self.written += encode(command).len();
@@ -232,21 +232,21 @@ impl<S: Source> State<S> {
     }
 
     /// A command that a script calls.
-    fn call(&mut self, words: &[Bytes], budget: &ScriptBudget) -> mlua::Result<KeyAnswer> {
+    fn call(&mut self, words: &[Bytes], budget: &ScriptBudget) -> mlua::Result<RedisAnswer> {
         let name = &words[0][..words[0].len().min(128)];
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-        let Some(spoken) = Spoken::find(&name) else {
+        let Some(spoken) = RedisCommandSpec::find(&name) else {
             return Ok(match (&*name, &words[1..]) {
                 ("time", []) => {
                     let now = self.draft.now();
                     time_answer(*self.time.get_or_insert_with(|| unique_micros(now)))
                 }
-                ("ping", []) => KeyAnswer::Word("PONG".into()),
-                ("echo" | "ping", [it]) => KeyAnswer::Text(it.clone()),
+                ("ping", []) => RedisAnswer::Word("PONG".into()),
+                ("echo" | "ping", [it]) => RedisAnswer::Text(it.clone()),
                 _ if command_table::is_of_redis(&name) => command_table::in_script(&name).into(),
                 _ => {
                     let words = format!("ERR Unknown Redis command called from script: '{name}'");
-                    KeyError::new(&words).into()
+                    RedisError::new(&words).into()
                 }
             });
         };
@@ -255,11 +255,11 @@ impl<S: Source> State<S> {
                 "ERR Wrong number of args calling Redis command from script: '{name}' had {}",
                 words.len() - 1
             );
-            return Ok(KeyError::new(&words).into());
+            return Ok(RedisError::new(&words).into());
         }
         if spoken.writes && self.only_reads {
             let words = "ERR Write commands are not allowed from read-only scripts.";
-            return Ok(KeyError::new(words).into());
+            return Ok(RedisError::new(words).into());
         }
         match spoken.parse(&words[1..], random()) {
             // The audit log names who does this.
@@ -273,7 +273,7 @@ impl<S: Source> State<S> {
     }
 
     /// Remembers an error that the current script receives, if it is a refusal for size.
-    fn note(&mut self, error: &KeyError) {
+    fn note(&mut self, error: &RedisError) {
         if error.limit().is_some() {
             self.refusal = Some(error.clone());
         }
@@ -287,7 +287,7 @@ fn failed(budget: &ScriptBudget, error: &TablesError) -> mlua::Error {
 #[cfg(test)]
 mod tests {
     use jeton_core::ids::{Position, UnixMs};
-    use jeton_core::keyspace::Found;
+    use jeton_core::redis::FoundKey;
     use tokio::time::Instant;
 
     use super::*;
@@ -295,8 +295,8 @@ mod tests {
 
     struct NoKeys;
 
-    impl Source for NoKeys {
-        fn find(&self, _: &[u8]) -> Result<Option<Found>, TablesError> {
+    impl KeySource for NoKeys {
+        fn find(&self, _: &[u8]) -> Result<Option<FoundKey>, TablesError> {
             Ok(None)
         }
     }
@@ -319,7 +319,7 @@ mod tests {
     }
 
     fn limits(batch: &Batch) -> Vec<Option<&str>> {
-        batch.answers.iter().map(|it| it.as_ref().err().and_then(KeyError::limit)).collect()
+        batch.answers.iter().map(|it| it.as_ref().err().and_then(RedisError::limit)).collect()
     }
 
     const SMALL: &str = "return redis.call('INCR', 'hits')";
@@ -367,7 +367,7 @@ mod tests {
         for call in ["call", "pcall"] {
             let batch = run(&[&format!("return redis.{call}('SETRANGE', 'a', 300000, 'x')")]);
             let Ok(Some(answers)) = &batch.answers[0] else { panic!("{call} has no answer") };
-            let KeyAnswer::Error(error) = &answers[0] else { panic!("{answers:?}") };
+            let RedisAnswer::Error(error) = &answers[0] else { panic!("{answers:?}") };
             assert_eq!(error.limit(), Some("KEY_VALUE_BYTES_MAX"));
         }
     }

@@ -1,7 +1,7 @@
 //! The line with which a script may begin, such as `#!lua flags=no-writes`.
 
 use bytes::Bytes;
-use jeton_core::reply::KeyError;
+use jeton_core::command::RedisError;
 
 /// Flags that change nothing here: they are about memory, replicas and slots.
 const FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
@@ -9,11 +9,11 @@ const FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross
 const LINE_BYTES_MAX: usize = 1_024;
 
 /// Returns the script without this line, and whether that says that it only reads.
-pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), KeyError> {
+pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), RedisError> {
     let Some(line) = script.strip_prefix(b"#!") else { return Ok((script.clone(), false)) };
-    let refuse = |words: &str, what: &str| KeyError::new(&format!("ERR {words}: {what}"));
+    let refuse = |words: &str, what: &str| RedisError::new(&format!("ERR {words}: {what}"));
     let end = line.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n');
-    let end = end.ok_or_else(|| KeyError::new("ERR Invalid script shebang"))?;
+    let end = end.ok_or_else(|| RedisError::new("ERR Invalid script shebang"))?;
     let head = String::from_utf8_lossy(&line[..end]);
     let mut parts = head.split_whitespace();
     let engine = parts.next().unwrap_or_default();
@@ -53,7 +53,7 @@ mod tests {
         ] {
             let found = parse(&Bytes::from(script));
             let is = is.map(|(text, reads)| (Bytes::from(text), reads));
-            assert_eq!(found, is.map_err(|words| KeyError::new(&format!("ERR {words}"))));
+            assert_eq!(found, is.map_err(|words| RedisError::new(&format!("ERR {words}"))));
         }
     }
 }

@@ -5,8 +5,7 @@ use std::fmt;
 
 use chrono::{DateTime, NaiveDateTime};
 use jeton_core::ids::{ClusterId, UnixMs};
-
-use jeton_core::hex;
+use jeton_core::text::hex;
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 

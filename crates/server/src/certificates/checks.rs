@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
-use jeton_core::roughly::roughly;
+use jeton_core::text::rounded_duration;
 use jeton_raft::{Status, Trouble, TroubleKind};
 use jeton_server_base::metrics::Served;
 use jeton_tls::Certificate;
@@ -35,7 +35,7 @@ fn ends(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Trouble> {
     }
     let whole = Duration::from_secs(ends_at.saturating_sub(begins_at));
     (left < SOON.min(whole / LAST_PART)).then(|| {
-        let what = format!("its certificate for {port} expires in {}", roughly(left));
+        let what = format!("its certificate for {port} expires in {}", rounded_duration(left));
         Trouble::new(TroubleKind::CertificateEnds, what, RENEW)
     })
 }

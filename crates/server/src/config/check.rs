@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use jeton_core::hex;
 use jeton_core::ids::ClusterId;
 use jeton_core::ip::IpRange;
+use jeton_core::text::hex;
 use jeton_raft::peer::resolver::{SERVICE, stand_for_all};
 use jeton_raft::{CommandId, has_place};
 use jeton_server_api::grpc::admin::address::address_problem;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use jeton_core::hex;
 use jeton_core::ids::RecordKind;
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
+use jeton_core::text::hex;
 use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash};
 use toml::{Table, Value};
 

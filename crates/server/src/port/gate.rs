@@ -13,7 +13,8 @@
 //!    when the tenant is known.
 //! 6. **Room for the answer**: callers that don't read their answers get no more pages
 //!    ([`unread`]).
-//! 7. **The answer**: by the call's [service](jeton_server_api::grpc::routes), which the audit log wraps; or by
+//! 7. **The answer**: by the call's [service](jeton_server_api::grpc::routes), which the audit log
+//! wraps; or by
 //!    [`http`]. There the message is decoded. Each operation is then counted for the limits of its
 //!    caller and tenant, and checked for access to its tenant ([`jeton_server_base::operations::dispatcher`]).
 //!

@@ -24,7 +24,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 
 use crate::port::Port;
 
-/// Answers the calls that other nodes relay. The references are weak, since the node owns this, and both own the node.
+/// Answers the calls that other nodes relay. The references are weak, since the node owns this, and
+/// both own the node.
 pub(crate) struct RelayedCalls {
     pub(crate) dispatcher: Weak<Dispatcher>,
     pub(crate) transmitter: Weak<Transmitter>,

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 
 use jeton_client::{ApiKey, SeededEntropy};
 use jeton_wire::DESCRIPTORS;
-use jeton_wire::pb::admin_v1 as admin;
 use jeton_wire::pb::admin_v1::access_service_client::AccessServiceClient;
 use jeton_wire::pb::admin_v1::audit_service_client::AuditServiceClient;
 use jeton_wire::pb::admin_v1::backup_service_client::BackupServiceClient;
-use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::pipeline_service_client::PipelineServiceClient;
 use jeton_wire::pb::v1::watch_service_client::WatchServiceClient;
+use jeton_wire::pb::{admin_v1 as admin, v1};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use serde_json::{Map, Value, json};
@@ -242,7 +241,7 @@ impl Guarded {
         assert_eq!((differ, written.len()), (None, refused.len()));
         let text = std::fs::read_to_string(self.rig.dir.path().join("audit.jsonl")).expect("a log");
         for key in self.keys.values() {
-            let hash = jeton_core::hex::encode(&key.hash().0);
+            let hash = jeton_core::text::hex::encode(&key.hash().0);
             assert!(!text.contains(key.reveal()) && !text.contains(&hash));
         }
     }

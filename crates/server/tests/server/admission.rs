@@ -1,7 +1,7 @@
 //! Every door admits its callers by the same rules, and names them in the audit log.
 
 use jeton_client::{ApiKey, Entropy as _, OsEntropy, SeededEntropy};
-use jeton_core::hex;
+use jeton_core::text::hex;
 use jeton_server::Config;
 use jeton_server::config::Setting;
 use jeton_wire::Failure;

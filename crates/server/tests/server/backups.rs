@@ -33,7 +33,7 @@ async fn shown(rig: &Rig, metric: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_makes_backups_tries_the_newest_and_removes_the_oldest() {
     let rig = Rig::start().await;
-    let cluster = jeton_core::hex::encode(&rig.status().await.cluster_id);
+    let cluster = jeton_core::text::hex::encode(&rig.status().await.cluster_id);
     let dir = rig.stop().await;
     let folder = dir.path().join("backups");
     std::fs::create_dir_all(&folder).unwrap();

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use jeton_client::admin::{Admin, AuditLine};
 use jeton_core::audit::ChainId;
-use jeton_core::hex;
 use jeton_core::ids::Mac;
+use jeton_core::text::hex;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jeton_client::admin::{ClusterStatus, Member, MemberReport, NodeState, Problem};
-use jeton_core::roughly::roughly;
+use jeton_core::text::rounded_duration;
 
 use super::manual::page;
 use crate::output::{Json, Printout, or_dash};
@@ -150,7 +150,7 @@ fn level_waits(status: &ClusterStatus) -> Option<String> {
 /// Returns a member's state, as far as the answering node knows.
 fn member_state(status: &ClusterStatus, member: &Member) -> String {
     if let Some(silent) = member.silent {
-        return format!("unreachable for {}", roughly(silent));
+        return format!("unreachable for {}", rounded_duration(silent));
     }
     let here = member.node_id == status.node_id;
     let wrong = status.problems.iter().find(|problem| match problem.node_id {
@@ -207,7 +207,7 @@ fn member_table(status: &ClusterStatus) -> Printout {
             or_dash(member.clock_skew_ms.map(|ms| format!("{ms:+} ms"))),
             or_dash(member.level),
             or_dash(member.version.as_ref()),
-            or_dash(member.report.up_ms.map(|ms| roughly(Duration::from_millis(ms)))),
+            or_dash(member.report.up_ms.map(|ms| rounded_duration(Duration::from_millis(ms)))),
             or_dash(encryption(&member.report)),
         ])
     });

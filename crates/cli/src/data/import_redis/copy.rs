@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use bytes::Bytes;
-use jeton_core::reply::KeyAnswer;
+use jeton_core::reply::RedisAnswer;
 use tokio::time::Instant;
 
 use super::source::{Key, RedisSource, Value};
@@ -138,11 +138,11 @@ impl Copier {
         let mut written = None;
         for (purpose, answer) in purposes.into_iter().zip(self.target.ask(&commands).await?) {
             match (purpose, answer) {
-                (Purpose::Write(name), KeyAnswer::Ok) => {
+                (Purpose::Write(name), RedisAnswer::Ok) => {
                     counts.copied += 1;
                     written = Some(name);
                 }
-                (Purpose::Write(name), KeyAnswer::Nil) => {
+                (Purpose::Write(name), RedisAnswer::Nil) => {
                     counts.there += 1;
                     self.copied.entry(name).and_modify(|copied| copied.foreign = true);
                 }
@@ -150,12 +150,12 @@ impl Copier {
                     // The next pass tries again.
                     self.copied.remove(&name);
                     let why = match answer {
-                        KeyAnswer::Error(error) => error.to_string(),
+                        RedisAnswer::Error(error) => error.to_string(),
                         other => format!("the node answered {other:?}"),
                     };
                     *counts.refused.entry(why).or_default() += 1;
                 }
-                (Purpose::Extend(name), KeyAnswer::Int(1)) if written.as_ref() != Some(&name) => {
+                (Purpose::Extend(name), RedisAnswer::Int(1)) if written.as_ref() != Some(&name) => {
                     counts.extended += 1;
                 }
                 (Purpose::Extend(_), _) => {}
@@ -176,7 +176,7 @@ impl Copier {
         );
         for commands in gone.chunks(200) {
             let answers = self.target.ask(commands).await?;
-            let deleted = answers.iter().filter(|answer| matches!(answer, KeyAnswer::Int(1)));
+            let deleted = answers.iter().filter(|answer| matches!(answer, RedisAnswer::Int(1)));
             counts.deleted += deleted.count() as u64;
         }
         Ok(())

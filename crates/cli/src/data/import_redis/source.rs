@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use jeton_client::{RedisConnection, Tls};
-use jeton_core::reply::KeyAnswer;
+use jeton_core::reply::RedisAnswer;
 use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 use tonic::transport::Uri;
@@ -93,12 +93,12 @@ impl RedisSource {
             greeting.insert(0, auth.collect());
         }
         for answer in source.ask(&greeting).await? {
-            if let KeyAnswer::Error(error) = answer {
+            if let RedisAnswer::Error(error) = answer {
                 bail!("Redis refuses the connection: {error}");
             }
         }
         // Apps may use the new URL already, and the variable with them.
-        if let Some(KeyAnswer::Text(info)) = source.ask(&[vec!["INFO", "server"]]).await?.pop()
+        if let Some(RedisAnswer::Text(info)) = source.ask(&[vec!["INFO", "server"]]).await?.pop()
             && info.windows(VERSION.len()).any(|it| it == VERSION)
         {
             bail!("{} is Jeton, not Redis: name the Redis to import from", address.host_port);
@@ -106,7 +106,10 @@ impl RedisSource {
         Ok(source)
     }
 
-    async fn ask<W: AsRef<[u8]>>(&mut self, commands: &[Vec<W>]) -> anyhow::Result<Vec<KeyAnswer>> {
+    async fn ask<W: AsRef<[u8]>>(
+        &mut self,
+        commands: &[Vec<W>],
+    ) -> anyhow::Result<Vec<RedisAnswer>> {
         let answers = timeout(self.patience, self.connection.ask(commands)).await;
         let answers = answers.map_err(anyhow::Error::from).and_then(|answers| Ok(answers?));
         answers.context("lost the connection to Redis; start the import again to continue")
@@ -115,10 +118,11 @@ impl RedisSource {
     /// Reads the next names. Returns the next cursor, which is `0` after the last page.
     pub async fn names(&mut self, cursor: &Bytes) -> anyhow::Result<(Bytes, Vec<Bytes>)> {
         let scan = vec![&b"SCAN"[..], cursor, b"COUNT", PAGE.as_bytes()];
-        let Some(KeyAnswer::List(answer)) = self.ask(&[scan]).await?.pop() else {
+        let Some(RedisAnswer::List(answer)) = self.ask(&[scan]).await?.pop() else {
             bail!("Redis doesn't answer SCAN");
         };
-        let Ok([KeyAnswer::Text(next), KeyAnswer::List(names)]) = <[_; 2]>::try_from(answer) else {
+        let Ok([RedisAnswer::Text(next), RedisAnswer::List(names)]) = <[_; 2]>::try_from(answer)
+        else {
             bail!("Redis sent an unexpected answer to SCAN");
         };
         Ok((next, names.into_iter().filter_map(text).collect()))
@@ -130,7 +134,7 @@ impl RedisSource {
         let types = self.ask(&types).await?;
         let (mut asked, mut commands, mut keys) = (Vec::new(), Vec::new(), Vec::new());
         for (name, kind) in names.into_iter().zip(types) {
-            let kind = if let KeyAnswer::Word(kind) = kind { kind } else { "none".into() };
+            let kind = if let RedisAnswer::Word(kind) = kind { kind } else { "none".into() };
             let (read, write): (&[&'static [u8]], _) = match &*kind {
                 "none" => continue,
                 "string" => (&[b"GET"], "SET"),
@@ -155,11 +159,11 @@ impl RedisSource {
         }
         let answers = self.ask(&commands).await?;
         for ((name, write), answers) in asked.into_iter().zip(answers.chunks_exact(4)) {
-            let KeyAnswer::List(executed) = &answers[3] else {
+            let RedisAnswer::List(executed) = &answers[3] else {
                 bail!("Redis refuses to read keys in a transaction: {:?}", answers[3]);
             };
             // Otherwise it has ended or changed its type meanwhile. The next pass will see.
-            if let [value, KeyAnswer::Int(left)] = &executed[..]
+            if let [value, RedisAnswer::Int(left)] = &executed[..]
                 && let Some(value) = write_command(write, value.clone())
                 && *left != -2
             {
@@ -171,16 +175,16 @@ impl RedisSource {
     }
 }
 
-fn text(answer: KeyAnswer) -> Option<Bytes> {
-    if let KeyAnswer::Text(text) = answer { Some(text) } else { None }
+fn text(answer: RedisAnswer) -> Option<Bytes> {
+    if let RedisAnswer::Text(text) = answer { Some(text) } else { None }
 }
 
 /// Returns the command that writes what was read.
-fn write_command(command: &'static str, value: KeyAnswer) -> Option<Value> {
+fn write_command(command: &'static str, value: RedisAnswer) -> Option<Value> {
     let mut words = vec![Bytes::from_static(command.as_bytes())];
     match value {
-        KeyAnswer::Text(text) => words.push(text),
-        KeyAnswer::List(parts) => words.extend(parts.into_iter().filter_map(text)),
+        RedisAnswer::Text(text) => words.push(text),
+        RedisAnswer::List(parts) => words.extend(parts.into_iter().filter_map(text)),
         _ => return None,
     }
     if command == "ZADD" {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use jeton_client::{Config, RedisConnection, TenantId};
-use jeton_core::reply::KeyAnswer;
+use jeton_core::reply::RedisAnswer;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Pause before commands are sent again.
@@ -30,7 +30,7 @@ impl ClusterTarget {
     pub async fn ask<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
-    ) -> anyhow::Result<Vec<KeyAnswer>> {
+    ) -> anyhow::Result<Vec<RedisAnswer>> {
         let until = Instant::now() + self.patience;
         loop {
             let why = match timeout(self.patience, self.try_once(commands)).await {
@@ -52,7 +52,7 @@ impl ClusterTarget {
     async fn try_once<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
-    ) -> std::io::Result<Vec<KeyAnswer>> {
+    ) -> std::io::Result<Vec<RedisAnswer>> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
             none => {
@@ -65,8 +65,8 @@ impl ClusterTarget {
     }
 }
 
-fn transient_error(answer: &KeyAnswer) -> Option<String> {
-    let KeyAnswer::Error(error) = answer else { return None };
+fn transient_error(answer: &RedisAnswer) -> Option<String> {
+    let RedisAnswer::Error(error) = answer else { return None };
     let error = error.to_string();
     PASSING.iter().any(|begin| error.starts_with(begin)).then_some(error)
 }

@@ -1,7 +1,7 @@
 //! Formats records.
 
 use jeton_client::{RecordPage, RecordView};
-use jeton_core::hex;
+use jeton_core::text::hex;
 
 use crate::output::Printout;
 

@@ -5,7 +5,7 @@ use jeton_client::{
     Check, Consistency, Entropy as _, FamilyView, Issued, NewFamily, OpaqueRotation, OpaqueToken,
     OsEntropy, RefreshToken, RotateContext, Tenant, Validation,
 };
-use jeton_core::hex;
+use jeton_core::text::hex;
 
 use super::issued::{issued, superseded};
 use crate::input::secret_args;

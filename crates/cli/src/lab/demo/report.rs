@@ -63,7 +63,7 @@ pub fn printout(drill: &Drill) -> Printout {
 mod tests {
     use std::time::Duration;
 
-    use jeton_harness::check::{Verdict, Violation};
+    use jeton_harness::check::{CheckReport, Violation};
     use jeton_harness::recorder::Totals;
 
     use super::*;
@@ -85,7 +85,7 @@ mod tests {
             leader_kills: 1,
             unavailable: Duration::from_millis(812),
             digests_equal: true,
-            verdict: Verdict::default(),
+            verdict: CheckReport::default(),
         }
     }
 

@@ -7,7 +7,7 @@ use jeton_raft::Node;
 use jeton_server_base::access::leader;
 use jeton_server_base::calls::local_state::read_state;
 use jeton_wire::check::Violation;
-use jeton_wire::identity::AskedKey;
+use jeton_wire::identity::RequestedKey;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, identity as wire, refusal};
 
@@ -69,16 +69,16 @@ pub fn merged(
     node: &Node,
     field: &str,
     before: &[ApiKey],
-    asked: &[AskedKey],
+    asked: &[RequestedKey],
 ) -> Result<Vec<ApiKey>, Failure> {
     let made_at = read_state(node, |_, meta| Ok(meta.clock))?;
     let mut next = before.iter().map(|key| key.number).max().unwrap_or(0);
     let keys = asked.iter().map(|key| match *key {
-        AskedKey::New { hash, ends_at } => {
+        RequestedKey::New { hash, ends_at } => {
             next += 1;
             Ok(ApiKey { number: next, hash, made_at, ends_at })
         }
-        AskedKey::Kept { number, ends_at } => {
+        RequestedKey::Kept { number, ends_at } => {
             let kept = before.iter().find(|key| key.number == number);
             let problem = || Violation::new(field, format!("has no number {number}"));
             Ok(ApiKey { ends_at, ..kept.ok_or_else(problem)?.clone() })

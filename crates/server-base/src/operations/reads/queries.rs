@@ -12,25 +12,23 @@ use jeton_core::ids::{
     TenantId,
 };
 use jeton_core::limits;
-use jeton_core::read::{self, Counted, FamilyQuery, MatchWalk};
+use jeton_core::read::{self, FamilyQuery, MatchScope, MatchWalk};
 use jeton_core::reply::{
     Flight, MatchCount, Page as Rows, RecordPage, RecordView, Refusal, SessionView,
 };
 use jeton_core::tables::ReadTables as _;
 use jeton_raft::Node;
 use jeton_wire::answer::Page;
-use jeton_wire::lock::r#await::{self, FlightAsked};
-use jeton_wire::lock::get_lock;
+use jeton_wire::lock::{r#await, get_lock};
 use jeton_wire::pb::v1::operation_result::Response;
-use jeton_wire::record::find_records::{self, RecordsAsked};
-use jeton_wire::record::get_record;
+use jeton_wire::query::{
+    ClientPageQuery, FamilyPageQuery, FlightQuery, RecordPageQuery, SessionPageQuery,
+};
+use jeton_wire::record::{find_records, get_record};
 use jeton_wire::revocation::{check_access, get_revocation, revoke_where};
-use jeton_wire::session::get_session;
-use jeton_wire::session::list_session_clients::{self, ClientsAsked};
-use jeton_wire::session::list_sessions::{self, SessionsAsked};
+use jeton_wire::session::{get_session, list_session_clients, list_sessions};
 use jeton_wire::token::count_families::{self, Count};
-use jeton_wire::token::list_families::{self, FamiliesAsked};
-use jeton_wire::token::{get_family, validate};
+use jeton_wire::token::{get_family, list_families, validate};
 use tokio::time::Instant;
 
 use super::rows::{ROWS_A_LOOK, ReadError, RowReader};
@@ -117,8 +115,8 @@ pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> 
 /// Rows of an index that a count reads at most. Beyond them, the result is "at least".
 const ROWS_A_COUNT: u32 = 100_000;
 
-pub(super) async fn families(rows: RowReader<'_>, asked: &FamiliesAsked) -> ReadResult {
-    let FamiliesAsked { query, after, families_max } = asked;
+pub(super) async fn families(rows: RowReader<'_>, asked: &FamilyPageQuery) -> ReadResult {
+    let FamilyPageQuery { query, after, families_max } = asked;
     let page = rows.page(*after, *families_max, list_families::size, |tables, after, most| {
         let slice =
             read::families(tables, rows.now, rows.tenant, query, after.copied(), most as usize)?;
@@ -157,16 +155,16 @@ pub(super) fn session(rows: &RowReader<'_>, session: &SessionId) -> ReadResult {
     Ok(Response::GetSession(get_session::reply(rows.read, session)?))
 }
 
-pub(super) async fn sessions(rows: RowReader<'_>, asked: &SessionsAsked) -> ReadResult {
-    let SessionsAsked { subject, ended, after, rows_max } = asked;
+pub(super) async fn sessions(rows: RowReader<'_>, asked: &SessionPageQuery) -> ReadResult {
+    let SessionPageQuery { subject, ended, after, rows_max } = asked;
     let page = rows.page(after.clone(), *rows_max, session_bytes, |tables, after, most| {
         read::sessions(tables, rows.now, rows.tenant, subject, after, most, *ended)
     });
     Ok(Response::ListSessions(list_sessions::reply(rows.read, page.await?)?))
 }
 
-pub(super) async fn session_clients(rows: RowReader<'_>, asked: &ClientsAsked) -> ReadResult {
-    let ClientsAsked { session, after, rows_max } = asked;
+pub(super) async fn session_clients(rows: RowReader<'_>, asked: &ClientPageQuery) -> ReadResult {
+    let ClientPageQuery { session, after, rows_max } = asked;
     let size = |client: &ClientId| client.as_str().len();
     let page = rows.page(after.clone(), *rows_max, size, |tables, after, most| {
         read::session_clients(tables, rows.now, rows.tenant, session, after, most)
@@ -209,8 +207,8 @@ fn renew(node: &Node, tenant: &TenantId, record: &RecordView) {
     Permit::of_node().submit_and_forget(node, command, Instant::now() + RENEW_WITHIN);
 }
 
-pub(super) async fn records(rows: RowReader<'_>, asked: &RecordsAsked) -> ReadResult {
-    let RecordsAsked { kind, index, after, records_max } = asked;
+pub(super) async fn records(rows: RowReader<'_>, asked: &RecordPageQuery) -> ReadResult {
+    let RecordPageQuery { kind, index, after, records_max } = asked;
     let size = |record: &RecordView| record.value.len();
     let page = rows.page(*after, *records_max, size, |tables, after, most| {
         let page = read::records(tables, rows.now, rows.tenant, kind, index, after, most)?;
@@ -226,8 +224,8 @@ pub(super) fn lock(rows: &RowReader<'_>, lock: &LockName) -> ReadResult {
 }
 
 /// The result of a flight. `None` if it is still in progress, and the caller wants to wait.
-pub(super) fn flight(rows: &RowReader<'_>, asked: &FlightAsked) -> Option<ReadResult> {
-    let FlightAsked { lock, after, wait } = asked;
+pub(super) fn flight(rows: &RowReader<'_>, asked: &FlightQuery) -> Option<ReadResult> {
+    let FlightQuery { lock, after, wait } = asked;
     let flight =
         rows.read_rows(|tables, meta| read::flight(tables, meta, rows.tenant, lock, *after));
     match flight {
@@ -240,7 +238,7 @@ pub(super) fn flight(rows: &RowReader<'_>, asked: &FlightAsked) -> Option<ReadRe
 /// The caller, as one that waits for the result.
 pub(super) fn awaiting(
     asking: &PendingRead,
-    asked: &FlightAsked,
+    asked: &FlightQuery,
     caller: &Arc<ResponseQueue>,
 ) -> Awaiting {
     let until = Instant::now() + Duration::from_millis(asked.wait.0);
@@ -259,7 +257,7 @@ pub(super) fn revocation(rows: &RowReader<'_>, at: Position) -> ReadResult {
 
 pub(super) async fn dry_run(rows: RowReader<'_>, asked: &(Criteria, Except)) -> ReadResult {
     let (matching, except) = asked.clone();
-    let matched = count_matching(&rows, matching, Counted::Would(except)).await?;
+    let matched = count_matching(&rows, matching, MatchScope::Would(except)).await?;
     Ok(Response::RevokeWhere(revoke_where::reply_dry_run(rows.read, matched)))
 }
 
@@ -267,12 +265,13 @@ pub(super) async fn dry_run(rows: RowReader<'_>, asked: &(Criteria, Except)) -> 
 pub(crate) async fn count_matching(
     rows: &RowReader<'_>,
     matching: Criteria,
-    counted: Counted,
+    counted: MatchScope,
 ) -> Result<MatchCount, ReadError> {
     let mut walk = MatchWalk::new(matching, counted);
     loop {
-        let look =
-            rows.next_look(|tables| walk.look(tables, rows.now, rows.tenant, ROWS_A_LOOK as usize));
+        let look = rows.next_look(|tables| {
+            walk.count_more(tables, rows.now, rows.tenant, ROWS_A_LOOK as usize)
+        });
         if let Some(count) = look.await? {
             return Ok(count);
         }

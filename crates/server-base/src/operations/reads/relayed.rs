@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_raft::Consistency;
 use jeton_wire::codec::decode_message;
-use jeton_wire::decode::Asked;
+use jeton_wire::decode::CheckedRequest;
 use jeton_wire::operation;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
@@ -29,7 +29,7 @@ pub(crate) fn handed_on(request: v1::operation::Request, deadline: Instant) -> B
 pub fn asked(read: Bytes) -> Option<v1::Operation> {
     let operation = decode_message::<v1::Operation>(read).ok()?;
     let asked = operation::decode(operation.request.clone());
-    matches!(asked, Ok(Asked::Read(_))).then_some(operation)
+    matches!(asked, Ok(CheckedRequest::Read(_))).then_some(operation)
 }
 
 impl Reader {

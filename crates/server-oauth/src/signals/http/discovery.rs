@@ -11,8 +11,8 @@ use axum::http::header::{
     ETAG, HOST, HeaderMap, HeaderValue, IF_NONE_MATCH, VARY,
 };
 use axum::response::{IntoResponse, Response};
-use jeton_core::hex;
 use jeton_core::issuer::{self, Issuer};
+use jeton_core::text::hex;
 use jeton_server_api::http::json;
 use jeton_server_base::calls::failures::not_created;
 use jeton_server_base::calls::local_state::read_state;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use jeton_client::{FamilyId, NewFamily, OpaqueDigest, OpaqueToken, TenantId, UnixMs};
-use jeton_core::hex;
+use jeton_core::text::hex;
 use sha2::{Digest as _, Sha256};
 
 use super::rows::{Field, Row};
