@@ -88,7 +88,7 @@ fn each_name_that_the_codec_recognises_is_pinned_once() {
     let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("source is text");
     let (since, old) = (read(&core.join("codec/since.rs")), read(&core.join("codec/old.rs")));
     let structures = since.lines().filter(|line| line.contains(": OF_") && !line.contains("cfg"));
-    let structures = structures.filter_map(|line| line.split_whitespace().next());
+    let structures = structures.filter_map(|line| line.split('"').nth(1));
     let enumerations = old.lines().filter(|line| line.contains("\" => Doubled"));
     let enumerations = enumerations.filter_map(|line| line.split('"').nth(1));
     let names: Vec<&str> = structures.chain(enumerations).collect();

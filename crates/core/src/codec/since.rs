@@ -12,11 +12,11 @@ use crate::command::level::Level;
 pub(super) const FIRST_FORM: Level = Level::OF_SIGNALS;
 
 macro_rules! since {
-    ($($(#[$when:meta])? $structure:ident { $($field:ident: $level:ident),* $(,)? })*) => {
+    ($($(#[$when:meta])? $structure:literal { $($field:ident: $level:ident),* $(,)? })*) => {
         /// The fields of a structure that were added later.
         pub(super) fn later_fields(structure: &str) -> &'static [(&'static str, Level)] {
             match structure {
-                $($(#[$when])? stringify!($structure) => {
+                $($(#[$when])? $structure => {
                     &[$((stringify!($field), Level::$level)),*]
                 })*
                 _ => &[],
@@ -26,23 +26,23 @@ macro_rules! since {
 }
 
 since! {
-    CreateFamily { grant: OF_GRANTS, parent: OF_GRANTS }
-    CreateSession { proof: OF_GRANTS }
-    TouchSession { client: OF_GRANTS, proof: OF_GRANTS }
-    Consume { keep_value: OF_GRANTS }
-    PutRecord { ends_at: OF_GRANTS, idle: OF_GRANTS, made_from: OF_GRANTS, created: OF_CREATED }
-    UpdateRecord { created: OF_CREATED }
-    DeleteRecord { created: OF_CREATED }
-    RecordVersion { created: OF_CREATED }
-    RecordRoots { grant: OF_GRANTS }
-    RecordRow { value_kept: OF_GRANTS, idle: OF_GRANTS, last: OF_GRANTS }
-    RecordView { idle: OF_GRANTS }
-    SessionRow { proof: OF_GRANTS }
-    TenantRow { older_tokens_until: OF_SIGNALS }
-    StatusPlaces { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
-    Erased { open: OF_LASTING_REVOCATIONS }
-    Place { after_record: OF_BUDGETS }
-    Stream { pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS }
-    #[cfg(test)] Inner { more: OF_CREATED }
-    #[cfg(test)] Outer { older: OF_GRANTS, newer: OF_CREATED, list: OF_CREATED }
+    "CreateFamily" { grant: OF_GRANTS, parent: OF_GRANTS }
+    "CreateSession" { proof: OF_GRANTS }
+    "TouchSession" { client: OF_GRANTS, proof: OF_GRANTS }
+    "Consume" { keep_value: OF_GRANTS }
+    "PutRecord" { ends_at: OF_GRANTS, idle: OF_GRANTS, made_from: OF_GRANTS, created: OF_CREATED }
+    "UpdateRecord" { created: OF_CREATED }
+    "DeleteRecord" { created: OF_CREATED }
+    "RecordVersion" { created: OF_CREATED }
+    "RecordRoots" { grant: OF_GRANTS }
+    "RecordRow" { value_kept: OF_GRANTS, idle: OF_GRANTS, last: OF_GRANTS }
+    "RecordView" { idle: OF_GRANTS }
+    "SessionRow" { proof: OF_GRANTS }
+    "TenantRow" { older_tokens_until: OF_SIGNALS }
+    "Places" { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
+    "Erased" { open: OF_LASTING_REVOCATIONS }
+    "Place" { after_record: OF_BUDGETS }
+    "Stream" { pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS }
+    #[cfg(test)] "Inner" { more: OF_CREATED }
+    #[cfg(test)] "Outer" { older: OF_GRANTS, newer: OF_CREATED, list: OF_CREATED }
 }
