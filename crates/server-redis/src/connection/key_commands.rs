@@ -235,15 +235,15 @@ impl Session {
             // The state machine answers with newer rows than this node has.
             return self.write(permit, tenant, run).await;
         }
-        let (keys, space) = (self.key_reader(tenant, "redis").await?, (tenant, run.db));
+        let (keys, db) = (self.key_reader(tenant, "redis").await?, run.db);
         let look = |rows: &MeteredRows<'_, '_>, now| match redis::holds(
             rows,
             now,
-            space.0,
-            space.1,
+            tenant,
+            db,
             &run.guards,
         )? {
-            true => redis::answer(rows, now, space.0, space.1, &run.steps, run.whole).map(Some),
+            true => redis::answer(rows, now, tenant, db, &run.steps, run.whole).map(Some),
             false => Ok(None),
         };
         keys.read_rows(look).await

@@ -38,7 +38,7 @@ struct ScanOptions<'a> {
 /// The keys of a database at a moment.
 struct Keys<'a> {
     reader: KeyReader<'a>,
-    space: (&'a TenantId, u8),
+    db: u8,
     /// What its pattern has cost beyond the usual.
     unusual: Budget,
 }
@@ -51,9 +51,9 @@ impl Keys<'_> {
         rows_max: usize,
         wanted: &ScanOptions<'_>,
     ) -> Result<(Vec<RedisAnswer>, u64), RedisError> {
-        let space = self.space;
+        let (tenant, db) = (self.reader.reads.tenant, self.db);
         let page = self.reader.read_rows(|rows, now| {
-            let page = redis::page(rows, now, space.0, space.1, cursor, rows_max)?;
+            let page = redis::page(rows, now, tenant, db, cursor, rows_max)?;
             let budget = Budget::new(Work::STEP);
             let fits = |(name, kind): &(Bytes, redis::KeyType)| {
                 wanted.pattern.is_none_or(|wanted| pattern::matches(wanted, name, &budget))
@@ -91,7 +91,7 @@ impl Session {
             .transpose()
             .map_err(|_| error_of(&failures::reads_too_costly()))?;
         let reader = self.key_reader(tenant, "redis scan").await?;
-        let mut keys = Keys { reader, space: (tenant, self.db), unusual: Budget::new(Work::STEP) };
+        let mut keys = Keys { reader, db: self.db, unusual: Budget::new(Work::STEP) };
         let all = ScanOptions::default();
         match (name, args) {
             ("scan", [cursor, options @ ..]) => scan(&mut keys, cursor, options).await,
