@@ -1,6 +1,6 @@
 //! The gRPC services. Their methods check the request, call the dispatcher or the node, and answer.
-//! One function in [`unary`] answers the calls of all operations. Other methods are in the table of
-//! [`methods`], and the pipeline and the watch are services of their own.
+//! [`routes`] passes the calls of all operations to the dispatcher. Other methods are in the
+//! [`method_table`], and the pipeline and the watch are services of their own.
 
 pub mod admin;
 pub mod before_start;

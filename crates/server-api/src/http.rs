@@ -1,19 +1,15 @@
-//! HTTP beside gRPC, on the same port: probes, metrics, OAuth's revocation and introspection, and
-//! the whole API as JSON.
+//! HTTP beside gRPC, on the same port: the whole API as JSON, probes, metrics and the console.
 //!
 //! ```text
-//!  request ─▶ Port ─┬─ content-type application/grpc… ─▶ Routes (gRPC)
-//!                   └─ else ─▶ Web ─┬─ /livez /readyz /metrics /openapi.json /console
-//!                                   ├─ /.well-known/… /t/{tenant}/… ─▶ signals
-//!                                   ├─ /oauth2/…              ─▶ dispatcher
-//!                                   ├─ /v1/WatchService/Watch ─▶ the same Routes, as events
-//!                                   ├─ /v1/{service}/{method} ─▶ dispatcher
-//!                                   └─ /admin/v1/…            ─▶ the same Routes, in-process
+//!  router ─┬─ /livez /readyz /metrics /openapi.json /console
+//!          ├─ /v1/{service}/{method} ─▶ dispatcher
+//!          ├─ /v1/WatchService/Watch ─▶ its gRPC service, as server-sent events
+//!          ├─ /admin/v1/…            ─▶ its gRPC service, in-process
+//!          └─ the routers of other protocols, such as OAuth
 //! ```
 //!
-//! The [gate](jeton_server::port::gate) has already checked the callers, except those of probes,
-//! OAuth and Shared Signals. This module contains no rule of the state machine, and no request may
-//! make it panic. Answers and log lines never contain what a caller sent as a token or a secret.
+//! This module contains no rule of the state machine, and no request may make it panic. Answers and
+//! log lines never contain what a caller sent as a token or a secret.
 
 mod batch;
 pub mod body;

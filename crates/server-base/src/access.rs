@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  connection, header ─▶ Caller ─▶ its identity (directory.rs, from the replicated state)
-//!                              └─▶ its permission (needs.rs): for the method, then for the tenant
+//!                              └─▶ its permission (permissions.rs): for the method and tenant
 //! ```
 //!
 //! Each call is checked when it arrives, before its message is decoded. If the permission depends

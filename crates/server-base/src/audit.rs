@@ -2,9 +2,9 @@
 //! changed or removed are detected.
 //!
 //! ```text
-//!  calls of operators (calls.rs) ─┐
-//!  refusals ──────────────────────┼─▶ line.rs ─▶ keeper.rs, a thread ─▶ log.rs: number, code, file
-//!  permits of the admission ──────┘                    └─ once a second: its last line ─▶ cluster
+//!  operator_calls ─┐
+//!  refusals ───────┼─▶ line ─▶ writer, a thread ─▶ files: number, code, file
+//!  permits ────────┘             └─ once a second: its last line ─▶ cluster
 //! ```
 //!
 //! These are always logged: calls of operators, whatever their outcome; callers without

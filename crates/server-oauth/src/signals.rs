@@ -3,7 +3,7 @@
 //! ```text
 //!  feed (replicated) ─▶ events ─▶ outbox ─┬─▶ a receiver polls any node    http/poll.rs
 //!    what happened      as JSON  progress │
-//!                                         └─▶ the leader calls it          delivery.rs
+//!                                         └─▶ the leader calls it          push.rs
 //! ```
 //!
 //! There is no queue. Pending events are made from the feed each time they are sent, and only the

@@ -149,11 +149,10 @@ impl MethodTable {
         })
     }
 
-    fn add(
-        mut self,
-        path: &'static str,
-        answer: impl Fn(Arc<Services>, http::Request<Body>) -> ResponseFuture + Send + Sync + 'static,
-    ) -> Self {
+    fn add<F>(mut self, path: &'static str, answer: F) -> Self
+    where
+        F: Fn(Arc<Services>, http::Request<Body>) -> ResponseFuture + Send + Sync + 'static,
+    {
         let services = Arc::clone(&self.services);
         let answer = move |request| answer(Arc::clone(&services), request);
         self.by_path.insert(path, LocalService::from_fn(answer));

@@ -69,7 +69,7 @@ pub struct PacedReads<'a> {
     pub pacer: &'a ReadPacer,
     pub node: &'a Node,
     pub tenant: &'a TenantId,
-    /// See [`crate::limits::CallerShare::number`].
+    /// The number by which the caller takes turns.
     pub caller: u64,
     pub kind: &'static str,
 }

@@ -16,7 +16,7 @@
 //!
 //! Nothing interrupts Lua while it compiles, or enlarges a table. With keys that were chosen to
 //! collide, both take quadratic time. That costs one of the tenant's own threads, and the client
-//! gets its error in time (`redis/scripts/threads.rs`).
+//! gets its error in time (`scripts/threads.rs`).
 
 use std::rc::Rc;
 use std::sync::OnceLock;

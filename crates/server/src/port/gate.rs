@@ -1,22 +1,18 @@
 //! The way of a request from its connection to its answer. Every request to the client port, by
 //! gRPC or HTTP, passes these steps in this order:
 //!
-//! 1. **Caller**: its certificate, the key in a header ([`access`]), and its address, which a
-//!    [proxy](jeton_server_base::connections::proxies) may report.
-//! 2. **Connections**: a caller that identifies itself gets a [place](connection_limit) for its
-//!    connection ([`newcomer`]). If none is free, only a few calls are answered at once. The others
-//!    wait until another connection closes.
+//! 1. **Caller**: its certificate, the key in a header ([`access`]), and its address, which a proxy
+//!    may report.
+//! 2. **Connections**: a caller that identifies itself gets a place for its connection
+//!    ([`newcomer`]). If none is free, only a few calls are answered at once. The others wait until
+//!    another connection closes.
 //! 3. **Start**: a node that has not started reports its status, accepts the request to form a
 //!    cluster, and refuses everything else.
 //! 4. **Deadline**: a call whose deadline has passed is refused ([`deadline`]).
-//! 5. **Access**: whether the caller may call the method. Its permission in a tenant is checked
-//!    when the tenant is known.
-//! 6. **Room for the answer**: callers that don't read their answers get no more pages
-//!    ([`unread`]).
-//! 7. **The answer**: by the call's [service](jeton_server_api::grpc::routes), which the audit log
-//! wraps; or by
-//!    [`http`]. There the message is decoded. Each operation is then counted for the limits of its
-//!    caller and tenant, and checked for access to its tenant ([`jeton_server_base::operations::dispatcher`]).
+//! 5. **Access**: a caller that may call the method in no tenant is refused before its message is
+//!    read.
+//! 6. **Room for the answer**: callers that don't read their answers get no more pages.
+//! 7. **The answer**: its protocol decodes the message, and has each operation admitted.
 //!
 //! Each step refuses with a [`Failure`]. [`port::refuse`] converts it into the format of the
 //! request.
