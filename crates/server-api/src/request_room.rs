@@ -48,9 +48,7 @@ impl RequestRoom {
         Self { free_kib, callers: Shares::new(share) }
     }
 
-    /// Waits until a request of this size may be read. `caller` is [its number].
-    ///
-    /// [its number]: jeton_server_base::limits::Asker::number
+    /// Waits until a request of this size may be read. `caller` is its number.
     pub(crate) async fn take(&self, caller: u64, bytes: usize) -> Result<TakenRoom, Failure> {
         let taking = async {
             let of_share = self.callers.take(&caller, kib(bytes)).await;
