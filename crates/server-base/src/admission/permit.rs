@@ -23,8 +23,8 @@ use crate::traces::context::Trace;
 const FREQUENT: [&str; 6] =
     ["RevokeFamily", "RevokeToken", "RevokeAccessToken", "EndSession", "DeleteRecord", "Transact"];
 
-/// An action that was admitted. It counts as in flight until the last clone is dropped. Then it
-/// also gets its line in the audit log, if it belongs there and was proposed.
+/// An action that was admitted. It counts as in flight until the last clone is dropped. If it
+/// belongs in the audit log, each command that it proposes gets a line.
 #[derive(Clone)]
 pub struct Permit {
     /// The number by which its caller takes turns.
@@ -88,7 +88,7 @@ impl Permit {
         self.submit(node, Submission { command, received: Instant::now(), deadline, tag: 0, sink });
     }
 
-    /// Keeps the outcome of a submitted command for the audit log.
+    /// Writes the outcome of a submitted command to the audit log.
     pub(crate) fn note_reply(&self, replied: &Result<Reply, ProposeError>) {
         let Some(entry) = &self.entry else { return };
         let mut details = entry.details.lock();
@@ -101,6 +101,13 @@ impl Permit {
             Ok(Err(refused)) => Some(ProposalResult::Failed(refusal::failure(refused.clone()))),
             Err(error) => Some(ProposalResult::Failed(failures::of_proposal(error, None))),
         };
+        // Callers try these again and again. Only their last attempt gets a line.
+        if !matches!(
+            replied,
+            Err(ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. })
+        ) {
+            entry.write(&mut details);
+        }
     }
 
     /// Proposes a command whose request arrived at `received`, and waits for its reply.
@@ -202,7 +209,7 @@ impl ReplySink for OneReply {
     }
 }
 
-/// A line of the audit log that is written when this is dropped, even if the caller has gone.
+/// A line of the audit log. If no reply has come when this is dropped, it is written then.
 pub(super) struct AuditEntry {
     audit: Arc<Audit>,
     actor: Actor,
@@ -216,7 +223,7 @@ struct AuditDetails {
     request: Option<Value>,
     trace: Option<Trace>,
     position: Option<u64>,
-    /// `None`: nothing was proposed, or there was nothing to do. Then there is no line.
+    /// `None`: nothing was proposed, there was nothing to do, or the line is written already.
     result: Option<ProposalResult>,
 }
 
@@ -235,28 +242,33 @@ impl AuditEntry {
     ) -> Self {
         Self { audit, actor, action, tenant: tenant.map(str::to_owned), details: Mutex::default() }
     }
-}
 
-impl Drop for AuditEntry {
-    fn drop(&mut self) {
-        let AuditDetails { request, trace, position, result } = self.details.get_mut();
-        let outcome = match result {
+    fn write(&self, details: &mut AuditDetails) {
+        let AuditDetails { request, trace, position, result } = details;
+        let result = result.take();
+        let outcome = match &result {
             None => return,
             Some(ProposalResult::Done) => Outcome::Success,
             Some(ProposalResult::Failed(failure)) => audit::outcome_of(failure),
             Some(ProposalResult::Unknown) => Outcome::Unknown,
         };
-        self.actor.trace = trace.or(self.actor.trace);
+        let actor = Actor { trace: trace.or(self.actor.trace), ..self.actor.clone() };
         let (tenant, request, position) = (self.tenant.as_deref(), request.as_ref(), *position);
         let event = AuditEvent {
             tenant,
             request,
             position,
-            ..AuditEvent::new(&self.actor, self.action, outcome)
+            ..AuditEvent::new(&actor, self.action, outcome)
         };
         match FREQUENT.contains(&self.action) {
             true => self.audit.note_logout(&event),
             false => self.audit.note(&event),
         }
+    }
+}
+
+impl Drop for AuditEntry {
+    fn drop(&mut self) {
+        self.write(&mut self.details.lock());
     }
 }
