@@ -9,9 +9,10 @@ use jeton_wire::decode::Consistency;
 use jeton_wire::revocation::check_access;
 
 use crate::answer::{Read, Revoked};
+use crate::builder::Checks;
 use crate::client::Deadline;
 use crate::client::tenant::{Tenant, done, read, revoked};
-use crate::error::{Error, Violation};
+use crate::error::Error;
 use crate::id::{IntoId, checked};
 
 impl Tenant {
@@ -104,34 +105,16 @@ impl Tenant {
 }
 
 fn owned(field: &str, claims: &Claims<'_>) -> Result<AccessClaims, Error> {
-    let mut violations = Vec::new();
+    let mut checks = Checks::default();
     let owned = AccessClaims {
-        jti: id(claims.jti, "jti", field, &mut violations),
-        subject: id(claims.subject, "subject", field, &mut violations),
-        client: id(claims.client, "client", field, &mut violations),
-        device: id(claims.device, "device", field, &mut violations),
-        session: id(claims.session, "session", field, &mut violations),
+        jti: claims.jti.and_then(|id| checks.id("jti", id)),
+        subject: claims.subject.and_then(|id| checks.id("subject", id)),
+        client: claims.client.and_then(|id| checks.id("client", id)),
+        device: claims.device.and_then(|id| checks.id("device", id)),
+        session: claims.session.and_then(|id| checks.id("session", id)),
         family: claims.family,
         position: claims.position,
         issued_at: claims.issued_at,
     };
-    if violations.is_empty() { Ok(owned) } else { Err(Error::InvalidArgument { violations }) }
-}
-
-fn id<'a, T>(
-    text: Option<&'a str>,
-    field: &str,
-    within: &str,
-    violations: &mut Vec<Violation>,
-) -> Option<T>
-where
-    &'a str: IntoId<T>,
-{
-    match text?.into_id() {
-        Ok(id) => Some(id),
-        Err(error) => {
-            violations.push(Violation::new(&format!("{within}.{field}"), error.to_string()));
-            None
-        }
-    }
+    checks.done().map(|()| owned).map_err(|error| error.inside(field))
 }

@@ -17,11 +17,20 @@ impl Checks {
         id.into_id().map_err(|error| self.0.push(Violation::new(field, error.to_string()))).ok()
     }
 
-    /// Returns `checked` if there were no errors.
-    pub(crate) fn done<T>(&self, checked: Option<T>) -> Result<T, Error> {
-        match checked {
-            Some(checked) if self.0.is_empty() => Ok(checked),
-            _ => Err(Error::InvalidArgument { violations: self.0.clone() }),
+    /// Returns the id, or a placeholder if it is invalid. A placeholder is never sent, because
+    /// [`Self::done`] fails.
+    pub(crate) fn required<T>(&mut self, field: &str, id: impl IntoId<T>) -> T
+    where
+        &'static str: IntoId<T>,
+    {
+        self.id(field, id).unwrap_or_else(|| "invalid".into_id().expect("a good name"))
+    }
+
+    /// Fails if there were errors.
+    pub(crate) fn done(&self) -> Result<(), Error> {
+        match self.0.is_empty() {
+            true => Ok(()),
+            false => Err(Error::InvalidArgument { violations: self.0.clone() }),
         }
     }
 }
@@ -73,19 +82,19 @@ macro_rules! proves_keys {
     };
 }
 
-/// Defines the setters of the caller's own data in a new object: `attributes` and `payload`,
-/// optionally in a field.
+/// Defines the setters of the caller's own data in a new object: `attributes` and `payload` of
+/// the builder's command `create`.
 macro_rules! carries {
-    ($builder:ty $(, $field:ident)?) => {
+    ($builder:ty) => {
         $crate::builder::setters!(self: $builder {
             /// Adds an attribute of your own: at most 16, with names of up to 64 and values of up
             /// to 256 bytes.
             pub fn attribute(name: &str, value: &str) =>
-                self$(.$field)?.attributes.push((name.into(), value.into()));
+                self.create.attributes.push((name.into(), value.into()));
 
             /// Sets a payload of your own, at most 64 KiB. The store doesn't interpret it.
             pub fn payload(payload: impl Into<bytes::Bytes>) =>
-                self$(.$field)?.payload = payload.into();
+                self.create.payload = payload.into();
         });
     };
 }

@@ -73,7 +73,8 @@ impl From<Instant> for Deadline {
 #[derive(Clone)]
 pub struct Client {
     router: Arc<Router>,
-    renewer: Arc<Renewer>,
+    /// The task that renews this client's leases.
+    pub(crate) renewer: Arc<Renewer>,
 }
 
 impl std::fmt::Debug for Client {
@@ -91,10 +92,8 @@ impl Client {
     pub fn connect(config: Config) -> Calling<'static, Self> {
         Box::pin(async move {
             let config = config.checked()?;
-            match Router::connect(config).await {
-                Ok(router) => Ok(Self { router, renewer: Arc::default() }),
-                Err(why) => Err(Error::Unavailable { why }),
-            }
+            let router = Router::connect(config).await.map_err(|why| Error::Unavailable { why })?;
+            Ok(Self { router, renewer: Arc::default() })
         })
     }
 
@@ -103,7 +102,7 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidArgument`] if the name is not valid for a tenant.
     pub fn tenant(&self, tenant: impl IntoId<TenantId>) -> Result<Tenant, Error> {
-        Ok(Tenant::new(self.clone(), checked("tenant", tenant)?))
+        Ok(Tenant { client: self.clone(), tenant: checked("tenant", tenant)? })
     }
 
     /// Returns the configuration.
@@ -118,9 +117,14 @@ impl Client {
 
     /// Draws a request id for a mutation.
     pub(crate) fn new_request_id(&self) -> Result<RequestId, Error> {
-        let mut id = [0; 16];
-        self.fill(&mut id)?;
-        Ok(RequestId(id))
+        self.random().map(RequestId)
+    }
+
+    /// Draws random bytes that are no secret. Secrets use [`Self::fill`], so that no copy remains.
+    pub(crate) fn random<const N: usize>(&self) -> Result<[u8; N], Error> {
+        let mut bytes = [0; N];
+        self.fill(&mut bytes)?;
+        Ok(bytes)
     }
 
     /// Sends one operation through the pipeline, and repeats it as far as that is safe. `make`
@@ -142,7 +146,7 @@ impl Client {
         deadline: Deadline,
         make: impl Fn() -> Request + Send + Sync + 'a,
     ) -> Calling<'a, Response> {
-        let retry = Retry::new(self.router.config(), repeat, deadline.0).paced(pace);
+        let retry = Retry::new(self.config(), repeat, pace, deadline.0);
         self.operate(retry, deadline, Box::new(make))
     }
 
@@ -171,7 +175,7 @@ impl Client {
         deadline: Deadline,
         make: Make<'a>,
     ) -> Calling<'a, Bytes> {
-        let retry = Retry::new(self.router.config(), repeat, deadline.0);
+        let retry = Retry::new(self.config(), repeat, self.attempt_timeout(), deadline.0);
         Box::pin(async move {
             let attempt = |node: Arc<Node>, attempt: Attempt| {
                 let stamp = attempt.stamp_now();
@@ -185,11 +189,6 @@ impl Client {
     /// Returns the time limit of an operation's first attempt.
     pub(crate) fn attempt_timeout(&self) -> Duration {
         self.router.config().attempt_timeout
-    }
-
-    /// Returns the task that renews this client's leases.
-    pub(crate) fn renewer(&self) -> &Arc<Renewer> {
-        &self.renewer
     }
 
     /// Repeats `attempt` on one node after the other, as far as that is safe, until it is answered

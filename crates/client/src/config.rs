@@ -121,15 +121,14 @@ impl Config {
         }
         for (place, endpoint) in self.endpoints.iter_mut().enumerate() {
             let plain = self.tls.is_some() && endpoint.starts_with("http://");
+            let field = format!("endpoints[{place}]");
             match uri(endpoint) {
                 Ok(_) if plain => {
                     let problem = "has the scheme http, but TLS is on: write https, or host:port";
-                    violations.push(Violation::new(&format!("endpoints[{place}]"), problem));
+                    violations.push(Violation::new(&field, problem));
                 }
                 Ok(uri) => *endpoint = uri,
-                Err(problem) => {
-                    violations.push(Violation::new(&format!("endpoints[{place}]"), problem));
-                }
+                Err(problem) => violations.push(Violation::new(&field, problem)),
             }
         }
         let durations = [

@@ -148,7 +148,7 @@ impl Tenant {
         }
         let len = KEY_BYTES + (openers.len() + 1) * NONCE_BYTES;
         let mut random = Zeroizing::new(vec![0; len]);
-        self.client().fill(&mut random)?;
+        self.client.fill(&mut random)?;
         Ok(seal(&context(self.id(), kind, &key), value.as_ref(), openers, &random))
     }
 

@@ -123,11 +123,21 @@ impl Error {
         }
     }
 
-    pub(crate) fn protocol(what: impl Into<String>) -> Self {
-        Self::Protocol { what: what.into() }
+    pub(crate) fn protocol(what: impl ToString) -> Self {
+        Self::Protocol { what: what.to_string() }
     }
 
     pub(crate) fn violation(field: &str, problem: impl Into<String>) -> Self {
         Self::InvalidArgument { violations: vec![Violation::new(field, problem)] }
+    }
+
+    /// Puts `path` before the fields that the error names.
+    pub(crate) fn inside(mut self, path: &str) -> Self {
+        if let Self::InvalidArgument { violations } = &mut self {
+            for violation in violations {
+                violation.field = format!("{path}.{}", violation.field);
+            }
+        }
+        self
     }
 }

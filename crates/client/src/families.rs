@@ -36,7 +36,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Issued, Error> {
         let (create, secret) = self.native_family(new)?;
-        let answered = self.create(&create, deadline.into()).await?;
+        let answered = self.change(self.header(None)?, &create, deadline).await?;
         self.first_token(create.family, secret, answered)
     }
 
@@ -60,17 +60,7 @@ impl Tenant {
         let (created, position) = first(family, answered)?;
         let issued = Issued::new(&self.tenant, secret, &created.token, position)
             .ok_or_else(|| Error::protocol("a native token has no mac"))?;
-        let (evicted, over_soft_quota) = (created.evicted, created.over_soft_quota);
-        Ok(Issued { evicted, over_soft_quota, ..issued })
-    }
-
-    /// Sends the creation of a family.
-    pub(crate) async fn create(
-        &self,
-        create: &CreateFamily,
-        deadline: Deadline,
-    ) -> Result<WriteOutcome<create_family::Created>, Error> {
-        self.change(self.header(None)?, create, deadline).await
+        Ok(Issued { evicted: created.evicted, over_soft_quota: created.over_soft_quota, ..issued })
     }
 
     /// Exchanges a token for its successor. If several callers present the same token at once, one
@@ -180,7 +170,7 @@ impl Tenant {
         check: Check,
         deadline: impl Into<Deadline>,
     ) -> Result<Validation, Error> {
-        check.checked()?;
+        check.checks.done()?;
         let (token, mac) = token.shown();
         let make = || {
             let token = encode::presented(&token, mac.as_ref());

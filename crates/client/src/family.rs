@@ -32,11 +32,8 @@ impl NewFamily {
     /// The authorization that `subject` gave to `client`.
     pub fn new(subject: impl IntoId<SubjectId>, client: impl IntoId<ClientId>) -> Self {
         let mut checks = Checks::default();
-        // These stand for invalid names. The command is never sent, because `checks` has an error.
-        let subject = checks.id("subject", subject);
-        let subject = subject.unwrap_or_else(|| SubjectId::new("invalid").expect("a good name"));
-        let client = checks.id("client", client);
-        let client = client.unwrap_or_else(|| ClientId::new("invalid").expect("a good name"));
+        let subject = checks.required("subject", subject);
+        let client = checks.required("client", client);
         let (family, digest) = (FamilyId([0; 16]), SecretDigest([0; 16]));
         let create = CreateFamily::new(family, digest, subject, client);
         Self { checks, create, family: None, code: None }
@@ -49,9 +46,10 @@ impl NewFamily {
         digest: SecretDigest,
         opaque: bool,
     ) -> Result<CreateFamily, Error> {
-        let create = self.checks.done(Some(self.create))?;
+        self.checks.done()?;
         let code = self.code.map(Consumption::checked).transpose()?.map(Box::new);
-        Ok(CreateFamily { family: self.family.unwrap_or(drawn), digest, opaque, code, ..create })
+        let family = self.family.unwrap_or(drawn);
+        Ok(CreateFamily { family, digest, opaque, code, ..self.create })
     }
 }
 
@@ -120,13 +118,13 @@ setters!(self: NewFamily {
     pub fn code(code: Consumption) => self.code = Some(code);
 });
 
-carries!(NewFamily, create);
+carries!(NewFamily);
 
 /// The client that rotates, and where the request comes from.
 #[derive(Debug, Clone)]
 pub struct RotateContext {
     checks: Checks,
-    client: Option<ClientId>,
+    client: ClientId,
     pub(crate) binding: Binding,
     pub(crate) origin: Origin,
     pub(crate) request: Option<RequestId>,
@@ -137,7 +135,7 @@ impl RotateContext {
     /// The client that presents the token.
     pub fn new(client: impl IntoId<ClientId>) -> Self {
         let mut checks = Checks::default();
-        let client = checks.id("client", client);
+        let client = checks.required("client", client);
         Self {
             checks,
             client,
@@ -149,7 +147,7 @@ impl RotateContext {
     }
 
     pub(crate) fn checked(&self) -> Result<&ClientId, Error> {
-        self.checks.done(self.client.as_ref())
+        self.checks.done().map(|()| &self.client)
     }
 }
 
@@ -177,7 +175,7 @@ proves_keys!(RotateContext);
 /// What a token must prove to be valid, and how fresh the answer must be.
 #[derive(Debug, Clone, Default)]
 pub struct Check {
-    checks: Checks,
+    pub(crate) checks: Checks,
     pub(crate) client: Option<ClientId>,
     pub(crate) binding: Binding,
     pub(crate) consistency: Consistency,
@@ -188,10 +186,6 @@ impl Check {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
-    }
-
-    pub(crate) fn checked(&self) -> Result<(), Error> {
-        self.checks.done(Some(()))
     }
 }
 

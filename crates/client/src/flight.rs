@@ -188,8 +188,7 @@ impl Tenant {
             Err(_) => return Err(FlightError::Lost),
         };
         let fence = lease.fence();
-        let mut nonce = [0; NONCE_BYTES];
-        self.client().fill(&mut nonce)?;
+        let nonce = self.client.random()?;
         let sealed = seal(&flight.secret, self.id(), lock, fence, &done, &nonce);
         let name = lease.name().clone();
         // The others need the result, even if the work took longer than this caller's deadline.

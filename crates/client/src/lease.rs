@@ -85,7 +85,7 @@ impl Lease {
 
     /// Has the client renew the lease from now on.
     pub(crate) fn keep(&self) {
-        self.hold.tenant.client().renewer().take_in(&self.hold);
+        self.hold.tenant.client.renewer.take_in(&self.hold);
     }
 
     /// Returns the lease's name: lock, holder and fence.

@@ -132,7 +132,7 @@ impl Tenant {
         page: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<FamilyPage>, Error> {
-        families.checks.done(Some(()))?;
+        families.checks.done()?;
         let page = page.unwrap_or_default();
         if families.page_size == 0 {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 families"));
@@ -157,7 +157,7 @@ impl Tenant {
         families: &Families,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<FamilyCount>, Error> {
-        families.checks.done(Some(()))?;
+        families.checks.done()?;
         let Families { query, consistency, .. } = families;
         let count = read!(self, CountFamilies by count_families(query, *consistency), deadline)?;
         Ok(count.map(|Count { families, at_least }| FamilyCount { families, at_least }))

@@ -36,7 +36,7 @@ const OLD_PART: u32 = 10;
 #[derive(Debug, Clone)]
 pub struct NewLease {
     checks: Checks,
-    lock: Option<LockName>,
+    lock: LockName,
     holder: Option<HolderId>,
     ttl: Duration,
     wait: Duration,
@@ -46,7 +46,7 @@ impl NewLease {
     /// Requests this lock. Its name has 1 to 256 bytes, which the callers agree on.
     pub fn new(lock: impl IntoId<LockName>) -> Self {
         let mut checks = Checks::default();
-        let lock = checks.id("lock", lock);
+        let lock = checks.required("lock", lock);
         Self { checks, lock, holder: None, ttl: TTL_DEFAULT, wait: Duration::ZERO }
     }
 }
@@ -134,7 +134,8 @@ impl Tenant {
         new: NewLease,
         deadline: impl Into<Deadline>,
     ) -> Result<Acquisition, Error> {
-        let lock = new.checks.done(new.lock)?;
+        new.checks.done()?;
+        let lock = new.lock;
         let holder = match new.holder {
             Some(holder) => holder,
             None => self.random_holder()?,
@@ -188,17 +189,17 @@ impl Tenant {
         let make = || acquire.request(Header::new(self.id(), name));
         // An attempt lasts as long as the wait: a repetition would only find the same place in the
         // queue.
-        let pace = wait + self.client().attempt_timeout();
-        let response = self.client().call_paced(Repeat::Named, pace, deadline, make).await;
-        if response.as_ref().is_ok() || response.as_ref().is_err_and(|e| !e.outcome_unknown()) {
+        let pace = wait + self.client.attempt_timeout();
+        let response = self.client.call_paced(Repeat::Named, pace, deadline, make).await;
+        if !response.as_ref().is_err_and(Error::outcome_unknown) {
             withdrawal.armed = None;
         }
         answer_to::<Acquire>(response?)
     }
 
     fn random_holder(&self) -> Result<HolderId, Error> {
-        let id = self.client().new_request_id()?;
-        HolderId::new(&id.to_string()).map_err(|error| Error::protocol(error.to_string()))
+        let id = self.client.new_request_id()?;
+        HolderId::new(&id.to_string()).map_err(Error::protocol)
     }
 
     /// Renews leases for another full duration from now, at most 256 at once. Returns the indexes
@@ -211,7 +212,7 @@ impl Tenant {
         leases: &[LeaseName],
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<usize>, Error> {
-        let pace = self.client().attempt_timeout();
+        let pace = self.client.attempt_timeout();
         self.renew_paced(leases, pace, deadline.into()).await
     }
 
@@ -276,8 +277,8 @@ impl Tenant {
             let asked = FlightQuery { lock: lock.clone(), after, wait };
             Request::Await(r#await::encode(self.id(), &asked, Consistency::Linearizable))
         };
-        let pace = wait + self.client().attempt_timeout();
-        let response = self.client().call_paced(Repeat::Read, pace, deadline, make).await?;
+        let pace = wait + self.client.attempt_timeout();
+        let response = self.client.call_paced(Repeat::Read, pace, deadline, make).await?;
         let seen = decoded!(response, Await, r#await::answer)?;
         Ok(match seen.outcome.map_err(Error::Refused)? {
             Flight::Landed { fence, sealed } => Awaited::Landed { fence, sealed },

@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 use crate::answer::Read;
 use crate::client::Deadline;
-use crate::client::tenant::{self, Tenant, decoded, split};
+use crate::client::tenant::{self, Tenant, decoded};
 use crate::error::Error;
 use crate::family::{NewFamily, RotateContext};
 use crate::token::{Issued, RefreshToken};
@@ -212,8 +212,8 @@ impl Tenant {
         first: &OpaqueToken,
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<OpaqueToken>, Error> {
-        let create = self.opaque_family(new, first)?;
-        let answered = self.create(&create, deadline.into()).await?;
+        let create = self.opaque_family(new, first.into())?;
+        let answered = self.change(self.header(None)?, &create, deadline).await?;
         self.first_opaque_token(create.family, first, answered)
     }
 
@@ -229,25 +229,20 @@ impl Tenant {
         first: OpaqueDigest,
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<()>, Error> {
-        let mut family = [0; 16];
-        self.client().fill(&mut family)?;
-        let create = new.command(FamilyId(family), first.0, true)?;
-        let answered = self.create(&create, deadline.into()).await?;
+        let create = self.opaque_family(new, first)?;
+        let answered = self.change(self.header(None)?, &create, deadline).await?;
         let (created, position) = tenant::first(create.family, answered)?;
         let issued = Issued::of((), &created.token, position);
-        let (evicted, over_soft_quota) = (created.evicted, created.over_soft_quota);
-        Ok(Issued { evicted, over_soft_quota, ..issued })
+        Ok(Issued { evicted: created.evicted, over_soft_quota: created.over_soft_quota, ..issued })
     }
 
     /// Builds the command that creates a family of opaque tokens.
     pub(crate) fn opaque_family(
         &self,
         new: NewFamily,
-        first: &OpaqueToken,
+        first: OpaqueDigest,
     ) -> Result<CreateFamily, Error> {
-        let mut family = [0; 16];
-        self.client().fill(&mut family)?;
-        new.command(FamilyId(family), first.digest(), true)
+        new.command(FamilyId(self.client.random()?), first.0, true)
     }
 
     /// Builds the first token of a new family from the answer.
@@ -259,8 +254,7 @@ impl Tenant {
     ) -> Result<Issued<OpaqueToken>, Error> {
         let (created, position) = tenant::first(family, answered)?;
         let issued = self.issued(first, &created.token, position)?;
-        let (evicted, over_soft_quota) = (created.evicted, created.over_soft_quota);
-        Ok(Issued { evicted, over_soft_quota, ..issued })
+        Ok(Issued { evicted: created.evicted, over_soft_quota: created.over_soft_quota, ..issued })
     }
 
     /// Exchanges an opaque token for `successor`, which the caller has minted. If several callers
@@ -289,9 +283,7 @@ impl Tenant {
         context: RotateContext,
     ) -> Result<(Rotate, OpaqueRotationParts), Error> {
         let client = context.checked()?.clone();
-        let mut random = [0; NONCE_BYTES];
-        self.client().fill(&mut random)?;
-        let (nonce, _) = split(&random);
+        let nonce: [u8; NONCE_BYTES] = self.client.random()?;
         let text = successor.expose().as_bytes();
         let seal: Bytes = seal::seal_text(self.text_place(token, &client), text, &nonce);
         let rotate = Rotate {
@@ -327,8 +319,7 @@ impl Tenant {
             }
             Ok(rotate::Rotated::Replayed { token: it, seal }) => {
                 let opened = seal::open_text(self.text_place(token, client), &seal)?;
-                let opened = OpaqueToken::new(&opened)
-                    .map_err(|error| Error::protocol(error.to_string()))?;
+                let opened = OpaqueToken::new(&opened).map_err(Error::protocol)?;
                 // An earlier attempt of this very call may have rotated: that counts as this call's
                 // rotation.
                 let own = opened == *successor;
@@ -358,7 +349,7 @@ impl Tenant {
             let token = encode::presented(&token, mac.as_ref());
             Request::GetFamily(get_family::encode_of(self.id(), token, consistency))
         };
-        let response = self.client().call(Repeat::Read, deadline.into(), make).await?;
+        let response = self.client.call(Repeat::Read, deadline.into(), make).await?;
         Read::of(decoded!(response, GetFamily, get_family::answer)?)
     }
 

@@ -77,34 +77,16 @@ impl std::fmt::Debug for Pepper {
 #[derive(Debug, Clone)]
 pub struct NewRecord {
     checks: Checks,
-    kind: Option<RecordKind>,
-    put: Parts,
+    put: PutRecord,
     pub(crate) request: Option<RequestId>,
-}
-
-#[derive(Debug, Clone)]
-struct Parts {
-    key: KeyDigest,
-    when: PutWhen,
-    value: Bytes,
-    lifetime: Option<Duration>,
-    index: Vec<KeyDigest>,
-    roots: RecordRoots,
-    family: Option<FamilyId>,
-    preconditions: Vec<Precondition>,
-    authenticated_at: Option<Position>,
-    ends_at: Option<UnixMs>,
-    idle: Option<Duration>,
-    made_from: Option<RecordKey>,
-    created: Option<Position>,
 }
 
 impl NewRecord {
     /// A new record of this kind under this key.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let mut checks = Checks::default();
-        let kind = checks.id("kind", kind);
-        let put = Parts {
+        let put = PutRecord {
+            kind: checks.required("kind", kind),
             key,
             when: PutWhen::Always,
             value: Bytes::new(),
@@ -119,7 +101,7 @@ impl NewRecord {
             made_from: None,
             created: None,
         };
-        Self { checks, kind, put, request: None }
+        Self { checks, put, request: None }
     }
 
     /// Names the record that this one is made from, for example a code; it may be consumed already.
@@ -132,27 +114,11 @@ impl NewRecord {
         self
     }
 
-    pub(crate) fn checked(self) -> Result<PutRecord, Error> {
-        let kind = self.checks.done(self.kind)?;
-        let mut put = self.put;
-        put.index.sort();
-        sort(&mut put.preconditions);
-        Ok(PutRecord {
-            kind,
-            key: put.key,
-            when: put.when,
-            value: put.value,
-            lifetime: put.lifetime.map(millis),
-            index: put.index,
-            roots: put.roots,
-            family: put.family,
-            preconditions: put.preconditions,
-            authenticated_at: put.authenticated_at,
-            ends_at: put.ends_at,
-            idle: put.idle.map(millis),
-            made_from: put.made_from,
-            created: put.created,
-        })
+    pub(crate) fn checked(mut self) -> Result<PutRecord, Error> {
+        self.checks.done()?;
+        self.put.index.sort();
+        sort(&mut self.put.preconditions);
+        Ok(self.put)
     }
 }
 
@@ -173,14 +139,14 @@ setters!(self: NewRecord {
 
     /// Sets the lifetime, at most 400 days. Default: unlimited, which only records without roots
     /// may have.
-    pub fn lifetime(lifetime: Duration) => self.put.lifetime = Some(lifetime);
+    pub fn lifetime(lifetime: Duration) => self.put.lifetime = Some(millis(lifetime));
 
     /// Sets when the record expires, instead of [`Self::lifetime`]: at most 400 days ahead.
     pub fn expires_at(at: UnixMs) => self.put.ends_at = Some(at);
 
     /// Ends the record earlier if it is neither read by its key nor updated for this long: 1 s or
     /// more.
-    pub fn idle(idle: Duration) => self.put.idle = Some(idle);
+    pub fn idle(idle: Duration) => self.put.idle = Some(millis(idle));
 
     /// Adds a key to find the record by, besides its own: at most 8.
     pub fn index_key(key: KeyDigest) => self.put.index.push(key);
@@ -230,14 +196,7 @@ request_id!(NewRecord, "change");
 #[derive(Debug, Clone)]
 pub struct RecordUpdate {
     checks: Checks,
-    kind: Option<RecordKind>,
-    key: KeyDigest,
-    version: Option<u64>,
-    created: Option<Position>,
-    value: Option<Bytes>,
-    lifetime: Option<Duration>,
-    ends_at: Option<UnixMs>,
-    index: Option<Vec<KeyDigest>>,
+    update: UpdateRecord,
     pub(crate) request: Option<RequestId>,
 }
 
@@ -246,61 +205,40 @@ impl RecordUpdate {
     /// reports that the record is in use, which restarts its idle lifetime.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let mut checks = Checks::default();
-        let kind = checks.id("kind", kind);
-        Self {
-            checks,
-            kind,
-            key,
-            version: None,
-            created: None,
-            value: None,
-            lifetime: None,
-            ends_at: None,
-            index: None,
-            request: None,
-        }
+        let update = UpdateRecord::touch(checks.required("kind", kind), key);
+        Self { checks, update, request: None }
     }
 
-    pub(crate) fn checked(self) -> Result<UpdateRecord, Error> {
-        let kind = self.checks.done(self.kind)?;
-        let index = self.index.map(|mut index| {
+    pub(crate) fn checked(mut self) -> Result<UpdateRecord, Error> {
+        self.checks.done()?;
+        if let Some(index) = &mut self.update.index {
             index.sort();
-            index
-        });
-        Ok(UpdateRecord {
-            kind,
-            key: self.key,
-            version: self.version,
-            created: self.created,
-            value: self.value,
-            lifetime: self.lifetime.map(millis),
-            ends_at: self.ends_at,
-            index,
-        })
+        }
+        Ok(self.update)
     }
 }
 
 setters!(self: RecordUpdate {
     /// Changes the record only if it is still at the version that was read.
-    pub fn at_version(version: u64) => self.version = Some(version);
+    pub fn at_version(version: u64) => self.update.version = Some(version);
 
     /// Changes the record only if it was created at this position (see
     /// [`crate::RecordView::created`]). A later record under the same key is another one, whatever
     /// its version is.
-    pub fn created_at(position: Position) => self.created = Some(position);
+    pub fn created_at(position: Position) => self.update.created = Some(position);
 
     /// Replaces the value; at most 256 KiB.
-    pub fn value(value: impl Into<Bytes>) => self.value = Some(value.into());
+    pub fn value(value: impl Into<Bytes>) => self.update.value = Some(value.into());
 
     /// Sets the lifetime, counted from now.
-    pub fn lifetime(lifetime: Duration) => self.lifetime = Some(lifetime);
+    pub fn lifetime(lifetime: Duration) => self.update.lifetime = Some(millis(lifetime));
 
     /// Sets when the record expires, instead of [`Self::lifetime`].
-    pub fn expires_at(at: UnixMs) => self.ends_at = Some(at);
+    pub fn expires_at(at: UnixMs) => self.update.ends_at = Some(at);
 
     /// Replaces all index keys.
     pub fn index_keys(keys: impl IntoIterator<Item = KeyDigest>) =>
-        self.index = Some(keys.into_iter().collect());
+        self.update.index = Some(keys.into_iter().collect());
 });
 
 request_id!(RecordUpdate, "change");
@@ -317,13 +255,7 @@ fn sort(preconditions: &mut [Precondition]) {
 #[derive(Debug, Clone)]
 pub struct Consumption {
     checks: Checks,
-    kind: Option<RecordKind>,
-    key: KeyDigest,
-    preconditions: Vec<Precondition>,
-    guesser: Option<KeyDigest>,
-    family: Option<FamilyId>,
-    revoke_on_replay: bool,
-    keep_value: bool,
+    consume: Consume,
     pub(crate) request: Option<RequestId>,
 }
 
@@ -331,33 +263,22 @@ impl Consumption {
     /// Consumes the record of this kind under this key.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let mut checks = Checks::default();
-        let kind = checks.id("kind", kind);
-        Self {
-            checks,
-            kind,
+        let consume = Consume {
+            kind: checks.required("kind", kind),
             key,
             preconditions: Vec::new(),
             guesser: None,
             family: None,
             revoke_on_replay: false,
             keep_value: false,
-            request: None,
-        }
+        };
+        Self { checks, consume, request: None }
     }
 
-    pub(crate) fn checked(self) -> Result<Consume, Error> {
-        let kind = self.checks.done(self.kind)?;
-        let mut preconditions = self.preconditions;
-        sort(&mut preconditions);
-        Ok(Consume {
-            kind,
-            key: self.key,
-            preconditions,
-            guesser: self.guesser,
-            family: self.family,
-            revoke_on_replay: self.revoke_on_replay,
-            keep_value: self.keep_value,
-        })
+    pub(crate) fn checked(mut self) -> Result<Consume, Error> {
+        self.checks.done()?;
+        sort(&mut self.consume.preconditions);
+        Ok(self.consume)
     }
 }
 
@@ -365,22 +286,22 @@ setters!(self: Consumption {
     /// Presents a value for a precondition. All preconditions of the record must be met, and no
     /// others presented.
     pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
-        self.preconditions.push(precondition(name, value.as_ref()));
+        self.consume.preconditions.push(precondition(name, value.as_ref()));
 
     /// Names who asks, in kinds that count misses: a session or an address.
-    pub fn guesser(guesser: impl AsRef<[u8]>) => self.guesser = Some(digest(guesser));
+    pub fn guesser(guesser: impl AsRef<[u8]>) => self.consume.guesser = Some(digest(guesser));
 
     /// Names the family that will be made from the record. The cluster stores it with the
     /// consumption.
-    pub fn family(family: FamilyId) => self.family = Some(family);
+    pub fn family(family: FamilyId) => self.consume.family = Some(family);
 
     /// If the record was consumed before, revokes in the same command what was made from it: its
     /// family, access tokens that name that family even if it was never created, and everything
     /// that belongs to the record's grant.
-    pub fn revoke_on_replay() => self.revoke_on_replay = true;
+    pub fn revoke_on_replay() => self.consume.revoke_on_replay = true;
 
     /// Keeps the value readable after the consumption, together with its time.
-    pub fn keep_value() => self.keep_value = true;
+    pub fn keep_value() => self.consume.keep_value = true;
 
     /// Sets the request id. Use the same one to continue a call with an unknown outcome: then the
     /// winner gets the value again. By default the client draws one and keeps it for its own
@@ -429,8 +350,4 @@ pub struct Collected {
     pub count: u64,
     /// Whether the deadline passed before all were deleted.
     pub more: bool,
-}
-
-pub(crate) fn never() -> UnixMs {
-    UnixMs(u64::MAX)
 }

@@ -16,7 +16,7 @@ use crate::client::tenant::{Tenant, answer_to, positioned, read, unless_refused,
 use crate::error::Error;
 use crate::id::{IntoId, checked};
 use crate::record::{
-    Collected, Consumed, Consumption, NewRecord, RecordPage, RecordUpdate, Seen, digest, never,
+    Collected, Consumed, Consumption, NewRecord, RecordPage, RecordUpdate, Seen, digest,
 };
 use crate::transport::retry::Repeat;
 
@@ -47,13 +47,8 @@ impl Tenant {
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
-        self.record_by(
-            checked("kind", kind_of)?,
-            RecordName::Key(key),
-            consistency,
-            deadline.into(),
-        )
-        .await
+        let (kind, by) = (checked("kind", kind_of)?, RecordName::Key(key));
+        read!(self, GetRecord by get_record(&kind, &by, consistency), deadline)
     }
 
     /// Returns the newest record that has an index key, among at most 1,000.
@@ -68,17 +63,7 @@ impl Tenant {
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
-        let by = RecordName::Index(index_key);
-        self.record_by(checked("kind", kind_of)?, by, consistency, deadline.into()).await
-    }
-
-    async fn record_by(
-        &self,
-        kind: RecordKind,
-        by: RecordName,
-        consistency: Consistency,
-        deadline: Deadline,
-    ) -> Result<Read<RecordView>, Error> {
+        let (kind, by) = (checked("kind", kind_of)?, RecordName::Index(index_key));
         read!(self, GetRecord by get_record(&kind, &by, consistency), deadline)
     }
 
@@ -152,11 +137,8 @@ impl Tenant {
         version: Option<u64>,
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
-        self.delete_this(
-            DeleteRecord { kind: checked("kind", kind_of)?, key, version, created: None },
-            deadline,
-        )
-        .await
+        let delete = DeleteRecord { kind: checked("kind", kind_of)?, key, version, created: None };
+        unless_refused(self.change(self.header(None)?, &delete, deadline).await?)
     }
 
     /// Deletes the record that was created at this position (see [`RecordView::created`]). A later
@@ -173,15 +155,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
         let (kind, version, created) = (checked("kind", kind_of)?, None, Some(created));
-        self.delete_this(DeleteRecord { kind, key, version, created }, deadline).await.map(drop)
-    }
-
-    async fn delete_this(
-        &self,
-        delete: DeleteRecord,
-        deadline: impl Into<Deadline>,
-    ) -> Result<bool, Error> {
-        unless_refused(self.change(self.header(None)?, &delete, deadline).await?)
+        let delete = DeleteRecord { kind, key, version, created };
+        unless_refused(self.change(self.header(None)?, &delete, deadline).await?).map(drop)
     }
 
     /// Deletes all records that have an index key, however many there are. They are gone from the
@@ -212,13 +187,13 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Collected, Error> {
         let (kind, deadline) = (checked("kind", kind_of)?, deadline.into());
-        let before = before.unwrap_or_else(never);
+        let before = before.unwrap_or(UnixMs(u64::MAX));
         let collect = CollectExpired { kind, before, rows_max: limits::COLLECT_ROWS_MAX };
         let mut count = 0;
         loop {
             let header = self.header(None)?;
             let make = || collect.request(header);
-            let response = match self.client().call(Repeat::Named, deadline, make).await {
+            let response = match self.client.call(Repeat::Named, deadline, make).await {
                 Err(_) if count > 0 => return Ok(Collected { count, more: true }),
                 response => response?,
             };

@@ -4,7 +4,7 @@ use jeton_core::command::{Except, RevokeGrant, RevokeWhere};
 use jeton_core::ids::{
     ClientId, DeviceId, FamilyId, GrantId, Position, RequestId, SessionId, SubjectId, UnixMs,
 };
-use jeton_core::ip::IpRangeError;
+use jeton_core::ip::IpRange;
 use jeton_core::reply::{MatchCount, RevocationView as RevocationProgress, RevokedWhere};
 use jeton_wire::Violation;
 use jeton_wire::decode::Consistency;
@@ -84,10 +84,9 @@ impl Cut {
     /// single address.
     #[must_use]
     pub fn ip(mut self, range: &str) -> Self {
-        let wrong = |error: IpRangeError| Violation::new("ip", error.to_string());
-        match range.parse() {
+        match range.parse::<IpRange>() {
             Ok(range) => self.revoke.matching.ip = Some(range),
-            Err(error) => self.checks.0.push(wrong(error)),
+            Err(error) => self.checks.0.push(Violation::new("ip", error.to_string())),
         }
         self
     }
@@ -109,10 +108,6 @@ impl Cut {
         let session = self.checks.id("except_sessions", session);
         self.revoke.except.sessions.extend(session);
         self
-    }
-
-    pub(crate) fn checked(&self) -> Result<(), Error> {
-        self.checks.done(Some(()))
     }
 
     /// Returns the revocation of a grant, if the cut names one.
@@ -193,7 +188,7 @@ impl Tenant {
         cut: Cut,
         deadline: impl Into<Deadline>,
     ) -> Result<RevokedMatching, Error> {
-        cut.checked()?;
+        cut.checks.done()?;
         let (header, of_grant) = (self.header(cut.request)?, cut.of_grant_alone()?);
         let make = || {
             Request::RevokeWhere(match &of_grant {
@@ -216,7 +211,7 @@ impl Tenant {
         cut: &Cut,
         deadline: impl Into<Deadline>,
     ) -> Result<MatchCount, Error> {
-        cut.checked()?;
+        cut.checks.done()?;
         if cut.grant.is_some() {
             let problem = "can't be counted before it is revoked: list its families";
             return Err(Error::violation("grant", problem.to_owned()));

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jeton_core::command::{CreateSession, EndSession, Proof, TouchSession};
-use jeton_core::ids::{
-    ClientId, DeviceId, DurationMs, Position, RequestId, SessionId, SubjectId, UnixMs,
-};
+use jeton_core::ids::{ClientId, DeviceId, Position, RequestId, SessionId, SubjectId, UnixMs};
 use jeton_core::limits;
 use jeton_core::reply::{SessionCreated, SessionTouched, SessionView};
 use jeton_wire::answer::{Page, WriteOutcome};
@@ -25,14 +23,7 @@ use crate::id::{IntoId, checked};
 #[derive(Debug, Clone)]
 pub struct NewSession {
     checks: Checks,
-    named: Option<(SessionId, SubjectId)>,
-    device: Option<DeviceId>,
-    attributes: Vec<(Arc<str>, Arc<str>)>,
-    payload: Bytes,
-    lifetime: Option<DurationMs>,
-    idle: Option<DurationMs>,
-    authenticated_at: Option<Position>,
-    proof: Option<Proof>,
+    create: CreateSession,
     pub(crate) request: Option<RequestId>,
 }
 
@@ -42,11 +33,9 @@ impl NewSession {
     /// session's absolute end.
     pub fn new(session: impl IntoId<SessionId>, subject: impl IntoId<SubjectId>) -> Self {
         let mut checks = Checks::default();
-        let session = checks.id("session", session);
-        let subject = checks.id("subject", subject);
-        Self {
-            checks,
-            named: session.zip(subject),
+        let create = CreateSession {
+            session: checks.required("session", session),
+            subject: checks.required("subject", subject),
             device: None,
             attributes: Vec::new(),
             payload: Bytes::new(),
@@ -54,48 +43,37 @@ impl NewSession {
             idle: None,
             authenticated_at: None,
             proof: None,
-            request: None,
-        }
+        };
+        Self { checks, create, request: None }
+    }
+
+    pub(crate) fn checked(self) -> Result<CreateSession, Error> {
+        self.checks.done().map(|()| self.create)
     }
 }
 
 setters!(self: NewSession {
     /// Names the device that the user signed in on.
-    pub fn device(device: impl IntoId<DeviceId>) => self.device = self.checks.id("device", device);
+    pub fn device(device: impl IntoId<DeviceId>) =>
+        self.create.device = self.checks.id("device", device);
 
     /// Sets the absolute lifetime. Default and most: the tenant's maximum for families.
-    pub fn lifetime(lifetime: Duration) => self.lifetime = Some(millis(lifetime));
+    pub fn lifetime(lifetime: Duration) => self.create.lifetime = Some(millis(lifetime));
 
     /// Sets after how long without a touch the session ends. Default: the tenant's.
-    pub fn idle(idle: Duration) => self.idle = Some(millis(idle));
+    pub fn idle(idle: Duration) => self.create.idle = Some(millis(idle));
 
     /// Names the position that was read when the user's credentials were checked. Revocations since
     /// then apply to the session. Default: the session's own creation.
-    pub fn authenticated_at(position: Position) => self.authenticated_at = Some(position);
+    pub fn authenticated_at(position: Position) =>
+        self.create.authenticated_at = Some(position);
 
     /// Sets how the user signed in, for services that need to know.
-    pub fn proof(proof: Proof) => self.proof = Some(proof);
+    pub fn proof(proof: Proof) => self.create.proof = Some(proof);
 });
 
 carries!(NewSession);
 request_id!(NewSession, "creation");
-
-impl NewSession {
-    pub(crate) fn checked(self) -> Result<CreateSession, Error> {
-        let (session, subject) = self.checks.done(self.named)?;
-        Ok(CreateSession {
-            session,
-            subject,
-            device: self.device,
-            attributes: self.attributes,
-            payload: self.payload,
-            lifetime: self.lifetime,
-            idle: self.idle,
-            authenticated_at: self.authenticated_at,
-            proof: self.proof,
-        })
-    }
-}
 
 /// What a touch changes. With a version, the change applies only if the session is still at it.
 #[derive(Debug, Clone, Default)]
@@ -207,7 +185,7 @@ pub type SessionOver = SessionEnded;
 #[derive(Debug, Clone)]
 pub struct Sessions {
     checks: Checks,
-    subject: Option<SubjectId>,
+    subject: SubjectId,
     ended: bool,
     page_size: u32,
     consistency: Consistency,
@@ -217,7 +195,7 @@ impl Sessions {
     /// The sessions of a subject.
     pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
         let mut checks = Checks::default();
-        let subject = checks.id("subject", subject);
+        let subject = checks.required("subject", subject);
         let (ended, page_size) = (false, PAGE_DEFAULT);
         Self { checks, subject, ended, page_size, consistency: Consistency::Linearizable }
     }
@@ -308,15 +286,15 @@ impl Tenant {
         behind: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<Page<SessionView>>, Error> {
-        let subject = sessions.checks.done(sessions.subject.clone())?;
+        sessions.checks.done()?;
         if sessions.page_size == 0 {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 sessions"));
         }
-        let Sessions { ended, page_size, consistency, .. } = *sessions;
+        let Sessions { ref subject, ended, page_size, consistency, .. } = *sessions;
         let page = behind.unwrap_or_default();
         read!(
             self,
-            ListSessions by list_sessions(&subject, ended, page_size, page, consistency),
+            ListSessions by list_sessions(subject, ended, page_size, page, consistency),
             deadline
         )
     }

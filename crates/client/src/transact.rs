@@ -32,7 +32,6 @@ use jeton_core::ids::{
     FamilyId, Fence, Generation, KeyDigest, LockName, Position, RecordKind, RequestId,
 };
 use jeton_core::reply::Refusal;
-use jeton_wire::Violation;
 use jeton_wire::encode::Header;
 use jeton_wire::transaction::transact::Ran;
 
@@ -202,11 +201,11 @@ impl Transaction {
         let name = tenant.name(request)?;
         let compare = compare.into_iter().enumerate();
         let compare =
-            compare.map(|(at, when)| when.0.map_err(|e| inside(&format!("compare[{at}]"), e)));
+            compare.map(|(at, when)| when.0.map_err(|e| e.inside(&format!("compare[{at}]"))));
         let compare = compare.collect::<Result<Vec<_>, _>>()?;
         let prepare = |branch: &str, steps: Vec<Step>| {
             let steps = steps.into_iter().enumerate().map(|(at, step)| {
-                step.prepare(&tenant).map_err(|e| inside(&format!("{branch}[{at}]"), e))
+                step.prepare(&tenant).map_err(|e| e.inside(&format!("{branch}[{at}]")))
             });
             steps.collect::<Result<Vec<PreparedStep>, _>>()
         };
@@ -228,18 +227,5 @@ impl Transaction {
             }
         };
         Ok(Transacted { position, unmet, outcome })
-    }
-}
-
-/// Puts `path` before the fields that an error names.
-fn inside(path: &str, error: Error) -> Error {
-    match error {
-        Error::InvalidArgument { violations } => {
-            let violations = violations
-                .into_iter()
-                .map(|it| Violation::new(&format!("{path}.{}", it.field), it.description));
-            Error::InvalidArgument { violations: violations.collect() }
-        }
-        other => other,
     }
 }

@@ -7,10 +7,9 @@ use jeton_core::audit::ChainId;
 use jeton_core::ids::{Mac, UnixMs};
 use jeton_wire::pb::admin_v1 as pb;
 use pb::audit_service_client::AuditServiceClient;
-use tokio::time::timeout;
 use tonic::Streaming;
 
-use super::{Admin, words};
+use super::{Admin, next_part};
 use crate::client::{Calling, Deadline};
 use crate::error::Error;
 use crate::transport::retry::Repeat;
@@ -85,9 +84,9 @@ impl Admin {
         let response = self.call(Repeat::Read, deadline, asked).await?;
         let chain = |chain: pb::AuditChain| {
             let name = <[u8; 8]>::try_from(&*chain.chain);
-            let name = name.map_err(|_| Error::protocol("a chain has no name".to_owned()))?;
+            let name = name.map_err(|_| Error::protocol("a chain has no name"))?;
             let code = <[u8; 16]>::try_from(&*chain.code);
-            let code = code.map_err(|_| Error::protocol("a chain has no code".to_owned()))?;
+            let code = code.map_err(|_| Error::protocol("a chain has no code"))?;
             Ok(AuditChain {
                 chain: ChainId(name),
                 node: chain.node_id,
@@ -98,7 +97,7 @@ impl Admin {
         };
         let chains: Result<Vec<_>, Error> = response.chains.into_iter().map(chain).collect();
         if response.genuine.len() != lines.len() {
-            return Err(Error::protocol("some lines were not checked".to_owned()));
+            return Err(Error::protocol("some lines were not checked"));
         }
         Ok((response.genuine, chains?))
     }
@@ -110,10 +109,6 @@ impl AuditLogStream {
     /// # Errors
     /// [`Error::Unavailable`] if the transfer failed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let part = timeout(self.silence_max, self.parts.message()).await;
-        let silent = |_| Error::Unavailable { why: "the node stopped responding".to_owned() };
-        let part = part.map_err(silent)?;
-        let part = part.map_err(|status| Error::Unavailable { why: words(&status) })?;
-        Ok(part.map(|part| part.data))
+        Ok(next_part(&mut self.parts, self.silence_max).await?.map(|part| part.data))
     }
 }

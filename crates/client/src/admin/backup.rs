@@ -5,10 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_wire::pb::admin_v1 as pb;
 use pb::backup_service_client::BackupServiceClient;
-use tokio::time::timeout;
 use tonic::Streaming;
 
-use crate::admin::{Admin, words};
+use crate::admin::{Admin, next_part};
 use crate::client::Calling;
 use crate::error::Error;
 
@@ -68,18 +67,15 @@ impl BackupStream {
     /// # Errors
     /// [`Error::Unavailable`] if the transfer failed or ended too early.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let unavailable = |why: String| Error::Unavailable { why };
-        let part = timeout(self.silence_max, self.parts.message()).await;
-        let part = part.map_err(|_| unavailable("the node stopped responding".to_owned()))?;
-        match part.map_err(|status| unavailable(words(&status)))? {
+        match next_part(&mut self.parts, self.silence_max).await? {
             Some(part) => {
                 self.total = part.total_bytes;
                 self.taken += part.data.len() as u64;
                 Ok(Some(part.data))
             }
             None if self.taken < self.total || self.total == 0 => {
-                let (taken, total) = (self.taken, self.total);
-                Err(unavailable(format!("the transfer ended at {taken} of {total} bytes")))
+                let why = format!("the transfer ended at {} of {} bytes", self.taken, self.total);
+                Err(Error::Unavailable { why })
             }
             None => Ok(None),
         }

@@ -111,7 +111,7 @@ pub(super) fn held(keys: &[pb::ApiKey]) -> Vec<HeldKey> {
 }
 
 fn grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Error> {
-    jeton_wire::identity::grants(grants).map_err(|wrong| Error::protocol(wrong.to_string()))
+    jeton_wire::identity::grants(grants).map_err(Error::protocol)
 }
 
 impl Admin {

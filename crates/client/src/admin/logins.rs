@@ -5,7 +5,7 @@ use jeton_core::ids::{FamilyId, UnixMs};
 use jeton_core::read::FamilyView;
 use jeton_core::reply::LoginEvent;
 use jeton_wire::pb::v1::{self, get_login_history_request::Whose};
-use jeton_wire::{Violation, login, token};
+use jeton_wire::{login, token};
 
 use super::Admin;
 use crate::client::Deadline;
@@ -72,7 +72,6 @@ impl Admin {
         };
         let asked = v1::GetLoginHistoryRequest { tenant: tenant.to_owned(), whose: Some(whose) };
         let found = self.read(deadline, asked).await?;
-        let wrong = |violation: Violation| Error::protocol(violation.to_string());
         let events = found.events.into_iter().map(login::decode).collect::<Result<_, _>>();
         let logins = found.logins.into_iter().map(token::family::decode).collect::<Result<_, _>>();
         let member = |member: v1::MemberHistory| MemberHistory {
@@ -81,8 +80,8 @@ impl Admin {
             lost: member.lost,
         };
         Ok(LoginHistory {
-            events: events.map_err(wrong)?,
-            logins: logins.map_err(wrong)?,
+            events: events.map_err(Error::protocol)?,
+            logins: logins.map_err(Error::protocol)?,
             members: found.members.into_iter().map(member).collect(),
         })
     }

@@ -33,7 +33,7 @@ use jeton_wire::codec::decode_message;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::{Answering, Asks};
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::{Code, Streaming};
 
 pub use audit::{AuditChain, AuditLine, AuditLogStream};
 pub use backup::BackupStream;
@@ -155,8 +155,7 @@ impl Admin {
         let asked = pb::InitClusterRequest { members: members.to_vec() };
         // A repetition returns the cluster that the first attempt formed.
         let made = self.call(Repeat::Named, deadline, asked).await?;
-        let cluster = ClusterId::from_slice(&made.cluster_id)
-            .map_err(|error| Error::protocol(error.to_string()))?;
+        let cluster = ClusterId::from_slice(&made.cluster_id).map_err(Error::protocol)?;
         Ok(Initialised { cluster, created: made.created })
     }
 
@@ -212,8 +211,7 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<u64, Error> {
         let asked = pb::TransferLeaderRequest { node_id: node_id.unwrap_or_default() };
-        let led = self.lead(deadline, asked);
-        Ok(led.await?.leader_id)
+        Ok(self.lead(deadline, asked).await?.leader_id)
     }
 
     /// Reverts the last jump of the cluster's clock. Use it if the hosts' clocks were wrong when
@@ -223,8 +221,7 @@ impl Admin {
     /// [`Error::Failed`] if that isn't possible now, and the errors of any call.
     pub async fn set_clock_back(&self, deadline: impl Into<Deadline>) -> Result<DurationMs, Error> {
         let asked = pb::SetClockBackRequest {};
-        let set = self.lead(deadline, asked);
-        Ok(DurationMs(set.await?.by_ms))
+        Ok(DurationMs(self.lead(deadline, asked).await?.by_ms))
     }
 
     /// Writes a checkpoint on the answering node. With `base`, the node also writes a base file and
@@ -327,9 +324,12 @@ fn the_same(asked: &impl Asks) -> Make<'static> {
     Box::new(move |_| bytes.clone())
 }
 
-/// Returns a node's error message.
-fn words(status: &Status) -> String {
-    Failure::from(status).message.into_owned()
+/// Waits for the next part of a node's stream. Returns `None` at its end.
+async fn next_part<T>(parts: &mut Streaming<T>, silence_max: Duration) -> Result<Option<T>, Error> {
+    let unavailable = |why: &str| Error::Unavailable { why: why.to_owned() };
+    let part = timeout(silence_max, parts.message()).await;
+    let part = part.map_err(|_| unavailable("the node stopped responding"))?;
+    part.map_err(|status| unavailable(&Failure::from(&status).message))
 }
 
 fn is_denied(failure: &Failure) -> bool {

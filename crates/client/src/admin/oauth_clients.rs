@@ -67,7 +67,7 @@ impl OauthClient {
 
     fn of(client: pb::OauthClient) -> Result<Self, Error> {
         let asked = oauth_client::asked(Some(&client));
-        let read = asked.map_err(|wrong| Error::protocol(wrong.to_string()))?.client;
+        let read = asked.map_err(Error::protocol)?.client;
         Ok(Self {
             kind: read.kind,
             revoke: read.revoke,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jeton_wire::pb::admin_v1::TenantSettings;
 
-use crate::builder::setters;
+use crate::builder::{millis, setters};
 
 /// A change to a tenant's settings. Settings that it doesn't name get their default on a new
 /// tenant, and stay as they are on an existing one.
@@ -25,17 +25,17 @@ impl SettingsChange {
 
 setters!(self: SettingsChange {
     /// Sets the grace of families that name none. Default 30 s, at most one hour.
-    pub fn grace_default(grace: Duration) => self.0.grace_default_ms = Some(millis(grace));
+    pub fn grace_default(grace: Duration) => self.0.grace_default_ms = Some(millis(grace).0);
 
     /// Sets the longest absolute lifetime of a family. Default and most 400 days.
     pub fn family_lifetime_max(lifetime: Duration) =>
-        self.0.family_lifetime_max_ms = Some(millis(lifetime));
+        self.0.family_lifetime_max_ms = Some(millis(lifetime).0);
 
     /// Sets the idle lifetime of families that name none. Default 30 days.
-    pub fn idle_default(idle: Duration) => self.0.idle_default_ms = Some(millis(idle));
+    pub fn idle_default(idle: Duration) => self.0.idle_default_ms = Some(millis(idle).0);
 
     /// Sets the longest lifetime of the tenant's access tokens. Default 24 h, at most 30 days.
-    pub fn access_ttl_max(ttl: Duration) => self.0.access_ttl_max_ms = Some(millis(ttl));
+    pub fn access_ttl_max(ttl: Duration) => self.0.access_ttl_max_ms = Some(millis(ttl).0);
 
     /// Sets how many rotations of one family are allowed at once. Default 16, at least 1.
     pub fn rotation_burst(burst: u32) => self.0.rotation_burst = Some(burst);
@@ -55,7 +55,3 @@ setters!(self: SettingsChange {
     /// 4,096; 16 to 65,536.
     pub fn ancestors_max(generations: u32) => self.0.ancestors_max = Some(generations);
 });
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}

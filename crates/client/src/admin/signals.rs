@@ -41,15 +41,7 @@ pub struct SigningKey {
 
 /// A change to an issuer.
 #[derive(Debug, Clone, Default)]
-pub struct IssuerChange {
-    url: String,
-    endpoints: String,
-    new_key: bool,
-    private_key: String,
-    key_id: String,
-    algorithm: String,
-    ahead: Option<Duration>,
-}
+pub struct IssuerChange(pb::SetIssuerRequest);
 
 impl IssuerChange {
     /// An empty change.
@@ -61,24 +53,27 @@ impl IssuerChange {
 
 setters!(self: IssuerChange {
     /// Sets the `iss`. A new issuer needs one.
-    pub fn url(url: &str) => self.url = url.to_owned();
+    pub fn url(url: &str) => self.0.url = url.to_owned();
 
     /// Sets the URL under which others reach the HTTP port of the nodes. Default: the same as
     /// `url`.
-    pub fn endpoints(endpoints: &str) => self.endpoints = endpoints.to_owned();
+    pub fn endpoints(endpoints: &str) => self.0.endpoints = endpoints.to_owned();
 
     /// Replaces the signing key. The new one is published for this long before it signs.
-    pub fn new_key(ahead: Option<Duration>) => (self.new_key, self.ahead) = (true, ahead);
+    pub fn new_key(ahead: Option<Duration>) => {
+        self.0.new_key = true;
+        self.0.publish_ahead_ms = ahead.map(|ahead| ahead.as_millis() as u64);
+    };
 
     /// Uses this key instead of a generated one: RSA, P-256, P-384 or Ed25519, in PEM.
-    pub fn private_key(pem: &str) => self.private_key = pem.to_owned();
+    pub fn private_key(pem: &str) => self.0.private_key = pem.to_owned().into();
 
     /// Sets the `kid` of that key, if others use it with one. Default: its thumbprint.
-    pub fn key_id(id: &str) => self.key_id = id.to_owned();
+    pub fn key_id(id: &str) => self.0.key_id = id.to_owned();
 
     /// Sets how the new key signs: `RS256`, `PS256`, `ES256`, `ES384` or `EdDSA`. Default: as the
     /// type of the given key says, else `RS256`.
-    pub fn algorithm(name: &str) => self.algorithm = name.to_owned();
+    pub fn algorithm(name: &str) => self.0.algorithm = name.to_owned();
 });
 
 /// How a receiver gets its events.
@@ -251,16 +246,7 @@ impl Admin {
         change: &IssuerChange,
         deadline: impl Into<Deadline>,
     ) -> Result<Issuer, Error> {
-        let asked = pb::SetIssuerRequest {
-            tenant: tenant.to_owned(),
-            url: change.url.clone(),
-            endpoints: change.endpoints.clone(),
-            new_key: change.new_key,
-            private_key: change.private_key.clone().into(),
-            key_id: change.key_id.clone(),
-            algorithm: change.algorithm.clone(),
-            publish_ahead_ms: change.ahead.map(|ahead| ahead.as_millis() as u64),
-        };
+        let asked = pb::SetIssuerRequest { tenant: tenant.to_owned(), ..change.0.clone() };
         let set = self.call(Repeat::Never, deadline, asked).await?;
         Ok(issuer(set.issuer.unwrap_or_default()))
     }

@@ -159,9 +159,7 @@ impl ClusterStatus {
     pub(super) fn decode(status: pb::GetStatusResponse) -> Result<Self, Error> {
         let cluster = match &status.cluster_id[..] {
             [] => None,
-            bytes => Some(
-                ClusterId::from_slice(bytes).map_err(|error| Error::protocol(error.to_string()))?,
-            ),
+            bytes => Some(ClusterId::from_slice(bytes).map_err(Error::protocol)?),
         };
         let digests =
             status.digests.into_iter().map(|digest| (Position(digest.position), digest.digest));

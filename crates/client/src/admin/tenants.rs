@@ -174,7 +174,7 @@ impl Admin {
         let listed = self.read(deadline, asked).await?;
         let kinds = listed.kinds.iter().map(jeton_wire::admin::record_kind_from);
         let kinds = kinds.collect::<Result<_, _>>();
-        kinds.map_err(|violation| Error::protocol(violation.to_string()))
+        kinds.map_err(Error::protocol)
     }
 
     /// Sends one mutation with a request id. Its message contains the request's age.
@@ -202,6 +202,5 @@ fn name(tenant: impl IntoId<TenantId>) -> Result<String, Error> {
 
 fn tenant_view(tenant: Option<pb::Tenant>) -> Result<TenantView, Error> {
     let tenant = tenant.ok_or_else(|| Error::protocol("the answer names no tenant"))?;
-    jeton_wire::admin::tenant_view(&tenant)
-        .map_err(|violation| Error::protocol(violation.to_string()))
+    jeton_wire::admin::tenant_view(&tenant).map_err(Error::protocol)
 }

@@ -137,7 +137,7 @@ impl Tenant {
         let renew = Renew { leases: leases.to_vec() };
         let header = self.header(None)?;
         let make = || renew.request(header);
-        let response = self.client().call_paced(Repeat::Named, pace, deadline, make).await?;
+        let response = self.client.call_paced(Repeat::Named, pace, deadline, make).await?;
         let lost = unless_refused(answer_to::<Renew>(response)?)?;
         Ok(lost.into_iter().map(|place| place as usize).collect())
     }

@@ -46,7 +46,7 @@ pub(crate) use read;
 /// Returns the decoded answer, or a protocol error.
 pub(crate) fn answer_or_error<T>(answer: Option<Result<T, Violation>>) -> Result<T, Error> {
     match answer {
-        Some(answer) => answer.map_err(|violation| Error::protocol(violation.to_string())),
+        Some(answer) => answer.map_err(Error::protocol),
         None => Err(Error::protocol("the answer belongs to another operation")),
     }
 }
@@ -71,14 +71,6 @@ pub struct Tenant {
 }
 
 impl Tenant {
-    pub(crate) fn new(client: Client, tenant: TenantId) -> Self {
-        Self { client, tenant }
-    }
-
-    pub(crate) fn client(&self) -> &Client {
-        &self.client
-    }
-
     /// Returns the tenant's name.
     #[must_use]
     pub fn id(&self) -> &TenantId {
@@ -103,10 +95,7 @@ impl Tenant {
 
     /// Returns the request id of a mutation. Its age is written when the request is sent.
     pub(crate) fn name(&self, given: Option<RequestId>) -> Result<RequestName, Error> {
-        let id = match given {
-            Some(id) => id,
-            None => self.client.new_request_id()?,
-        };
+        let id = given.map_or_else(|| self.client.new_request_id(), Ok)?;
         Ok(RequestName { id, age: DurationMs(0) })
     }
 }

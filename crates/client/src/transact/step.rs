@@ -89,10 +89,8 @@ impl Step {
         key: KeyDigest,
         version: Option<u64>,
     ) -> Self {
-        let kind = checked("kind", kind);
-        Self::plain(
-            kind.map(|kind| Part::DeleteRecord(DeleteRecord { kind, key, version, created: None })),
-        )
+        let delete = |kind| DeleteRecord { kind, key, version, created: None };
+        Self::plain(checked("kind", kind).map(delete).map(Part::DeleteRecord))
     }
 
     /// Deletes the record that was created at this position. A later record under the same key
@@ -102,10 +100,8 @@ impl Step {
         key: KeyDigest,
         created: Position,
     ) -> Self {
-        let (kind, version, created) = (checked("kind", kind), None, Some(created));
-        Self::plain(
-            kind.map(|kind| Part::DeleteRecord(DeleteRecord { kind, key, version, created })),
-        )
+        let delete = |kind| DeleteRecord { kind, key, version: None, created: Some(created) };
+        Self::plain(checked("kind", kind).map(delete).map(Part::DeleteRecord))
     }
 
     /// Deletes all records that had an index key before the transaction. Must come before steps
@@ -203,11 +199,8 @@ impl Step {
 
     /// Ends a session and everything bound to it.
     pub fn end_session(session: impl IntoId<SessionId>, reason: Option<&str>) -> Self {
-        let reason = reason.map(Into::into);
-        Self::plain(
-            checked("session", session)
-                .map(|session| Part::EndSession(EndSession { session, reason })),
-        )
+        let end = |session| EndSession { session, reason: reason.map(Into::into) };
+        Self::plain(checked("session", session).map(end).map(Part::EndSession))
     }
 
     /// Mints the secrets of the step.
@@ -220,7 +213,7 @@ impl Step {
                 PreparedStep { part: create.into(), mac: None, expected }
             }
             Kind::CreateOpaqueFamily(new, first) => {
-                let create = tenant.opaque_family(*new, &first)?;
+                let create = tenant.opaque_family(*new, (&first).into())?;
                 let expected = AnswerContext::OpaqueFamily(create.family, first);
                 PreparedStep { part: create.into(), mac: None, expected }
             }
@@ -242,10 +235,7 @@ impl Step {
 /// Rejects a step with a request id: only the transaction has one.
 fn unnamed(request: Option<RequestId>) -> Result<(), Error> {
     match request {
-        Some(_) => {
-            let problem = "is named: name the transaction instead";
-            Err(Error::violation("request_id", problem.to_owned()))
-        }
+        Some(_) => Err(Error::violation("request_id", "is named: name the transaction instead")),
         None => Ok(()),
     }
 }

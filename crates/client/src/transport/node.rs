@@ -70,10 +70,8 @@ impl Node {
     /// The reason: the node can't be reached, doesn't speak the protocol, or takes too long.
     pub async fn connect(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
         let connecting = Self::connect_unhurried(uri, config);
-        match tokio::time::timeout(config.connect_timeout, connecting).await {
-            Ok(connected) => connected,
-            Err(_) => Err(format!("no answer within {:?}", config.connect_timeout)),
-        }
+        let connected = tokio::time::timeout(config.connect_timeout, connecting).await;
+        connected.map_err(|_| format!("no answer within {:?}", config.connect_timeout))?
     }
 
     async fn connect_unhurried(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
@@ -150,13 +148,9 @@ fn closed(status: &Status) -> Result<Route, String> {
         | reason::UNAUTHENTICATED
         | reason::PERMISSION_DENIED
         | reason::OVERLOADED => Ok(Route::Closed(failure)),
-        _ => {
-            // The port's answer to callers without TLS.
-            if error_chain(status).contains(SAYS_TLS_ONLY) {
-                return Err(TLS_ONLY.to_owned());
-            }
-            Err(format!("{:?}: {}", status.code(), status.message()))
-        }
+        // The port's answer to callers without TLS.
+        _ if error_chain(status).contains(SAYS_TLS_ONLY) => Err(TLS_ONLY.to_owned()),
+        _ => Err(format!("{:?}: {}", status.code(), status.message())),
     }
 }
 

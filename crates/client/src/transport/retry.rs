@@ -106,30 +106,21 @@ pub(crate) struct Retry<'a> {
 }
 
 impl<'a> Retry<'a> {
-    /// Before the first attempt.
-    pub fn new(config: &'a Config, repeat: Repeat, deadline: Instant) -> Self {
-        let pace = config.attempt_timeout;
-        let (attempts, timeouts, end, hops) = (0, 0, deadline, 0);
-        let (reached, unknown, said) = (false, false, None);
+    /// Before the first attempt, whose time limit is `pace`.
+    pub fn new(config: &'a Config, repeat: Repeat, pace: Duration, deadline: Instant) -> Self {
         Self {
             config,
             repeat,
             deadline,
             pace,
-            attempts,
-            timeouts,
-            end,
-            hops,
-            reached,
-            unknown,
-            said,
+            attempts: 0,
+            timeouts: 0,
+            end: deadline,
+            hops: 0,
+            reached: false,
+            unknown: false,
+            said: None,
         }
-    }
-
-    /// Sets the time limit of the first attempt, instead of the configured one.
-    pub fn paced(mut self, pace: Duration) -> Self {
-        self.pace = pace;
-        self
     }
 
     /// Begins an attempt. Returns when it ends.

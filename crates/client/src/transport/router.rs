@@ -93,10 +93,8 @@ impl Router {
         if let Some(node) = self.open_current() {
             return Ok(node);
         }
-        match tokio::time::timeout_at(deadline, self.switch()).await {
-            Ok(switched) => switched,
-            Err(_) => Err("no endpoint answered in time".to_owned()),
-        }
+        let switched = tokio::time::timeout_at(deadline, self.switch()).await;
+        switched.map_err(|_| "no endpoint answered in time".to_owned())?
     }
 
     /// Returns the leader's address, if the first attempt should go there and it is known.

@@ -127,9 +127,7 @@ impl Tenant {
     /// # Errors
     /// [`Error::Entropy`] if no random key can be drawn.
     pub fn view(&self, options: ViewOptions) -> Result<RevocationView, Error> {
-        let mut seed = [0; 8];
-        self.client.fill(&mut seed)?;
-        let seed = u64::from_le_bytes(seed);
+        let seed = u64::from_le_bytes(self.client.random()?);
         let shared = Arc::new(Shared {
             marks: ArcSwap::from_pointee(Marks::new(seed)),
             began: Instant::now(),
