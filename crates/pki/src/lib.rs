@@ -74,6 +74,11 @@ pub enum PkiError {
     Make(#[from] rcgen::Error),
 }
 
+/// The error for a file that was read, but can't be used.
+fn wrong(path: &Path, problem: impl Into<String>) -> PkiError {
+    PkiError::Authority { path: path.to_owned(), problem: problem.into() }
+}
+
 /// The use of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -129,13 +134,11 @@ impl Authority {
         let (at, key_at) = (dir.join(AUTHORITY), dir.join(AUTHORITY_KEY));
         let certificate = read(&at)?;
         let key = read(&key_at)?;
-        let wrong =
-            |path: &Path, problem: String| PkiError::Authority { path: path.to_owned(), problem };
         let key = KeyPair::from_pem(&key);
         let key =
             key.map_err(|error| wrong(&key_at, format!("contains no private key: {error}")))?;
         let (_, pem) = parse_x509_pem(certificate.as_bytes())
-            .map_err(|_| wrong(&at, "contains no certificate".to_owned()))?;
+            .map_err(|_| wrong(&at, "contains no certificate"))?;
         let parsed = pem.parse_x509();
         let parsed = parsed.map_err(|error| wrong(&at, format!("can't be read: {error}")))?;
         if parsed.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
@@ -208,10 +211,6 @@ impl Authority {
 /// [`PkiError`] names the unusable file.
 pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError> {
     let (authority, at) = (Authority::read(dir)?, dir.join(AUTHORITY));
-    let wrong = |path: &Path, problem: &str| PkiError::Authority {
-        path: path.to_owned(),
-        problem: problem.to_owned(),
-    };
     let now = ASN1Time::now().to_datetime();
     let revoked = |serial: &[u8], revocation_time| RevokedCertParams {
         serial_number: SerialNumber::from_slice(serial),
@@ -249,10 +248,8 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
         let (_, pem) = parsed.map_err(|_| wrong(path, "contains no certificate"))?;
         let parsed = pem.parse_x509().map_err(|_| wrong(path, "contains no certificate"))?;
         if parsed.issuer().to_string() != authority.name()? {
-            return Err(wrong(
-                path,
-                &format!("was not issued by the authority in {}", dir.display()),
-            ));
+            let problem = format!("was not issued by the authority in {}", dir.display());
+            return Err(wrong(path, problem));
         }
         all.entry(parsed.raw_serial().to_vec()).or_insert_with_key(|it| revoked(it, now));
     }
@@ -275,13 +272,10 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
 /// [`PkiError`] if the file can't be read or contains no certificate.
 pub fn names_in(path: &Path) -> Result<Vec<String>, PkiError> {
     use x509_parser::extensions::GeneralName;
-    let wrong = || PkiError::Authority {
-        path: path.to_owned(),
-        problem: "contains no certificate".to_owned(),
-    };
     let text = read(path)?;
-    let (_, pem) = parse_x509_pem(text.as_bytes()).map_err(|_| wrong())?;
-    let parsed = pem.parse_x509().map_err(|_| wrong())?;
+    let (_, pem) =
+        parse_x509_pem(text.as_bytes()).map_err(|_| wrong(path, "contains no certificate"))?;
+    let parsed = pem.parse_x509().map_err(|_| wrong(path, "contains no certificate"))?;
     let names = parsed.subject_alternative_name().ok().flatten();
     let names = names.iter().flat_map(|names| &names.value.general_names);
     let names = names.filter_map(|name| match name {

@@ -19,7 +19,6 @@ use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 use tonic::transport::server::Connected;
 
@@ -73,9 +72,7 @@ pub struct Accepted {
 enum State {
     Undecided { stream: TcpStream, server: Arc<ServerConfig>, required: bool },
     Shaking(Box<Accept<TcpStream>>),
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-    Simulated(Box<dyn network::Stream>),
+    Open(Box<dyn network::Stream>),
     Closed,
 }
 
@@ -83,16 +80,16 @@ impl Accepted {
     /// A connection without TLS.
     #[must_use]
     pub fn plain(stream: TcpStream) -> Self {
-        Self::open(State::Plain(stream))
+        Self::new(State::Open(Box::new(stream)))
     }
 
     /// A connection of a simulation, without TLS.
     #[must_use]
     pub fn simulated(stream: Box<dyn network::Stream>) -> Self {
-        Self::open(State::Simulated(stream))
+        Self::new(State::Open(stream))
     }
 
-    fn open(state: State) -> Self {
+    fn new(state: State) -> Self {
         Self {
             state,
             probation: None,
@@ -172,9 +169,7 @@ impl Accepted {
     fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.state {
-                State::Plain(_) | State::Tls(_) | State::Simulated(_) => {
-                    return Poll::Ready(Ok(()));
-                }
+                State::Open(_) => return Poll::Ready(Ok(())),
                 State::Closed => return Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
                 State::Shaking(accept) => {
                     let stream = ready!(Pin::new(&mut **accept).poll(cx));
@@ -187,10 +182,8 @@ impl Accepted {
                     {
                         self.state = State::Closed;
                         let words = "a client's certificate, but only nodes may connect";
-                        return Poll::Ready(Err(io::Error::new(
-                            io::ErrorKind::PermissionDenied,
-                            words,
-                        )));
+                        let denied = io::Error::new(io::ErrorKind::PermissionDenied, words);
+                        return Poll::Ready(Err(denied));
                     }
                     // Only this line sets it.
                     let _ = self.shown.0.set(shown);
@@ -198,7 +191,7 @@ impl Accepted {
                         // A node's certificate identifies it, and members have no limit.
                         probation.release();
                     }
-                    self.state = State::Tls(Box::new(stream));
+                    self.state = State::Open(Box::new(stream));
                 }
                 State::Undecided { stream, .. } => {
                     let mut begin = [0; HTTP2.len()];
@@ -225,7 +218,7 @@ impl Accepted {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "a caller without TLS"));
             }
             // A read will detect a caller that has disconnected.
-            _ => self.state = State::Plain(stream),
+            _ => self.state = State::Open(Box::new(stream)),
         }
         Ok(())
     }
@@ -305,9 +298,7 @@ impl AsyncRead for Accepted {
         ready!(self.poll_open(cx))?;
         let before = buf.filled().len();
         let read = match &mut self.state {
-            State::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            State::Tls(stream) => Pin::new(&mut **stream).poll_read(cx, buf),
-            State::Simulated(stream) => Pin::new(stream).poll_read(cx, buf),
+            State::Open(stream) => Pin::new(stream).poll_read(cx, buf),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         };
         if let (Some(_), Some(probation)) = (&self.fails, &self.probation)
@@ -327,9 +318,7 @@ impl AsyncWrite for Accepted {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(cx))?;
         match &mut self.state {
-            State::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
-            State::Tls(stream) => Pin::new(&mut **stream).poll_write(cx, bytes),
-            State::Simulated(stream) => Pin::new(stream).poll_write(cx, bytes),
+            State::Open(stream) => Pin::new(stream).poll_write(cx, bytes),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
@@ -341,9 +330,7 @@ impl AsyncWrite for Accepted {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(cx))?;
         match &mut self.state {
-            State::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            State::Tls(stream) => Pin::new(&mut **stream).poll_write_vectored(cx, slices),
-            State::Simulated(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            State::Open(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
@@ -356,9 +343,7 @@ impl AsyncWrite for Accepted {
         // A server of HTTP/1 that waits for an answer only flushes.
         self.check_probation(cx)?;
         match &mut self.state {
-            State::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            State::Tls(stream) => Pin::new(&mut **stream).poll_flush(cx),
-            State::Simulated(stream) => Pin::new(stream).poll_flush(cx),
+            State::Open(stream) => Pin::new(stream).poll_flush(cx),
             // Nothing was written.
             _ => Poll::Ready(Ok(())),
         }
@@ -366,11 +351,8 @@ impl AsyncWrite for Accepted {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
-            State::Plain(stream) | State::Undecided { stream, .. } => {
-                Pin::new(stream).poll_shutdown(cx)
-            }
-            State::Tls(stream) => Pin::new(&mut **stream).poll_shutdown(cx),
-            State::Simulated(stream) => Pin::new(stream).poll_shutdown(cx),
+            State::Undecided { stream, .. } => Pin::new(stream).poll_shutdown(cx),
+            State::Open(stream) => Pin::new(stream).poll_shutdown(cx),
             State::Shaking(_) | State::Closed => Poll::Ready(Ok(())),
         }
     }

@@ -23,7 +23,7 @@ use crate::material::revoked::RevokedCertificates;
 use crate::material::{self, Certificate, Files, Material, TlsError, provider, system_roots};
 use crate::mode::{Mode, Oldest};
 use crate::names::Names;
-use crate::network::{self, Network};
+use crate::network::{Network, Stream};
 use crate::port::Port;
 use crate::waiting::aside;
 
@@ -158,11 +158,8 @@ impl Dial {
         let port = uri.port_u16().unwrap_or(usual);
         let tcp = || addresses::connect(&host, port);
         match self.0 {
-            Route::Plain => tcp().await.map(Dialed::plain),
-            Route::Simulated(network) => {
-                let stream = Stream::Simulated(network.connect(host, port).await?);
-                Ok(Dialed { stream, member: None })
-            }
+            Route::Plain => tcp().await.map(Dialed::new),
+            Route::Simulated(network) => network.connect(host, port).await.map(Dialed::new),
             Route::Server(tls) => {
                 let (files, own) = (tls.files.authorities.to_string_lossy(), Arc::clone(&tls));
                 let made = aside(&files, move || own.config()).await?.map_err(io::Error::other)?;
@@ -173,21 +170,21 @@ impl Dial {
                 if shown(&stream).is_some_and(|it| made.revoked.has(&it)) {
                     return Err(revoked());
                 }
-                Ok(Dialed::tls(stream))
+                Ok(Dialed::new(stream))
             }
             Route::Member(own, answerer) => {
                 let config = own.client().ok_or(io::ErrorKind::InvalidInput)?;
                 let stream = match shake(config, &host, tcp().await?).await {
                     Ok(stream) => stream,
                     Err(error) if own.mode() == Mode::Prefer && speaks_none(&error) => {
-                        return tcp().await.map(Dialed::plain);
+                        return tcp().await.map(Dialed::new);
                     }
                     Err(error) => return Err(with_advice(&error)),
                 };
                 let shown = shown(&stream);
                 let names = shown.as_ref().map(|it| it.names.clone()).unwrap_or_default();
                 let member = shown.map(|shown| (own, shown));
-                let dialed = Dialed { member, ..Dialed::tls(stream) };
+                let dialed = Dialed { member, ..Dialed::new(stream) };
                 dialed.check()?;
                 let called = uri.path().trim_start_matches('/').parse().ok();
                 answerer.admit(called, &names).map_err(|why| {
@@ -271,25 +268,15 @@ impl Service<Uri> for Dial {
 
 /// An open connection.
 pub struct Dialed {
-    stream: Stream,
+    stream: Box<dyn Stream>,
     /// The member at the other end, if it presented a certificate, and the port whose list of
     /// revoked certificates applies.
     member: Option<(Arc<Port>, Certificate)>,
 }
 
-enum Stream {
-    Simulated(Box<dyn network::Stream>),
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
 impl Dialed {
-    fn plain(stream: TcpStream) -> Self {
-        Self { stream: Stream::Plain(stream), member: None }
-    }
-
-    fn tls(stream: TlsStream<TcpStream>) -> Self {
-        Self { stream: Stream::Tls(Box::new(stream)), member: None }
+    fn new(stream: impl Stream + 'static) -> Self {
+        Self { stream: Box::new(stream), member: None }
     }
 
     /// Fails if the other side's certificate has been revoked since the handshake.
@@ -301,59 +288,45 @@ impl Dialed {
     }
 }
 
-/// Calls the same function on either kind of stream.
-macro_rules! through {
-    ($self:ident, $stream:ident => $call:expr) => {
-        match &mut $self.get_mut().stream {
-            Stream::Simulated($stream) => $call,
-            Stream::Plain($stream) => $call,
-            Stream::Tls(boxed) => {
-                let $stream = &mut **boxed;
-                $call
-            }
-        }
-    };
-}
-
 impl AsyncRead for Dialed {
     fn poll_read(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check()?;
-        through!(self, stream => Pin::new(stream).poll_read(cx, buf))
+        Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Dialed {
     fn poll_write(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.check()?;
-        through!(self, stream => Pin::new(stream).poll_write(cx, bytes))
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check()?;
-        through!(self, stream => Pin::new(stream).poll_write_vectored(cx, slices))
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        through!(self, stream => Pin::new(stream).poll_flush(cx))
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        through!(self, stream => Pin::new(stream).poll_shutdown(cx))
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -152,8 +152,8 @@ impl CurrentConfig {
         let resolver = Arc::new(SingleCertAndKey::from(own));
         let server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(oldest.versions())?;
-        let verifier = match (&material.authorities, callers) {
-            (None, Callers::Clients) => None,
+        let server = match (&material.authorities, callers) {
+            (None, Callers::Clients) => server.with_no_client_auth(),
             (None, Callers::Members) => {
                 return Err(missing("the authorities of the other members"));
             }
@@ -165,12 +165,9 @@ impl CurrentConfig {
                     Callers::Members => builder,
                 };
                 let built = builder.build();
-                Some(built.map_err(|error| rustls::Error::General(error.to_string()))?)
+                let verifier = built.map_err(|error| rustls::Error::General(error.to_string()))?;
+                server.with_client_cert_verifier(verifier)
             }
-        };
-        let server = match verifier {
-            Some(verifier) => server.with_client_cert_verifier(verifier),
-            None => server.with_no_client_auth(),
         };
         let mut server = server.with_cert_resolver(resolver.clone());
         server.alpn_protocols = match callers {
