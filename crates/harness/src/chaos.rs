@@ -321,17 +321,17 @@ impl Run<'_> {
     /// One fault after the other, until the time is over and each kind has happened. Each comes
     /// once in every round.
     async fn faults(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
+        let mut kinds = self.machines.possible(self.plan);
         let mut injector = Injector {
             binary: &self.plan.binary,
             machines: self.machines,
             recorder: &self.recorder,
             rng: StdRng::seed_from_u64(self.plan.seed),
-            old: match self.machines.possible(self.plan).contains(&Fault::Upgrade) {
+            old: match kinds.contains(&Fault::Upgrade) {
                 true => (0..cluster.len()).collect(),
                 false => BTreeSet::new(),
             },
         };
-        let mut kinds = self.machines.possible(self.plan);
         kinds.retain(|fault| *fault != Fault::Upgrade);
         let (mut round, mut last) = (Vec::new(), None);
         let end = Instant::now() + self.plan.duration;

@@ -134,14 +134,9 @@ struct Node {
 impl Cluster {
     /// Starts the processes. They may not be ready yet: see [`Cluster::wait_ready`].
     pub fn start(spec: ClusterSpec) -> Result<Self> {
-        let temporary = match &spec.dir {
-            Some(_) => None,
-            None => Some(Scratch::new()?),
-        };
-        let dir = match (&spec.dir, &temporary) {
-            (Some(dir), _) => dir.clone(),
-            (None, Some(temporary)) => temporary.path().to_owned(),
-            (None, None) => bail!("no directory for the nodes"),
+        let (dir, temporary) = match &spec.dir {
+            Some(dir) => (dir.clone(), None),
+            None => Scratch::new().map(|scratch| (scratch.path().to_owned(), Some(scratch)))?,
         };
         let mut addresses = Vec::new();
         for node in 0..spec.nodes {
@@ -341,10 +336,8 @@ impl Cluster {
                     *votes.entry(status.leader_id.unwrap_or_default()).or_default() += 1;
                 }
             }
-            let chosen = votes.into_iter().find(|(leader, votes)| {
-                places.contains_key(leader) && *votes * 2 > self.nodes.len()
-            });
-            if let Some(place) = chosen.and_then(|(leader, _)| places.get(&leader)) {
+            let majority = votes.iter().find(|(_, votes)| **votes * 2 > self.nodes.len());
+            if let Some(place) = majority.and_then(|(leader, _)| places.get(leader)) {
                 return Ok(*place);
             }
             if Instant::now() > deadline {
@@ -526,14 +519,11 @@ fn server_args(
     peer_address: SocketAddr,
     peers: &[String],
 ) -> Vec<OsString> {
-    let pairs: [(&str, OsString); 4] = [
-        ("--client-listen", client_address.to_string().into()),
-        ("--peer-listen", peer_address.to_string().into()),
-        ("--bootstrap-expect", expect.to_string().into()),
-        ("--join", peers.join(",").into()),
-    ];
     let mut args = vec![OsString::from("server")];
-    args.extend(pairs.into_iter().flat_map(|(flag, value)| [flag.into(), value]));
+    args.extend(["--client-listen".into(), client_address.to_string().into()]);
+    args.extend(["--peer-listen".into(), peer_address.to_string().into()]);
+    args.extend(["--bootstrap-expect".into(), expect.to_string().into()]);
+    args.extend(["--join".into(), peers.join(",").into()]);
     if spec.wrong_clocks {
         args.extend(["--chaos-clock-offset-file".into(), clock_file(home).into()]);
     }

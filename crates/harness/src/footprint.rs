@@ -44,15 +44,13 @@ pub fn disk_bytes(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     let mut folders = vec![dir.to_owned()];
     while let Some(folder) = folders.pop() {
+        let unlisted = || format!("can't list {}", folder.display());
         let entries = match std::fs::read_dir(&folder) {
-            Ok(entries) => entries,
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            Err(error) => {
-                return Err(error).with_context(|| format!("can't list {}", folder.display()));
-            }
+            entries => entries.with_context(unlisted)?,
         };
         for entry in entries {
-            let path = entry.with_context(|| format!("can't list {}", folder.display()))?.path();
+            let path = entry.with_context(unlisted)?.path();
             match std::fs::symlink_metadata(&path) {
                 Ok(entry) if entry.is_dir() => folders.push(path),
                 Ok(entry) => bytes += allocated(&entry),

@@ -115,6 +115,16 @@ pub enum RotationSeen {
     Unknown,
 }
 
+impl RotationSeen {
+    /// The successor, if the caller got one.
+    pub fn successor(&self) -> Option<&Successor> {
+        match self {
+            Self::Rotated(successor) | Self::Replayed(successor) => Some(successor),
+            _ => None,
+        }
+    }
+}
+
 /// The successor that a rotation returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Successor {

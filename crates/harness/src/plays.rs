@@ -62,46 +62,23 @@ pub async fn play_with(kind: usize, setup: Setup<'_>, object: u64) -> Result<usi
     }
 }
 
-/// One object, and what is recorded of it.
-struct Play<'w, O> {
-    setup: Setup<'w>,
-    recording: Recording<O>,
-}
-
 /// One caller of an object.
 struct Caller<'p, O> {
-    play: &'p Play<'p, O>,
+    setup: Setup<'p>,
+    /// What is recorded of the object.
+    recording: &'p Recording<O>,
     number: usize,
     rng: StdRng,
 }
 
-/// What is known of a call.
-enum Outcome<T> {
-    Answered(T),
-    /// It did not happen, or changes nothing.
-    Nothing,
-    Unknown,
-}
-
-impl<T> Outcome<T> {
-    fn of(result: Result<T, Error>) -> Outcome<Result<T, Refusal>> {
-        match result {
-            Ok(answer) => Outcome::Answered(Ok(answer)),
-            Err(Error::Refused(refusal)) => Outcome::Answered(Err(refusal)),
-            Err(error) if error.outcome_unknown() => Outcome::Unknown,
-            Err(_) => Outcome::Nothing,
-        }
-    }
-}
-
-impl<O: Operation> Caller<'_, O> {
-    fn tenant(&mut self) -> &Tenant {
-        let tenants = self.play.setup.tenants;
+impl<'p, O: Operation> Caller<'p, O> {
+    fn tenant(&mut self) -> &'p Tenant {
+        let tenants = self.setup.tenants;
         &tenants[self.rng.random_range(0..tenants.len())]
     }
 
     async fn rest(&mut self) {
-        let longest = self.play.setup.rest;
+        let longest = self.setup.rest;
         if !longest.is_zero() {
             sleep(self.rng.random_range(Duration::ZERO..longest)).await;
         }
@@ -122,18 +99,23 @@ impl<O: Operation> Caller<'_, O> {
         call: impl Future<Output = Result<T, Error>>,
         answered: impl FnOnce(Result<T, Refusal>) -> Option<O>,
     ) -> Result<()> {
-        let recording = &self.play.recording;
+        let recording = self.recording;
         let invoked = recording.invoke();
-        match Outcome::of(call.await) {
-            Outcome::Answered(answer) => {
-                let refusal = answer.as_ref().err().cloned();
-                match answered(answer) {
-                    Some(operation) => recording.answered(self.number, invoked, operation),
-                    None => bail!("a healthy cluster doesn't answer {ask} so: {refusal:?}"),
+        let answer = match call.await {
+            Ok(answer) => Ok(answer),
+            Err(Error::Refused(refusal)) => Err(refusal),
+            Err(error) => {
+                // If its outcome is known, the call did not happen, or changes nothing.
+                if error.outcome_unknown() {
+                    recording.unknown(self.number, invoked, ask);
                 }
+                return Ok(());
             }
-            Outcome::Unknown => recording.unknown(self.number, invoked, ask),
-            Outcome::Nothing => {}
+        };
+        let refusal = answer.as_ref().err().cloned();
+        match answered(answer) {
+            Some(operation) => recording.answered(self.number, invoked, operation),
+            None => bail!("a healthy cluster doesn't answer {ask} so: {refusal:?}"),
         }
         Ok(())
     }
@@ -145,13 +127,12 @@ async fn play<O: Operation>(
     object: u64,
     scene: impl AsyncFn(&mut Caller<'_, O>) -> Result<()>,
 ) -> Result<usize> {
-    let play = Play { setup, recording: Recording::default() };
-    let (play, scene) = (&play, &scene);
+    let (recording, scene) = (&Recording::default(), &scene);
     let callers = (0..CALLERS).map(|number| -> Pin<Box<dyn Future<Output = Result<()>> + '_>> {
         // Boxed, so that the binary has the code that joins them once.
         Box::pin(async move {
             let rng = StdRng::seed_from_u64(object * 100 + number as u64);
-            let mut caller = Caller { play, number, rng };
+            let mut caller = Caller { setup, recording, number, rng };
             for _ in 0..CALLS {
                 caller.rest().await;
                 scene(&mut caller).await?;
@@ -162,7 +143,12 @@ async fn play<O: Operation>(
     for caller in join_all(callers).await {
         caller?;
     }
-    let history = play.recording.history();
+    judge(recording, object)
+}
+
+/// Fails unless one order explains the recorded calls. Returns their number.
+fn judge<O: Operation>(recording: &Recording<O>, object: u64) -> Result<usize> {
+    let history = recording.history();
     match check(&history) {
         Linearizability::Linearizable => Ok(history.0.len()),
         Linearizability::Contradiction(shortest) => bail!("object {object}: {shortest}"),
@@ -194,8 +180,7 @@ async fn family(setup: Setup<'_>, object: u64) -> Result<usize> {
         match caller.rng.random_range(0..100) {
             0..60 => {
                 let asked = Family::Rotate { presented: place, answer: None };
-                let call = caller.tenant().clone();
-                let call = call.rotate(&token, RotateContext::new("web"), deadline);
+                let call = caller.tenant().rotate(&token, RotateContext::new("web"), deadline);
                 let seen = |rotation: Result<Rotation, Refusal>| {
                     let keep = |issued: jeton_client::Issued| {
                         let mut tokens = tokens.lock();
@@ -220,8 +205,7 @@ async fn family(setup: Setup<'_>, object: u64) -> Result<usize> {
             }
             60..98 => {
                 let asked = Family::Validate { presented: place, valid: false };
-                let call = caller.tenant().clone();
-                let call = call.validate(&token, Check::new(), deadline);
+                let call = caller.tenant().validate(&token, Check::new(), deadline);
                 let seen = |answer: Result<Validation, Refusal>| {
                     let valid = matches!(answer.ok()?, Validation::Active(_));
                     Some(Family::Validate { presented: place, valid })
@@ -229,8 +213,7 @@ async fn family(setup: Setup<'_>, object: u64) -> Result<usize> {
                 caller.call(&asked, call, seen).await
             }
             _ => {
-                let call = caller.tenant().clone();
-                let call = call.revoke_family(token.family(), None, deadline);
+                let call = caller.tenant().revoke_family(token.family(), None, deadline);
                 caller.call(&Family::Revoke, call, |it| it.ok().map(|_| Family::Revoke)).await
             }
         }
@@ -241,7 +224,7 @@ async fn family(setup: Setup<'_>, object: u64) -> Result<usize> {
 async fn lock(setup: Setup<'_>, object: u64) -> Result<usize> {
     let (name, holders) = (format!("lock-{object}"), AtomicU32::new(0));
     play(setup, object, async |caller: &mut Caller<'_, Lock>| {
-        let tenant = caller.tenant().clone();
+        let tenant = caller.tenant();
         let deadline = caller.deadline();
         let number = |holder: &jeton_client::HolderId| holder.as_str().parse::<u32>().ok();
         if caller.rng.random_bool(0.4) {
@@ -257,7 +240,7 @@ async fn lock(setup: Setup<'_>, object: u64) -> Result<usize> {
         }
         let holder = holders.fetch_add(1, Ordering::Relaxed);
         let new = NewLease::new(name.as_str()).holder(holder.to_string().as_str()).ttl(LONG / 60);
-        let (recording, invoked) = (&caller.play.recording, caller.play.recording.invoke());
+        let (recording, invoked) = (caller.recording, caller.recording.invoke());
         let lease = match tenant.acquire(new, deadline).await {
             Ok(Acquisition::Granted(lease)) => lease,
             Ok(Acquisition::Held { holder: by, .. }) => {
@@ -311,7 +294,7 @@ fn number(value: &[u8]) -> u32 {
 async fn record(setup: Setup<'_>, object: u64) -> Result<usize> {
     let (key, values) = (digest(format!("record-{object}")), AtomicU32::new(1));
     play(setup, object, async |caller: &mut Caller<'_, Record>| {
-        let tenant = caller.tenant().clone();
+        let tenant = caller.tenant();
         let deadline = caller.deadline();
         match caller.rng.random_range(0..100) {
             0..45 => {
@@ -367,7 +350,7 @@ async fn record(setup: Setup<'_>, object: u64) -> Result<usize> {
 async fn session(setup: Setup<'_>, object: u64) -> Result<usize> {
     let name = format!("session-{object}");
     play(setup, object, async |caller: &mut Caller<'_, Session>| {
-        let tenant = caller.tenant().clone();
+        let tenant = caller.tenant();
         let deadline = caller.deadline();
         match caller.rng.random_range(0..100) {
             0..20 => {
@@ -415,7 +398,7 @@ async fn subject(setup: Setup<'_>, object: u64) -> Result<usize> {
     let (name, logins) = (format!("user-{object}"), AtomicU32::new(0));
     let known = Mutex::new(Vec::new());
     play(setup, object, async |caller: &mut Caller<'_, Subject>| {
-        let tenant = caller.tenant().clone();
+        let tenant = caller.tenant();
         let deadline = caller.deadline();
         let look = {
             let known = known.lock();
@@ -495,14 +478,11 @@ async fn watch(setup: Setup<'_>, object: u64) -> Result<usize> {
             let subject = revoked.fetch_add(1, Ordering::Relaxed);
             let (tenant, invoked) = (&tenants[(caller + nth) % tenants.len()], recording.invoke());
             let cut = Cut::of_subject(format!("{prefix}{subject}").as_str());
-            match Outcome::of(tenant.revoke_where(cut, PATIENCE).await) {
-                Outcome::Answered(_) => {
-                    recording.answered(caller + 10, invoked, Watch::Revoke { subject });
-                }
-                Outcome::Unknown => {
-                    recording.unknown(caller + 10, invoked, &Watch::Revoke { subject });
-                }
-                Outcome::Nothing => {}
+            let (caller, asked) = (caller + 10, Watch::Revoke { subject });
+            match tenant.revoke_where(cut, PATIENCE).await {
+                Ok(_) | Err(Error::Refused(_)) => recording.answered(caller, invoked, asked),
+                Err(error) if error.outcome_unknown() => recording.unknown(caller, invoked, &asked),
+                Err(_) => {}
             }
         }
     });
@@ -512,12 +492,5 @@ async fn watch(setup: Setup<'_>, object: u64) -> Result<usize> {
     };
     let (received, ()) = join(join_all(receive), revoke).await;
     received.into_iter().collect::<Result<Vec<()>>>()?;
-    let history = recording.history();
-    match check(&history) {
-        Linearizability::Linearizable => Ok(history.0.len()),
-        Linearizability::Contradiction(shortest) => bail!("object {object}: {shortest}"),
-        Linearizability::Undecided => {
-            bail!("object {object}: undecided, {} calls", history.0.len())
-        }
-    }
+    judge(&recording, object)
 }

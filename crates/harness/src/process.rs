@@ -45,14 +45,13 @@ pub struct Process {
     _stdin: Option<ChildStdin>,
     /// CPU time of earlier runs, read just before they ended.
     cpu_before: Duration,
-    starts: u32,
 }
 
 impl Process {
     /// Starts the process.
     pub fn start(spec: ProcessSpec) -> Result<Self> {
         let (child, cpu_before) = (None, Duration::ZERO);
-        let mut process = Self { spec, child, _stdin: None, cpu_before, starts: 0 };
+        let mut process = Self { spec, child, _stdin: None, cpu_before };
         process.restart()?;
         Ok(process)
     }
@@ -94,7 +93,6 @@ impl Process {
             .with_context(|| format!("can't start {}", self.spec.binary.display()))?;
         self._stdin = child.stdin.take();
         self.child = Some(child);
-        self.starts += 1;
         Ok(())
     }
 
@@ -117,11 +115,6 @@ impl Process {
     /// Whether it is running. False if it has ended by itself.
     pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
-    }
-
-    /// Number of starts.
-    pub fn starts(&self) -> u32 {
-        self.starts
     }
 
     /// Sends SIGKILL: no handler runs and nothing is flushed. Returns when the process has ended.
@@ -158,26 +151,22 @@ impl Process {
         if self.child()?.id().is_some() {
             self.signal(Signal::TERM).context("can't send SIGTERM")?;
         }
-        match tokio::time::timeout(within, self.wait()).await {
-            Ok(status) => status,
-            Err(_) => {
-                self.kill().await?;
-                bail!("did not stop within {within:?} of SIGTERM; killed; log: {}", self.log_path())
-            }
-        }
+        self.wait_or_kill(within, &format!("did not stop within {within:?} of SIGTERM; killed"))
+            .await
     }
 
     /// Waits until the process ends by itself. After the time limit it kills the process and
     /// returns an error.
     pub async fn ended(&mut self, within: Duration) -> Result<ExitStatus> {
-        self.child()?;
-        match tokio::time::timeout(within, self.wait()).await {
-            Ok(status) => status,
-            Err(_) => {
-                self.kill().await?;
-                bail!("did not end by itself within {within:?}; log: {}", self.log_path())
-            }
+        self.wait_or_kill(within, &format!("did not end by itself within {within:?}")).await
+    }
+
+    async fn wait_or_kill(&mut self, within: Duration, late: &str) -> Result<ExitStatus> {
+        if let Ok(status) = tokio::time::timeout(within, self.wait()).await {
+            return status;
         }
+        self.kill().await?;
+        bail!("{late}; log: {}", self.spec.log.display())
     }
 
     fn child(&mut self) -> Result<&mut Child> {
@@ -210,10 +199,6 @@ impl Process {
     /// Path of its log.
     pub fn log(&self) -> &Path {
         &self.spec.log
-    }
-
-    fn log_path(&self) -> String {
-        self.spec.log.display().to_string()
     }
 }
 
@@ -292,7 +277,6 @@ mod tests {
         process.restart().unwrap();
         assert!(process.is_running());
         assert_ne!(process.pid(), first);
-        assert_eq!(process.starts(), 2);
         process.kill().await.unwrap();
     }
 

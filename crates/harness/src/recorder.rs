@@ -47,8 +47,6 @@ pub struct Totals {
     pub rotated: u64,
     /// Rotations that returned an earlier one's successor.
     pub replayed: u64,
-    /// Rotations that were refused because a newer token than the successor exists.
-    pub superseded: u64,
     /// Stolen tokens that were detected.
     pub reused: u64,
     /// Rotations refused because the family was revoked.
@@ -116,23 +114,17 @@ impl Recorder {
         match &seen {
             RotationSeen::Rotated(_) => totals.rotated += 1,
             RotationSeen::Replayed(_) => totals.replayed += 1,
-            RotationSeen::Superseded { .. } => totals.superseded += 1,
             RotationSeen::Reused { .. } => totals.reused += 1,
             RotationSeen::Revoked { .. } => totals.refused_dead += 1,
             RotationSeen::Unknown => totals.unknown += 1,
-            RotationSeen::Refused(_) => {}
+            RotationSeen::Superseded { .. } | RotationSeen::Refused(_) => {}
         }
         drop(totals);
         if matches!(seen, RotationSeen::Rotated(_)) {
             self.succeeded();
         }
         let rotation = Rotation { presented, caller, call, seen };
-        let mut history = self.0.history.lock();
-        if let Some(family) = history.families.get_mut(key) {
-            family.rotations.push(rotation);
-        } else {
-            history.families.entry(key.clone()).or_default().rotations.push(rotation);
-        }
+        self.0.history.lock().families.entry(key.clone()).or_default().rotations.push(rotation);
     }
 
     /// Records a revocation. `acknowledged` is its position; `None`: its outcome is unknown.
@@ -190,8 +182,7 @@ impl Recorder {
 
     /// Starts measuring the longest time without a successful write.
     pub fn gap_start(&self) {
-        let mut gap = self.0.gap.lock();
-        gap.since = Some(Instant::now());
+        self.0.gap.lock().since = Some(Instant::now());
     }
 
     /// Stops measuring. Returns the longest gap since the recorder was created.

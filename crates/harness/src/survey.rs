@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::check::common_position;
 use crate::cluster::Cluster;
-use crate::history::{DeadBy, FamilyKey, FamilySeen, History, NodeView, RotationSeen};
+use crate::history::{DeadBy, FamilyKey, FamilySeen, History, NodeView};
 
 /// Number of concurrent queries to one node.
 const CONCURRENCY: usize = 256;
@@ -49,10 +49,7 @@ pub async fn survey(
 pub fn newest_position(history: &History) -> Position {
     let creations = history.families.values().filter_map(|f| Some(f.creation.as_ref()?.position));
     let rotations = history.families.values().flat_map(|f| &f.rotations);
-    let rotations = rotations.filter_map(|r| match &r.seen {
-        RotationSeen::Rotated(s) | RotationSeen::Replayed(s) => Some(s.position),
-        _ => None,
-    });
+    let rotations = rotations.filter_map(|r| Some(r.seen.successor()?.position));
     let revocations = history.revocations.iter().filter_map(|r| r.acknowledged);
     creations.chain(rotations).chain(revocations).max().unwrap_or_default()
 }

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
-use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::Read as _;
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -408,17 +409,17 @@ impl Bit {
 
     /// Flips it, or flips it back.
     fn flip(&self) -> Result<()> {
-        let mut file = OpenOptions::new().read(true).write(true).open(&self.file)?;
+        let file = OpenOptions::new().read(true).write(true).open(&self.file)?;
         let mut byte = [0];
-        file.seek(SeekFrom::Start(self.place))?;
-        file.read_exact(&mut byte)?;
-        file.seek(SeekFrom::Start(self.place))?;
-        Ok(file.write_all(&[byte[0] ^ self.mask])?)
+        file.read_exact_at(&mut byte, self.place)?;
+        Ok(file.write_all_at(&[byte[0] ^ self.mask], self.place)?)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+
     use rand::SeedableRng as _;
 
     use super::*;

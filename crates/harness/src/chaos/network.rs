@@ -61,13 +61,11 @@ impl Network {
     /// Creates the switch, and a network for each node.
     pub fn new(dir: &Path, nodes: usize) -> Result<Self> {
         let (mac, own) = (hardware(SWITCH), address(SWITCH));
-        ip(
-            None,
-            &format!(
-                "link add switch address {mac} type bridge\n\
-                 address add {own}/24 dev switch\nlink set switch up\n"
-            ),
-        )?;
+        let commands = format!(
+            "link add switch address {mac} type bridge\n\
+             address add {own}/24 dev switch\nlink set switch up\n"
+        );
+        ip(None, &commands)?;
         // Hosts with containers forward packets, and their new networks do, too.
         let forward = OpenOptions::new().write(true).open("/proc/sys/net/ipv4/ip_forward");
         forward.and_then(|mut file| file.write_all(b"0")).context("can't set ip_forward")?;
@@ -79,20 +77,15 @@ impl Network {
             network.spaces.push(space.clone());
             let (port, mac, own) = (format!("port{node}"), hardware(node), address(node));
             let space_name = space.display();
-            ip(
-                None,
-                &format!(
-                    "link add {port} type veth peer name eth0 netns {space_name}\n\
-                     link set {port} master switch up\n"
-                ),
-            )?;
-            ip(
-                Some(&space),
-                &format!(
-                    "link set lo up\nlink set eth0 address {mac} up\n\
-                     address add {own}/24 dev eth0\n"
-                ),
-            )?;
+            let outside = format!(
+                "link add {port} type veth peer name eth0 netns {space_name}\n\
+                 link set {port} master switch up\n"
+            );
+            ip(None, &outside)?;
+            let inside = format!(
+                "link set lo up\nlink set eth0 address {mac} up\naddress add {own}/24 dev eth0\n"
+            );
+            ip(Some(&space), &inside)?;
         }
         network.cut(|_, _| false)?;
         Ok(network)

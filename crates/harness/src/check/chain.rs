@@ -14,54 +14,38 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
     let mut winners: BTreeMap<Generation, u32> = BTreeMap::new();
     let mut add = |rule, detail| report.violations.push(story.violation(rule, detail));
     for rotation in &story.family.rotations {
-        let successor = match &rotation.seen {
-            RotationSeen::Rotated(successor) => {
-                *winners.entry(rotation.presented).or_default() += 1;
-                successor
-            }
-            RotationSeen::Replayed(successor) => successor,
-            _ => continue,
-        };
+        let Some(successor) = rotation.seen.successor() else { continue };
+        if matches!(rotation.seen, RotationSeen::Rotated(_)) {
+            *winners.entry(rotation.presented).or_default() += 1;
+        }
+        let (presented, generation, at) =
+            (rotation.presented.0, successor.generation.0, successor.position);
         if successor.generation != rotation.presented.next() {
-            add(
-                Rule::WrongAnswer,
-                format!(
-                    "generation {} was answered with generation {}",
-                    rotation.presented.0, successor.generation.0
-                ),
-            );
+            let detail =
+                format!("generation {presented} was answered with generation {generation}");
+            add(Rule::WrongAnswer, detail);
         }
         let first = *made.entry(successor.generation).or_insert(*successor);
         if first.digest != successor.digest || first.position != successor.position {
-            add(
-                Rule::DoubleSuccessor,
-                format!(
-                    "two tokens of generation {}, made at {} and {}",
-                    successor.generation.0, first.position, successor.position
-                ),
+            let detail = format!(
+                "two tokens of generation {generation}, made at {} and {at}",
+                first.position
             );
+            add(Rule::DoubleSuccessor, detail);
         }
     }
-    for (generation, winners) in winners.into_iter().filter(|(_, count)| *count > 1) {
-        add(
-            Rule::DoubleSuccessor,
-            format!(
-                "{winners} callers got the answer that they rotated generation {}",
-                generation.0
-            ),
-        );
+    for (Generation(generation), winners) in winners.into_iter().filter(|(_, count)| *count > 1) {
+        let detail =
+            format!("{winners} callers got the answer that they rotated generation {generation}");
+        add(Rule::DoubleSuccessor, detail);
     }
     let mut before: Position = story.creation.position;
-    for successor in made.values() {
-        if successor.position <= before {
-            add(
-                Rule::WrongAnswer,
-                format!(
-                    "generation {} was made at {}, not after {before}",
-                    successor.generation.0, successor.position
-                ),
-            );
+    for (Generation(generation), Successor { position, .. }) in made {
+        if position <= before {
+            let detail =
+                format!("generation {generation} was made at {position}, not after {before}");
+            add(Rule::WrongAnswer, detail);
         }
-        before = successor.position;
+        before = position;
     }
 }

@@ -51,9 +51,7 @@ fn logged_out(history: &History, code: &CodeHistory, before: crate::history::Tic
 /// Checks that a family is inactive on every node after its code was presented again.
 pub(super) fn check_family(story: &Story<'_>, report: &mut CheckReport) {
     let Some(code) = story.code else { return };
-    let thief =
-        |it: &&crate::history::Redemption| it.by == Redeemer::Thief && it.seen == Redeemed::Already;
-    if !code.redemptions.iter().any(|it| thief(&it)) {
+    if !code.redemptions.iter().any(|it| it.by == Redeemer::Thief && it.seen == Redeemed::Already) {
         return;
     }
     for (node, seen) in &story.seen {

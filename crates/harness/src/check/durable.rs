@@ -32,13 +32,8 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
 }
 
 fn newest_acknowledged(story: &Story<'_>) -> Generation {
-    let made = story.family.rotations.iter().filter_map(|r| match &r.seen {
-        RotationSeen::Rotated(successor) | RotationSeen::Replayed(successor) => {
-            Some(successor.generation)
-        }
-        _ => None,
-    });
-    made.max().unwrap_or(Generation(0))
+    let made = story.family.rotations.iter().filter_map(|r| r.seen.successor());
+    made.map(|successor| successor.generation).max().unwrap_or(Generation(0))
 }
 
 fn judge_head(

@@ -13,10 +13,8 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
     let mut locks: BTreeMap<&LockName, BTreeMap<Fence, &Hold>> = BTreeMap::new();
     for hold in &history.holds {
         if locks.entry(&hold.lock).or_default().insert(hold.fence, hold).is_some() {
-            report.add(
-                Rule::LockOverlap,
-                format!("{}: fence {} was granted twice", hold.lock, hold.fence.0),
-            );
+            let detail = format!("{}: fence {} was granted twice", hold.lock, hold.fence.0);
+            report.add(Rule::LockOverlap, detail);
         }
     }
     for (lock, holds) in &locks {
@@ -59,10 +57,8 @@ fn check_guarded(history: &History, report: &mut CheckReport) {
             let at = made.position.0;
             let newer = fences[lock].range(fence.0 + 1..at.max(fence.0 + 1)).next();
             if at <= fence.0 || newer.is_some() {
-                report.add(
-                    Rule::StaleWrite,
-                    format!("{lock}: {} wrote at {at}, after {newer:?}", fence.0),
-                );
+                let detail = format!("{lock}: {} wrote at {at}, after {newer:?}", fence.0);
+                report.add(Rule::StaleWrite, detail);
             }
         }
     }

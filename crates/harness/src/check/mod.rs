@@ -26,8 +26,8 @@ use std::fmt;
 use jeton_core::ids::{SubjectId, TenantId};
 
 use crate::history::{
-    Caller, CodeHistory, Creation, FamilyHistory, FamilyKey, FamilySeen, History, NodeView,
-    Revocation, Target,
+    CodeHistory, Creation, FamilyHistory, FamilyKey, FamilySeen, History, NodeView, Revocation,
+    Target,
 };
 
 /// The promise that was broken.
@@ -208,11 +208,6 @@ impl Story<'_> {
     fn in_force(&self) -> impl Iterator<Item = &Revocation> {
         let born = self.creation.position;
         self.aimed.iter().copied().filter(move |r| r.acknowledged.is_some_and(|at| at > born))
-    }
-
-    /// Whether a thief presented one of its spent tokens.
-    fn robbed(&self) -> bool {
-        self.family.rotations.iter().any(|r| r.caller == Caller::Thief)
     }
 
     fn violation(&self, rule: Rule, detail: String) -> Violation {

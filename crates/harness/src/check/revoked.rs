@@ -43,10 +43,7 @@ fn check_successes(story: &Story<'_>, report: &mut CheckReport) {
     let in_force: Vec<(Position, Call)> =
         story.in_force().filter_map(|r| Some((r.acknowledged?, r.call))).collect();
     for rotation in &story.family.rotations {
-        let (RotationSeen::Rotated(successor) | RotationSeen::Replayed(successor)) = &rotation.seen
-        else {
-            continue;
-        };
+        let Some(successor) = rotation.seen.successor() else { continue };
         let broken = in_force
             .iter()
             .find(|(at, call)| successor.position > *at || rotation.call.invoked > call.returned);

@@ -7,9 +7,6 @@ use crate::history::{Caller, FamilySeen, RotationSeen};
 /// Checks that no thief received a token. Once a thief was answered, the family must be inactive on
 /// every node, and no operation on it may succeed that was called after the answer.
 pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
-    if !story.robbed() {
-        return;
-    }
     for theft in story.family.rotations.iter().filter(|r| r.caller == Caller::Thief) {
         let caught = match &theft.seen {
             RotationSeen::Reused { revoked: true } | RotationSeen::Revoked { .. } => true,
@@ -31,11 +28,9 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
                 report.violations.push(story.violation(Rule::MissedTheft, detail));
             }
         }
-        let served = story.family.rotations.iter().find(|r| {
-            r.call.invoked > theft.call.returned
-                && matches!(r.seen, RotationSeen::Rotated(_) | RotationSeen::Replayed(_))
-        });
-        if let Some(served) = served {
+        let mut later =
+            story.family.rotations.iter().filter(|r| r.call.invoked > theft.call.returned);
+        if let Some(served) = later.find(|r| r.seen.successor().is_some()) {
             let detail = format!("generation {} succeeded after a theft", served.presented.0);
             report.violations.push(story.violation(Rule::SucceededWhenDead, detail));
         }

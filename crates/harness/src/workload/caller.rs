@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use jeton_client::{Client, RefreshToken};
+use jeton_client::{Client, RefreshToken, RequestId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Workload;
 use super::family::Held;
 use super::plan::{REST, TENANTS};
-use super::present::{self, Name};
+use super::present;
 use crate::history::{self, RotationSeen, Target};
 
 /// Number of scenes in a thousand. The rest are plain rotations.
@@ -92,38 +92,32 @@ impl Caller {
             Fate::Lives => self.families.push(held),
             Fate::Dead if self.workload.stopped() => {}
             Fate::Dead => {
-                let client = self.client(0).clone();
-                if let Ok(new) = self.workload.create(&client, held.tenant, held.roots).await {
-                    self.families.push(new);
-                }
+                let new = self.workload.create(self.client(0), held.tenant, held.roots).await;
+                self.families.extend(new.ok());
             }
         }
     }
 
     async fn rotate(&mut self, held: &mut Held) -> Fate {
-        let (seen, token) = self.present(held, &held.token.clone(), history::Caller::Owner).await;
+        let (seen, token) = self.present(held).await;
         after(held, seen, token)
     }
 
     /// Loses a reply on purpose, then retries with the same request id.
     async fn lose_reply(&mut self, held: &mut Held) -> Fate {
-        let workload = Arc::clone(&self.workload);
-        let name = Name::random(&mut self.rng);
+        let request = RequestId(self.rng.random());
         let patience = Duration::from_millis(self.rng.random_range(0..LOST_AFTER_MS_MAX));
-        let (first, second) = (self.client(0).clone(), self.client(1).clone());
-        let (token, roots) = (held.token.clone(), held.roots.clone());
-        let tenant = &workload.tenants[held.tenant];
-        let call = present::rotate(&first, tenant, &token, &roots, &name);
-        let invoked = workload.recorder.invoke();
-        if let Ok((seen, _)) = timeout(patience, call).await {
+        let Workload { tenants, recorder, .. } = &*self.workload;
+        let (tenant, token) = (&tenants[held.tenant], &held.token);
+        let rotate = |client| present::rotate(client, tenant, token, &held.roots, request);
+        let (invoked, owner) = (recorder.invoke(), history::Caller::Owner);
+        if let Ok((seen, _)) = timeout(patience, rotate(self.client(0))).await {
             // The answer did arrive, so the retry must return the same.
-            let owner = history::Caller::Owner;
-            workload.recorder.rotation(invoked, &held.key, token.generation(), owner, seen);
+            recorder.rotation(invoked, &held.key, token.generation(), owner, seen);
         }
-        let again = present::rotate(&second, tenant, &token, &roots, &name).await;
-        let owner = history::Caller::Owner;
-        workload.recorder.rotation(invoked, &held.key, token.generation(), owner, again.0.clone());
-        after(held, again.0, again.1)
+        let (seen, successor) = rotate(self.client(1)).await;
+        recorder.rotation(invoked, &held.key, token.generation(), owner, seen.clone());
+        after(held, seen, successor)
     }
 
     /// Presents one token many times at once, through all nodes.
@@ -132,24 +126,11 @@ impl Caller {
         let Ok(_turn) = workload.stampedes.try_acquire() else {
             return self.rotate(held).await;
         };
-        let token = held.token.clone();
-        let key = held.key.clone();
         let callers = (0..workload.plan.stampede).map(|n| {
-            let client = workload.pinned[n % workload.pinned.len()].clone();
-            let name = Name::random(&mut self.rng);
-            let (workload, token, held) = (&workload, &token, &*held);
-            let key = &key;
-            async move {
-                let invoked = workload.recorder.invoke();
-                let tenant = &workload.tenants[held.tenant];
-                let answer = present::rotate(&client, tenant, token, &held.roots, &name).await;
-                let owner = history::Caller::Owner;
-                let seen = answer.0.clone();
-                workload.recorder.rotation(invoked, key, token.generation(), owner, seen);
-                answer
-            }
+            let client = &workload.pinned[n % workload.pinned.len()];
+            let request = RequestId(self.rng.random());
+            play(&workload, client, held, &held.token, request, history::Caller::Owner)
         });
-        let callers: Vec<_> = callers.collect();
         let answers = join_all(callers).await;
         let mut dead = false;
         for (seen, token) in answers {
@@ -164,14 +145,12 @@ impl Caller {
         let stolen = self.rng.random_range(0..held.spent.len());
         let Some(stolen) = held.spent.get(stolen).cloned() else { return };
         let owner_too = self.rng.random_bool(0.5);
-        let newest = held.token.clone();
-        let (thief_client, owner_client) = (self.client(1).clone(), self.client(0).clone());
-        let (thief, owner) = (Name::random(&mut self.rng), Name::random(&mut self.rng));
-        let workload = Arc::clone(&self.workload);
-        let theft = play(&workload, &thief_client, &held, &stolen, &thief, history::Caller::Thief);
+        let (thief, owner) = (RequestId(self.rng.random()), RequestId(self.rng.random()));
+        let workload = &self.workload;
+        let theft = play(workload, self.client(1), &held, &stolen, thief, history::Caller::Thief);
         let (theft, rotation) = if owner_too {
             let rotation =
-                play(&workload, &owner_client, &held, &newest, &owner, history::Caller::Owner);
+                play(workload, self.client(0), &held, &held.token, owner, history::Caller::Owner);
             let (theft, rotation) = tokio::join!(theft, rotation);
             (theft, Some(rotation))
         } else {
@@ -185,8 +164,7 @@ impl Caller {
         };
         // The owner notices, and logs in again.
         if matches!(fate, Fate::Dead) {
-            let newest = held.token.clone();
-            self.present(&held, &newest, history::Caller::Owner).await;
+            self.present(&held).await;
         }
         self.settle(held, fate).await;
     }
@@ -194,28 +172,20 @@ impl Caller {
     /// The user logs out of one family, identified by its token or its id.
     async fn log_out(&mut self, held: &Held) -> Fate {
         let by_token = self.rng.random_bool(0.5);
-        let target = if by_token {
-            Target::Token(held.key.clone())
-        } else {
-            Target::Family(held.key.clone())
-        };
-        let client = self.client(0).clone();
+        let key = held.key.clone();
+        let target = if by_token { Target::Token(key) } else { Target::Family(key) };
         let invoked = self.workload.recorder.invoke();
         let token = by_token.then_some(&held.token);
-        let at = present::revoke_family(&client, &held.key, token, &held.roots).await;
+        let at = present::revoke_family(self.client(0), &held.key, token, &held.roots).await;
         self.workload.recorder.revocation(invoked, target, at);
         if at.is_some() { Fate::Dead } else { Fate::Lives }
     }
 
-    async fn present(
-        &mut self,
-        held: &Held,
-        token: &RefreshToken,
-        who: history::Caller,
-    ) -> (RotationSeen, Option<RefreshToken>) {
-        let name = Name::random(&mut self.rng);
-        let client = self.client(0).clone();
-        play(&self.workload, &client, held, token, &name, who).await
+    /// The owner presents the newest token.
+    async fn present(&mut self, held: &Held) -> (RotationSeen, Option<RefreshToken>) {
+        let request = RequestId(self.rng.random());
+        play(&self.workload, self.client(0), held, &held.token, request, history::Caller::Owner)
+            .await
     }
 
     /// One of the clients: this caller's own, or another caller's.
@@ -231,12 +201,12 @@ async fn play(
     client: &Client,
     held: &Held,
     token: &RefreshToken,
-    name: &Name,
+    request: RequestId,
     who: history::Caller,
 ) -> (RotationSeen, Option<RefreshToken>) {
     let invoked = workload.recorder.invoke();
     let tenant = &workload.tenants[held.tenant];
-    let answer = present::rotate(client, tenant, token, &held.roots, name).await;
+    let answer = present::rotate(client, tenant, token, &held.roots, request).await;
     workload.recorder.rotation(invoked, &held.key, token.generation(), who, answer.0.clone());
     answer
 }

@@ -93,10 +93,7 @@ impl Drill {
         let shares = workload.setup().await.context("setup failed")?;
         notify(Moment::Ready { families: recorder.totals().created, took: started.elapsed() });
 
-        let running = {
-            let workload = Arc::clone(&workload);
-            tokio::spawn(async move { workload.run(shares).await })
-        };
+        let running = tokio::spawn(Arc::clone(&workload).run(shares));
         let killed = happen(cluster).await;
         workload.stop();
         let unavailable = recorder.gap_end();

@@ -23,10 +23,6 @@ pub struct Held {
 }
 
 impl Held {
-    pub(crate) fn new(tenant: usize, key: FamilyKey, roots: Roots, token: RefreshToken) -> Self {
-        Self { tenant, key, roots, token, spent: VecDeque::new() }
-    }
-
     /// Stores a successor that the owner received.
     pub(crate) fn renewed(&mut self, token: RefreshToken) {
         if token.generation() == self.token.generation() {

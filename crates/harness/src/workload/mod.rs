@@ -24,7 +24,7 @@ mod present;
 mod resource;
 mod revoker;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -81,10 +81,8 @@ impl Workload {
         pinned: Vec<Client>,
         recorder: Recorder,
     ) -> Result<Arc<Self>> {
-        let tenants = TENANTS
-            .iter()
-            .map(|tenant| TenantId::new(tenant.name))
-            .collect::<Result<Vec<_>, _>>()?;
+        let tenants = TENANTS.iter().map(|tenant| TenantId::new(tenant.name));
+        let tenants = tenants.collect::<Result<_, _>>()?;
         let users = (0..plan.users)
             .map(|n| {
                 let subject = SubjectId::new(&format!("user-{n:04}"))?;
@@ -125,20 +123,18 @@ impl Workload {
     /// Runs callers and all other parts until [`Workload::stop`]. Returns the newest token of each
     /// family that its owner considers active.
     pub async fn run(
-        self: &Arc<Self>,
+        self: Arc<Self>,
         shares: Vec<Vec<Held>>,
     ) -> Result<HashMap<FamilyKey, RefreshToken>> {
-        let resource = Resource::new(self)?;
+        let resource = Resource::new(&self)?;
         let others = [
-            tokio::spawn(revoker::run(Arc::clone(self), resource)),
-            tokio::spawn(codes::run(Arc::clone(self))),
-            tokio::spawn(locks::run(Arc::clone(self))),
+            tokio::spawn(revoker::run(Arc::clone(&self), resource)),
+            tokio::spawn(codes::run(Arc::clone(&self))),
+            tokio::spawn(locks::run(Arc::clone(&self))),
         ];
-        let callers: Vec<_> = shares
-            .into_iter()
-            .enumerate()
-            .map(|(number, share)| tokio::spawn(Caller::new(Arc::clone(self), number, share).run()))
-            .collect();
+        let play =
+            |(number, share)| tokio::spawn(Caller::new(Arc::clone(&self), number, share).run());
+        let callers: Vec<_> = shares.into_iter().enumerate().map(play).collect();
         let mut newest = HashMap::new();
         for caller in callers {
             let held = caller.await.context("a caller panicked")?;
@@ -173,6 +169,6 @@ impl Workload {
         let (token, position) = present::create_family(client, tenant_id, &roots).await?;
         let key = FamilyKey { tenant: tenant_id.clone(), family: token.family() };
         self.recorder.created(invoked, key.clone(), roots.clone(), position);
-        Ok(Held::new(tenant, key, roots, token))
+        Ok(Held { tenant, key, roots, token, spent: VecDeque::new() })
     }
 }

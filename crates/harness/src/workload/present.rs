@@ -8,29 +8,18 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use jeton_client::admin::SettingsChange;
 use jeton_client::{
-    Client, CodeRefusal, Consumption, Cut, Error, Issued, NewFamily, NewRecord, RefreshToken,
-    Refusal, RotateContext, Rotation, digest,
+    Client, CodeRefusal, Consumption, Error, Issued, NewFamily, NewRecord, RefreshToken, Refusal,
+    RotateContext, Rotation, digest,
 };
 use jeton_core::ids::{Position, RequestId, TenantId};
 use jeton_core::token::NativeToken;
-use rand::Rng;
-use rand::rngs::StdRng;
 
 use super::plan::{PATIENCE, TenantPlan};
-use crate::history::{FamilyKey, Redeemed, Roots, RotationSeen, Successor, Target};
+use crate::history::{FamilyKey, Redeemed, Roots, RotationSeen, Successor};
 
 /// How long a client retries a rotation. It reports the time of its first attempt each time, so a
 /// token that was presented within its grace period doesn't count as stolen later.
 const ROTATION_TIME: Duration = Duration::from_secs(120);
-
-/// The request id of a rotation, the same on every retry.
-pub(crate) struct Name(RequestId);
-
-impl Name {
-    pub(crate) fn random(rng: &mut StdRng) -> Self {
-        Self(RequestId(rng.random()))
-    }
-}
 
 /// Creates a tenant without a limit on rotations, unless it exists already.
 pub(crate) async fn create_tenant(client: &Client, plan: &TenantPlan) -> Result<()> {
@@ -126,13 +115,13 @@ pub(crate) async fn rotate(
     tenant: &TenantId,
     token: &RefreshToken,
     roots: &Roots,
-    name: &Name,
+    request: RequestId,
 ) -> (RotationSeen, Option<RefreshToken>) {
     let tenant = match client.tenant(tenant) {
         Ok(tenant) => tenant,
         Err(error) => return (RotationSeen::Refused(error.to_string()), None),
     };
-    let context = RotateContext::new(&roots.client).request_id(name.0);
+    let context = RotateContext::new(&roots.client).request_id(request);
     match tenant.rotate(token, context, ROTATION_TIME).await {
         Ok(rotation) => seen(rotation),
         Err(Error::InvalidArgument { violations }) => {
@@ -187,22 +176,4 @@ pub(crate) async fn revoke_family(
         None => tenant.revoke_family(key.family, Some("logged out"), PATIENCE).await,
     };
     revoked.ok().map(|revoked| revoked.position)
-}
-
-/// Revokes everything that matches. `None`: the outcome is unknown.
-pub(crate) async fn revoke_where(client: &Client, target: &Target) -> Option<Position> {
-    let Target::Where { tenant, subject, client: of_client, device } = target else {
-        return None;
-    };
-    let mut cut = Cut::of_whole_tenant().reason("logged out everywhere");
-    if let Some(subject) = subject {
-        cut = cut.subject(subject);
-    }
-    if let Some(of_client) = of_client {
-        cut = cut.client(of_client);
-    }
-    if let Some(device) = device {
-        cut = cut.device(device);
-    }
-    client.tenant(tenant).ok()?.revoke_where(cut, PATIENCE).await.ok()
 }

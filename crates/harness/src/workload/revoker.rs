@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
-use jeton_core::ids::DeviceId;
+use jeton_client::{Cut, DeviceId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::Workload;
+use super::plan::PATIENCE;
 use super::resource::Resource;
-use super::{Workload, present};
 use crate::history::Target;
 
 /// Runs until the workload stops and all checks of the resource server have finished.
@@ -21,15 +22,22 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<Resource>) {
         sleep(workload.plan.revoke_every).await;
         let user = workload.users[rng.random_range(0..workload.users.len())].clone();
         let device = if rng.random_bool(0.25) { DeviceId::new("phone").ok() } else { None };
+        let tenant = &workload.tenants[user.tenant];
         let target = Target::Where {
-            tenant: workload.tenants[user.tenant].clone(),
+            tenant: tenant.clone(),
             subject: Some(user.subject.clone()),
             client: None,
             device: device.clone(),
         };
+        let mut cut = Cut::of_subject(&user.subject).reason("logged out everywhere");
+        if let Some(device) = &device {
+            cut = cut.device(device);
+        }
         let client = &workload.clients[rng.random_range(0..workload.clients.len())];
+        let Ok(tenant) = client.tenant(tenant) else { continue };
         let invoked = workload.recorder.invoke();
-        let at = present::revoke_where(client, &target).await;
+        // `None`: the outcome is unknown.
+        let at = tenant.revoke_where(cut, PATIENCE).await.ok();
         workload.recorder.revocation(invoked, target, at);
         if let (Some(at), None) = (at, device) {
             let (workload, resource) = (Arc::clone(&workload), Arc::clone(&resource));
