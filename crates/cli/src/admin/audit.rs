@@ -81,11 +81,7 @@ pub enum AuditCommand {
 pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Result<Exit> {
     match args.command {
         AuditCommand::Verify { files, older_are_gone } => {
-            let admin = connect::client(&args.connection).await?.admin();
-            let all = files.is_empty();
-            let sources = source::of(&args.connection, &admin, files).await?;
-            let (printout, exit) =
-                verify(&admin, &args.connection, sources, all, older_are_gone).await?;
+            let (printout, exit) = verify(&args.connection, files, older_are_gone).await?;
             format.print(&printout)?;
             Ok(exit)
         }
@@ -153,15 +149,15 @@ fn show(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool> {
     format.print_next(&Printout::default().cells(cells))
 }
 
-/// Checks logs against the cluster's records: those of `sources`, or all that exist if `all` is
-/// set.
+/// Checks logs against the cluster's records: those in `files`, or without files those of all
+/// members.
 async fn verify(
-    admin: &Admin,
     connection: &Connection,
-    sources: Vec<LogSource>,
-    all: bool,
+    files: Vec<PathBuf>,
     older_are_gone: bool,
 ) -> anyhow::Result<(Printout, Exit)> {
+    let admin = connect::client(connection).await?.admin();
+    let sources = source::of(connection, &admin, files).await?;
     // Ask first, so that lines that are written while the logs are read don't count as missing.
     let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
     let (mut names, mut lines, mut said) = (Vec::new(), Vec::new(), Vec::new());
@@ -194,7 +190,7 @@ async fn verify(
             (read, LogSource::File(_)) => read?,
         }
     }
-    wait_for_chains(&said, &mut chains, admin, connection).await?;
+    wait_for_chains(&said, &mut chains, &admin, connection).await?;
     for part in said.chunks(Admin::AUDIT_LINES_MAX) {
         let asked: Vec<AuditLine> = part.iter().map(|(_, line)| *line).collect();
         let genuine = admin.check_audit_lines(&asked, connection.timeout).await?.0;
@@ -203,8 +199,7 @@ async fn verify(
     // Logs of unreachable members may be given as files. If a node replaced another one, its log
     // file begins with the log of that node.
     let is_there = |chain: &AuditChain| {
-        all && members.contains(&chain.node)
-            || lines.iter().any(|line| line.chain == Some(chain.chain))
+        members.contains(&chain.node) || lines.iter().any(|line| line.chain == Some(chain.chain))
     };
     let looked_at: Vec<AuditChain> = chains.into_iter().filter(is_there).collect();
     let faults = find_faults(&lines, &looked_at, older_are_gone);

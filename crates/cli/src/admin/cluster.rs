@@ -106,49 +106,43 @@ pub async fn run(args: OfCluster<ClusterCommand>, format: Format) -> anyhow::Res
              call could form a second cluster",
         ));
     }
-    if matches!(args.command, ClusterCommand::Check) {
-        return check::run(&args.connection, format).await;
-    }
-    if let ClusterCommand::Bundle { to } = &args.command {
-        return bundle::run(&args.connection, to, format).await;
-    }
-    let admin = connect::client(&args.connection).await?.admin();
+    let admin = async || connect::client(&args.connection).await.map(|client| client.admin());
     let timeout = args.connection.timeout;
     let done = match args.command {
-        ClusterCommand::Status => status::printout(admin.status(timeout).await?),
-        ClusterCommand::Check | ClusterCommand::Bundle { .. } => {
-            unreachable!("they ask each node by itself")
-        }
+        ClusterCommand::Status => status::printout(admin().await?.status(timeout).await?),
+        // These two ask each node by itself.
+        ClusterCommand::Check => return check::run(&args.connection, format).await,
+        ClusterCommand::Bundle { to } => return bundle::run(&args.connection, &to, format).await,
         ClusterCommand::Init { members } => {
-            let made = admin.init(&members, timeout).await?;
+            let made = admin().await?.init(&members, timeout).await?;
             let result = if made.created { "CREATED" } else { "EXISTS" };
             Printout::result(result).fact("cluster", made.cluster.to_string())
         }
         ClusterCommand::Add { peer_address, voter } => {
-            let node = admin.add_member(&peer_address, voter, timeout).await?;
+            let node = admin().await?.add_member(&peer_address, voter, timeout).await?;
             Printout::result("ADDED").labelled("node_id", "node", node)
         }
         ClusterCommand::Promote { node } => {
-            admin.promote_member(node, timeout).await?;
+            admin().await?.promote_member(node, timeout).await?;
             Printout::result("PROMOTED").labelled("node_id", "node", node)
         }
         ClusterCommand::Remove { node } => {
-            admin.remove_member(node, timeout).await?;
+            admin().await?.remove_member(node, timeout).await?;
             Printout::result("REMOVED").labelled("node_id", "node", node)
         }
         ClusterCommand::TransferLeader { node } => {
-            let leader = admin.transfer_leader(node, timeout).await?;
+            let leader = admin().await?.transfer_leader(node, timeout).await?;
             Printout::result("TRANSFERRED").labelled("leader_id", "leader", leader)
         }
         ClusterCommand::Checkpoint { base } => {
-            let written = admin.checkpoint(base, timeout).await?;
+            let written = admin().await?.checkpoint(base, timeout).await?;
             Printout::result("WRITTEN")
                 .labelled("checkpoint_index", "checkpoint at index", written.index)
                 .json_if("base_index", written.base_index)
                 .rows(written.base_index.map(|index| ("base at index", index.to_string())))
         }
         ClusterCommand::SetClockBack => {
-            let by_ms = admin.set_clock_back(timeout).await?.0;
+            let by_ms = admin().await?.set_clock_back(timeout).await?.0;
             Printout::result("SET_BACK")
                 .json("by_ms", by_ms)
                 .row("by", format!("{} s", by_ms / 1_000))

@@ -120,16 +120,13 @@ impl CertificateArgs {
             false => self.names.clone(),
         };
         if names.is_empty() {
-            let path = at(CERTIFICATE);
-            return Err(Usage::error(format!(
-                "the certificate in {} has no names to copy",
-                path.display()
-            )));
+            let path = shown(&at(CERTIFICATE));
+            return Err(Usage::error(format!("the certificate in {path} has no names to copy")));
         }
         let issued = authority.issue(purpose, &names, self.lifetime)?;
         let advice = "add --renew to replace it, or name another directory";
-        self.write(&at(KEY), &issued.key, advice)?;
-        self.write(&at(CERTIFICATE), &issued.certificate, advice)?;
+        jeton_pki::write(&at(KEY), &issued.key, self.renew, advice)?;
+        jeton_pki::write(&at(CERTIFICATE), &issued.certificate, self.renew, advice)?;
         // Append the authority: it may be new, and nodes may have to trust the old one for a while.
         let authorities = at(AUTHORITY);
         let known = std::fs::read_to_string(&authorities).unwrap_or_default();
@@ -139,10 +136,6 @@ impl CertificateArgs {
         }
         let (certificate, key, ends_at) = (at(CERTIFICATE), at(KEY), issued.ends_at_unix_ms);
         Ok(printout(names, &certificate, &key, Some(&authorities), ends_at))
-    }
-
-    fn write(&self, path: &Path, text: &str, advice: &'static str) -> anyhow::Result<()> {
-        Ok(jeton_pki::write(path, text, self.renew, advice)?)
     }
 }
 

@@ -123,11 +123,8 @@ pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Resul
         StreamCommand::List => {
             let streams = admin.streams(&tenant, timeout).await?;
             let headings = ["STREAM", "DELIVERY", "STATUS", "ACKNOWLEDGED", "OWNER", "PROBLEM"];
-            format.print(&Printout::listing(
-                "streams",
-                headings,
-                streams.into_iter().map(printout),
-            ))?;
+            let streams = streams.into_iter().map(printout);
+            format.print(&Printout::listing("streams", headings, streams))?;
         }
         StreamCommand::Set {
             id,

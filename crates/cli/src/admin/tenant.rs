@@ -129,34 +129,29 @@ impl SettingsFlags {
 pub async fn run(args: OfCluster<TenantCommand>, format: Format) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
-    let view = match args.command {
-        TenantCommand::List => {
-            format.print(&list(&admin, timeout).await?)?;
-            return Ok(Exit::Ok);
-        }
+    let done = match args.command {
+        TenantCommand::List => list(&admin, timeout).await?,
         TenantCommand::Create { tenant, settings } => {
-            admin.create_tenant(&tenant, settings.change(), timeout).await?
+            printout(admin.create_tenant(&tenant, settings.change(), timeout).await?)
         }
-        TenantCommand::Get { tenant } => admin.get_tenant(&tenant, timeout).await?,
+        TenantCommand::Get { tenant } => printout(admin.get_tenant(&tenant, timeout).await?),
         TenantCommand::Set { tenant, if_version, settings } => {
             let change = settings.change();
             if change == SettingsChange::new() {
                 return Err(Usage::error("nothing to change: name at least one setting"));
             }
-            admin.set_tenant(&tenant, if_version, change, timeout).await?
+            printout(admin.set_tenant(&tenant, if_version, change, timeout).await?)
         }
         TenantCommand::RotateKey { tenant } => {
             let kid = admin.rotate_tenant_key(&tenant, timeout).await?;
-            format.print(&key_printout("ROTATED", tenant, kid))?;
-            return Ok(Exit::Ok);
+            key_printout("ROTATED", tenant, kid)
         }
         TenantCommand::CompromiseKey { tenant, kid } => {
             admin.mark_key_compromised(&tenant, Kid(kid), timeout).await?;
-            format.print(&key_printout("MARKED", tenant, Kid(kid)))?;
-            return Ok(Exit::Ok);
+            key_printout("MARKED", tenant, Kid(kid))
         }
     };
-    format.print(&printout(view))?;
+    format.print(&done)?;
     Ok(Exit::Ok)
 }
 

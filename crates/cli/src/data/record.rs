@@ -282,23 +282,18 @@ pub struct SeenArgs {
 /// Runs the command. Describes refusals in terms of records.
 pub async fn run(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
     execute(args, format).await.map_err(|error| {
-        let words = match error.downcast_ref::<Error>() {
-            Some(Error::Refused(refusal)) => refusal_message(Kind::GetRecord, refusal),
-            _ => None,
-        };
-        match words {
-            Some(words) => error.context(ReplacementMessage(words.into())),
-            None => error,
+        if let Some(Error::Refused(refusal)) = error.downcast_ref()
+            && let Some(words) = refusal_message(Kind::GetRecord, refusal)
+        {
+            return error.context(ReplacementMessage(words.into()));
         }
+        error
     })
 }
 
 async fn execute(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let timeout = args.connection.timeout;
-    if let RecordCommand::Kind(command) = args.command {
-        return kind::run(&client.admin(), &args.tenant.tenant, command, timeout, format).await;
-    }
     let tenant = client.tenant(&args.tenant.tenant)?;
     match args.command {
         RecordCommand::Put(put) => {
@@ -357,8 +352,8 @@ async fn execute(args: InTenant<RecordCommand>, format: Format) -> anyhow::Resul
         RecordCommand::Transact(args) => {
             return transact::run(&tenant, args, timeout, format).await;
         }
-        RecordCommand::Kind(_) => {
-            return Err(Usage::error("`jeton record kind` was handled above"));
+        RecordCommand::Kind(command) => {
+            return kind::run(&client.admin(), &args.tenant.tenant, command, timeout, format).await;
         }
     }
     Ok(Exit::Ok)
@@ -434,12 +429,11 @@ async fn run_delete(
 ) -> anyhow::Result<Printout> {
     if let Some(index) = args.all_of {
         let position = tenant.delete_records(&args.kind, index.digest()?, timeout).await?;
-        return Ok(Printout::result("DELETED").json("position", position.to_string()).note(
-            format!(
-                "All records with this index key that were written before position {position} are \
+        let note = format!(
+            "All records with this index key that were written before position {position} are \
              deleted."
-            ),
-        ));
+        );
+        return Ok(Printout::result("DELETED").json("position", position.to_string()).note(note));
     }
     let Some(key) = args.key else { return Err(Usage::error("name a key")) };
     let key = key.digest()?;

@@ -161,10 +161,8 @@ pub async fn run(args: InTenant<SessionCommand>, format: Format) -> anyhow::Resu
             format.print(&created)?;
         }
         SessionCommand::Touch(args) => {
-            let mut change = match args.at_version {
-                Some(version) => SessionChange::at_version(version),
-                None => SessionChange::none(),
-            };
+            let mut change =
+                args.at_version.map_or_else(SessionChange::none, SessionChange::at_version);
             if !args.attributes.is_empty() {
                 let pairs = args.attributes.iter();
                 change = change.attributes(pairs.map(|(n, v)| (n.as_str(), v.as_str())));

@@ -15,7 +15,7 @@ use crate::data::revoke;
 use crate::data::token::import::ImportArgs;
 use crate::data::token::issued::{issued, superseded};
 use crate::data::token::list::{FilterArgs, ListArgs};
-use crate::data::token::opaque::TokenArgument;
+use crate::data::token::opaque::{TokenArgument, mint, opaque};
 use crate::input::connect;
 use crate::input::flags::InTenant;
 use crate::input::optional::with;
@@ -99,14 +99,16 @@ pub struct ValidateArgs {
 pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result<Exit> {
     let timeout = args.connection.timeout;
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
-    match args.command {
+    let (printout, exit) = match args.command {
         TokenCommand::Create(create) => {
             let (new, tenant) = (create.family()?, tenant().await?);
-            if create.opaque {
-                return opaque::create(&tenant, new, timeout, format).await;
-            }
-            format.print(&native("CREATED", &tenant.create_family(new, timeout).await?))?;
-            Ok(Exit::Ok)
+            let printout = match create.opaque {
+                true => {
+                    opaque("CREATED", &tenant.create_opaque_family(new, &mint()?, timeout).await?)
+                }
+                false => native("CREATED", &tenant.create_family(new, timeout).await?),
+            };
+            (printout, Exit::Ok)
         }
         TokenCommand::Rotate(rotate) => {
             let context = RotateContext::new(&rotate.presented.client);
@@ -114,21 +116,24 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
             if rotate.adopt {
                 context = context.adopt();
             }
-            let (printout, exit) = match TokenArgument::read(&rotate.presented.token)? {
+            match TokenArgument::read(&rotate.presented.token)? {
                 TokenArgument::Native(token) => {
                     rotated(tenant().await?.rotate(&token, context, timeout).await?)
                 }
                 TokenArgument::Opaque(token) => {
                     opaque::rotate(&tenant().await?, &token, context, timeout).await?
                 }
-            };
-            format.print(&printout)?;
-            Ok(exit)
+            }
         }
         TokenCommand::Validate(validate) => {
             let token = TokenArgument::read(&validate.token)?;
             let check = with!(Check::new(), client = &validate.client);
-            let (printout, exit) = match token.validate(&tenant().await?, check, timeout).await? {
+            let tenant = tenant().await?;
+            let validation = match &token {
+                TokenArgument::Native(token) => tenant.validate(token, check, timeout).await?,
+                TokenArgument::Opaque(token) => tenant.validate(token, check, timeout).await?,
+            };
+            match validation {
                 Validation::Active(read) => {
                     let active = Printout::default()
                         .json("result", "ACTIVE")
@@ -136,23 +141,25 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
                     (active.and(family::printout(read.value)), Exit::Ok)
                 }
                 Validation::Refused(refusal) => (refused(refusal), Exit::Refused),
-            };
-            format.print(&printout)?;
-            Ok(exit)
+            }
         }
         TokenCommand::Import(import) => {
-            let client = async || connect::client(&args.connection).await;
-            import::run(&import, client, &args.tenant.tenant, timeout, format).await
+            return import::run(&import, &args.connection, &args.tenant.tenant, format).await;
         }
-        TokenCommand::List(list) => list::list(&list, tenant, timeout, format).await,
-        TokenCommand::Count(filter) => list::count(&filter, tenant, timeout, format).await,
+        TokenCommand::List(list) => (list::list(&list, tenant, timeout).await?, Exit::Ok),
+        TokenCommand::Count(filter) => (list::count(&filter, tenant, timeout).await?, Exit::Ok),
         TokenCommand::Revoke(revoke) => {
             let token = TokenArgument::read(&revoke.token)?;
-            let revoked = token.revoke(&tenant().await?, &revoke.client, timeout).await?;
-            format.print(&revoke::printout(revoked))?;
-            Ok(Exit::Ok)
+            let (tenant, client) = (tenant().await?, &revoke.client);
+            let revoked = match &token {
+                TokenArgument::Native(token) => tenant.revoke_token(token, client, timeout).await?,
+                TokenArgument::Opaque(token) => tenant.revoke_token(token, client, timeout).await?,
+            };
+            (revoke::printout(revoked), Exit::Ok)
         }
-    }
+    };
+    format.print(&printout)?;
+    Ok(exit)
 }
 
 fn rotated(rotation: Rotation) -> (Printout, Exit) {

@@ -87,14 +87,18 @@ async fn find_logins(
 ) -> anyhow::Result<(Result<Vec<FamilyView>, Error>, WhoseLogins)> {
     if let Some(token) = whose.token {
         let token = TokenArgument::read(&token)?;
-        let known = token.family(tenant, timeout).await;
+        let newest = Consistency::Linearizable;
+        let known = match &token {
+            TokenArgument::Native(token) => tenant.get_family_of(token, newest, timeout).await,
+            TokenArgument::Opaque(token) => tenant.get_family_of(token, newest, timeout).await,
+        };
         let family = match (&known, &token) {
-            (Ok(login), _) => login.family,
+            (Ok(login), _) => login.value.family,
             (Err(_), TokenArgument::Native(token)) => token.family(),
             // Only the cluster can find the login of such a token.
             (Err(_), TokenArgument::Opaque(_)) => FamilyId([0; 16]),
         };
-        return Ok((known.map(|login| vec![login]), WhoseLogins::Family(family)));
+        return Ok((known.map(|login| vec![login.value]), WhoseLogins::Family(family)));
     }
     if let Some(family) = whose.family {
         let known = tenant.get_family(family, Consistency::Linearizable, timeout).await;
@@ -272,33 +276,27 @@ fn cause(by: &RevokedBy, events: &[&LoginEvent]) -> (String, String) {
                       refresh, give its logins more grace: jeton token create --help";
         return (why, advice.to_owned());
     }
-    let shown = || format!(" See, with the same --tenant: jeton revocation show {}", by.position);
-    let (why, advice) = match by.cause {
-        _ if by.position.0 == 0 => ("what it belongs to has expired", String::new()),
-        RevocationCause::Family => {
-            ("this login, or the one that it was exchanged from, was revoked", String::new())
-        }
-        RevocationCause::Token => {
-            ("its token was revoked, as apps do when their user logs out", String::new())
-        }
+    let mut advice = String::new();
+    let why = match by.cause {
+        _ if by.position.0 == 0 => "what it belongs to has expired",
+        RevocationCause::Family => "this login, or the one that it was exchanged from, was revoked",
+        RevocationCause::Token => "its token was revoked, as apps do when their user logs out",
         RevocationCause::Cutoff | RevocationCause::Predicate => {
-            ("everything that matched some criteria was revoked", shown())
+            advice = format!(" See, with the same --tenant: jeton revocation show {}", by.position);
+            "everything that matched some criteria was revoked"
         }
-        RevocationCause::Reauthentication => ("the user had to log in again", String::new()),
-        RevocationCause::CodeReplay => (
+        RevocationCause::Reauthentication => "the user had to log in again",
+        RevocationCause::CodeReplay => {
             "the authorization code that it began with was presented again, so that it may have \
-             been stolen",
-            String::new(),
-        ),
-        RevocationCause::Evicted => {
-            ("a newer login took its place, since their number is limited", String::new())
+             been stolen"
         }
-        RevocationCause::Session => ("its session ended", String::new()),
-        RevocationCause::Suspension => (
-            "it, or something that it belongs to, is suspended",
-            " jeton resume ends the suspension.".to_owned(),
-        ),
-        _ => ("it was revoked", String::new()),
+        RevocationCause::Evicted => "a newer login took its place, since their number is limited",
+        RevocationCause::Session => "its session ended",
+        RevocationCause::Suspension => {
+            advice = " jeton resume ends the suspension.".to_owned();
+            "it, or something that it belongs to, is suspended"
+        }
+        _ => "it was revoked",
     };
     (why.to_owned(), advice)
 }

@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::path::Path;
 
+use jeton_client::admin::ClusterStatus;
 use jeton_client::{ApiKey, Client, Config, Tenant, Tls};
 
 use crate::input::flags::{Connection, TenantFlag};
@@ -15,6 +16,11 @@ pub const API_KEY: &str = "JETON_API_KEY";
 /// Connects to any of the endpoints.
 pub async fn client(connection: &Connection) -> anyhow::Result<Client> {
     Ok(Client::connect(config(connection)?).await?)
+}
+
+/// Connects, and returns the status that the node reports.
+pub async fn status(connection: &Connection) -> anyhow::Result<ClusterStatus> {
+    Ok(client(connection).await?.admin().status(connection.timeout).await?)
 }
 
 /// Connects, and returns the operations of the tenant.

@@ -4,6 +4,7 @@
 use std::io::Read as _;
 
 use jeton_client::{KeyDigest, digest};
+use jeton_core::text::hex;
 
 use crate::output::exit::Usage;
 
@@ -84,13 +85,10 @@ impl KeyArg {
         if text.is_empty() {
             return Err("a key has at least one character".to_owned());
         }
-        let Some(hex) = text.strip_prefix("hex:") else { return Ok(Self::Digest(digest(text))) };
-        let wrong = || "`hex:` is followed by 32 hexadecimal digits".to_owned();
-        if hex.len() != 32 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(wrong());
-        }
-        let number = u128::from_str_radix(hex, 16).map_err(|_| wrong())?;
-        Ok(Self::Digest(KeyDigest(number.to_be_bytes())))
+        let Some(digits) = text.strip_prefix("hex:") else { return Ok(Self::Digest(digest(text))) };
+        let digest =
+            hex::decode_array(digits).ok_or("`hex:` is followed by 32 hexadecimal digits")?;
+        Ok(Self::Digest(KeyDigest(digest)))
     }
 
     /// Returns the key's digest.

@@ -81,10 +81,7 @@ pub struct DemoArgs {
 
 /// Runs the command.
 pub async fn run(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
-    let seed = match args.seed {
-        Some(seed) => seed,
-        None => random_seed()?,
-    };
+    let seed = args.seed.map_or_else(random_seed, Ok)?;
     let view = Arc::new(Mutex::new(View::new()));
     let result = unless_interrupted(run_drill(&args, seed, &view)).await;
     view.lock().finish();

@@ -106,12 +106,8 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
         .notes(warnings.iter().map(|warning| format!("Note: {warning}")));
     let problem = |(key, message)| Printout::default().json("key", key).json("message", message);
     let problems: Json = problems.into_iter().map(problem).collect();
-    Explanation {
-        settings,
-        result,
-        exit,
-        rest: rest.json("problems", problems).json("doubts", warnings),
-    }
+    let rest = rest.json("problems", problems).json("doubts", warnings);
+    Explanation { settings, result, exit, rest }
 }
 
 /// Returns a message for each error, with the setting if it concerns one.

@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::Args;
 use jeton_client::admin::{IssuerChange, SettingsChange};
 use jeton_client::{Client, Config as ClientConfig, Error, Tls};
@@ -70,12 +69,10 @@ pub async fn run(args: DevArgs) -> anyhow::Result<Exit> {
         };
         return Err(Usage::error(format!("--set {key}: use {flag}")));
     }
-    let temporary = match &args.data_dir {
-        Some(_) => None,
-        None => Some(Scratch::new()?),
+    let (data_dir, _temporary) = match &args.data_dir {
+        Some(dir) => (dir.clone(), None),
+        None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
     };
-    let scratch = temporary.as_ref().map(|scratch| scratch.path().join("data"));
-    let data_dir = args.data_dir.clone().or(scratch).context("no data directory")?;
     let data_dir = data_dir.display().to_string();
     let listen = if args.listen.ends_with(":0") {
         jeton_harness::ports::free_address()?.to_string()

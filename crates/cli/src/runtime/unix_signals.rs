@@ -13,40 +13,34 @@ impl UnixSignals {
     /// All signals that end a process and can be caught, except those that report a fault of the
     /// process.
     pub fn ending() -> Result<Self> {
-        let mut all = Self::ending_but_hang_up()?;
-        all.add("SIGHUP", SignalKind::hangup())?;
-        Ok(all)
+        Self::ending_but_hang_up()?.and("SIGHUP", SignalKind::hangup())
     }
 
     /// The same without SIGHUP, which some commands use to reload their configuration.
     pub fn ending_but_hang_up() -> Result<Self> {
-        let mut all = Self::stopping()?;
-        all.add("SIGQUIT", SignalKind::quit())?;
-        all.add("SIGALRM", SignalKind::alarm())?;
-        all.add("SIGUSR1", SignalKind::user_defined1())?;
-        all.add("SIGUSR2", SignalKind::user_defined2())?;
-        Ok(all)
+        Self::stopping()?
+            .and("SIGQUIT", SignalKind::quit())?
+            .and("SIGALRM", SignalKind::alarm())?
+            .and("SIGUSR1", SignalKind::user_defined1())?
+            .and("SIGUSR2", SignalKind::user_defined2())
     }
 
     /// The signals that ask a service to stop.
     pub fn stopping() -> Result<Self> {
-        let mut all = Self(Vec::new());
-        all.add("SIGINT", SignalKind::interrupt())?;
-        all.add("SIGTERM", SignalKind::terminate())?;
-        Ok(all)
+        Self(Vec::new())
+            .and("SIGINT", SignalKind::interrupt())?
+            .and("SIGTERM", SignalKind::terminate())
     }
 
     /// The signal that asks a service to reload its configuration.
     pub fn reloading() -> Result<Self> {
-        let mut all = Self(Vec::new());
-        all.add("SIGHUP", SignalKind::hangup())?;
-        Ok(all)
+        Self(Vec::new()).and("SIGHUP", SignalKind::hangup())
     }
 
-    fn add(&mut self, name: &'static str, kind: SignalKind) -> Result<()> {
+    fn and(mut self, name: &'static str, kind: SignalKind) -> Result<Self> {
         let watched = signal(kind).with_context(|| format!("can't watch for {name}"))?;
         self.0.push((name, watched));
-        Ok(())
+        Ok(self)
     }
 
     /// Waits for the next signal, and returns its name.

@@ -24,7 +24,7 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
     let (_, checked) = check::check_endpoints(connection).await;
     let mut endpoints = connection.endpoints.clone();
     for endpoint in &connection.endpoints {
-        let Ok(status) = status_of(&connection.only(endpoint)).await else {
+        let Ok(status) = connect::status(&connection.only(endpoint)).await else {
             continue;
         };
         let members = status.members.into_iter().map(|member| member.client_address);
@@ -82,10 +82,6 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
     Ok(Exit::Ok)
 }
 
-async fn status_of(connection: &Connection) -> anyhow::Result<ClusterStatus> {
-    Ok(connect::client(connection).await?.admin().status(connection.timeout).await?)
-}
-
 /// The status of a node, and its diagnostics.
 async fn diagnose(
     connection: &Connection,
@@ -96,7 +92,7 @@ async fn diagnose(
         let admin = connect::client(&alone).await?.admin();
         anyhow::Ok(admin.diagnostics(alone.timeout).await?)
     };
-    join(status_of(&alone), diagnostics).await
+    join(connect::status(&alone), diagnostics).await
 }
 
 /// Creates a directory that other users can't read.

@@ -60,11 +60,7 @@ struct NoStatus {
 async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus {
     let timeout = connection.timeout.min(WAIT_MAX);
     let alone = Connection { timeout, ..connection.only(endpoint) };
-    let status = async {
-        let client = connect::client(&alone).await?;
-        anyhow::Ok(client.admin().status(timeout).await?)
-    };
-    let said = match tokio::time::timeout(timeout, status).await {
+    let said = match tokio::time::timeout(timeout, connect::status(&alone)).await {
         Ok(said) => said.map_err(|error| {
             let denied = matches!(error.downcast_ref(), Some(jeton_client::Error::Denied { .. }));
             NoStatus { why: format!("{error:#}"), denied }
@@ -151,26 +147,15 @@ fn evaluate_statuses(answers: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemR
 /// The problem of a node that hasn't started yet: it waits for its cluster or recovers, and reports
 /// no problems itself.
 fn starts(why: String) -> ProblemReport {
-    ProblemReport {
-        severity: "CRITICAL",
-        kind: "not_started".to_owned(),
-        what: why,
-        advice:
-            "run the command that this names; if it names none, wait until the node has started"
-                .to_owned(),
-        node_id: None,
-    }
+    let advice =
+        "run the command that this names; if it names none, wait until the node has started";
+    ProblemReport::new("CRITICAL", "not_started", why, advice)
 }
 
 /// The problem when the leader is lost, and the node that serves still waits for the next one.
 fn leaderless() -> ProblemReport {
-    ProblemReport {
-        severity: "WARNING",
-        kind: "no_leader".to_owned(),
-        what: "no node leads at the moment".to_owned(),
-        advice: "look again in a few seconds: the nodes elect a leader by themselves".to_owned(),
-        node_id: None,
-    }
+    let advice = "look again in a few seconds: the nodes elect a leader by themselves";
+    ProblemReport::new("WARNING", "no_leader", "no node leads at the moment".to_owned(), advice)
 }
 
 /// What a node reports of itself if it knows no leader that a majority follows.
@@ -194,26 +179,17 @@ fn lost_majority(endpoint: &str, members: &[Member], unheard: &[String]) -> Opti
     };
     let named = silent.iter().map(|it| format!("node {} at {}", it.node_id, it.client_address));
     let named = named.collect::<Vec<_>>().join(", ");
-    Some(ProblemReport {
-        severity: "CRITICAL",
-        kind: "no_majority".to_owned(),
-        what: format!(
-            "{endpoint} reaches no majority: {} of {voters} voters are silent ({named})",
-            silent.len()
-        ),
-        advice: advice.to_owned(),
-        node_id: None,
-    })
+    let what = format!(
+        "{endpoint} reaches no majority: {} of {voters} voters are silent ({named})",
+        silent.len()
+    );
+    Some(ProblemReport::new("CRITICAL", "no_majority", what, advice))
 }
 
 fn two_clusters(one: &str, other: &str) -> ProblemReport {
-    ProblemReport {
-        severity: "WARNING",
-        kind: "other_cluster".to_owned(),
-        what: format!("{one} and {other} belong to different clusters"),
-        advice: "correct the endpoints, or if these should be one cluster, choose one".to_owned(),
-        node_id: None,
-    }
+    let what = format!("{one} and {other} belong to different clusters");
+    let advice = "correct the endpoints, or if these should be one cluster, choose one";
+    ProblemReport::new("WARNING", "other_cluster", what, advice)
 }
 
 /// The problem that a node reports about itself.
@@ -230,13 +206,7 @@ fn no_answer(severity: &'static str, endpoint: &str, no: NoStatus) -> ProblemRep
             ("does not answer", "start the node, or check the network to it and your TLS settings")
         }
     };
-    ProblemReport {
-        severity,
-        kind: "no_answer".to_owned(),
-        what: format!("{endpoint} {what} ({why})"),
-        advice: advice.to_owned(),
-        node_id: None,
-    }
+    ProblemReport::new(severity, "no_answer", format!("{endpoint} {what} ({why})"), advice)
 }
 
 #[cfg(test)]

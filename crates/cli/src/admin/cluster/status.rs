@@ -26,6 +26,11 @@ impl From<Problem> for ProblemReport {
 }
 
 impl ProblemReport {
+    /// A problem that this command finds by itself, and that names no node.
+    pub fn new(severity: &'static str, kind: &str, what: String, advice: &str) -> Self {
+        Self { severity, kind: kind.to_owned(), what, advice: advice.to_owned(), node_id: None }
+    }
+
     /// Returns what is wrong, what to do, and where the manual explains it.
     pub fn sentence(&self) -> String {
         let page = page(&self.kind);

@@ -130,7 +130,7 @@ impl Copier {
                 _ => "GT",
             };
             purposes.push(Purpose::Extend(name.clone()));
-            commands.push(words(["PEXPIRE".into(), name, millis(left), when.into()]));
+            commands.push(vec!["PEXPIRE".into(), name, millis(left), when.into()]);
         }
         if commands.is_empty() {
             return Ok(());
@@ -169,7 +169,7 @@ impl Copier {
         let (pass, soon) = (self.pass, Instant::now() + TOLERANCE);
         let gone = self.copied.extract_if(|_, copied| copied.pass < pass);
         let gone = gone.filter(|(_, copied)| copied.ends.is_none_or(|ends| ends > soon));
-        let gone: Vec<_> = gone.map(|(name, _)| words(["DEL".into(), name])).collect();
+        let gone: Vec<_> = gone.map(|(name, _)| vec!["DEL".into(), name]).collect();
         ensure!(
             gone.len() < FLUSHED_MIN || !self.copied.is_empty(),
             "Redis lost all keys at once: Jeton keeps its copies"
@@ -181,10 +181,6 @@ impl Copier {
         }
         Ok(())
     }
-}
-
-fn words<const N: usize>(words: [Bytes; N]) -> Vec<Bytes> {
-    words.into()
 }
 
 fn millis(left: Duration) -> Bytes {
@@ -204,7 +200,7 @@ fn write(name: &Bytes, value: Value, left: Option<Duration>, again: bool) -> Vec
     }
     let there = if again { "1" } else { "0" };
     let left = left.map(millis).unwrap_or_default();
-    let mut script = words(["EVAL".into(), WRITE.into(), "1".into(), name.clone()]);
+    let mut script = vec!["EVAL".into(), WRITE.into(), "1".into(), name.clone()];
     script.extend([there.into(), left]);
     script.extend(parts);
     script

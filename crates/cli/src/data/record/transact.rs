@@ -268,11 +268,9 @@ impl Operation {
                 TokenArgument::Opaque(token) => Step::touch(&token),
             },
             Self::UpdateFamily { family, version, attributes, grace } => {
-                let update = with!(FamilyUpdate::new(version), grace = grace.map(|it| it.0));
-                let update = match &attributes {
-                    Some(texts) => update.attributes(pairs(texts)),
-                    None => update,
-                };
+                let (grace, attributes) = (grace.map(|it| it.0), attributes.as_ref().map(pairs));
+                let update =
+                    with!(FamilyUpdate::new(version), grace = grace, attributes = attributes);
                 Step::update_family(family.0, update)
             }
             Self::RevokeFamily { family, reason } => {
@@ -325,17 +323,14 @@ impl Put {
 
 impl Update {
     fn change(self) -> RecordUpdate {
-        let change = with!(
+        with!(
             RecordUpdate::new(self.kind, self.key.0),
             at_version = self.version,
             created_at = self.created.map(|it| Position(it.0)),
             value = self.value,
-            lifetime = self.lifetime.map(|it| it.0)
-        );
-        match self.index {
-            Some(keys) => change.index_keys(keys.into_iter().map(|key| key.0)),
-            None => change,
-        }
+            lifetime = self.lifetime.map(|it| it.0),
+            index_keys = self.index.map(|keys| keys.into_iter().map(|key| key.0))
+        )
     }
 }
 

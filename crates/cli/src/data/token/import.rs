@@ -10,15 +10,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use jeton_client::{
-    Client, Consistency, Error, KeyDigest, NewRecord, Refusal, Tenant, TenantId, digest,
-};
+use jeton_client::{Consistency, Error, KeyDigest, NewRecord, Refusal, Tenant, TenantId, digest};
 
 mod csv;
 mod entry;
 mod rows;
 
-use crate::input::secret_args;
+use crate::input::flags::Connection;
+use crate::input::{connect, secret_args};
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::reason;
 use crate::output::{Format, Json, Printout, say};
@@ -88,9 +87,8 @@ enum ImportResult {
 /// Runs the command.
 pub async fn run(
     args: &ImportArgs,
-    client: impl AsyncFnOnce() -> anyhow::Result<Client>,
+    connection: &Connection,
     tenant: &str,
-    timeout: Duration,
     format: Format,
 ) -> anyhow::Result<Exit> {
     let name = args.file.to_string_lossy();
@@ -99,7 +97,7 @@ pub async fn run(
     let key = key_of(args, &text);
     drop(text);
 
-    let client = client().await?;
+    let (client, timeout) = (connect::client(connection).await?, connection.timeout);
     let (admin, tenant) = (client.admin(), client.tenant(tenant)?);
     let settings = admin.get_tenant(tenant.id().as_str(), timeout).await?.settings;
     let defaults = Defaults {

@@ -7,8 +7,8 @@ use jeton_client::{Families, FamilyCount, FamilyPage, FamilyView, Read, Tenant};
 use crate::data::family;
 use crate::input::optional::with;
 use crate::input::parse::pair;
-use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout, duration};
+use crate::output::exit::Usage;
+use crate::output::{Printout, duration};
 
 /// Which families to select. If there are several criteria, all must match.
 #[derive(Debug, Args)]
@@ -82,13 +82,12 @@ impl FilterArgs {
     }
 }
 
-/// Prints one page. Requests more by itself if the cluster returned a short page.
+/// Returns one page. Requests more by itself if the cluster returned a short page.
 pub async fn list(
     args: &ListArgs,
     tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
     timeout: std::time::Duration,
-    format: Format,
-) -> anyhow::Result<Exit> {
+) -> anyhow::Result<Printout> {
     let wanted = args.limit;
     let families = args.filter.families()?;
     let tenant = tenant().await?;
@@ -103,8 +102,7 @@ pub async fn list(
         if next.is_none() || listed.len() >= wanted as usize {
             let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
             let page = Printout::listing("families", headings, listed);
-            format.print(&page.next_page(next, position))?;
-            return Ok(Exit::Ok);
+            return Ok(page.next_page(next, position));
         }
     }
 }
@@ -115,22 +113,19 @@ fn printout(view: FamilyView) -> Printout {
     family::printout(view).row("idle", duration::show(idle_ms))
 }
 
-/// Prints the number of families.
+/// Returns the number of families.
 pub async fn count(
     args: &FilterArgs,
     tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
     timeout: std::time::Duration,
-    format: Format,
-) -> anyhow::Result<Exit> {
+) -> anyhow::Result<Printout> {
     let families = args.families()?;
     let read = tenant().await?.count_families(&families, timeout).await?;
     let FamilyCount { families, at_least } = read.value;
     let least = if at_least { "at least " } else { "" };
-    let printout = Printout::default()
+    Ok(Printout::default()
         .json("families", families)
         .row("families", format!("{least}{families}"))
         .json("at_least", at_least)
-        .json("position", read.position.to_string());
-    format.print(&printout)?;
-    Ok(Exit::Ok)
+        .json("position", read.position.to_string()))
 }

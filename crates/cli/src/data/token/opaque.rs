@@ -2,16 +2,16 @@
 //! opaque. For opaque tokens, this module also mints, as an authorization server would.
 
 use jeton_client::{
-    Check, Consistency, Entropy as _, FamilyView, Issued, NewFamily, OpaqueRotation, OpaqueToken,
-    OsEntropy, RefreshToken, RotateContext, Tenant, Validation,
+    Entropy as _, Issued, OpaqueRotation, OpaqueToken, OsEntropy, RefreshToken, RotateContext,
+    Tenant,
 };
 use jeton_core::text::hex;
 
 use super::issued::{issued, superseded};
 use crate::input::secret_args;
+use crate::output::Printout;
 use crate::output::exit::{Exit, Usage};
 use crate::output::refusal::refused;
-use crate::output::{Format, Printout};
 
 /// Number of random bytes in a minted token.
 const MINTED_BYTES: usize = 32;
@@ -42,46 +42,6 @@ impl TokenArgument {
         }
         OpaqueToken::new(text).map(Self::Opaque).map_err(|error| wrong(&error))
     }
-
-    /// Returns the answer of [`Tenant::validate`].
-    pub async fn validate(
-        &self,
-        tenant: &Tenant,
-        check: Check,
-        timeout: std::time::Duration,
-    ) -> Result<Validation, jeton_client::Error> {
-        match self {
-            Self::Native(token) => tenant.validate(token, check, timeout).await,
-            Self::Opaque(token) => tenant.validate(token, check, timeout).await,
-        }
-    }
-
-    /// Returns the token's family, active or not.
-    pub async fn family(
-        &self,
-        tenant: &Tenant,
-        timeout: std::time::Duration,
-    ) -> Result<FamilyView, jeton_client::Error> {
-        let newest = Consistency::Linearizable;
-        let read = match self {
-            Self::Native(token) => tenant.get_family_of(token, newest, timeout).await,
-            Self::Opaque(token) => tenant.get_family_of(token, newest, timeout).await,
-        };
-        read.map(|read| read.value)
-    }
-
-    /// Revokes the token's family.
-    pub async fn revoke(
-        &self,
-        tenant: &Tenant,
-        client: &str,
-        timeout: std::time::Duration,
-    ) -> Result<jeton_client::Revoked, jeton_client::Error> {
-        match self {
-            Self::Native(token) => tenant.revoke_token(token, client, timeout).await,
-            Self::Opaque(token) => tenant.revoke_token(token, client, timeout).await,
-        }
-    }
 }
 
 /// Mints an opaque token: 32 random bytes in hexadecimal.
@@ -91,21 +51,9 @@ pub fn mint() -> anyhow::Result<OpaqueToken> {
     Ok(OpaqueToken::new(&hex::encode(&bytes))?)
 }
 
-fn opaque(result: &'static str, it: &Issued<OpaqueToken>) -> Printout {
+/// Formats an opaque token that was issued.
+pub fn opaque(result: &'static str, it: &Issued<OpaqueToken>) -> Printout {
     issued(result, it.token.expose(), it)
-}
-
-/// Creates a family of opaque tokens, and prints its first token.
-pub async fn create(
-    tenant: &Tenant,
-    new: NewFamily,
-    timeout: std::time::Duration,
-    format: Format,
-) -> anyhow::Result<Exit> {
-    let first = mint()?;
-    let issued = tenant.create_opaque_family(new, &first, timeout).await?;
-    format.print(&opaque("CREATED", &issued))?;
-    Ok(Exit::Ok)
 }
 
 /// Exchanges an opaque token for a newly minted one, and formats the result.

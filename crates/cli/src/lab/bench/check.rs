@@ -201,20 +201,14 @@ impl Bench {
         let active_ns = self
             .time(|place| view.check(&all(&*names.active[place], place)) == Verdict::Active)
             .await?;
-        let denied_ns = self
-            .time(|place| {
-                matches!(view.check(&all(&*names.revoked[place], place)), Verdict::Denied(_))
-            })
-            .await?;
-        let one_look_ns = self
-            .time(|place| {
-                let (jti, client) = (Some(&*names.revoked[place]), Some(CLIENT));
-                matches!(
-                    view.check(&Claims { jti, client, ..Claims::default() }),
-                    Verdict::Denied(_)
-                )
-            })
-            .await?;
+        let is_denied = |claims: &Claims<'_>| matches!(view.check(claims), Verdict::Denied(_));
+        let denied_ns = self.time(|place| is_denied(&all(&*names.revoked[place], place))).await?;
+        let only_jti = |place: usize| Claims {
+            jti: Some(&*names.revoked[place]),
+            client: Some(CLIENT),
+            ..Claims::default()
+        };
+        let one_look_ns = self.time(|place| is_denied(&only_jti(place))).await?;
         let staleness_ns = self.time(|_| view.staleness().is_some()).await?;
         let map: HashMap<&str, usize> =
             names.revoked.iter().enumerate().map(|(place, jti)| (&**jti, place)).collect();

@@ -59,8 +59,7 @@ impl Running {
     async fn reach(connection: &Connection, client: &Client) -> Result<Self> {
         let mut clients = Vec::new();
         for member in client.admin().status(PATIENCE).await?.members {
-            let one =
-                Connection { endpoints: vec![member.client_address.clone()], ..connection.clone() };
+            let one = connection.only(&member.client_address);
             let one = Client::connect(connect::config(&one)?.reach(Reach::Configured)).await;
             clients
                 .push(one.with_context(|| format!("{} can't be reached", member.client_address))?);

@@ -152,11 +152,10 @@ impl Schedule {
     /// Otherwise a pause of the nodes would affect only one answer instead of all that it delayed.
     /// If the caller had time to sleep, it is late only because of its timer, which doesn't count.
     async fn next(&mut self) -> Instant {
-        let due = self.next;
+        let mut due = self.next;
         if due > Instant::now() {
             sleep_until(due).await;
-            self.next += self.every;
-            return Instant::now();
+            due = Instant::now();
         }
         self.next += self.every;
         due

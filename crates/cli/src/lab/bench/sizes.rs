@@ -31,7 +31,7 @@ use super::nodes::{self, NodesArgs};
 use super::operations::Caller;
 use super::operations::rotate::{self, Family};
 use super::plot::PlotFile;
-use super::report::Figures;
+use super::report::{Figures, rounded};
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, say};
 use crate::runtime::parallel;
@@ -204,14 +204,15 @@ impl SizedCluster {
         rotate::check(&self.tenants, Caller::gather(callers), Some(Instant::now() + CHECK_WITHIN))
             .await?;
         nodes::stop(&mut self.cluster).await?;
-        Ok(SizeReport::of(
-            self.families as u64,
-            &self.created,
-            self.last_tenth_per_s,
-            &self.turns,
-            self.footprint,
-            restart,
-            join,
-        ))
+        Ok(SizeReport {
+            families: self.families as u64,
+            created: self.created,
+            created_last_tenth_per_s: self.last_tenth_per_s,
+            turns: self.turns,
+            footprint: self.footprint,
+            restart_s: restart.map(|took| rounded(took.as_secs_f64())),
+            join_s: join.map(|joined| rounded(joined.took.as_secs_f64())),
+            join_peak_bytes: join.and_then(|joined| joined.peak_bytes),
+        })
     }
 }

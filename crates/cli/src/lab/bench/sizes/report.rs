@@ -1,11 +1,10 @@
 //! The results of `jeton bench sizes`, as text and as a drawing.
 
-use std::time::Duration;
+use std::cmp::Ordering;
 
-use super::recovery::JoinReport;
 use crate::lab::bench::footprint::Footprint;
 use crate::lab::bench::plot::{Panel, Plot, Series};
-use crate::lab::bench::report::{Figures, as_f64, per, rounded};
+use crate::lab::bench::report::{Figures, as_f64, per};
 use crate::output::{Json, Printout, or_dash};
 use crate::runtime::progress::grouped;
 
@@ -21,83 +20,22 @@ pub struct SizesReport {
 /// The results for one size. Figures of rotations are medians over all measurements.
 #[derive(Debug)]
 pub struct SizeReport {
-    families: u64,
-    created_per_s: f64,
+    /// How many families were created.
+    pub families: u64,
+    /// The creation of all families.
+    pub created: Figures,
     /// While the last tenth of the families was created.
-    created_last_tenth_per_s: f64,
-    created_cpu_s_per_1k: f64,
-    rotations_per_s: f64,
-    /// In the slowest measurement.
-    rotations_per_s_least: f64,
-    /// In the fastest measurement.
-    rotations_per_s_most: f64,
-    p50_us: u64,
-    p99_us: u64,
-    server_cpu_s_per_1k: f64,
-    /// In all measurements together, by the node that finished the fewest.
-    checkpoints: u32,
-    bases: u32,
-    footprint: Footprint,
+    pub created_last_tenth_per_s: f64,
+    /// The measurements of rotations, at least one.
+    pub turns: Vec<Figures>,
+    /// The nodes' memory and disk.
+    pub footprint: Footprint,
     /// Time from SIGKILL to a node until it served again; `None` if it took too long.
-    restart_s: Option<f64>,
+    pub restart_s: Option<f64>,
     /// Time from the start of a new node until it had caught up under load.
-    join_s: Option<f64>,
+    pub join_s: Option<f64>,
     /// The new node's peak memory.
-    join_peak_bytes: Option<u64>,
-}
-
-impl SizeReport {
-    /// Summarises the results of at least one measurement.
-    pub fn of(
-        families: u64,
-        created: &Figures,
-        created_last_tenth_per_s: f64,
-        turns: &[Figures],
-        footprint: Footprint,
-        restart: Option<Duration>,
-        join: Option<JoinReport>,
-    ) -> Self {
-        let sorted = |figure: fn(&Figures) -> f64| {
-            let mut sorted: Vec<f64> = turns.iter().map(figure).collect();
-            sorted.sort_by(f64::total_cmp);
-            sorted
-        };
-        let speeds = sorted(|turn| turn.ops_per_s);
-        let latency = |figure: fn(&Figures) -> u64| {
-            let mut sorted: Vec<u64> = turns.iter().map(figure).collect();
-            sorted.sort_unstable();
-            sorted.get(sorted.len() / 2).copied().unwrap_or_default()
-        };
-        let least = |counts: fn(&Figures) -> &Vec<u32>| {
-            let nodes = turns.first().map_or(0, |turn| counts(turn).len());
-            let of = |node: usize| turns.iter().map(|turn| counts(turn)[node]).sum();
-            (0..nodes).map(of).min().unwrap_or_default()
-        };
-        Self {
-            families,
-            created_per_s: created.ops_per_s,
-            created_last_tenth_per_s,
-            created_cpu_s_per_1k: created.server_cpu_s_per_1k,
-            rotations_per_s: median(&speeds),
-            rotations_per_s_least: speeds.first().copied().unwrap_or_default(),
-            rotations_per_s_most: speeds.last().copied().unwrap_or_default(),
-            p50_us: latency(|turn| turn.p50_us),
-            p99_us: latency(|turn| turn.p99_us),
-            server_cpu_s_per_1k: median(&sorted(|turn| turn.server_cpu_s_per_1k)),
-            checkpoints: least(|turn| &turn.checkpoints),
-            bases: least(|turn| &turn.bases),
-            footprint,
-            restart_s: restart.map(|took| rounded(took.as_secs_f64())),
-            join_s: join.map(|joined| rounded(joined.took.as_secs_f64())),
-            join_peak_bytes: join.and_then(|joined| joined.peak_bytes),
-        }
-    }
-}
-
-/// Returns the median of sorted figures. For an even number, that is the upper one of the middle
-/// two.
-fn median(sorted: &[f64]) -> f64 {
-    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    pub join_peak_bytes: Option<u64>,
 }
 
 fn mebibytes(bytes: u64) -> f64 {
@@ -105,20 +43,40 @@ fn mebibytes(bytes: u64) -> f64 {
 }
 
 impl SizeReport {
+    /// Returns a figure's median over all measurements. For an even number, that is the upper one
+    /// of the middle two.
+    fn median<T: Copy + Default + PartialOrd>(&self, figure: fn(&Figures) -> T) -> T {
+        let mut sorted: Vec<T> = self.turns.iter().map(figure).collect();
+        sorted.sort_by(|one, other| one.partial_cmp(other).unwrap_or(Ordering::Equal));
+        sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    }
+
+    /// Counts files in all measurements together, by the node that finished the fewest.
+    fn fewest(&self, counts: fn(&Figures) -> &Vec<u32>) -> u32 {
+        let nodes = self.turns.first().map_or(0, |turn| counts(turn).len());
+        let of = |node: usize| self.turns.iter().map(|turn| counts(turn)[node]).sum();
+        (0..nodes).map(of).min().unwrap_or_default()
+    }
+
+    fn rotations_per_s(&self) -> f64 {
+        self.median(|turn| turn.ops_per_s)
+    }
+
     fn printout(&self) -> Printout {
+        let speeds = || self.turns.iter().map(|turn| turn.ops_per_s);
         Printout::default()
             .json("families", self.families)
-            .json("created_per_s", self.created_per_s)
+            .json("created_per_s", self.created.ops_per_s)
             .json("created_last_tenth_per_s", self.created_last_tenth_per_s)
-            .json("created_cpu_s_per_1k", self.created_cpu_s_per_1k)
-            .json("rotations_per_s", self.rotations_per_s)
-            .json("rotations_per_s_least", self.rotations_per_s_least)
-            .json("rotations_per_s_most", self.rotations_per_s_most)
-            .json("p50_us", self.p50_us)
-            .json("p99_us", self.p99_us)
-            .json("server_cpu_s_per_1k", self.server_cpu_s_per_1k)
-            .json("checkpoints", self.checkpoints)
-            .json("bases", self.bases)
+            .json("created_cpu_s_per_1k", self.created.server_cpu_s_per_1k)
+            .json("rotations_per_s", self.rotations_per_s())
+            .json("rotations_per_s_least", speeds().reduce(f64::min))
+            .json("rotations_per_s_most", speeds().reduce(f64::max))
+            .json("p50_us", self.median(|turn| turn.p50_us))
+            .json("p99_us", self.median(|turn| turn.p99_us))
+            .json("server_cpu_s_per_1k", self.median(|turn| turn.server_cpu_s_per_1k))
+            .json("checkpoints", self.fewest(|turn| &turn.checkpoints))
+            .json("bases", self.fewest(|turn| &turn.bases))
             .and(self.footprint.printout())
             .json("restart_s", self.restart_s)
             .json("join_s", self.join_s)
@@ -149,10 +107,10 @@ impl SizesReport {
             let memory = size.footprint.memory_bytes_per_family;
             table.cells([
                 grouped(size.families),
-                format!("{:.0}", size.created_per_s),
-                format!("{:.0}", size.rotations_per_s),
-                format!("{:.1} ms", as_f64(size.p99_us) / 1_000.0),
-                format!("{:.3} s", size.server_cpu_s_per_1k),
+                format!("{:.0}", size.created.ops_per_s),
+                format!("{:.0}", size.rotations_per_s()),
+                format!("{:.1} ms", as_f64(size.median(|turn| turn.p99_us)) / 1_000.0),
+                format!("{:.3} s", size.median(|turn| turn.server_cpu_s_per_1k)),
                 whole(size.footprint.memory_bytes()),
                 or_dash(memory.map(|bytes| format!("{bytes:.0} B"))),
                 format!("{:.0} B", size.footprint.disk_bytes_per_family),
@@ -165,7 +123,7 @@ impl SizesReport {
             [first, .., last] => Some(format!(
                 "Rotations with {} families: {:.2} of the speed with {}.",
                 grouped(last.families),
-                per(last.rotations_per_s, first.rotations_per_s),
+                per(last.rotations_per_s(), first.rotations_per_s()),
                 grouped(first.families)
             )),
             _ => None,
@@ -201,8 +159,8 @@ impl SizesReport {
                     "Operations a second",
                     false,
                     vec![
-                        line("rotations", |size| Some(size.rotations_per_s)),
-                        line("creations", |size| Some(size.created_per_s)),
+                        line("rotations", |size| Some(size.rotations_per_s())),
+                        line("creations", |size| Some(size.created.ops_per_s)),
                     ],
                 ),
                 panel(
