@@ -29,15 +29,17 @@ use crate::rows::keys;
 use crate::rows::meta::Meta;
 use crate::session::SessionRow;
 use crate::tables::{ReadTables, TablesError};
-use crate::tenant::{self, Tenant, TenantRow};
+use crate::tenant::{Tenant, TenantRow};
 
 pub use crate::family::FamilyView;
-pub use crate::family::list::{FamilyCursor, FamilyQuery, FamilySlice};
-pub use crate::lock::view::{flight, lock, next_lease_due, settled};
+pub use crate::family::list::{FamilyCursor, FamilyQuery, FamilySlice, families};
+pub use crate::lock::expire::next_lease_due;
+pub use crate::lock::view::{flight, lock, settled};
 pub use crate::revocation::view::{
     DueSweep, MatchScope, MatchWalk, next_revocation_sweep, revocation,
 };
 pub use crate::session::list::{session, session_clients, sessions, signed_in};
+pub use crate::tenant::tenant_keys;
 pub use crate::token::mac::TenantKeys;
 
 /// The result of evaluating a rotation as a read.
@@ -135,24 +137,6 @@ pub fn subject_of_session<T: ReadTables>(
 ) -> Result<Option<SubjectId>, TablesError> {
     let row = read_row::<SessionRow>(tables, &keys::session(tenant, session))?;
     Ok(row.map(|row| row.subject))
-}
-
-/// Returns matching families after `after`, in the order of creation. It reads up to `rows_max`
-/// rows of an index, so a slice may contain fewer families, or none. Continue until `next` is
-/// `None`.
-///
-/// # Errors
-/// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::Invalid`] if the query names no
-/// subject, client, device, session or grant. Failed if the rows can't be read.
-pub fn families<T: ReadTables>(
-    tables: &T,
-    now: UnixMs,
-    tenant: &TenantId,
-    query: &FamilyQuery,
-    after: Option<FamilyCursor>,
-    rows_max: usize,
-) -> Result<FamilySlice, Error> {
-    family::list::list(tables, now, tenant, query, after, rows_max)
 }
 
 /// Returns the family of a token, as [`family`] does, whether or not the token is its head. The
@@ -375,24 +359,11 @@ pub fn tenants<T: ReadTables>(
     after: Option<&TenantId>,
     max: usize,
 ) -> Result<Vec<TenantView>, TablesError> {
-    let (mut from, to) = keys::all(keys::kind::TENANT);
-    if let Some(after) = after {
-        from = keys::behind(&keys::tenant(after));
-    }
+    let (first, to) = keys::all(keys::kind::TENANT);
+    let from = after.map_or(first, |after| keys::behind(&keys::tenant(after)));
     let most = max.min(limits::TENANTS_MAX);
     let found: Vec<(_, TenantRow)> = read_rows(tables, (from, to), most, keys::tenant_of)?;
     Ok(found.into_iter().map(|(id, tenant)| tenant.view(id)).collect())
-}
-
-/// Returns a tenant's keys, which verify and create macs; `None` if there is no such tenant.
-///
-/// # Errors
-/// [`TablesError`] if the store below failed.
-pub fn tenant_keys<T: ReadTables>(
-    tables: &T,
-    tenant: &TenantId,
-) -> Result<Option<TenantKeys>, TablesError> {
-    tenant::tenant_keys(tables, tenant)
 }
 
 /// Evaluates a rotation by the same rule as apply, without changing anything. The caller has

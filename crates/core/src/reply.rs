@@ -367,6 +367,14 @@ impl Refusal {
     pub(crate) fn too_costly() -> Self {
         Self::limit("WORK_MAX", limits::WORK_MAX)
     }
+
+    /// Refuses a change that names another version than the one that was `found`.
+    pub(crate) fn check_version(named: Option<u64>, found: u64) -> Result<(), Self> {
+        if named.is_some_and(|named| named != found) {
+            return Err(Self::VersionMismatch { version: found });
+        }
+        Ok(())
+    }
 }
 
 impl From<Violation> for Refusal {

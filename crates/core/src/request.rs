@@ -164,9 +164,7 @@ pub(crate) fn remember<T: Tables>(
     let alive = reported_alive(ctx, id, operation, reply)?;
     let remembered = Remembered { request, alive, reply: reply.clone() };
     let key = keys::reply(id, name.id);
-    expiry::schedule_new(ctx, &key, old, remembered.forgotten_at())?;
-    ctx.put(key, old, encode(&remembered));
-    Ok(())
+    expiry::put(ctx, key, old, &remembered, remembered.forgotten_at())
 }
 
 /// What the reply to an operation reported as active.

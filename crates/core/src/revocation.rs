@@ -111,8 +111,7 @@ pub(crate) fn mark(
     cause: RevocationCause,
     claims: &Claims<'_>,
 ) -> RowsResult<Option<Mark>> {
-    let Some(row) = rows.tables.get(key)? else { return Ok(None) };
-    let cutoff: Cutoff = decode_row(&row)?;
+    let Some(cutoff) = read_row::<Cutoff>(rows.tables, key)? else { return Ok(None) };
     let mark = Mark { cause, position: cutoff.position, at: cutoff.at };
     let hits = rows.now < cutoff.ends_at() && !cutoff.spared.spares_claims(claims);
     Ok(hits.then_some(mark))
@@ -150,8 +149,7 @@ pub(crate) fn cut_by(
     let id = &tenant.id;
     let mut first: Option<(RevocationCause, Cutoff)> = None;
     let mut look = |key: &[u8], compared: Position, cause| {
-        let Some(row) = tables.get(key)? else { return Ok(()) };
-        let cutoff: Cutoff = decode_row(&row)?;
+        let Some(cutoff) = read_row::<Cutoff>(tables, key)? else { return Ok(()) };
         let spared = match Fault::LenientCutoff.is_planted() {
             true => 8 << Position::PLACE_BITS,
             false => 0,

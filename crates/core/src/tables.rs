@@ -96,7 +96,7 @@ impl Pages {
     pub(crate) fn next(
         &mut self,
         tables: &impl ReadTables,
-    ) -> Result<Option<Vec<(Bytes, Bytes)>>, TablesError> {
+    ) -> RowsResult<Option<Vec<(Bytes, Bytes)>>> {
         if self.over {
             return Ok(None);
         }
@@ -130,16 +130,11 @@ impl MemTables {
 }
 
 impl ReadTables for MemTables {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
+    fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
         Ok(self.rows.get(key).cloned())
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        rows_max: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
+    fn scan(&self, from: &[u8], to: &[u8], rows_max: usize) -> RowsResult<Vec<(Bytes, Bytes)>> {
         // `BTreeMap::range` panics on an inverted range; here such a range is empty.
         if from >= to {
             return Ok(Vec::new());

@@ -178,11 +178,11 @@ impl TenantRow {
     }
 }
 
-/// Returns the keys of a tenant, for nodes.
-pub(crate) fn tenant_keys(
-    tables: &impl ReadTables,
-    id: &TenantId,
-) -> RowsResult<Option<TenantKeys>> {
+/// Returns a tenant's keys, which verify and create macs; `None` if there is no such tenant.
+///
+/// # Errors
+/// If the store below failed.
+pub fn tenant_keys(tables: &impl ReadTables, id: &TenantId) -> RowsResult<Option<TenantKeys>> {
     let row: Option<TenantKeysRow> = read_row(tables, &keys::tenant_keys(id))?;
     let Some(row) = row else { return Ok(None) };
     let current = row.keys.last().map_or(FIRST_KID, |key| key.kid);
@@ -238,9 +238,7 @@ pub(crate) fn set<T: Tables>(
     command: &SetTenant,
 ) -> Outcome {
     command.changes.check()?;
-    if command.version.is_some_and(|version| version != tenant.version) {
-        return Err(Refusal::VersionMismatch { version: tenant.version }.into());
-    }
+    Refusal::check_version(command.version, tenant.version)?;
     let version = tenant.version + 1;
     let settings = command.changes.over(&tenant.settings);
     let mut changed = TenantRow { settings, version, ..tenant.row.clone() };

@@ -60,9 +60,7 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetIdentity) ->
     let key = keys::identity(&command.name);
     let kept: Option<KeptIdentity> = read_row(ctx.tables, &key)?;
     let version = kept.as_ref().map_or(0, |kept| kept.version);
-    if version != command.version {
-        return Err(Refusal::VersionMismatch { version }.into());
-    }
+    Refusal::check_version(Some(command.version), version)?;
     match (&command.identity, kept) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => ctx.remove(&key)?,

@@ -76,9 +76,7 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetOauthClient)
     let key = keys::oauth_client(tenant, id);
     let kept: Option<KeptOauthClient> = read_row(ctx.tables, &key)?;
     let found = kept.as_ref().map_or(0, |kept| kept.version);
-    if found != *version {
-        return Err(Refusal::VersionMismatch { version: found }.into());
-    }
+    Refusal::check_version(Some(*version), found)?;
     match (client, &kept) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {
@@ -86,9 +84,7 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetOauthClient)
             count(ctx, |count| count.saturating_sub(1))?;
         }
         (Some(client), _) => {
-            if ctx.tenant(tenant)?.is_none() {
-                return Err(Refusal::TenantUnknown.into());
-            }
+            ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
             check_others(ctx, command, client)?;
             if kept.is_none() {
                 count(ctx, |count| count + 1)?;

@@ -19,7 +19,7 @@ use crate::context::level::Level;
 use crate::ids::{DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, Tables, TablesError};
+use crate::tables::{ReadTables, RowsResult, Tables, TablesError};
 use crate::tenant::TenantRow;
 
 /// How long after a jump no expired row is removed.
@@ -71,16 +71,13 @@ impl Jump {
 }
 
 /// The time that has certainly been reached, even if the last jump is undone.
-pub(crate) fn surely(tables: &impl ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
+pub(crate) fn surely(tables: &impl ReadTables, now: UnixMs) -> RowsResult<UnixMs> {
     let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now));
     Ok(jump.map_or(now, |jump| jump.without(now)))
 }
 
 /// Advances the clock to an entry's stamp. `ctx` must belong to the entry.
-pub(crate) fn advance<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    stamp: UnixMs,
-) -> Result<(), TablesError> {
+pub(crate) fn advance<T: Tables>(ctx: &mut Context<'_, T>, stamp: UnixMs) -> RowsResult<()> {
     let from = ctx.now;
     ctx.now = from.max(stamp);
     if ctx.level >= Level::OF_CLOCK && ctx.now.since(from) > GAP_MIN {
@@ -96,7 +93,7 @@ pub(crate) fn advance<T: Tables>(
 
 /// Begins to record jumps. If all data in the state is new, its first clock counts as a jump,
 /// because hosts that start for the first time are most likely to have wrong clocks.
-pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesError> {
+pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>) -> RowsResult<()> {
     let tenants: Vec<(_, TenantRow)> =
         read_rows(ctx.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::tenant_of)?;
     let made = tenants.iter().map(|(_, tenant)| tenant.created_at);
@@ -108,6 +105,6 @@ pub(crate) fn begin<T: Tables>(ctx: &mut Context<'_, T>) -> Result<(), TablesErr
     note(ctx, Jump { from: UnixMs(0), to: first, since: Position::default(), doubted_until })
 }
 
-fn note<T: Tables>(ctx: &mut Context<'_, T>, jump: Jump) -> Result<(), TablesError> {
+fn note<T: Tables>(ctx: &mut Context<'_, T>, jump: Jump) -> RowsResult<()> {
     ctx.write(keys::clock_jump().to_vec(), &jump)
 }

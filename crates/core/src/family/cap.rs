@@ -228,8 +228,7 @@ impl Room {
             if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
                 roster = Roster { members: Vec::new(), given_up: true };
             }
-            expiry::schedule_new(ctx, &key, old.as_ref(), next_visit(ctx.now))?;
-            ctx.put(key, old.as_ref(), encode(&roster));
+            expiry::put(ctx, key, old.as_ref(), &roster, next_visit(ctx.now))?;
         }
         Ok(evicted)
     }

@@ -14,7 +14,7 @@ use crate::context::{Context, expiry};
 use crate::error::{Error, Outcome};
 use crate::ids::{FamilyId, UnixMs};
 use crate::record::consume;
-use crate::reply::{Done, FamilyCreated, LoginEventKind, Refusal, Rotated};
+use crate::reply::{Done, FamilyCreated, LoginEventKind, Refusal};
 use crate::request::admission;
 use crate::revocation::roots;
 use crate::rows::keys;
@@ -102,17 +102,8 @@ pub(crate) fn create<T: Tables>(
     }
     row.note(ctx, id, command.family, LoginEventKind::SignedIn(row.expires_at));
     let over_soft_quota = index::count_new(ctx, id, &tenant.settings)?;
-    Ok(Done::FamilyCreated(FamilyCreated {
-        first: Rotated {
-            family: command.family,
-            generation: row.head.generation,
-            kid: (!command.opaque).then_some(row.head.kid),
-            expires_at: row.expires_at,
-            idle_expires_at: row.idle_expires_at,
-        },
-        evicted,
-        over_soft_quota,
-    }))
+    let first = row.head_reply(command.family);
+    Ok(Done::FamilyCreated(FamilyCreated { first, evicted, over_soft_quota }))
 }
 
 /// Returns when the parent family expires. Its revocation is checked with all other roots.

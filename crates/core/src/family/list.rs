@@ -128,7 +128,14 @@ pub(crate) fn open(
     Ok((open, true))
 }
 
-pub(crate) fn list(
+/// Returns matching families after `cursor`, in the order of creation. It reads up to `rows_max`
+/// rows of an index, so a slice may contain fewer families, or none. Continue until `next` is
+/// `None`.
+///
+/// # Errors
+/// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::Invalid`] if the query names no
+/// subject, client, device, session or grant. Failed if the rows can't be read.
+pub fn families(
     tables: &impl ReadTables,
     now: UnixMs,
     id: &TenantId,
@@ -145,7 +152,7 @@ pub(crate) fn list(
     let last = found.last().filter(|_| more);
     let next = last.map(|&IndexedFamily { created, family }| FamilyCursor { created, family });
     let rows = tenant.rows(tables, now);
-    let mut families = Vec::new();
+    let mut views = Vec::new();
     // Read in the order of the family keys instead of the index, because neighbours are stored
     // together.
     let mut order: Vec<usize> = (0..found.len()).collect();
@@ -154,7 +161,7 @@ pub(crate) fn list(
     for at in order {
         if rows_max > 1 && tables.is_spent() {
             // These families are so costly that they are listed one at a time.
-            return list(tables, now, id, query, cursor, 1);
+            return families(tables, now, id, query, cursor, 1);
         }
         all[at] = super::load(rows, found[at].family)?;
     }
@@ -171,8 +178,8 @@ pub(crate) fn list(
         };
         if shown && query.matches(&loaded.row) {
             loaded.row.payload = Bytes::new();
-            families.push(super::view(family, loaded, now));
+            views.push(super::view(family, loaded, now));
         }
     }
-    Ok(FamilySlice { families, next })
+    Ok(FamilySlice { families: views, next })
 }

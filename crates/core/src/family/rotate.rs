@@ -28,7 +28,7 @@ use crate::limits;
 use crate::planted::Fault;
 use crate::reply::{
     Adopted, Done, EventKind, LoginEvent, LoginEventKind, OriginMatch, Refusal, Replayed, Reply,
-    Reuse, ReuseClass, RevocationCause, Rotated,
+    Reuse, ReuseClass, RevocationCause,
 };
 use crate::request::REMEMBERED;
 use crate::tables::{ReadTables, RowsResult, Tables};
@@ -309,7 +309,8 @@ pub(crate) fn answer(
         | RotationDecision::Adopt(_)
         | RotationDecision::Adopted { .. } => {
             let case = case.expect("only a family that was read is rotated");
-            let (head, rotated) = (&case.loaded.row.head, rotated(case));
+            let row = &case.loaded.row;
+            let (head, rotated) = (&row.head, row.head_reply(case.token.family));
             let (position, at, done) = match decision {
                 RotationDecision::Replay(seal, origin_match) => {
                     let successor = head.digest;
@@ -328,18 +329,6 @@ pub(crate) fn answer(
         }
     };
     plain(outcome)
-}
-
-/// The reply of the rotation that created the head.
-fn rotated(case: &RotationCase) -> Rotated {
-    let row = &case.loaded.row;
-    Rotated {
-        family: case.token.family,
-        generation: row.head.generation,
-        kid: row.opaque.is_none().then_some(row.head.kid),
-        expires_at: row.expires_at,
-        idle_expires_at: row.idle_expires_at,
-    }
 }
 
 /// Applies `Rotate` in an entry.

@@ -25,7 +25,7 @@ use crate::ids::{
     SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
 use crate::limits;
-use crate::reply::{LoginEvent, LoginEventKind, Refusal, RevokedBy};
+use crate::reply::{LoginEvent, LoginEventKind, Refusal, RevokedBy, Rotated};
 use crate::revocation::predicate::MatchedFields;
 use crate::revocation::roots::{Roots, RootsOwner};
 use crate::revocation::suspension::Suspended;
@@ -236,6 +236,17 @@ impl FamilyRow {
             attributes: &self.attributes,
             created_at: self.created_at,
             written: self.updated.max(self.head.position),
+        }
+    }
+
+    /// The reply of the creation or rotation that made the head.
+    pub(super) fn head_reply(&self, family: FamilyId) -> Rotated {
+        Rotated {
+            family,
+            generation: self.head.generation,
+            kid: self.opaque.is_none().then_some(self.head.kid),
+            expires_at: self.expires_at,
+            idle_expires_at: self.idle_expires_at,
         }
     }
 

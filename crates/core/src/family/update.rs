@@ -20,9 +20,7 @@ pub(crate) fn update<T: Tables>(
     let at = ctx.now.minus(request.age);
     loaded.liveness(ctx.now, at).alive()?;
     let row = &mut loaded.row;
-    if command.version != row.version {
-        return Err(Refusal::VersionMismatch { version: row.version }.into());
-    }
+    Refusal::check_version(Some(command.version), row.version)?;
     // Before the grace changes: a longer one must not make an ended seal valid again.
     row.erase_old_seal(ctx.now);
     row.version += 1;

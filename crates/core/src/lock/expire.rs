@@ -115,8 +115,11 @@ fn visit_result<T: Tables>(ctx: &mut Context<'_, T>, at: LeaseMs, key: &[u8]) ->
     Ok(true)
 }
 
-/// Returns when the next entry is due; `None` if there is none.
-pub(crate) fn next_due(tables: &impl ReadTables) -> RowsResult<Option<LeaseMs>> {
+/// Returns when lease time ends the next lease, wait or result; `None` if there is none.
+///
+/// # Errors
+/// If the store below failed.
+pub fn next_lease_due(tables: &impl ReadTables) -> RowsResult<Option<LeaseMs>> {
     let (from, to) = keys::all(kind::LEASE_DUE);
     let first = tables.scan(&from, &to, 1)?;
     Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| LeaseMs(due)))

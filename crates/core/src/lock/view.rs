@@ -1,11 +1,10 @@
 //! Reads of locks and single flights. They use lease time as of the last entry. So they may report
 //! a lease for a moment longer than it lasts, but never for a shorter time.
 
-use super::expire;
 use super::row::{Landed, LockRow};
 use crate::codec::read_row;
 use crate::error::Error;
-use crate::ids::{Fence, LeaseMs, LockName, Position, RequestId, TenantId};
+use crate::ids::{Fence, LockName, Position, RequestId, TenantId};
 use crate::reply::{Done, Flight, LockView, Refusal, Reply};
 use crate::request;
 use crate::rows::keys;
@@ -73,8 +72,7 @@ pub fn settled<T: ReadTables>(
     let held = row.and_then(|row| row.held);
     let remembered = request::remembered(tables, tenant, acquire)?;
     let outcome = match (remembered, held) {
-        (Some(reply), held) if matches!(reply.outcome, Ok(Done::Granted(_))) => {
-            let Ok(Done::Granted(granted)) = &reply.outcome else { return Ok(Some(reply)) };
+        (Some(reply @ Reply { outcome: Ok(Done::Granted(granted)), .. }), held) => {
             if held.is_some_and(|held| held.fence == granted.fence) {
                 return Ok(Some(reply));
             }
@@ -84,12 +82,4 @@ pub fn settled<T: ReadTables>(
         (_, None) => Err(Refusal::Lost),
     };
     Ok(Some(Reply { position, at, outcome }))
-}
-
-/// Returns when lease time ends the next lease, wait or result.
-///
-/// # Errors
-/// [`TablesError`] if the store below failed.
-pub fn next_lease_due<T: ReadTables>(tables: &T) -> Result<Option<LeaseMs>, TablesError> {
-    expire::next_due(tables)
 }

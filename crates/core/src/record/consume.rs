@@ -24,7 +24,7 @@
 use bytes::Bytes;
 
 use super::{LoadedRecord, RecordPath, attempts};
-use crate::command::{Consume, Precondition};
+use crate::command::Consume;
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::{Error, Outcome};
@@ -67,7 +67,9 @@ pub(crate) fn check_code<T: Tables>(
         return Err(Refusal::NotFound.into());
     };
     // 2
-    if !shows(&loaded.row.preconditions, &command.preconditions) {
+    // The caller must provide exactly the required preconditions. Additional ones are also refused:
+    // a verifier for a code that was issued without a challenge is a downgrade (RFC 9700 §4.8.2).
+    if loaded.row.preconditions != command.preconditions {
         attempts::miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::PreconditionFailed.into());
     }
@@ -88,13 +90,6 @@ pub(crate) fn check_code<T: Tables>(
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
     }
     Ok(loaded)
-}
-
-/// Whether the caller provided exactly the required preconditions. Additional ones are also
-/// refused: a verifier for a code that was issued without a challenge is a downgrade (RFC 9700
-/// §4.8.2).
-fn shows(asked: &[Precondition], shown: &[Precondition]) -> bool {
-    asked.len() == shown.len() && asked.iter().zip(shown).all(|(asked, shown)| asked == shown)
 }
 
 /// Revokes what was created from a code that was presented again.

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{IndexKey, LoadedRecord, RecordPath, RecordRow};
+use super::{IndexKey, RecordPath, RecordRow};
 use crate::codec::{decode_row, read_row};
 use crate::command::{DeleteRecord, DeleteRecords};
 use crate::context::{Context, expiry};
@@ -57,21 +57,10 @@ pub(crate) fn delete<T: Tables>(
             _ => Err(Refusal::NotFound.into()),
         };
     };
-    if command.version.is_some_and(|version| version != row.version) {
-        return Err(Refusal::VersionMismatch { version: row.version }.into());
-    }
+    Refusal::check_version(command.version, row.version)?;
     let place = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
-    remove(ctx, place, loaded)?;
+    super::write(ctx, place, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
     Ok(Done::RecordDeleted { existed: true })
-}
-
-fn remove<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    place: RecordPath<'_>,
-    loaded: &LoadedRecord,
-) -> RowsResult<()> {
-    let left = tombstone(&loaded.row);
-    super::write(ctx, place, Some((&loaded.bytes, &loaded.row)), left.as_ref())
 }
 
 /// What remains of a deleted record: nothing, or the fact that it was consumed.

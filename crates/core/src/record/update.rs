@@ -34,9 +34,7 @@ pub(crate) fn update<T: Tables>(
         return Err(Refusal::NotFound.into());
     };
     let old = &loaded.row;
-    if command.version.is_some_and(|version| version != old.version) {
-        return Err(Refusal::VersionMismatch { version: old.version }.into());
-    }
+    Refusal::check_version(command.version, old.version)?;
     let end = ends_at(ctx, command.lifetime, command.ends_at)?;
     if let (Some(at), None) = (old.expires_at.filter(|at| ctx.now >= *at), end) {
         // It is kept for collection. A use alone does not make it valid again.

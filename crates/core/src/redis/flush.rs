@@ -58,10 +58,8 @@ pub(crate) fn visit<T: Tables>(
     let (id, db) = keys::redis::flush_of(key).expect("only flushes of their kind are due");
     let bytes = ctx.tables.get(key)?.expect("the sweep has found it");
     let mut flush: Flush = decode_row(&bytes)?;
-    let (mut from, to) = keys::range(keys::redis::database(&id, db));
-    if let Some(swept) = &flush.swept {
-        from = keys::behind(swept);
-    }
+    let (first, to) = keys::range(keys::redis::database(&id, db));
+    let mut from = flush.swept.as_deref().map_or(first, keys::behind);
     let rows_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
     let (mut rows, mut left) = (0, rows_max);
     let more = loop {

@@ -124,13 +124,7 @@ impl KeyValue {
 
     /// Whether it has no element. Redis has no such keys: they are deleted.
     pub(super) fn is_empty(&self) -> bool {
-        match self {
-            Self::Text(_) => false,
-            Self::Hash(hash) => hash.is_empty(),
-            Self::List(list) => list.is_empty(),
-            Self::Set(set) => set.is_empty(),
-            Self::Sorted(sorted) => sorted.is_empty(),
-        }
+        !matches!(self, Self::Text(_)) && self.elements() == 0
     }
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::draft::{CommandResult, Draft, Key, KeySource, Stop, check};
 use super::list::span;
 use super::number::add_float;
-use super::row::KeyValue;
+use super::row::{KeyValue, Typed};
 use crate::budget::Work;
 use crate::command::{RedisError, SetAnswer, SetText, SetWhen, TextCommand, integer};
 use crate::limits;
@@ -18,12 +18,8 @@ impl TextCommand {
             Self::GetMany { names } => {
                 let mut values = Vec::with_capacity(names.len());
                 for name in names {
-                    let key = keys.get(name)?;
                     // Keys of other types count as missing.
-                    let text = key.and_then(|key| match &key.value {
-                        KeyValue::Text(text) => Some(text),
-                        _ => None,
-                    });
+                    let text = keys.get(name)?.and_then(|key| Bytes::of(&key.value));
                     values.push(RedisAnswer::text(text));
                 }
                 RedisAnswer::List(values)

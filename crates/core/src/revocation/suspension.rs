@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{decode_row, encode};
+use crate::codec::{encode, read_row};
 use crate::command::{Resume, Suspend, Suspendable};
 use crate::context::Context;
 use crate::error::Outcome;
@@ -55,10 +55,8 @@ pub(crate) fn suspended_by(
     let named = [(SUBJECT, subject), (CLIENT, client), (TENANT, Some(""))];
     for (kind, name) in named {
         let (true, Some(name)) = (rows.tenant.suspensions & kind != 0, name) else { continue };
-        if let Some(row) = rows.tables.get(&keys::suspension(rows.id(), kind, name))? {
-            let suspended: Suspended = decode_row(&row)?;
-            first = roots::first(first, Some(suspended.by()));
-        }
+        let suspended = read_row(rows.tables, &keys::suspension(rows.id(), kind, name))?;
+        first = roots::first(first, suspended.map(Suspended::by));
     }
     Ok(first)
 }

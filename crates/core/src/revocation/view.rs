@@ -14,7 +14,7 @@ use crate::revocation::feed::{self, Change};
 use crate::revocation::liveness::Liveness;
 use crate::revocation::roots::Roots;
 use crate::rows::keys::{self, kind};
-use crate::tables::{ReadTables, TablesError};
+use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
@@ -53,7 +53,7 @@ fn cutoff(
     now: UnixMs,
     id: &TenantId,
     revocation: Position,
-) -> Result<Option<RevocationView>, TablesError> {
+) -> RowsResult<Option<RevocationView>> {
     let before = Position(revocation.0.saturating_sub(1));
     let found = feed::entries(tables, id, before, 1)?;
     let Some(entry) = found.into_iter().find(|entry| entry.position == revocation) else {
@@ -190,11 +190,7 @@ impl MatchWalk {
     }
 
     /// Ends the current stage.
-    fn close(
-        &mut self,
-        rows: TenantRows<'_, impl ReadTables>,
-        through: bool,
-    ) -> Result<(), TablesError> {
+    fn close(&mut self, rows: TenantRows<'_, impl ReadTables>, through: bool) -> RowsResult<()> {
         self.count.exact &= through;
         if self.sessions {
             self.count.sessions = self.found;
@@ -237,7 +233,7 @@ impl MatchWalk {
         &mut self,
         rows: TenantRows<'_, impl ReadTables>,
         rows_max: usize,
-    ) -> Result<usize, TablesError> {
+    ) -> RowsResult<usize> {
         let source = Candidates::of_families(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::FAMILY, self.after.as_ref());
         let found = rows.tables.scan(&from, &to, rows_max)?;
@@ -269,7 +265,7 @@ impl MatchWalk {
         &mut self,
         rows: TenantRows<'_, impl ReadTables>,
         rows_max: usize,
-    ) -> Result<usize, TablesError> {
+    ) -> RowsResult<usize> {
         let source = Candidates::of_sessions(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::SESSION, self.after.as_ref());
         let (names, looked) = match &self.matching.session {

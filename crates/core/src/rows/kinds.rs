@@ -117,7 +117,7 @@ macro_rules! every_kind {
             /// An entry of a session's indexes: by subject, and its clients.
             0x46 SESSION_INDEX session_index [tenant, session_index] [crate::session::IndexRow]
                 clock [moves |by, row| by.made(row.session) && by.instant(&mut row.forgotten_at)]
-                person [named |row| row.session] backup [kept] due [ends |row| row.forgotten_at()]
+                person [named |row| row.session] backup [kept] due [ends |row| row.forgotten_at]
             /// A record.
             0x47 RECORD record [tenant, text record_kind, digest key]
                 [crate::record::RecordRow]

@@ -34,12 +34,6 @@ pub(crate) struct IndexRow {
     pub(crate) forgotten_at: UnixMs,
 }
 
-impl IndexRow {
-    pub(crate) fn forgotten_at(&self) -> UnixMs {
-        self.forgotten_at
-    }
-}
-
 /// The key of a session in the index of its subject.
 pub(super) fn of_subject(id: &TenantId, subject: &SubjectId, session: &SessionId) -> Vec<u8> {
     let prefix = keys::session_index(id, SessionIndex::OfSubject, subject.as_str());

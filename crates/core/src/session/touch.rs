@@ -24,9 +24,7 @@ pub(crate) fn touch<T: Tables>(
     let mut loaded = loaded.ok_or(Refusal::NotFound)?;
     loaded.liveness(ctx.now).alive()?;
     let row = &mut loaded.row;
-    if command.version.is_some_and(|version| version != row.version) {
-        return Err(Refusal::VersionMismatch { version: row.version }.into());
-    }
+    Refusal::check_version(command.version, row.version)?;
     if command.attributes.is_some() || command.payload.is_some() {
         row.version += 1;
         row.updated = ctx.position;

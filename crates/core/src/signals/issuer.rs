@@ -66,16 +66,12 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetIssuer) -> O
     let key = keys::issuer(&command.tenant);
     let kept: Option<KeptIssuer> = read_row(ctx.tables, &key)?;
     let version = kept.as_ref().map_or(0, |kept| kept.version);
-    if version != command.version {
-        return Err(Refusal::VersionMismatch { version }.into());
-    }
+    Refusal::check_version(Some(command.version), version)?;
     match (&command.issuer, kept) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => ctx.remove(&key)?,
         (Some(issuer), _) => {
-            if ctx.tenant(&command.tenant)?.is_none() {
-                return Err(Refusal::TenantUnknown.into());
-            }
+            ctx.tenant(&command.tenant)?.ok_or(Refusal::TenantUnknown)?;
             let same = |(tenant, kept): &(TenantId, KeptIssuer)| {
                 let found = kept.issuer.url.trim_end_matches('/');
                 *tenant != command.tenant && found == issuer.url.trim_end_matches('/')

@@ -71,9 +71,7 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetStream) -> O
     let key = keys::stream(tenant, id);
     let kept: Option<KeptStream> = read_row(ctx.tables, &key)?;
     let found = kept.as_ref().map_or(0, |kept| kept.version);
-    if found != *version {
-        return Err(Refusal::VersionMismatch { version: found }.into());
-    }
+    Refusal::check_version(Some(*version), found)?;
     let place = keys::heard(tenant, id);
     match (stream, &kept) {
         (None, None) => return Err(Refusal::NotFound.into()),
@@ -82,9 +80,7 @@ pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetStream) -> O
             ctx.remove(&place)?;
         }
         (Some(stream), _) => {
-            if ctx.tenant(tenant)?.is_none() {
-                return Err(Refusal::TenantUnknown.into());
-            }
+            ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
             if kept.is_none() && has_no_room(ctx.tables, tenant)? {
                 end_abandoned(ctx, tenant)?;
             }

@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 
-use super::{ReadTables, Tables, TablesError};
+use super::{ReadTables, RowsResult, Tables};
 use crate::budget::{Budget, Work};
 
 /// Rows whose reads are paid from a budget. Writes are paid where they begin, in `Context`, since a
@@ -34,19 +34,14 @@ fn surcharge(key: &[u8], bytes: usize) -> Work {
 
 impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {
     #[inline]
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
+    fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
         let found = self.tables.get(key)?;
         let bytes = found.as_ref().map_or(0, Bytes::len);
         self.budget.spend(Work::rows(1) + Work::read(bytes) + surcharge(key, bytes));
         Ok(found)
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        rows_max: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
+    fn scan(&self, from: &[u8], to: &[u8], rows_max: usize) -> RowsResult<Vec<(Bytes, Bytes)>> {
         let found = self.tables.scan(from, to, rows_max)?;
         let bytes = found.iter().map(|(key, value)| key.len() + value.len()).sum();
         self.budget.spend(Work::rows(1 + found.len()) + Work::read(bytes));

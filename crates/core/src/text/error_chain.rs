@@ -6,14 +6,12 @@ use std::error::Error;
 /// ends with it.
 pub fn error_chain(error: &dyn Error) -> String {
     let mut words = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
         let cause_words = cause.to_string();
         if !words.ends_with(&cause_words) {
             words.push_str(": ");
             words.push_str(&cause_words);
         }
-        source = cause.source();
     }
     words
 }

@@ -63,15 +63,12 @@ pub(crate) fn transact<T: Tables>(
             let at = *operation as usize;
             // The operation was not evaluated: the request was wrong, or may be retried under the
             // same request id.
-            if let Err(refusal @ (Refusal::Invalid { .. } | Refusal::RateLimited { .. })) =
-                &answer.outcome
-            {
-                return Err(match refusal {
-                    Refusal::Invalid { field, problem } => {
-                        parts[at].violation(held, at, field, problem).into()
-                    }
-                    other => other.clone().into(),
-                });
+            match &answer.outcome {
+                Err(Refusal::Invalid { field, problem }) => {
+                    return Err(parts[at].violation(held, at, field, problem).into());
+                }
+                Err(refusal @ Refusal::RateLimited { .. }) => return Err(refusal.clone().into()),
+                _ => {}
             }
             drop(draft);
             let part = &parts[at];

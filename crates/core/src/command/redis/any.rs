@@ -5,8 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::RedisError;
-use super::{Args, NewEnd, Parsed, RedisCommandSpec, commands};
+use super::{Args, NewEnd, Parsed, RedisCommandSpec, RedisError, commands};
 
 /// Commands on keys of any type.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

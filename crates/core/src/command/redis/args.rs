@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 
-use super::NewEnd;
-use super::RedisError;
+use super::{NewEnd, RedisError};
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 

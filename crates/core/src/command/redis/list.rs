@@ -5,8 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::RedisError;
-use super::{Args, Parsed, RedisCommandSpec, commands};
+use super::{Args, Parsed, RedisCommandSpec, RedisError, commands};
 
 /// Commands on lists. `front`: at the first element instead of the last.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

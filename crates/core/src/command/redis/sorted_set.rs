@@ -7,9 +7,8 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::RedisError;
 use super::args::float;
-use super::{Args, Parsed, RedisCommandSpec, commands};
+use super::{Args, Parsed, RedisCommandSpec, RedisError, commands};
 
 /// Commands on sorted sets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -91,26 +90,11 @@ commands! {
         Ok(SortedCommand::CountRange { name: it.text()?, span: names(it, false)? }.into())
     };
     "zrange" -4 reads [1 1 1] range;
-    "zrevrange" -4 reads [1 1 1] |it| {
-        let (name, span) = (it.text()?, ranks(it)?);
-        options(it, name, span, true)
-    };
-    "zrangebyscore" -4 reads [1 1 1] |it| {
-        let (name, span) = (it.text()?, scores(it, false)?);
-        options(it, name, span, false)
-    };
-    "zrevrangebyscore" -4 reads [1 1 1] |it| {
-        let (name, span) = (it.text()?, scores(it, true)?);
-        options(it, name, span, true)
-    };
-    "zrangebylex" -4 reads [1 1 1] |it| {
-        let (name, span) = (it.text()?, names(it, false)?);
-        options(it, name, span, false)
-    };
-    "zrevrangebylex" -4 reads [1 1 1] |it| {
-        let (name, span) = (it.text()?, names(it, true)?);
-        options(it, name, span, true)
-    };
+    "zrevrange" -4 reads [1 1 1] |it| options(it.text()?, ranks(it)?, true, it);
+    "zrangebyscore" -4 reads [1 1 1] |it| options(it.text()?, scores(it, false)?, false, it);
+    "zrevrangebyscore" -4 reads [1 1 1] |it| options(it.text()?, scores(it, true)?, true, it);
+    "zrangebylex" -4 reads [1 1 1] |it| options(it.text()?, names(it, false)?, false, it);
+    "zrevrangebylex" -4 reads [1 1 1] |it| options(it.text()?, names(it, true)?, true, it);
     "zscan" -3 reads [1 1 1] |it| {
         let (name, pattern) = it.scan()?;
         Ok(SortedCommand::Scan { name, pattern }.into())
@@ -206,10 +190,10 @@ fn range(it: &mut Args<'_>) -> Parsed {
     };
     let rest: Vec<Bytes> = rest.iter().filter(|it| !is_way(it)).cloned().collect();
     let mut rest = Args::new("zrange", &rest, 0);
-    options(&mut rest, name, span, reverse)
+    options(name, span, reverse, &mut rest)
 }
 
-fn options(it: &mut Args<'_>, name: Bytes, span: SortedSpan, reverse: bool) -> Parsed {
+fn options(name: Bytes, span: SortedSpan, reverse: bool, it: &mut Args<'_>) -> Parsed {
     let mut range = SortedRange { name, span, reverse, skip: 0, max: None, with_scores: false };
     let has_limit = !matches!(range.span, SortedSpan::Ranks(..));
     while let Some(option) = it.option() {

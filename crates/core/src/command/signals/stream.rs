@@ -10,9 +10,10 @@ use crate::ids::{Position, StreamId, TenantId, UnixMs};
 use crate::limits;
 
 /// How a receiver gets its events.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Delivery {
     /// The receiver polls for events (RFC 8936).
+    #[default]
     Poll,
     /// The server pushes events to the receiver (RFC 8935).
     Push {
@@ -68,7 +69,7 @@ impl Status {
 }
 
 /// A stream of events to one receiver.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename = "Stream")]
 pub struct Stream {
     /// The identity that created the stream. Only it may change the stream; empty if any caller
@@ -181,11 +182,8 @@ pub struct AcknowledgeEvents {
 impl SetStream {
     pub(crate) fn check(&self) -> Result<(), Violation> {
         let Some(stream) = &self.stream else { return Ok(()) };
-        match &stream.delivery {
-            Delivery::Poll => {}
-            Delivery::Push { url, .. } | Delivery::Logout { url } => {
-                check_address("delivery.endpoint_url", url)?;
-            }
+        if let Some(url) = stream.delivery.url() {
+            check_address("delivery.endpoint_url", url)?;
         }
         let texts = [&stream.audience, &stream.description, &stream.reason, &stream.owner];
         let authorization: &[u8] = match &stream.delivery {
