@@ -5,10 +5,11 @@ use jeton_core::command::{
     RecordKindSettings, RequestName, RotateTenantKey, SetRecordKind, SetTenant, SettingsChange,
     TenantSettings,
 };
-use jeton_core::ids::{DurationMs, Kid, Position, RecordKind, RequestId, TenantId, UnixMs};
+use jeton_core::ids::{DurationMs, Kid, Position, RecordKind, RequestId, UnixMs};
 use jeton_core::reply::{ActiveLogins, TenantView};
 
 use crate::check::{self, Violation};
+use crate::field::read;
 use crate::pb::admin_v1 as pb;
 
 /// Decodes `CreateTenant`. `key` is 32 random bytes from the node that received the request.
@@ -16,10 +17,7 @@ use crate::pb::admin_v1 as pb;
 /// # Errors
 /// [`Violation`] names the field.
 pub fn create_tenant(r: &pb::CreateTenantRequest, key: KeyMaterial) -> Result<Command, Violation> {
-    let settings = match &r.settings {
-        Some(changes) => settings(changes)?,
-        None => TenantSettings::default(),
-    };
+    let settings = r.settings.as_ref().map(settings).transpose()?.unwrap_or_default();
     let operation = Operation::CreateTenant(CreateTenant { settings, key });
     command(&r.tenant, &r.request_id, r.age_ms, operation)
 }
@@ -90,8 +88,7 @@ pub fn record_kind(kind: &RecordKind, settings: &RecordKindSettings) -> pb::Reco
 pub fn record_kind_from(
     pb: &pb::RecordKind,
 ) -> Result<(RecordKind, RecordKindSettings), Violation> {
-    let kind = RecordKind::new(&pb.kind);
-    let kind = kind.map_err(|error| Violation::new("kind.kind", error.to_string()))?;
+    let kind = read("kind.kind", pb.kind.clone())?;
     let attempts = pb.attempts.as_ref().map(|it| AttemptLimits {
         misses_per_guesser: it.misses_per_guesser,
         misses_per_tenant: it.misses_per_tenant,
@@ -205,8 +202,7 @@ pub fn tenant_view(tenant: &pb::Tenant) -> Result<TenantView, Violation> {
     };
     let shown = check::required("tenant.settings", tenant.settings.as_ref())?;
     Ok(TenantView {
-        tenant: TenantId::new(&tenant.tenant)
-            .map_err(|e| Violation::new("tenant.tenant", e.to_string()))?,
+        tenant: read("tenant.tenant", tenant.tenant.clone())?,
         settings: settings(shown)?,
         version: tenant.version,
         kid: kid(tenant.kid)?,

@@ -114,17 +114,8 @@ impl StreamChange {
     pub fn over(self, before: Option<Stream>) -> Result<Stream, Violation> {
         let Self { asked, delivery, authorization, status } = self;
         let is_new = before.is_none();
-        let before = before.unwrap_or_else(|| Stream {
-            owner: "".into(),
-            audience: asked.id.as_str().into(),
-            delivery: Delivery::Poll,
-            events: Vec::new(),
-            description: "".into(),
-            status: Status::Enabled,
-            reason: "".into(),
-            pairwise: false,
-            opaque_subjects: false,
-        });
+        let new = || Stream { audience: asked.id.as_str().into(), ..Stream::default() };
+        let before = before.unwrap_or_else(new);
         let text = |said: String, had| if said.is_empty() { had } else { Arc::from(said) };
         let mut delivery = match (delivery, before.delivery) {
             (None, _) if is_new => {

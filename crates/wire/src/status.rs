@@ -59,13 +59,7 @@ impl From<Failure> for Status {
 }
 
 fn shorten(mut message: String) -> String {
-    if message.len() > MESSAGE_BYTES_MAX {
-        let mut at = MESSAGE_BYTES_MAX;
-        while !message.is_char_boundary(at) {
-            at -= 1;
-        }
-        message.truncate(at);
-    }
+    message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     message
 }
 

@@ -129,10 +129,8 @@ pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violat
 }
 
 pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::RevokeWhereResponse, Failure> {
-    match done {
-        Done::RevokedWhere(revoked) => Ok(reply_counted(0, &revoked, None)),
-        _ => Err(misfit()),
-    }
+    let Done::RevokedWhere(revoked) = done else { return Err(misfit()) };
+    Ok(reply_counted(0, &revoked, None))
 }
 
 /// Builds the response to a revocation that is in force since `position`, with how much matched.
