@@ -249,7 +249,6 @@ pub enum DataDirError {
         /// The file or directory.
         path: PathBuf,
         /// The operating system's error.
-        #[source]
         source: io::Error,
     },
 }

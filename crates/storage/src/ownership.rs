@@ -43,7 +43,6 @@ use crate::log::{LogError, RaftLog};
 
 const OWNER: &str = "OWNER";
 const MAGIC: [u8; 8] = *b"JETONOWN";
-const OWNER_BYTES: usize = 8 + 16 + 8 + 16;
 
 /// Why a log or a state can't belong to this node.
 #[derive(Debug, thiserror::Error)]
@@ -111,7 +110,6 @@ pub enum OwnershipError {
         /// The file.
         path: PathBuf,
         /// The operating system's error.
-        #[source]
         source: io::Error,
     },
 }
@@ -221,12 +219,7 @@ impl Parts<'_> {
 
 /// These bytes are only compared, never decoded: a flipped bit counts as another owner.
 fn encode(stamp: Stamp, incarnation: Incarnation) -> Bytes {
-    let mut bytes = Vec::with_capacity(OWNER_BYTES);
-    bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&stamp.cluster.0);
-    bytes.extend_from_slice(&stamp.node.to_le_bytes());
-    bytes.extend_from_slice(&incarnation.0);
-    bytes.into()
+    [&MAGIC[..], &stamp.cluster.0, &stamp.node.to_le_bytes(), &incarnation.0].concat().into()
 }
 
 fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OwnershipError {

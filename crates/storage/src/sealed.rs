@@ -363,12 +363,4 @@ impl DiskFile for SealedFile {
         let tags = u64::from(self.frames) * TAG_BYTES as u64;
         Ok(self.bytes - HEADER_BYTES as u64 - tags)
     }
-
-    fn set_len(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn preallocate(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
 }

@@ -279,9 +279,8 @@ impl Disk for MemDisk {
             return Err(stopped());
         }
         let pending = std::mem::take(&mut state.names_pending);
-        let (now, later) = pending.into_iter().partition(|change| change.dir == dir);
+        let (now, later): (Vec<_>, _) = pending.into_iter().partition(|change| change.dir == dir);
         state.names_pending = later;
-        let now: Vec<NameChange> = now;
         now.iter().for_each(|change| apply_names(&mut state.names_synced, change));
         Ok(())
     }

@@ -172,15 +172,19 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Cuts the file, or extends it with zeros that may not have disk space yet.
     ///
     /// # Errors
-    /// The operating system's error.
-    fn set_len(&self, len: u64) -> io::Result<()>;
+    /// The operating system's error. `Unsupported` by default, as for a pipe.
+    fn set_len(&self, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Extends the file to `len` with zeros that are really written. Later writes inside it change
     /// no metadata, which makes a sync a third cheaper, and can't run out of space.
     ///
     /// # Errors
-    /// `StorageFull`, and the operating system's errors.
-    fn preallocate(&self, len: u64) -> io::Result<()>;
+    /// `StorageFull`, and the operating system's errors. `Unsupported` by default, as for a pipe.
+    fn preallocate(&self, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Fills all of `buffer` from `offset`.
     ///

@@ -124,7 +124,6 @@ pub enum EncryptionError {
         /// The file with the data keys.
         file: PathBuf,
         /// What is wrong with it.
-        #[source]
         source: SealedError,
     },
     /// The stamp can't be written.
@@ -138,7 +137,6 @@ pub enum EncryptionError {
         /// The file or directory.
         path: PathBuf,
         /// The operating system's error.
-        #[source]
         source: io::Error,
     },
 }

@@ -20,7 +20,6 @@ pub enum LogError {
         /// The file.
         file: PathBuf,
         /// The operating system's error.
-        #[source]
         source: Arc<io::Error>,
     },
     /// The written bytes may or may not be on the disk, and this can't be found out: the system
@@ -33,7 +32,6 @@ pub enum LogError {
         /// The segment.
         file: PathBuf,
         /// The operating system's error.
-        #[source]
         source: Arc<io::Error>,
     },
     /// Synced bytes have changed.

@@ -15,12 +15,11 @@ use super::cache::Cache;
 use super::error::LogError;
 use super::index::Index;
 use super::kept::Kept;
-use super::record;
 use super::recovery::{self, LogReport};
 use super::segment::{OWNER_BYTES_MAX, RESERVED_BYTES, SEALED_RESERVED_BYTES, SMALL_BYTES_MAX};
 use super::spare::Spare;
 use super::writer::{Op, Writer};
-use super::{Done, LogOptions, LogState, LogStats, read_run};
+use super::{Done, LogOptions, LogState, LogStats, read_run, record};
 use crate::background;
 use crate::disk::Disk;
 

@@ -22,7 +22,7 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::error::LogError;
 use super::record::{Header, Kind};
@@ -193,11 +193,7 @@ fn check(file: &Path, content: &[u8], expected: u64) -> Result<(), LogError> {
     let Some(found) = content.first_chunk::<FIRST_RECORD>() else {
         return Err(damaged("the file is shorter than a segment's header"));
     };
-    let number = |at: usize| {
-        let mut bytes = [0; 8];
-        bytes.copy_from_slice(&found[at..at + 8]);
-        u64::from_le_bytes(bytes)
-    };
+    let number = |at: usize| (&found[at..]).get_u64_le();
     if crc32fast::hash(&found[..60]) != (number(56) >> 32) as u32 {
         return Err(damaged("the checksum of the segment's header does not match"));
     }

@@ -8,13 +8,11 @@ use std::sync::atomic::Ordering;
 
 use super::base::{self, BaseInfo};
 use super::error::StateError;
-use super::files;
 use super::layers::Frozen;
 use super::marker::Marker;
-use super::redo;
 use super::row_file::disk_error;
 use super::sorted::Sorted;
-use super::{State, base_bytes};
+use super::{State, base_bytes, files, redo};
 use crate::disk;
 
 /// Returns once the log is durable up to an index.

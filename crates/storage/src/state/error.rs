@@ -38,7 +38,6 @@ pub enum StateError {
         /// The file or directory.
         path: PathBuf,
         /// The file system's error.
-        #[source]
         source: std::io::Error,
     },
     /// A file is not as it was written.
@@ -92,7 +91,6 @@ pub enum StateError {
         /// The entry.
         index: u64,
         /// The log's error.
-        #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The base is not newer than the state.

@@ -67,12 +67,9 @@ pub(super) fn run(
             findings.push(Finding::RowsDamaged { why });
         } else {
             tracing::info!(path = %rows.display(), "importing the rows of an earlier release");
-            match take_over(disk, dir, &rows, &found, open_kept, findings) {
-                Ok(()) => {}
-                Err(error) => {
-                    let Some(why) = damage(&error) else { return Err(error) };
-                    findings.push(Finding::RowsDamaged { why });
-                }
+            if let Err(error) = take_over(disk, dir, &rows, &found, open_kept, findings) {
+                let Some(why) = damage(&error) else { return Err(error) };
+                findings.push(Finding::RowsDamaged { why });
             }
         }
     }

@@ -7,8 +7,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use super::State;
-use super::base;
 use super::error::StateError;
 use super::files::{Found, base_path, find, incoming_path, redo_path, remove_later};
 use super::layers::Layers;
@@ -16,6 +14,7 @@ use super::marker::Marker;
 use super::recovery::LoadedBase;
 use super::row_file::{disk_error, publish};
 use super::sorted::Sorted;
+use super::{State, base};
 
 /// A base that was read completely and is ready to be installed.
 pub struct Received {
@@ -72,11 +71,7 @@ impl State {
     /// # Panics
     /// If an entry is being applied at the same time.
     pub fn install(&self, file: &Path) -> Result<Marker, StateError> {
-        let disk = self.inner.place.disk.as_ref();
-        self.install_loaded(file, || {
-            self.refuse_older(base::info(disk, file)?.marker.index)?;
-            LoadedBase::read(disk, Some(file), &Sorted::default(), &self.inner.memory)
-        })
+        self.install_loaded(file, || Ok(self.receive(file)?.loaded))
     }
 
     fn install_loaded(

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const FRAMES_LEAST: usize = 16;
 
 /// Only cached frames can be dropped when memory exceeds the limit. Everything else has priority.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Memory {
     bytes_max: usize,
     frames: AtomicUsize,
@@ -17,12 +17,7 @@ pub(super) struct Memory {
 
 impl Memory {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self {
-            bytes_max,
-            frames: AtomicUsize::new(0),
-            changes: AtomicUsize::new(0),
-            rest: AtomicUsize::new(0),
-        }
+        Self { bytes_max, ..Self::default() }
     }
 
     /// Updates the memory used by everything but frames.

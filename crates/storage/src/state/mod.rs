@@ -90,7 +90,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub use backup::{BackupReader, Strip, base_of_backup, publish_backup, write_backup};
 pub use base::{BaseInfo, BaseReader};
 pub use changes::Changes;
-pub use checkpointer::Checkpointer;
+pub use checkpointer::{Checkpointer, SyncLog};
 pub use error::{RowsError, StateError};
 pub use install::Received;
 pub use marker::{Marker, MarkerError};
@@ -174,7 +174,7 @@ struct Inner {
     /// An entry is being applied.
     writing: AtomicBool,
     /// Set if the writer's own thread makes the checkpoints, because there is no other thread.
-    inline: Mutex<Option<checkpointer::SyncLog>>,
+    inline: Mutex<Option<SyncLog>>,
 }
 
 /// The replicated state of one node. Clones share it.

@@ -119,8 +119,7 @@ impl Recovery<'_> {
             match self.from(Some(base)) {
                 Ok((loaded, changes)) => return self.done(loaded, changes),
                 Err(error) => {
-                    let why = damage(&error);
-                    let Some(why) = why else { return Err(error) };
+                    let Some(why) = damage(&error) else { return Err(error) };
                     self.report.findings.push(Finding::BaseDamaged { index: base, why });
                     damaged.get_or_insert(error);
                 }
@@ -216,10 +215,7 @@ impl Recovery<'_> {
         for incoming in self.found.incoming.iter().filter(|index| Some(**index) <= applied) {
             remove(self.disk, &incoming_path(self.dir, *incoming))?;
         }
-        let lonely = match used {
-            Some(used) => !self.can_do_without(used),
-            None => false,
-        };
+        let lonely = used.is_some_and(|used| !self.can_do_without(used));
         self.report.rebuilt = self.report.findings.iter().any(|finding| {
             matches!(finding, Finding::BaseDamaged { .. } | Finding::RowsDamaged { .. })
         });

@@ -24,8 +24,6 @@ const INLINE: u8 = 0;
 const CHUNKED: u8 = 1;
 /// A small cache, because all rows are read once, in order.
 const CACHE_BYTES: u64 = 64 << 20;
-/// Length of the number at the end of a chunk's key.
-const CHUNK_NUMBER_BYTES: usize = 4;
 const MARKER_KEY: &[u8] = b"marker";
 
 /// One open sled database.
@@ -123,10 +121,7 @@ fn chunk_count(bytes: usize) -> u32 {
 }
 
 fn chunk_key(key: &[u8], number: u32) -> Vec<u8> {
-    let mut chunk = Vec::with_capacity(key.len() + CHUNK_NUMBER_BYTES);
-    chunk.extend_from_slice(key);
-    chunk.extend_from_slice(&number.to_be_bytes());
-    chunk
+    [key, &number.to_be_bytes()].concat()
 }
 
 impl From<sled::Error> for RowsError {
