@@ -21,14 +21,3 @@ pub(crate) async fn run<T: Send + 'static>(
     })?;
     receiver.await.map_err(|_| io::Error::other("the worker thread panicked"))
 }
-
-/// Starts a thread that ends with its work.
-///
-/// # Errors
-/// If the thread can't be started.
-pub(crate) fn start(
-    name: &str,
-    work: impl FnOnce() + Send + 'static,
-) -> io::Result<std::thread::JoinHandle<()>> {
-    background::thread(name, work)
-}

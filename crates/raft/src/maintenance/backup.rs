@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jeton_core::backup::{self, Header};
+use jeton_storage::background;
 use jeton_storage::disk::{Disk, DiskFile};
 use jeton_storage::encryption::OperatorKeys;
 use jeton_storage::sealed::Passphrase;
@@ -75,7 +76,7 @@ pub fn pieces(
     bytes: u64,
 ) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
     let (pieces, taken) = mpsc::channel(PIECES_WAITING);
-    worker::start("jeton-backup-send", move || {
+    background::thread("jeton-backup-send", move || {
         let mut at = 0;
         while at < bytes {
             let left = usize::try_from(bytes - at).unwrap_or(usize::MAX);

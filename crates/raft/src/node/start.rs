@@ -110,7 +110,7 @@ impl OpenedNode {
         };
         // From here on the node may vote.
         let stores = stores.claim(&config, &dir, identity.cluster).await?;
-        let lives = begin_life(&dir, join_handler.boot_id()).await?;
+        let lives = begin_life(&dir, boot_id).await?;
         // The replay may already fill the disk.
         let log_full = disk_space::watch_log(&stores.stores.log);
         let (replica, checkpointer) =

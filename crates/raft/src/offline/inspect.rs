@@ -465,10 +465,8 @@ impl Inspection {
             let page = log.read(from, to, READ_BYTES).map_err(InspectError::Log)?;
             let Some((last, _)) = page.last() else { break };
             from = last + 1;
-            for (index, record) in page {
-                if !each(index, record) {
-                    return Ok(());
-                }
+            if !page.into_iter().all(|(index, record)| each(index, record)) {
+                break;
             }
         }
         Ok(())
@@ -588,10 +586,8 @@ impl Inspection {
             let page = state.view().scan(&from, to, PAGE_ROWS)?;
             let Some((last, _)) = page.last() else { return Ok(()) };
             from = [last, &[0][..]].concat();
-            for (key, value) in &page {
-                if !each(key, value) {
-                    return Ok(());
-                }
+            if !page.iter().all(|(key, value)| each(key, value)) {
+                return Ok(());
             }
         }
     }

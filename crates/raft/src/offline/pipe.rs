@@ -13,13 +13,13 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use jeton_storage::background;
 use jeton_storage::disk::DiskFile;
 use jeton_storage::sealed::{Cost, Passphrase, starts_sealed};
 use parking_lot::Mutex;
 
 use super::file::{Source, Writer};
 use super::{OfflineError, Verified, io_error, read_all};
-use crate::host::worker;
 
 /// Number of parts that the reader may lag behind.
 const BEHIND_MAX: usize = 64;
@@ -59,7 +59,8 @@ impl Outgoing {
             // The caller may have given up.
             let _ = judge.send(read_all(&source));
         };
-        let reading = worker::start("jeton-verify", read).map_err(io_error("verify", &path))?;
+        let reading =
+            background::thread("jeton-verify", read).map_err(io_error("verify", &path))?;
         Ok(Self { out, writer, parts, reading, is_sealed: false, verdict })
     }
 
@@ -145,14 +146,6 @@ impl DiskFile for Out {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.lock().1)
     }
-
-    fn set_len(&self, _: u64) -> io::Result<()> {
-        unsupported()
-    }
-
-    fn preallocate(&self, _: u64) -> io::Result<()> {
-        unsupported()
-    }
 }
 
 /// The passing bytes, as a file that is read once, in order.
@@ -192,14 +185,6 @@ impl DiskFile for Passing {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.total)
-    }
-
-    fn set_len(&self, _: u64) -> io::Result<()> {
-        unsupported()
-    }
-
-    fn preallocate(&self, _: u64) -> io::Result<()> {
-        unsupported()
     }
 }
 

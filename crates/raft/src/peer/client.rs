@@ -67,6 +67,7 @@ pub struct Peers {
     votes: Arc<VoteStreams>,
     identity: Identity,
     disk: Arc<dyn Disk>,
+    /// Whether anything waits for followers to apply.
     waited: Arc<FollowerWaiters>,
     /// Why each peer did not answer the last request for its vote.
     unasked: Arc<Mutex<BTreeMap<NodeId, String>>>,
@@ -85,11 +86,6 @@ impl Peers {
     /// As [`Self::new`], with `waited` shared with those that wait for followers to apply.
     pub(crate) fn waited_by(self, waited: Arc<FollowerWaiters>) -> Self {
         Self { waited, ..self }
-    }
-
-    /// Whether anything waits for followers to apply.
-    pub(crate) fn waited(&self) -> &Arc<FollowerWaiters> {
-        &self.waited
     }
 
     /// Drops the connections to a peer that was removed or has a new address.
@@ -132,18 +128,6 @@ impl Peers {
     /// was last read.
     pub(super) fn address(&self, node: NodeId, logged: &str) -> String {
         self.addresses.of(node).map_or_else(|| logged.to_owned(), |member| member.peer_addr)
-    }
-
-    pub(super) fn votes(&self) -> &VoteStreams {
-        &self.votes
-    }
-
-    pub(super) fn disk(&self) -> &Arc<dyn Disk> {
-        &self.disk
-    }
-
-    pub(super) fn node(&self) -> NodeId {
-        self.identity.node
     }
 
     /// Adds the headers for node `to` to a message.

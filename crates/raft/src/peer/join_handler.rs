@@ -125,6 +125,7 @@ type ViewSource = Arc<dyn Fn() -> ClusterView + Send + Sync>;
 /// Decides offers for one node, and answers probes.
 pub struct JoinHandler {
     own: Member,
+    /// Random, new at each start of the process.
     boot_id: u64,
     level: Level,
     dir: Arc<DataDir>,
@@ -290,11 +291,6 @@ impl JoinHandler {
     /// Whether this node is a learner that is to vote.
     pub(crate) fn wants_vote(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.wants_vote)
-    }
-
-    /// Random, new at each start of the process.
-    pub(crate) fn boot_id(&self) -> u64 {
-        self.boot_id
     }
 
     fn check_receiver(&self, offer: &Offer) -> Result<(), OfferRefused> {

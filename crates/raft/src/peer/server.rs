@@ -193,22 +193,15 @@ fn readable<M: Send + 'static, T: Send + 'static>(
     convert: impl Fn(M) -> Result<T, Status> + Send + Sync + 'static,
 ) -> (BoxStream<'static, T>, Arc<Mutex<Option<Status>>>) {
     let fault = Arc::new(Mutex::new(None));
-    let found = fault.clone();
-    let convert = Arc::new(convert);
-    let messages = stream::unfold(Some(stream), move |stream| {
-        let (found, convert) = (found.clone(), convert.clone());
-        async move {
-            let mut stream = stream?;
-            let status = match stream.message().await {
-                Ok(None) => return None,
-                Ok(Some(message)) => match convert(message) {
-                    Ok(message) => return Some((message, Some(stream))),
-                    Err(status) => status,
-                },
-                Err(status) => status,
-            };
-            *found.lock() = Some(status);
-            None
+    let converted = stream.map(move |message| message.and_then(&convert));
+    let state = (converted, fault.clone());
+    let messages = stream::unfold(state, |(mut converted, fault)| async move {
+        match converted.next().await? {
+            Ok(message) => Some((message, (converted, fault))),
+            Err(status) => {
+                *fault.lock() = Some(status);
+                None
+            }
         }
     });
     (messages.boxed(), fault)
@@ -250,13 +243,10 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let append = required(request.into_inner().append, "a heartbeat without its append")?;
         let request = append_from_pb(append)?;
         let mut answers = node.raft.append(stream::iter([request]).boxed());
-        match answers.next().await {
-            Some(Ok(result)) => Ok(Response::new(pb::HeartbeatResponse {
-                append: Some(append_result_to_pb(&result)),
-            })),
-            Some(Err(stopped)) => Err(unavailable(stopped)),
-            None => Err(Status::unavailable("consensus gave no answer")),
-        }
+        let answer = answers.next().await;
+        let answer = answer.ok_or_else(|| Status::unavailable("consensus gave no answer"))?;
+        let append = Some(append_result_to_pb(&answer.map_err(unavailable)?));
+        Ok(Response::new(pb::HeartbeatResponse { append }))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcReply<pb::VoteResponse> {

@@ -26,12 +26,12 @@ use std::{fmt, io};
 
 use jeton_core::command::Entry as CoreEntry;
 use jeton_core::ids::ClusterId;
+use jeton_storage::background;
 use jeton_storage::data_dir::DataDir;
 use jeton_storage::disk::{Disk, DiskFile};
 use parking_lot::Mutex;
 
 use super::skipped_commands::is_placeholder;
-use crate::host::worker;
 use crate::types::LogId;
 use crate::types::command_id::{CommandId, CommandSummary};
 
@@ -75,7 +75,7 @@ impl ApplyWatch {
     ) -> io::Result<Arc<Self>> {
         let watch = Arc::new(Self::new(dir, cluster, replay_upto));
         let watched = Arc::downgrade(&watch);
-        worker::start("jeton-watch", move || watch_until_dropped(&watched))?;
+        background::thread("jeton-watch", move || watch_until_dropped(&watched))?;
         Ok(watch)
     }
 

@@ -146,7 +146,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, io::Error> {
+    ) -> io::Result<Vec<Entry>> {
         let (mut from, to) = bounds(&range);
         let mut all = Vec::new();
         while from < to {
@@ -158,11 +158,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(all)
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, io::Error> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         if start < end { self.entries(start, end) } else { Ok(Vec::new()) }
     }
 
@@ -198,7 +194,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         futures::StreamExt::flat_map(steps, stream::iter)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         Ok(self.shared.lock().vote)
     }
 }
@@ -206,7 +202,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let last_log_id = self.last_log_id()?;
         let last_purged_log_id = self.shared.lock().purged;
         Ok(LogState { last_purged_log_id, last_log_id })
@@ -216,7 +212,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         if Fault::ForgottenVote.is_planted() {
             self.shared.lock().vote = Some(*vote);
             return Ok(());
@@ -228,7 +224,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(id) = committed {
             self.log.save_committed(encode_log_id(&id));
             self.shared.lock().committed = Some(id);
@@ -236,15 +232,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.shared.lock().committed)
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: IOFlushed<TypeConfig>,
-    ) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
@@ -289,7 +281,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |id| id.index() + 1);
         {
             let mut shared = self.shared.lock();
@@ -302,7 +294,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         truncated.await
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         if self.shared.lock().purged.is_some_and(|purged| purged >= upto) {
             return Ok(());
         }

@@ -21,7 +21,7 @@ use jeton_core::level::Level;
 use jeton_core::machine::Meta;
 use jeton_core::reply::{Event, LeaseNotice, LoginEvent};
 use jeton_storage::background::{self, let_others_first};
-use jeton_storage::state::{Marker, State, StateError};
+use jeton_storage::state::{Marker, State, StateError, SyncLog};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -175,10 +175,6 @@ fn from_parts(parts: (u64, u64, u64)) -> LogId {
     log_id(parts.0, parts.1, parts.2)
 }
 
-/// Returns once the log is durable up to an index.
-type SyncLog =
-    Arc<dyn Fn(u64) -> Result<(), Box<dyn std::error::Error + Send + Sync>> + Send + Sync>;
-
 /// What applies entries, and the way to its thread.
 #[derive(Clone)]
 struct Jobs {
@@ -195,7 +191,7 @@ impl Jobs {
         }
         let (jobs, inbox) = mpsc::channel();
         let of_thread = Arc::clone(&applier);
-        worker::start("jeton-apply", move || {
+        background::thread("jeton-apply", move || {
             while let Ok(job) = inbox.recv() {
                 of_thread.lock().work(job);
             }

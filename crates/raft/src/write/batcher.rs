@@ -89,9 +89,7 @@ impl OpenBatches {
         let mut out = Vec::new();
         for batch in late {
             for slot in batch.waiting.lock().iter_mut() {
-                if slot.as_ref().is_some_and(|waiting| waiting.deadline <= now) {
-                    out.extend(slot.take());
-                }
+                out.extend(slot.take_if(|waiting| waiting.deadline <= now));
             }
         }
         out

@@ -220,36 +220,30 @@ impl CommandQueue {
     /// Queues a command, or answers it at once if it is refused. `collapse`: let it wait for an
     /// equal rotation.
     pub(crate) fn push(&self, mut waiting: PendingCommand, collapse: bool) {
-        let mut wake = false;
         let key = if collapse { RotationKey::of(&waiting.command) } else { None };
-        let refused = {
-            let mut queue = self.queue.lock();
-            match queue.admit(&waiting, key.as_ref()) {
-                Err(error) => Some((waiting, error)),
-                Ok(()) => {
-                    if let Some(key) = key {
-                        queue.note_deadline(waiting.deadline);
-                        let bytes = waiting.bytes;
-                        if let Some(group) = queue.groups.get_mut(&key) {
-                            group.push(waiting);
-                            queue.grouped += 1;
-                            queue.grouped_bytes += bytes;
-                            return;
-                        }
-                        queue.groups.insert(key.clone(), Vec::new());
-                        waiting.group = Some(key);
-                    }
-                    queue.put_back(waiting);
-                    // Read under the lock: a batch that completes meanwhile wakes the batcher
-                    // itself.
-                    wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN || queue.is_full();
-                    None
-                }
-            }
-        };
-        if let Some((waiting, error)) = refused {
+        let mut queue = self.queue.lock();
+        if let Err(error) = queue.admit(&waiting, key.as_ref()) {
+            drop(queue);
             waiting.answer(Err(error));
-        } else if wake {
+            return;
+        }
+        if let Some(key) = key {
+            queue.note_deadline(waiting.deadline);
+            let bytes = waiting.bytes;
+            if let Some(group) = queue.groups.get_mut(&key) {
+                group.push(waiting);
+                queue.grouped += 1;
+                queue.grouped_bytes += bytes;
+                return;
+            }
+            queue.groups.insert(key.clone(), Vec::new());
+            waiting.group = Some(key);
+        }
+        queue.put_back(waiting);
+        // Read under the lock: a batch that completes meanwhile wakes the batcher itself.
+        let wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN || queue.is_full();
+        drop(queue);
+        if wake {
             self.more.notify_one();
         }
     }
@@ -314,18 +308,14 @@ impl CommandQueue {
             return Vec::new();
         }
         queue.earliest = None;
-        let mut out = Vec::new();
-        queue.drain_where(|waiting| waiting.deadline <= now, &mut out);
+        let mut out = queue.drain_where(|waiting| waiting.deadline <= now);
         let mut earliest = queue.earliest;
         let (mut grouped, mut grouped_bytes) = (0, 0);
         for group in queue.groups.values_mut() {
-            let (late, kept): (Vec<_>, Vec<_>) =
-                group.drain(..).partition(|waiting| waiting.deadline <= now);
-            out.extend(late);
-            grouped += kept.len();
-            grouped_bytes += bytes_of(&kept);
-            earliest = kept.iter().map(|waiting| waiting.deadline).chain(earliest).min();
-            *group = kept;
+            out.extend(group.extract_if(.., |waiting| waiting.deadline <= now));
+            grouped += group.len();
+            grouped_bytes += bytes_of(group);
+            earliest = group.iter().map(|waiting| waiting.deadline).chain(earliest).min();
         }
         (queue.grouped, queue.grouped_bytes) = (grouped, grouped_bytes);
         queue.earliest = earliest;
@@ -335,10 +325,7 @@ impl CommandQueue {
     /// Takes out the commands that other nodes forwarded here: this node has to answer that it
     /// doesn't lead.
     pub(crate) fn foreign(&self) -> Vec<PendingCommand> {
-        let mut queue = self.queue.lock();
-        let mut out = Vec::new();
-        queue.drain_where(|waiting| waiting.origin.is_some(), &mut out);
-        out
+        self.queue.lock().drain_where(|waiting| waiting.origin.is_some())
     }
 
     /// Closes the queue to new commands, and returns all that wait.
@@ -349,7 +336,7 @@ impl CommandQueue {
         let mut out: Vec<PendingCommand> =
             queue.groups.drain().flat_map(|(_, group)| group).collect();
         (queue.grouped, queue.grouped_bytes) = (0, 0);
-        queue.drain_where(|_| true, &mut out);
+        out.extend(queue.drain_where(|_| true));
         out
     }
 }
@@ -401,12 +388,8 @@ impl Queue {
         self.lanes.push_front(waiting);
     }
 
-    fn drain_where(
-        &mut self,
-        goes: impl Fn(&PendingCommand) -> bool,
-        out: &mut Vec<PendingCommand>,
-    ) {
-        let mut kept = Vec::with_capacity(self.lanes.len);
+    fn drain_where(&mut self, goes: impl Fn(&PendingCommand) -> bool) -> Vec<PendingCommand> {
+        let (mut out, mut kept) = (Vec::new(), Vec::with_capacity(self.lanes.len));
         let mut leaderless = Vec::new();
         for mut waiting in self.lanes.take(usize::MAX, usize::MAX) {
             if goes(&waiting) {
@@ -432,6 +415,7 @@ impl Queue {
             self.groups.insert(key, orphans);
             self.put_back(heir);
         }
+        out
     }
 }
 

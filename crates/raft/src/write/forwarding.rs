@@ -43,13 +43,13 @@ struct PendingForwards {
     writes: Weak<Writes>,
     waiting: Mutex<HashMap<u64, PendingCommand>>,
     next: AtomicU64,
-    broken: AtomicBool,
+    is_broken: AtomicBool,
 }
 
 impl Link {
     /// Whether the stream goes to `leader` and is not broken.
     pub(crate) fn serves(&self, leader: NodeId) -> bool {
-        self.leader == leader && !self.sent.broken.load(Ordering::Acquire)
+        self.leader == leader && !self.sent.is_broken.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -104,32 +104,7 @@ impl Link {
 impl Drop for Link {
     /// The leader has changed, or the node is stopping.
     fn drop(&mut self) {
-        self.sent.give_up(true);
-    }
-}
-
-impl PendingForwards {
-    fn give_up(&self, sent_anything: bool) {
-        if self.broken.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let mut rest: Vec<(u64, PendingCommand)> = self.waiting.lock().drain().collect();
-        // In the order of their arrival.
-        rest.sort_unstable_by_key(|(tag, _)| *tag);
-        let rest: Vec<PendingCommand> = rest.into_iter().map(|(_, waiting)| waiting).collect();
-        let Some(writes) = self.writes.upgrade() else {
-            for waiting in rest {
-                waiting.answer(Err(ProposeError::Unknown { why: "stopped" }));
-            }
-            return;
-        };
-        writes.turned_away.store(true, Ordering::Release);
-        if sent_anything {
-            writes.repeat(rest, "the stream to the leader broke");
-        } else {
-            writes.queue.give_back(rest);
-        }
-        writes.queue.more.notify_one();
+        self.sent.broken(true);
     }
 }
 
@@ -155,7 +130,26 @@ impl ForwardAnswers for PendingForwards {
     }
 
     fn broken(&self, sent_anything: bool) {
-        self.give_up(sent_anything);
+        if self.is_broken.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let mut rest: Vec<(u64, PendingCommand)> = self.waiting.lock().drain().collect();
+        // In the order of their arrival.
+        rest.sort_unstable_by_key(|(tag, _)| *tag);
+        let rest: Vec<PendingCommand> = rest.into_iter().map(|(_, waiting)| waiting).collect();
+        let Some(writes) = self.writes.upgrade() else {
+            for waiting in rest {
+                waiting.answer(Err(ProposeError::Unknown { why: "stopped" }));
+            }
+            return;
+        };
+        writes.turned_away.store(true, Ordering::Release);
+        if sent_anything {
+            writes.repeat(rest, "the stream to the leader broke");
+        } else {
+            writes.queue.give_back(rest);
+        }
+        writes.queue.more.notify_one();
     }
 }
 
@@ -193,7 +187,7 @@ impl Writes {
             writes: Arc::downgrade(self),
             waiting: Mutex::default(),
             next: AtomicU64::new(0),
-            broken: AtomicBool::new(false),
+            is_broken: AtomicBool::new(false),
         });
         let answers: Arc<dyn ForwardAnswers> = sent.clone();
         Link { leader, stream: self.replica.peers().forward(leader, member, answers), sent }

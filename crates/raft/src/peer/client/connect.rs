@@ -94,23 +94,20 @@ impl PeerCallError {
         Self::Broken { address: address.to_owned(), why: why.to_string() }
     }
 
+    pub(crate) fn unreachable(address: &str, why: impl Into<String>) -> Self {
+        Self::Unreachable { address: address.to_owned(), why: why.into() }
+    }
+
     pub(crate) fn timeout(address: &str, after: Duration) -> Self {
-        let why = format!("no answer within {} ms", after.as_millis());
-        Self::Unreachable { address: address.to_owned(), why }
+        Self::unreachable(address, format!("no answer within {} ms", after.as_millis()))
     }
 }
 
 /// Whether the connection failed because the other machine's port is closed.
 fn was_refused(status: &tonic::Status) -> bool {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        let io = error.downcast_ref::<std::io::Error>();
-        if io.is_some_and(|io| io.kind() == std::io::ErrorKind::ConnectionRefused) {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    std::iter::successors(status.source(), |&cause| cause.source())
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+        .any(|io| io.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
 /// An address, the member called there, and the lane.

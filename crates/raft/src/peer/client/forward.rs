@@ -163,8 +163,8 @@ async fn converse(
         let Some(message) = message else { return Ok(()) };
         for reply in message.replies {
             let tag = reply.tag;
-            let result = result_from_pb(reply)
-                .map_err(|why| PeerCallError::Broken { address: address.to_owned(), why })?;
+            let result =
+                result_from_pb(reply).map_err(|why| PeerCallError::broken(address, why))?;
             answers.reply(tag, result);
         }
     }

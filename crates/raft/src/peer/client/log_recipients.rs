@@ -47,10 +47,7 @@ impl LogRecipients {
         let admitted = nodes.wait_for(|nodes| nodes.as_ref().is_none_or(|it| it.contains(&node)));
         match timeout(wait, admitted).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(PeerCallError::Unreachable {
-                address: address.to_owned(),
-                why: "its addition is not committed yet".to_owned(),
-            }),
+            Err(_) => Err(PeerCallError::unreachable(address, "its addition is not committed yet")),
         }
     }
 }

@@ -113,19 +113,15 @@ impl PeerNetwork {
             self.peers.reconnect(self.target, address, self.lane);
         }
         let answers = answers?;
-        let waited = Arc::clone(self.peers.waited());
+        let waited = Arc::clone(&self.peers.waited);
         Ok(Pipeline::new(address.clone(), input, requests, answers, waited))
     }
 }
 
 /// Converts every failure to openraft's `Unreachable`.
-pub(crate) fn unreachable(error: &PeerCallError) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(error))
-}
-
 impl From<PeerCallError> for RPCError<TypeConfig> {
     fn from(error: PeerCallError) -> Self {
-        unreachable(&error)
+        Self::Unreachable(Unreachable::new(&error))
     }
 }
 
@@ -151,7 +147,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
 
     fn stream_append<'s, S>(
         &'s mut self,
-        input: S,
+        mut input: S,
         option: RPCOption,
     ) -> BoxFuture<'s, RpcResult<AppendAnswers<'s>>>
     where
@@ -161,7 +157,6 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         if self.lane == Lane::Liveness {
             return stream_append_sequential(self, input, option);
         }
-        let mut input = input;
         Box::pin(async move {
             // openraft delays the first request by its backoff. To connect before that request
             // arrives would mean to retry an unreachable peer in a tight loop.

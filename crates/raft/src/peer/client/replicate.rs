@@ -24,7 +24,6 @@ use tonic::Streaming;
 
 use super::commit_notice::HeldNotice;
 use super::connect::PeerCallError;
-use super::network::unreachable;
 use crate::peer::convert::{append_result_from_pb, append_to_pb};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
 use crate::store::follower_waiters::FollowerWaiters;
@@ -110,11 +109,12 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
         Ok(())
     }
 
-    fn end(&mut self, error: &PeerCallError) -> Poll<Option<AppendAnswer>> {
+    /// Ends the stream with `last`, a rejection or a failure.
+    fn end(&mut self, last: AppendAnswer) -> Poll<Option<AppendAnswer>> {
         self.over = true;
         self.input = None;
         self.requests = None;
-        Poll::Ready(Some(Err(unreachable(error))))
+        Poll::Ready(Some(last))
     }
 }
 
@@ -124,10 +124,8 @@ pub(crate) fn check_size(address: &str, request: &pb::AppendRequest) -> Result<(
     if bytes <= MESSAGE_BYTES_MAX {
         return Ok(());
     }
-    Err(PeerCallError::Broken {
-        address: address.to_owned(),
-        why: format!("an append request of {bytes} bytes: the limit is {MESSAGE_BYTES_MAX}"),
-    })
+    let why = format!("an append request of {bytes} bytes: the limit is {MESSAGE_BYTES_MAX}");
+    Err(PeerCallError::broken(address, why))
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipeline<S> {
@@ -139,34 +137,21 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
             return Poll::Ready(None);
         }
         if let Err(error) = this.feed(cx) {
-            return this.end(&error);
+            return this.end(Err(error.into()));
         }
+        let address = &this.address;
         let answer = match ready!(Pin::new(&mut this.answers).poll_next(cx)) {
             // The peer ends its answers after the last request, or when it goes down.
             None if this.input.is_none() => return Poll::Ready(None),
-            None => {
-                let (address, why) = (this.address.clone(), "it ended the stream".to_owned());
-                return this.end(&PeerCallError::Unreachable { address, why });
+            None => Err(PeerCallError::unreachable(address, "it ended the stream")),
+            Some(Err(status)) => Err(PeerCallError::from_status(address, &status)),
+            Some(Ok(response)) => {
+                append_result_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
             }
-            Some(Err(status)) => {
-                let error = PeerCallError::from_status(&this.address, &status);
-                return this.end(&error);
-            }
-            Some(Ok(response)) => append_result_from_pb(response),
         };
         match answer {
-            Ok(result) => {
-                if result.is_err() {
-                    this.over = true;
-                    this.input = None;
-                    this.requests = None;
-                }
-                Poll::Ready(Some(Ok(result)))
-            }
-            Err(broken) => {
-                let (address, why) = (this.address.clone(), broken.to_string());
-                this.end(&PeerCallError::Broken { address, why })
-            }
+            Ok(matched @ Ok(_)) => Poll::Ready(Some(Ok(matched))),
+            last => this.end(last.map_err(RPCError::from)),
         }
     }
 }

@@ -71,12 +71,12 @@ pub(crate) async fn send(
     snapshot: &Snapshot,
 ) -> Result<Vote, TransferError> {
     let bytes_total = snapshot.snapshot.bytes;
-    let (disk, path) = (peers.disk().clone(), snapshot.snapshot.path.clone());
+    let (disk, path) = (peers.disk.clone(), snapshot.snapshot.path.clone());
     let opened = worker::run("base-open", move || disk.open(&path)).await;
     let file = opened.and_then(|file| file).map_err(TransferError::Read)?;
 
     let (requests, body) = mpsc::channel(QUEUE_MESSAGES);
-    let file_id = name(snapshot, peers.node());
+    let file_id = name(snapshot, peers.identity.node);
     let begin = snapshot_begin_to_pb(vote, &snapshot.meta, file_id, bytes_total);
     // The queue is empty and open, so there is room.
     let _ = requests.try_send(step(Step::Begin(begin)));
@@ -134,8 +134,8 @@ impl Sending {
             };
             let answer = answer.map_err(|it| PeerCallError::from_status(&self.address, &it))?;
             let Some(answer) = answer else {
-                let (address, why) = (self.address, "it ended the transfer".to_owned());
-                return Err(PeerCallError::Unreachable { address, why }.into());
+                let ended = PeerCallError::unreachable(&self.address, "it ended the transfer");
+                return Err(ended.into());
             };
             match answer.progress {
                 Some(Progress::Done(vote)) => {
@@ -183,7 +183,6 @@ impl Sending {
     }
 
     fn broken(&self, why: &str) -> TransferError {
-        let (address, why) = (self.address.clone(), why.to_owned());
-        PeerCallError::Broken { address, why }.into()
+        PeerCallError::broken(&self.address, why).into()
     }
 }

@@ -74,8 +74,8 @@ impl VoteStreams {
         match timeout_at(deadline, answer).await {
             Ok(Ok(vote)) => Ok(HeldVote::Vote(vote)),
             Ok(Err(_)) if self.is_older(node) => Ok(HeldVote::Unknown),
-            Ok(Err(_)) => Err(unreachable(address, "the stream to it broke")),
-            Err(_) => Err(unreachable(address, "no answer in time")),
+            Ok(Err(_)) => Err(PeerCallError::unreachable(address, "the stream to it broke")),
+            Err(_) => Err(PeerCallError::unreachable(address, "no answer in time")),
         }
     }
 
@@ -92,7 +92,7 @@ impl VoteStreams {
             Some(VoteStream::Open { questions, waiting }) if !questions.is_closed() => {
                 return match waiting.lock().len() < WAITING_MAX {
                     true => Ok(Some(questions.clone())),
-                    false => Err(unreachable(address, "it does not answer")),
+                    false => Err(PeerCallError::unreachable(address, "it does not answer")),
                 };
             }
             Some(VoteStream::Older(found)) if found.elapsed() < OLDER_FOR => return Ok(None),
@@ -109,7 +109,7 @@ impl VoteStreams {
             if let Err(status) = ended {
                 tracing::debug!(node, %status, "the stream of questions broke");
             }
-            peers.votes().end(node, &waiting, older);
+            peers.votes.end(node, &waiting, older);
             // Only now do the waiting callers learn that there is no answer.
             waiting.lock().clear();
         });
@@ -131,10 +131,6 @@ impl VoteStreams {
     fn is_older(&self, node: NodeId) -> bool {
         matches!(self.0.lock().get(&node), Some(VoteStream::Older(_)))
     }
-}
-
-fn unreachable(address: &str, why: &str) -> PeerCallError {
-    PeerCallError::Unreachable { address: address.to_owned(), why: why.to_owned() }
 }
 
 /// Runs a stream to its end.
