@@ -24,13 +24,12 @@ pub(crate) mod login_throttle;
 mod oauth_client;
 mod permissions;
 
-use std::convert::Infallible;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::identity::KeyHash;
 use jeton_core::ids::{TenantId, UnixMs};
-use jeton_raft::{Clock, Consistency, Node};
+use jeton_raft::{Clock, Node};
 use jeton_tls::Names;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -39,7 +38,6 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::body::Body;
-use tonic::codegen::BoxFuture;
 use tonic::codegen::http::{self, Extensions, HeaderMap, header};
 
 pub(crate) use directory::{CallerIdentity, Proof};
@@ -50,7 +48,9 @@ pub(crate) use permissions::REVOKE_WITHOUT_SUBJECT;
 
 use crate::access::login_throttle::LoginThrottle;
 use crate::audit::{self, Actor, Audit};
-use crate::calls::failures;
+use crate::calls::ResponseFuture;
+use crate::calls::failures::unexecuted;
+use crate::calls::local_state::catch_up;
 use crate::connections::limit::Remote;
 use crate::traces::context::Trace;
 
@@ -261,10 +261,8 @@ impl Access {
         &self,
         caller: &Caller,
         request: http::Request<Body>,
-        answer: impl FnOnce(http::Request<Body>) -> BoxFuture<http::Response<Body>, Infallible>
-        + Send
-        + 'static,
-    ) -> BoxFuture<http::Response<Body>, Infallible> {
+        answer: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
+    ) -> ResponseFuture {
         match self.audit.is_on() && audit::is_audited(request.uri().path()) {
             true => self.audit.call(self.actor(caller), request, answer),
             false => answer(request),
@@ -364,8 +362,8 @@ impl Access {
                 Ok(())
             }
             // It won't catch up soon: what it has must do.
-            None if node.lags() => catch_up(node, Instant::now()).await,
-            None => catch_up(node, until).await,
+            None if node.lags() => catch_up(node, Instant::now()).await.map(drop),
+            None => catch_up(node, until).await.map(drop),
         };
         caller.forget();
         identified
@@ -455,18 +453,9 @@ impl Caller {
     }
 }
 
-/// Waits until a node has applied all acknowledged changes.
-async fn catch_up(node: &Node, until: Instant) -> Result<(), Failure> {
-    let point = node.read_point(Consistency::Linearizable, until).await;
-    point.map(drop).map_err(|error| failures::of_read(&error, failures::leader(node)))
-}
-
 fn denied(words: &str) -> Failure {
-    Failure::new(Code::PermissionDenied, reason::PERMISSION_DENIED, words.to_owned()).not_executed()
+    unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, words.to_owned())
 }
-
-/// The node of a [`Directory`], once it has started.
-type Started = OnceLock<Node>;
 
 #[cfg(test)]
 mod tests {

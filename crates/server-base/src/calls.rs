@@ -6,3 +6,11 @@ pub mod descriptors;
 pub mod failures;
 pub mod local_state;
 pub mod relay;
+
+use std::convert::Infallible;
+
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, http};
+
+/// A pending answer.
+pub type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;

@@ -141,10 +141,7 @@ impl HttpClient {
             return Err(why);
         }
         let answered = timeout(ANSWERED_WITHIN, self.send(url, message)).await;
-        match answered {
-            Ok(answer) => answer.map_err(|error| error.to_string()),
-            Err(_) => Err("it did not answer within 10 s".to_owned()),
-        }
+        answered.map_err(|_| "it did not answer within 10 s")?.map_err(|error| error.to_string())
     }
 
     async fn send(&self, url: &str, message: &Message) -> io::Result<HttpResponse> {

@@ -137,8 +137,7 @@ impl Metrics {
     /// clients.
     pub fn page(&self, status: &NodeStatus, names: bool) -> String {
         let mut page = Page::default();
-        page.begin(&list::BUILD_INFO);
-        page.sample(&list::BUILD_INFO, &[release::name()], 1);
+        page.by(&list::BUILD_INFO, [(release::name(), 1)]);
         page.one(&list::START_TIME, self.started.0 as f64 / 1_000.0);
         page.one(&list::READY, u8::from(status.ready()));
         status::problems(&mut page, &status.problems);
@@ -167,14 +166,10 @@ impl Metrics {
         self.events.show(&mut page, &list::EVENTS);
         logins::show(&mut page, self.logins.newest().as_deref(), names);
         status::show(&mut page, status);
-        page.begin(&list::BACKUP_TIME);
-        if let ms @ 1.. = self.backup_ms.load(Ordering::Relaxed) {
-            page.sample(&list::BACKUP_TIME, &[], ms as f64 / 1_000.0);
-        }
-        page.begin(&list::BACKUP_TRIAL_TIME);
-        if let ms @ 1.. = self.backup_trial_ms.load(Ordering::Relaxed) {
-            page.sample(&list::BACKUP_TRIAL_TIME, &[], ms as f64 / 1_000.0);
-        }
+        let time = |ms: &AtomicU64| Some(ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
+        let seconds = |ms: u64| ms as f64 / 1_000.0;
+        page.optional(&list::BACKUP_TIME, time(&self.backup_ms).map(seconds));
+        page.optional(&list::BACKUP_TRIAL_TIME, time(&self.backup_trial_ms).map(seconds));
         page.text()
     }
 }

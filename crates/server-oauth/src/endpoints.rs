@@ -35,8 +35,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jeton_core::command::Presented;
 use jeton_core::ids::{ClientId, TenantId};
-use jeton_core::oauth_client;
+use jeton_core::oauth_client::{self, Reach};
 use jeton_core::token::{NativeToken, PREFIX, opaque_digest, tenant_tag};
+use jeton_server_api::http::body::{self, BodyError};
+use jeton_server_api::http::form::Form;
+use jeton_server_api::http::json;
+use jeton_server_api::http::problem::Problem;
+use jeton_server_base::access::{self, AuthenticatedClient, CATCH_UP, Caller, ClientRight};
+use jeton_server_base::admission::Action;
+use jeton_server_base::calls::local_state::{catch_up, read_state};
+use jeton_server_base::operations::dispatcher::Dispatcher;
+use jeton_server_base::operations::unary;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::rpc::client::Asks;
@@ -47,20 +56,8 @@ use tonic::codegen::http::request::Parts;
 
 pub use self::clients::Clients;
 use self::error::OAuthError;
+use self::settings::GatewayClient;
 use crate::jwt::verify::TokenVerifier;
-use jeton_core::oauth_client::Reach;
-use jeton_server_api::http::body::{self, BodyError};
-use jeton_server_api::http::form::Form;
-use jeton_server_api::http::json;
-use jeton_server_api::http::problem::Problem;
-use jeton_server_base::access::{AuthenticatedClient, ClientRight};
-use jeton_server_base::admission::Action;
-use jeton_server_base::operations::dispatcher::Dispatcher;
-
-use crate::endpoints::settings::GatewayClient;
-use jeton_server_base::access::{self, CATCH_UP, Caller};
-use jeton_server_base::calls::local_state::{catch_up, read_state};
-use jeton_server_base::operations::unary;
 
 /// The content type of forms.
 const FORM_TYPE: &str = "application/x-www-form-urlencoded";

@@ -179,6 +179,11 @@ const REFUSED: [(&str, &[&str]); 6] = [
     ),
 ];
 
+/// A name or an option in the form in which it is compared.
+pub(crate) fn lower(word: &[u8]) -> String {
+    String::from_utf8_lossy(word).to_ascii_lowercase()
+}
+
 /// The name of a command that is answered, for metrics.
 pub(crate) fn known(name: &str) -> &'static str {
     OWN.into_iter().find(|own| own.0 == name).map_or("other", |own| own.0)

@@ -16,12 +16,12 @@ use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use jeton_core::command::{RedisCommandSpec, RedisError};
+use jeton_core::identity::{Grant, Role};
 use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisAnswer;
-use jeton_raft::Consistency;
 use jeton_server_base::access::Caller;
 use jeton_server_base::admission::Action;
-use jeton_server_base::calls::local_state::{reach, read_state};
+use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::connections::accept::Connection;
 use jeton_server_base::connections::limit::ConnectionSlot;
 use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX, Request, Requests, Version};
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use tonic::transport::server::Connected as _;
 use tracing::info;
 
-use crate::command_table;
+use crate::command_table::{self, lower};
 use crate::connection::key_commands::CommandGroup;
 use crate::connection::transaction::{Queue, Watched};
 use crate::errors::error_of;
@@ -45,6 +45,8 @@ pub(super) const METHOD: &str = "/redis";
 const TENANT: &str = "default";
 /// How long a connection beyond the limit waits for another one to close.
 const CONNECTION_WAIT: Duration = Duration::from_millis(400);
+/// The error for a connection beyond the limit.
+const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached: use another node";
 /// Requests that are taken at once.
 const REQUESTS_MAX: usize = 1_000;
 /// Bytes that are read at once.
@@ -53,6 +55,9 @@ const READ_BYTES: usize = 16 * 1024;
 const READ_AHEAD_BYTES: usize = 2 * READ_BYTES;
 /// Bytes of answers that are sent at once.
 const SEND_BYTES: usize = 64 * 1024;
+
+/// The answer to a command, or its error.
+type CommandResult = Result<RedisAnswer, RedisError>;
 
 /// What a connection knows of its client.
 pub(super) struct Session {
@@ -157,8 +162,7 @@ impl Session {
         let slot = Arc::clone(&self.slot);
         let mut out = Output { connection, slot, bytes: Vec::new() };
         if !self.slot.is_within_limit() && !self.slot.wait(Instant::now() + CONNECTION_WAIT).await {
-            let error = RedisError::new("ERR max number of clients reached: use another node");
-            self.version.write(&error.into(), &mut out.bytes);
+            self.version.write(&RedisError::new(TOO_MANY_CLIENTS).into(), &mut out.bytes);
             // The client may have gone.
             let _ = out.send().await;
             return;
@@ -197,7 +201,15 @@ impl Session {
                     _ => return,
                 }
             }
-            self.check_connection_limit(&mut taken, &mut broken);
+            // Without access control, a complete request identifies its caller.
+            if !self.server.access.is_on() && !taken.is_empty() {
+                self.slot.remote.identify();
+            }
+            // Beyond the limit, the requests are replaced by an error that ends the connection.
+            if !self.slot.is_within_limit() {
+                taken.clear();
+                broken = Some(RedisError::new(TOO_MANY_CLIENTS));
+            }
             // Until the answers are sent, a stopping node waits for them.
             let _begun = self.server.services.get().map(|it| it.begin(taken.len()));
             let mut answered = self.answer(taken, &mut arrived, &mut out).await;
@@ -237,7 +249,7 @@ impl Session {
                     continue;
                 }
             };
-            let name = String::from_utf8_lossy(&words[0]).to_ascii_lowercase();
+            let name = lower(&words[0]);
             if let Some(spoken) = RedisCommandSpec::find(&name) {
                 match &mut self.queue {
                     Some(queue) => group.answer(queue.push(spoken, &words)),
@@ -346,11 +358,6 @@ impl Session {
         }
     }
 
-    /// The tenant, once the client has logged in.
-    pub(super) fn tenant(&self) -> Option<&TenantId> {
-        self.tenant.as_ref()
-    }
-
     /// Admits a command that counts towards no limit, and returns the tenant whose keys the client
     /// uses. This looks up the client's identity again, and logs it in if it needs no password.
     pub(super) async fn authorize(&mut self) -> Result<TenantId, RedisError> {
@@ -360,10 +367,10 @@ impl Session {
             return self.log_in(b"", b"").await;
         }
         let (admission, action) = (&server.services()?.admission, Action::method(METHOD));
-        let admitted = admission.admit_after_catch_up(&self.caller, self.tenant(), action, until);
-        match (admitted.await, &self.tenant) {
+        let tenant = self.tenant.as_ref();
+        match (admission.admit_after_catch_up(&self.caller, tenant, action, until).await, tenant) {
             (Ok(_), Some(tenant)) => Ok(tenant.clone()),
-            (Err(failure), Some(_)) => Err(error_of(&failure)),
+            (Err(failure), Some(_)) => Err(error_of(failure)),
             (_, None) => Err(RedisError::new("NOAUTH Authentication required.")),
         }
     }
@@ -382,8 +389,7 @@ impl Session {
         if !access.is_on() {
             if named.is_some() {
                 // A tenant that was just created must be found: the default one has other keys.
-                let point = reach(&node, Consistency::Linearizable, until).await;
-                point.map_err(|failure| error_of(&failure))?;
+                catch_up(&node, until).await.map_err(error_of)?;
             }
             // Old URLs have passwords, and perhaps users, that mean nothing here.
             let known = read_state(&node, |rows, _| {
@@ -391,19 +397,19 @@ impl Session {
                 let known = named.as_ref().map(of).transpose()?.flatten();
                 Ok(known.map(|known| known.tenant))
             });
-            let known = known.map_err(|failure| error_of(&failure))?;
-            let tenant = known.unwrap_or_else(|| TenantId::new(TENANT).expect("a good name"));
+            let known = known.map_err(error_of)?;
+            let tenant = known.unwrap_or_else(default_tenant);
             self.tenant = Some(tenant.clone());
             return Ok(tenant);
         }
         let caller = Arc::new(Caller::with_key(password, &self.slot.remote));
         let (admission, action) = (&self.server.services()?.admission, Action::method(METHOD));
         let admitted = admission.admit_after_catch_up(&caller, named.as_ref(), action, until).await;
-        admitted.map_err(|failure| error_of(&failure))?;
+        admitted.map_err(error_of)?;
         let tenant = match named {
             Some(named) => named,
             None => {
-                let known = access.who(&caller).map_err(|failure| error_of(&failure))?;
+                let known = access.who(&caller).map_err(error_of)?;
                 only_tenant(known.as_ref().map_or(&[], |known| &known.grants[..]))?
             }
         };
@@ -422,26 +428,27 @@ fn too_large(words: usize, bytes: usize) -> RedisError {
     RedisError::over_limit(limit, &words)
 }
 
+fn default_tenant() -> TenantId {
+    TenantId::new(TENANT).expect("a good name")
+}
+
 /// The tenant of an identity whose client names none.
-fn only_tenant(grants: &[jeton_core::identity::Grant]) -> Result<TenantId, RedisError> {
-    use jeton_core::identity::Role;
+fn only_tenant(grants: &[Grant]) -> Result<TenantId, RedisError> {
     let grants = grants.iter().filter(|grant| grant.role == Role::AuthServer);
     let tenants: Option<Vec<&TenantId>> = grants.map(|grant| grant.tenant.as_ref()).collect();
     match tenants.as_deref() {
         Some([one]) => Ok((*one).clone()),
         // It may use all tenants, or this one among others.
-        None => Ok(TenantId::new(TENANT).expect("a good name")),
-        Some(some) => match some.iter().find(|tenant| tenant.as_str() == TENANT) {
-            Some(tenant) => Ok((*tenant).clone()),
-            None => {
-                let names: Vec<_> = some.iter().map(|tenant| tenant.as_str()).collect();
-                let names = names.join(", ");
-                let words = format!(
-                    "WRONGPASS this key is for several tenants: name one of \
-                                     {names} as the user"
-                );
-                Err(RedisError::new(&words))
+        None => Ok(default_tenant()),
+        Some(some) => {
+            let names: Vec<_> = some.iter().map(|tenant| tenant.as_str()).collect();
+            if names.contains(&TENANT) {
+                return Ok(default_tenant());
             }
-        },
+            let names = names.join(", ");
+            Err(RedisError::new(&format!(
+                "WRONGPASS this key is for several tenants: name one of {names} as the user"
+            )))
+        }
     }
 }

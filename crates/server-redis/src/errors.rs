@@ -10,7 +10,7 @@ use tonic::Code;
 
 /// A failure as clients of Redis recognize it. Only what was certainly not executed gets a code
 /// that they repeat by themselves.
-pub(crate) fn error_of(failure: &Failure) -> RedisError {
+pub(crate) fn error_of(failure: Failure) -> RedisError {
     let code = match (failure.code, &*failure.reason) {
         (_, reason::SHUTTING_DOWN) if failure.not_executed => "LOADING",
         (Code::Unauthenticated, _) => "WRONGPASS",

@@ -34,5 +34,5 @@ mod connection;
 // Which connections speak this protocol.
 pub mod detect_protocol;
 
-pub use detect_protocol::{HttpConnection, detect_protocol};
+pub use detect_protocol::detect_protocol;
 pub use server::RedisServer;

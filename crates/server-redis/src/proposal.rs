@@ -8,6 +8,7 @@ use jeton_core::reply::{Done, RedisAnswer, Reply};
 use jeton_raft::{Node, ProposeError};
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::failures;
+use jeton_server_base::resources::random;
 use tokio::time::{Instant, sleep};
 
 use crate::errors::{by_state, error_of};
@@ -17,17 +18,17 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause before a command that was not proposed is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// The answers to commands that have run together; `None`: a guard failed.
+pub(crate) type GuardedResult = Result<Option<Vec<RedisAnswer>>, RedisError>;
+
 /// Proposes a command until it was answered. It takes effect at most once.
 pub(crate) async fn propose(
     permit: &Permit,
     node: &Node,
     tenant: &TenantId,
     run: RunKeys,
-) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
-    let (begun, id) = (
-        Instant::now(),
-        jeton_server_base::resources::random::random().map_err(|why| error_of(&why))?,
-    );
+) -> GuardedResult {
+    let (begun, id) = (Instant::now(), random::random().map_err(error_of)?);
     let (until, operation) = (begun + PATIENCE, Operation::RunKeys(Box::new(run)));
     loop {
         let request = Some(RequestName { id: RequestId(id), age: DurationMs(0) });
@@ -41,13 +42,13 @@ pub(crate) async fn propose(
         let soon =
             matches!(error, ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. });
         if !soon || Instant::now() + PAUSE >= until {
-            return Err(error_of(&failures::of_proposal(&error, failures::leader(node))));
+            return Err(error_of(failures::of_proposal(&error, failures::leader(node))));
         }
         sleep(PAUSE).await;
     }
 }
 
-fn answers(tenant: &TenantId, reply: Reply) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
+fn answers(tenant: &TenantId, reply: Reply) -> GuardedResult {
     match reply.outcome {
         Ok(Done::KeysRan(ran)) => Ok(ran.answers),
         Ok(other) => Err(RedisError::new(&format!("ERR the node answered {other:?}"))),

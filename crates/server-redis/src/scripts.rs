@@ -25,10 +25,10 @@ use jeton_core::ids::{DurationMs, Position, TenantId, UnixMs};
 use jeton_core::redis::{self, Draft, FoundKey, KeySource};
 use jeton_core::reply::RedisAnswer;
 use jeton_core::tables::TablesError;
-use jeton_raft::{Consistency, Node};
+use jeton_raft::Node;
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::failures::unreadable;
-use jeton_server_base::calls::local_state::reach;
+use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::services::Services;
 use jeton_storage::background;
 use parking_lot::Mutex;
@@ -38,7 +38,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::errors::{by_state, count_refusal, error_of};
 use crate::lua::{Departure, Script};
 use crate::pinned_memory::PinnedMemory;
-use crate::proposal::{PATIENCE, propose};
+use crate::proposal::{GuardedResult, PATIENCE, propose};
 use crate::session_subjects::SessionSubjects;
 use batch::Batch;
 use cache::ScriptCache;
@@ -91,11 +91,8 @@ impl Job {
     }
 }
 
-/// The answers to one [`Job`]; `None`: a guard failed.
-type JobResult = Result<Option<Vec<RedisAnswer>>, RedisError>;
-
 /// A job that waits for its turn, and where its answers go. A connection has at most one.
-type Waiting = (Arc<Job>, oneshot::Sender<JobResult>);
+type Waiting = (Arc<Job>, oneshot::Sender<GuardedResult>);
 
 /// Tenant, database, and first key.
 type Turn = (TenantId, u8, Bytes);
@@ -123,7 +120,7 @@ impl Scripts {
         tenant: &TenantId,
         db: u8,
         job: Job,
-    ) -> JobResult {
+    ) -> GuardedResult {
         let key = job.items.iter().find_map(|item| match item {
             Item::Script(script) => script.keys.first().cloned(),
             _ => None,
@@ -141,9 +138,7 @@ impl Scripts {
             let (scripts, services) = (Arc::clone(self), Arc::clone(services));
             tokio::spawn(KeyWorker { scripts, services, turn }.work_off());
         }
-        answered
-            .await
-            .unwrap_or_else(|_| Err(RedisError::new("ERR the script ended without an answer")))
+        answered.await.map_err(|_| RedisError::new("ERR the script ended without an answer"))?
     }
 }
 
@@ -207,12 +202,11 @@ impl KeyWorker {
 
     /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
     /// runs them again. Returns the answers of the first jobs: the others wait for the next batch.
-    async fn run_batch(&self, jobs: &Arc<[Arc<Job>]>) -> Result<Vec<JobResult>, RedisError> {
+    async fn run_batch(&self, jobs: &Arc<[Arc<Job>]>) -> Result<Vec<GuardedResult>, RedisError> {
         let (tenant, first) = (&self.turn.0, &jobs[0]);
         loop {
-            let point =
-                reach(&self.services.node, Consistency::Linearizable, Instant::now() + PATIENCE);
-            let now = point.await.map_err(|failure| error_of(&failure))?.now;
+            let now =
+                catch_up(&self.services.node, Instant::now() + PATIENCE).await.map_err(error_of)?;
             let (asked, permit) = (Instant::now(), self.scripts.threads.acquire(tenant));
             let Ok(permit) = timeout_at(first.until, permit).await else {
                 return Ok(vec![Err(waited_too_long())]);
@@ -280,18 +274,16 @@ impl KeyWorker {
         guards: Vec<RedisKeyGuard>,
         steps: Vec<RedisCommand>,
     ) -> Result<bool, RedisError> {
-        let (tenant, db, _) = &self.turn;
+        let (node, (tenant, db, _)) = (&self.services.node, &self.turn);
         if steps.is_empty() {
-            let held = self
-                .services
-                .node
+            let held = node
                 .ask(|rows, meta| redis::holds(rows, now.max(meta.clock), tenant, *db, &guards));
-            let held = held.map_err(|error| error_of(&unreadable(&error)))?;
+            let held = held.map_err(|error| error_of(unreadable(&error)))?;
             return held.map_err(|refusal| by_state(tenant, &refusal));
         }
         let (count, owners) = (steps.len(), self.scripts.subjects.of(&steps));
         let run = RunKeys { db: *db, guards, steps, whole: true, owners };
-        match propose(permit, &self.services.node, tenant, run).await? {
+        match propose(permit, node, tenant, run).await? {
             Some(ran) if ran.len() < count => Err(RedisError::TooMuch),
             ran => Ok(ran.is_some()),
         }

@@ -7,6 +7,7 @@ use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
 use jeton_raft::bootstrap::StartProgress;
 use jeton_server_base::access::Access;
+use jeton_server_base::resources::memory;
 use jeton_server_base::resources::shares::Shares;
 use jeton_server_base::services::Services;
 use tokio::sync::watch;
@@ -44,10 +45,8 @@ impl RedisServer {
         closing: watch::Receiver<bool>,
         subjects: &[String],
     ) -> Arc<Self> {
-        let (pinned, subjects) = (
-            PinnedMemory::beside_state(jeton_server_base::resources::memory::for_state()),
-            Arc::new(SessionSubjects::new(subjects)),
-        );
+        let pinned = PinnedMemory::beside_state(memory::for_state());
+        let subjects = Arc::new(SessionSubjects::new(subjects));
         Arc::new(Self {
             progress,
             access,
@@ -77,7 +76,7 @@ impl RedisServer {
     /// The same, unless it is stopping. This is for commands that need no admission.
     pub(crate) fn serving(&self) -> Result<&Arc<Services>, RedisError> {
         let services = self.services()?;
-        services.admission.check_not_draining().map_err(|failure| error_of(&failure))?;
+        services.admission.check_not_draining().map_err(error_of)?;
         Ok(services)
     }
 

@@ -47,11 +47,10 @@ impl SessionSubjects {
 
     fn find(&self, value: &[u8]) -> Option<SubjectId> {
         // Most other values don't begin like this.
-        let value: Value = if value.first() == Some(&b'{') {
-            serde_json::from_slice(value).ok()?
-        } else {
+        if !value.starts_with(b"{") {
             return None;
-        };
+        }
+        let value: Value = serde_json::from_slice(value).ok()?;
         self.0.iter().find_map(|place| {
             let found = place.iter().try_fold(&value, |value, field| value.get(field))?;
             match found {

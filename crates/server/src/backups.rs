@@ -207,7 +207,10 @@ impl Backups {
         let caught_up = catch_up(&services.node, Instant::now() + BARRIER_TIME).await;
         let at = caught_up.map_err(|failure| failure.message.into_owned())?;
         let passphrase = self.passphrase().await?.typed();
-        let dir = self.place.folder().unwrap_or(&self.own_dir);
+        let dir = match &self.place {
+            Place::Folder(folder) => folder,
+            Place::Bucket(_) => &self.own_dir,
+        };
         self.tidy(dir, name).await?;
         let backup = services.node.backup(passphrase.is_none()).await.map_err(explain)?;
         let (checked, size) = (dir.to_owned(), backup.bytes);

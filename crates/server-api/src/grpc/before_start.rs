@@ -9,12 +9,11 @@ use jeton_core::release;
 use jeton_raft::bootstrap::{InitError, Phase, StartProgress};
 use jeton_server_base::access;
 use jeton_server_base::calls::{deadline, failures};
-use jeton_wire::Failure;
-use jeton_wire::check::Violation;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::Asks as _;
 use jeton_wire::rpc::server::{Limits, unknown_method};
+use jeton_wire::{Failure, Violation};
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status};
 

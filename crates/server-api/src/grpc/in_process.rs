@@ -7,21 +7,19 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use jeton_server_base::access;
+pub use jeton_server_base::calls::ResponseFuture;
 use jeton_wire::Failure;
 use jeton_wire::rpc::client::Calls;
 use tokio::time::Instant;
 use tonic::body::Body;
+use tonic::codegen::Service;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::http::{self, Extensions};
-use tonic::codegen::{BoxFuture, Service};
 use tonic::server::NamedService;
 
 /// A service of this process, called without a connection.
 #[derive(Clone)]
 pub struct LocalService(Arc<Called>);
-
-/// A pending answer.
-pub type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
 type Called = dyn Fn(http::Request<Body>) -> ResponseFuture + Send + Sync;
 

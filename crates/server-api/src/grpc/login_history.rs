@@ -45,8 +45,7 @@ pub(super) async fn get_login_history(
     };
     let subject = match &whose {
         Whose::Reuses(_) => {
-            let subject = subject_of(&whose)?;
-            let mut all = of_all(&call.services, &tenant, subject, call.until).await;
+            let mut all = of_all(&call.services, &tenant, subject_of(&whose)?, call.until).await;
             all.events.drain(..all.events.len().saturating_sub(EVENTS_MAX));
             return Ok(all);
         }

@@ -17,7 +17,7 @@ use tonic::codegen::{BoxFuture, http};
 
 use crate::grpc::frames::Incoming;
 use crate::grpc::in_process::{LocalService, ResponseFuture};
-use crate::grpc::{pipeline, watch};
+use crate::grpc::{pipeline, reflection, watch};
 use crate::request_room::RequestRoom;
 
 /// The size of requests that services accept unless they have a limit of their own.
@@ -35,8 +35,7 @@ pub struct GrpcRoutes {
 
 /// Whether the caller of a method sends any number of messages.
 fn takes_stream(path: &str) -> bool {
-    [pipeline::PIPELINE, watch::WATCH].contains(&path)
-        || path.starts_with(crate::grpc::reflection::REFLECTION)
+    [pipeline::PIPELINE, watch::WATCH].contains(&path) || path.starts_with(reflection::REFLECTION)
 }
 
 impl GrpcRoutes {
@@ -77,18 +76,14 @@ impl GrpcRoutes {
     ) -> Result<http::Response<Body>, Infallible> {
         let (head, body) = request.into_parts();
         let least = if Kind::at(head.uri.path()).is_some() { 0 } else { USUAL_BYTES_MAX };
-        let caller = self
-            .dispatcher
-            .services()
-            .admission
-            .requester(&access::caller(&head.extensions))
-            .number();
+        let services = self.dispatcher.services();
+        let caller = services.admission.requester(&access::caller(&head.extensions)).number();
         let incoming =
             Incoming::new(body, self.bytes_max.max(least), Arc::clone(&self.room), caller);
         let (bytes, _room) = match incoming.only().await {
             Ok(message) => message.map(|it| (it.bytes, it.room)).unwrap_or_default(),
             Err(status) => {
-                self.dispatcher.services().metrics.over_limit.count_status(&status);
+                services.metrics.over_limit.count_status(&status);
                 return Ok(status.into_http());
             }
         };
@@ -114,9 +109,7 @@ impl GrpcRoutes {
             });
         };
         let caller = access::caller(request.extensions());
-        self.dispatcher
-            .services()
-            .access
-            .audited(&caller, request, move |request| service.answer(request))
+        let access = &self.dispatcher.services().access;
+        access.audited(&caller, request, move |request| service.answer(request))
     }
 }

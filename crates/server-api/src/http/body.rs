@@ -23,11 +23,9 @@ const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Whether the body has this content type. Parameters such as `; charset=utf-8` don't matter.
 pub fn is_of_type(headers: &HeaderMap, want: &str) -> bool {
-    let Some(text) = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()) else {
-        return false;
-    };
-    let essence = text.split(';').next().unwrap_or_default();
-    essence.trim().eq_ignore_ascii_case(want)
+    let text = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let essence = text.and_then(|text| text.split(';').next());
+    essence.is_some_and(|essence| essence.trim().eq_ignore_ascii_case(want))
 }
 
 /// Reads a body of at most `max` bytes. Its memory is erased when it is dropped.

@@ -28,13 +28,9 @@ impl Form {
             if parameters.len() == PARAMETERS_MAX {
                 return Err(FormError::TooMany);
             }
-            let at = part.iter().position(|b| *b == b'=');
-            let (name, value) = match at {
-                Some(at) => (&part[..at], &part[at + 1..]),
-                None => (part, &part[part.len()..]),
-            };
-            let name = decode(name).ok_or(FormError::Encoding)?;
-            let value = decode(value).ok_or(FormError::Encoding)?;
+            let mut halves = part.splitn(2, |b| *b == b'=');
+            let name = decode(halves.next().unwrap_or_default()).ok_or(FormError::Encoding)?;
+            let value = decode(halves.next().unwrap_or_default()).ok_or(FormError::Encoding)?;
             if parameters.iter().any(|(known, _)| *known == name) {
                 return Err(FormError::Duplicate);
             }
@@ -73,10 +69,7 @@ pub fn decode(text: &[u8]) -> Option<Zeroizing<String>> {
             other => bytes.push(*other),
         }
     }
-    let text = std::str::from_utf8(&bytes).ok()?;
-    let mut decoded = Zeroizing::new(String::with_capacity(text.len()));
-    decoded.push_str(text);
-    Some(decoded)
+    Some(Zeroizing::new(std::str::from_utf8(&bytes).ok()?.to_owned()))
 }
 
 fn digit(character: u8) -> Option<u8> {

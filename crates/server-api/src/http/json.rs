@@ -97,13 +97,8 @@ impl Method {
 
     /// Answers a request.
     pub(crate) async fn answer(self, request: Request) -> Response {
-        match self.try_answer(request).await {
-            Ok(json) => {
-                let headers = [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")];
-                (headers, json).into_response()
-            }
-            Err(problem) => problem.into_response(),
-        }
+        let headers = [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")];
+        self.try_answer(request).await.map(|json| (headers, json)).into_response()
     }
 
     async fn try_answer(&self, request: Request) -> Result<Vec<u8>, Problem> {
@@ -148,10 +143,9 @@ impl Method {
             return Ok((body.bytes, None));
         }
         let bytes = announced.unwrap_or(*max).min(*max);
-        let taken =
-            room.take(dispatcher.services().admission.requester(caller).number(), bytes).await;
-        let taken = taken
-            .inspect_err(|why| dispatcher.services().metrics.over_limit.count_failure("", why))?;
+        let services = dispatcher.services();
+        let taken = room.take(services.admission.requester(caller).number(), bytes).await;
+        let taken = taken.inspect_err(|why| services.metrics.over_limit.count_failure("", why))?;
         body.grow(bytes);
         body.read_beyond(*max).await.map_err(problem)?;
         Ok((body.bytes, Some(taken)))
@@ -175,7 +169,8 @@ impl Method {
 
     async fn batch(&self, sent: Parsed, call: Call<'_>) -> Result<Vec<u8>, Failure> {
         let has_proto_names = sent.has_proto_names;
-        let request: v1::PipelineRequest = decode(sent.bytes)?;
+        let request = v1::PipelineRequest::decode(Bytes::from(sent.bytes));
+        let request = request.map_err(|_| reply::bug("a message could not be converted"))?;
         let mut response = batch::call(&self.api.dispatcher, request, call).await?;
         for result in &mut response.results {
             if let (Some(OperationResponse::Failure(failure)), false) =
@@ -251,10 +246,6 @@ fn from_json(shape: &Shape, json: &[u8]) -> Result<Parsed, Failure> {
         let words = format!("{problem}; see /openapi.json");
         unexecuted(Code::InvalidArgument, reason::UNDECODABLE_MESSAGE, words)
     })
-}
-
-fn decode<M: Message + Default>(bytes: Vec<u8>) -> Result<M, Failure> {
-    M::decode(Bytes::from(bytes)).map_err(|_| reply::bug("a message could not be converted"))
 }
 
 pub(super) fn to_json(shape: &Shape, message: &[u8]) -> Result<Vec<u8>, Failure> {

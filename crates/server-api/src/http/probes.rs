@@ -1,7 +1,6 @@
 //! Endpoints for load balancers, orchestrators and Prometheus.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
@@ -12,9 +11,6 @@ use jeton_server_base::{access, metrics};
 use tokio::time::Instant;
 
 use super::problem::Problem;
-
-/// How long a request for metrics waits until this node can identify its caller.
-const CATCH_UP: Duration = Duration::from_secs(5);
 
 /// `GET /livez`: whether this process answers. It doesn't depend on the cluster, so that no
 /// orchestrator restarts nodes because a quorum is missing.
@@ -36,16 +32,15 @@ pub fn not_ready(why: &str) -> Response {
 }
 
 /// `GET /metrics`: see [`jeton_server_base::metrics`].
-pub(crate) async fn metrics(State(services): State<Arc<Services>>, request: Request) -> Response {
+pub(crate) async fn metrics(
+    State(services): State<Arc<Services>>,
+    request: Request,
+) -> Result<Response, Problem> {
     let caller = access::caller(request.extensions());
-    let until = Instant::now() + CATCH_UP;
+    let until = Instant::now() + access::CATCH_UP;
     let (access, action) = (&services.access, Action::method("/metrics"));
-    if let Err(failure) =
-        services.admission.admit_after_catch_up(&caller, None, action, until).await
-    {
-        return Problem::from(failure).into_response();
-    }
+    services.admission.admit_after_catch_up(&caller, None, action, until).await?;
     let names = access.check("/jeton.admin.v1.TenantService/ListTenants", &caller, None).is_ok();
     let page = services.metrics.page(&services.status(), names);
-    ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page).into_response()
+    Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page).into_response())
 }

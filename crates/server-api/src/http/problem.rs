@@ -6,9 +6,8 @@
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use jeton_wire::Failure;
-use jeton_wire::Violation;
 use jeton_wire::failure::reason;
+use jeton_wire::{Failure, Violation};
 use serde_json::{Value, json};
 use tonic::Code;
 

@@ -24,7 +24,7 @@ use axum::extract::{Request, State};
 use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{self, HeaderMap, HeaderName};
 use axum::response::{IntoResponse as _, Response};
-use futures::{StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, stream};
 use jeton_core::ids::ClusterId;
 use jeton_core::text::hex;
 use jeton_wire::failure::reason;
@@ -67,7 +67,8 @@ struct WatchParameters {
 }
 
 /// The response with a stream. Without the last header, nginx would hold events back.
-fn streamed(body: Body) -> Response {
+fn streamed(texts: impl Stream<Item = String> + Send + 'static) -> Response {
+    let body = Body::from_stream(texts.map(|text| Ok::<_, Status>(Bytes::from(text))));
     let unbuffered = HeaderName::from_static("x-accel-buffering");
     let head = [(CONTENT_TYPE, EVENTS), (CACHE_CONTROL, "no-store"), (unbuffered, "no")];
     (head, body).into_response()
@@ -100,8 +101,7 @@ pub fn trouble<B>(request: &http::Request<B>, failure: Failure) -> Response {
     }
     let wait = failure.retry_after.map_or(RETRY_MS, |wait| wait.as_millis().max(1) as u64);
     let text = format!("retry: {wait}\n{}", end(&failure));
-    let body = Body::from_stream(stream::iter([Ok::<_, Status>(Bytes::from(text))]));
-    streamed(body)
+    streamed(stream::iter([text]))
 }
 
 /// `GET /v1/WatchService/Watch`.
@@ -126,9 +126,7 @@ pub(crate) async fn watch(State(grpc): State<LocalService>, request: Request) ->
     };
     // From here on a failure is sent as an event, too.
     let rest = texts.map(|text| text.unwrap_or_else(|status| end(&Failure::from(&status))));
-    let texts = stream::iter([format!("retry: {RETRY_MS}\n{first}")]).chain(rest);
-    let body = Body::from_stream(texts.map(|text| Ok::<_, Status>(Bytes::from(text))));
-    streamed(body)
+    streamed(stream::iter([format!("retry: {RETRY_MS}\n{first}")]).chain(rest))
 }
 
 type Client = WatchServiceClient<LocalService>;

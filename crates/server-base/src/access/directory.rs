@@ -2,7 +2,7 @@
 //! renewed when a counter in the state has changed, so a lookup costs one read of a row in memory.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use jeton_core::identity::{self, Grant, KeyHash, Role};
@@ -13,7 +13,6 @@ use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use tonic::Code;
 
-use super::Started;
 use crate::calls::failures::unreadable;
 
 /// What a caller presents to prove its identity.
@@ -39,7 +38,8 @@ pub struct CallerIdentity {
 pub(super) struct Directory {
     operators: ArcSwap<Vec<String>>,
     clock: Arc<dyn Clock>,
-    node: Started,
+    /// Set when the node has started.
+    node: OnceLock<Node>,
     seen: ArcSwap<IdentityIndex>,
 }
 
@@ -53,7 +53,7 @@ struct IdentityIndex {
 impl Directory {
     pub(super) fn new(operators: Vec<String>, clock: Arc<dyn Clock>) -> Self {
         let operators = ArcSwap::from_pointee(operators);
-        Self { operators, clock, node: Started::new(), seen: ArcSwap::default() }
+        Self { operators, clock, node: OnceLock::new(), seen: ArcSwap::default() }
     }
 
     pub(super) fn open(&self, node: Node) {

@@ -27,13 +27,9 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub(super) async fn ask(node: &Node, proof: &Proof<'_>) -> Option<LeaderAnswer> {
     let key =
         |hash: KeyHash| ApiKey { sha256: Bytes::copy_from_slice(&hash.0), ..Default::default() };
+    let names = proof.certificate.iter().flat_map(|it| it.names.all());
     let shown = Identity {
-        certificates: proof
-            .certificate
-            .iter()
-            .flat_map(|it| it.names.all())
-            .map(Into::into)
-            .collect(),
+        certificates: names.map(Into::into).collect(),
         keys: proof.key.map(key).into_iter().collect(),
         ..Default::default()
     };

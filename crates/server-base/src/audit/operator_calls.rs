@@ -1,17 +1,17 @@
 //! Calls of operators: each gets a line with its request and its outcome, which is on disk before
 //! the call is answered.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use serde_json::Value;
 use tonic::body::Body;
-use tonic::codegen::{BoxFuture, http};
+use tonic::codegen::http;
 use tonic::{Code, Status};
 
 use super::{Actor, Audit, AuditEvent, Outcome, request_json, unwritable};
+use crate::calls::ResponseFuture;
 
 /// Prefixes of the paths that are logged: operators' methods, and those that read or erase all
 /// personal data of a subject.
@@ -32,8 +32,6 @@ const HEAD_BYTES: usize = 5;
 pub(crate) fn is_audited(path: &str) -> bool {
     AUDITED.iter().any(|begin| path.starts_with(begin)) && !LEFT_OUT.contains(&path)
 }
-
-type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
 impl Audit {
     /// Answers a call and writes its line, even if the caller has gone meanwhile.

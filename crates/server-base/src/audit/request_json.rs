@@ -4,7 +4,7 @@
 use jeton_core::text::hex;
 use jeton_wire::pb::v1;
 use prost::Message as _;
-use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey};
+use prost_reflect::{DynamicMessage, FieldDescriptor, MapKey};
 use serde_json::{Map, Value as Json};
 
 use crate::calls::descriptors::API;
@@ -63,13 +63,10 @@ fn json(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option<Json> {
         Value::F32(it) => (*it).into(),
         Value::F64(it) => (*it).into(),
         Value::String(it) => it.as_str().into(),
-        Value::EnumNumber(it) => match field.kind() {
-            Kind::Enum(names) => match names.get_value(*it) {
-                Some(known) => known.name().into(),
-                None => (*it).into(),
-            },
-            _ => (*it).into(),
-        },
+        Value::EnumNumber(it) => {
+            let known = field.kind().as_enum().and_then(|names| names.get_value(*it));
+            known.map_or_else(|| (*it).into(), |known| known.name().into())
+        }
         Value::Message(it) => object(it),
         Value::List(all) => all.iter().filter_map(|it| json(field, it)).collect(),
         Value::Map(all) => {

@@ -1,5 +1,5 @@
 //! Lets the leader answer calls if this node can't keep up, and asks all members for what each of
-//! them knows. The service `for_others` is the other end.
+//! them knows. `RelayedCalls` in `jeton-server` is the other end.
 //!
 //! ```text
 //!   0, length of the path, path, message   ──►   0, message; or 1, `Failure`

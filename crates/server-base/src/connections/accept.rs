@@ -164,6 +164,8 @@ async fn read_proxy_header(mut new: NewConnection) -> Option<NewConnection> {
 /// A connection. Dropping it makes room for another.
 pub struct Connection {
     stream: Accepted,
+    /// A byte that was read, and is returned again by the next read.
+    put_back: Option<u8>,
     slot: Arc<ConnectionSlot>,
     /// Frees its place. It comes after `stream`, which ends the probation when it is dropped.
     _place: ReleaseOnDrop,
@@ -230,12 +232,17 @@ impl Connection {
         let slot = limit.admit(remote, probation);
         let (_place, _open) =
             (ReleaseOnDrop(Arc::clone(&slot)), limit.node.take(Resource::Connections, 1));
-        Self { stream, slot, _place, look: None, blocked: None, _open }
+        Self { stream, put_back: None, slot, _place, look: None, blocked: None, _open }
     }
 
     /// Waits until the handshake of TLS is over, if there is one.
     pub async fn opened(&mut self) -> io::Result<()> {
         self.stream.opened().await
+    }
+
+    /// Makes the next read return this byte: the first one is read to detect the protocol.
+    pub fn put_back(&mut self, byte: u8) {
+        self.put_back = Some(byte);
     }
 }
 
@@ -253,6 +260,12 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if buf.remaining() > 0
+            && let Some(byte) = self.put_back.take()
+        {
+            buf.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         if read.is_pending() && self.is_ignored(cx) {
             info!("a connection was closed because the client does not read its answers");

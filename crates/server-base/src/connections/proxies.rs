@@ -47,7 +47,7 @@ impl Proxies {
         let last = |name, read: fn(&str) -> Vec<Option<IpAddr>>| {
             let lines = headers.get_all(name).iter();
             let named =
-                lines.flat_map(|remote| remote.to_str().map(read).unwrap_or_else(|_| vec![None]));
+                lines.flat_map(|line| line.to_str().map(read).unwrap_or_else(|_| vec![None]));
             let mut named: Vec<Option<IpAddr>> = named.collect();
             while named.len() > 1
                 && named.last().is_some_and(|it| it.is_some_and(|it| self.are(it)))
@@ -64,13 +64,13 @@ impl Proxies {
 }
 
 /// The addresses in `X-Forwarded-For`, in their order. `None` is one that can't be parsed.
-fn forwarded_for(remote: &str) -> Vec<Option<IpAddr>> {
-    remote.split(',').map(address).collect()
+fn forwarded_for(line: &str) -> Vec<Option<IpAddr>> {
+    line.split(',').map(address).collect()
 }
 
 /// The same for `Forwarded`.
-fn forwarded(remote: &str) -> Vec<Option<IpAddr>> {
-    let elements = remote.split(',').map(|element| {
+fn forwarded(line: &str) -> Vec<Option<IpAddr>> {
+    let elements = line.split(',').map(|element| {
         let mut pairs = element.split(';').filter_map(|pair| pair.trim().split_once('='));
         let from = pairs.find(|(name, _)| name.eq_ignore_ascii_case("for"));
         from.and_then(|(_, value)| address(value.trim_matches('"')))

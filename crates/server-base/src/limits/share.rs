@@ -11,6 +11,7 @@ use tonic::Code;
 use tracing::warn;
 
 use super::REFUSAL_PAUSE;
+use crate::calls::failures::unexecuted;
 use crate::resources::accounts::{Account, Holding, Resource, refuse_at};
 
 /// After a pause, as many operations are accepted at once as otherwise within this time.
@@ -183,8 +184,6 @@ impl Share {
             "the {what} {name:?} has reached its limit of {limit} at this node; the request was \
              not executed: {then}"
         );
-        Failure::new(Code::ResourceExhausted, reason::OVERLOADED, words)
-            .not_executed()
-            .retry_after(REFUSAL_PAUSE)
+        unexecuted(Code::ResourceExhausted, reason::OVERLOADED, words).retry_after(REFUSAL_PAUSE)
     }
 }

@@ -124,12 +124,8 @@ fn count_step(
                 return Ok((None, Some(keys)));
             }
             keys.iter().for_each(|key| known.touched(key));
-            Ok((
-                known
-                    .catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?
-                    .then_some(meta.position),
-                None,
-            ))
+            let is_exact = known.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
+            Ok((is_exact.then_some(meta.position), None))
         })?;
         let Some(known) = counter else { continue };
         if let Some(position) = exact_at {

@@ -32,8 +32,5 @@ pub(super) fn show(page: &mut Page, counts: Option<&Counts>, names: bool) {
         let all: u64 = counted().map(|(_, logins)| logins.sessions).sum();
         page.sample(&list::ACTIVE_SESSIONS, &[""], all);
     }
-    page.begin(&list::LOGINS_TIME);
-    if let Some((_, logins)) = counted().next() {
-        page.sample(&list::LOGINS_TIME, &[], logins.at.0 / 1_000);
-    }
+    page.optional(&list::LOGINS_TIME, counted().next().map(|(_, logins)| logins.at.0 / 1_000));
 }

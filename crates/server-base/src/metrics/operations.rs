@@ -29,8 +29,7 @@ pub struct Operations {
 
 impl Default for Operations {
     fn default() -> Self {
-        let mut cells = Vec::new();
-        cells.resize_with(Kind::ALL.len() * OUTCOMES, AtomicU64::default);
+        let cells = (0..Kind::ALL.len() * OUTCOMES).map(|_| AtomicU64::default()).collect();
         Self { cells, rotations: Default::default(), failures: Tally::default() }
     }
 }

@@ -69,6 +69,14 @@ impl Page {
         self.sample(metric, &[], value);
     }
 
+    /// The same for a value that may be unknown: the metric then has no sample.
+    pub(crate) fn optional(&mut self, metric: &Metric, value: Option<impl Display>) {
+        self.begin(metric);
+        if let Some(value) = value {
+            self.sample(metric, &[], value);
+        }
+    }
+
     /// Writes a metric with one label, and its samples.
     pub(crate) fn by<L: AsRef<str>, V: Display>(
         &mut self,

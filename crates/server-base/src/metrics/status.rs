@@ -18,15 +18,9 @@ pub(super) fn show(page: &mut Page, status: &Status) {
     page.by(&list::REACHABLE, reachable);
     let level = members().filter_map(|(id, member)| Some((id, member.health.level?)));
     page.by(&list::MEMBER_LEVEL, level);
-    let ahead = status.cluster_clock_ahead_ms;
-    for (metric, ms) in
-        [(&list::CLOCK_SKEW, status.clock_skew_ms), (&list::CLUSTER_CLOCK_AHEAD, ahead)]
-    {
-        page.begin(metric);
-        if let Some(ms) = ms {
-            page.sample(metric, &[], ms as f64 / 1_000.0);
-        }
-    }
+    let seconds = |ms: i64| ms as f64 / 1_000.0;
+    page.optional(&list::CLOCK_SKEW, status.clock_skew_ms.map(seconds));
+    page.optional(&list::CLUSTER_CLOCK_AHEAD, status.cluster_clock_ahead_ms.map(seconds));
     page.begin(&list::STAGE_TIME);
     let Stages { log, commit, read } = &status.stages;
     for (stage, durations) in [("log", log), ("commit", commit), ("read", read)] {

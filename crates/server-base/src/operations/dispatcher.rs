@@ -282,10 +282,8 @@ impl Dispatcher {
                 Arc::new(AcquireReplies { name, deadline, caller, waiters })
             }
         };
-        permit.submit(
-            &self.services.node,
-            Submission { command, received, deadline, tag: slot.0, sink },
-        );
+        let submission = Submission { command, received, deadline, tag: slot.0, sink };
+        permit.submit(&self.services.node, submission);
     }
 
     /// Verifies a token again after this node has caught up, since its tenant or key was unknown.
@@ -376,14 +374,8 @@ impl Dispatcher {
         responses::audit(&pending, &reply);
         self.services.metrics.over_limit.count_outcome(&pending.tenant, &reply.outcome);
         let again = !self.services.admission.is_draining();
-        let reply = revocation_counts::settle(
-            &self.services.node,
-            &self.reader.pacer,
-            &pending,
-            reply,
-            caller,
-            again,
-        )?;
+        let Services { node, read_pacer, .. } = &*self.services;
+        let reply = revocation_counts::settle(node, read_pacer, &pending, reply, caller, again)?;
         match self.responses.write(&pending, reply) {
             Ok(WriteResult::Response(response)) => Some(Ok(response)),
             Ok(WriteResult::KeyUnknown(reply)) => {

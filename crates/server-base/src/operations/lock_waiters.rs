@@ -21,12 +21,11 @@ use std::time::Duration;
 use jeton_core::command::{Command, Operation, Withdraw};
 use jeton_core::ids::{LockName, Position, RequestId, TenantId};
 use jeton_core::read;
-use jeton_core::reply::{Done, Flight, LeaseNotice, Refusal, Reply};
+use jeton_core::reply::{Done, Flight, LeaseNotice, Reply};
 use jeton_raft::{Node, ProposeError, ReplySink};
 use jeton_wire::Failure;
 use jeton_wire::lock::r#await;
 use jeton_wire::operation::{self, Kind, mark};
-use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::query::FlightQuery;
 use parking_lot::{Mutex, MutexGuard};
@@ -255,14 +254,9 @@ impl LockWaiters {
         let now = Instant::now();
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
-        let mut lost = Vec::new();
-        for waiting in inner.acquires.values_mut() {
-            lost.extend(
-                waiting.extract_if(.., |waiting| {
-                    waiting.by.until <= now || waiting.by.queue().is_none()
-                }),
-            );
-        }
+        let is_lost = |it: &mut Waiting| it.by.until <= now || it.by.queue().is_none();
+        let lost: Vec<_> =
+            inner.acquires.values_mut().flat_map(|all| all.extract_if(.., is_lost)).collect();
         inner.acquires.retain(|_, waiting| !waiting.is_empty());
         for waiting in lost {
             waiting.by.answer(Err(failures::overdue()));
@@ -309,9 +303,15 @@ impl LockWaiters {
                     position = meta.position;
                     read::flight(view, meta, &awaiting.tenant, lock, after)
                 });
+                let read = mark(position, None);
                 match seen {
                     Ok(Ok(Flight::Flying(_))) if awaiting.by.until > now => left.push(awaiting),
-                    Ok(flight) => awaiting.by.answer(response(mark(position, None), flight)),
+                    Ok(Ok(flight)) => {
+                        awaiting.by.answer(Ok(Response::Await(r#await::reply(read, flight))))
+                    }
+                    Ok(Err(refusal)) => {
+                        awaiting.by.answer(operation::refuse(Kind::Await, read, refusal))
+                    }
                     Err(error) => awaiting.by.answer(Err(unreadable(&error))),
                 }
             }
@@ -371,16 +371,5 @@ impl LockWaiters {
                 self.send_elsewhere();
             }
         }
-    }
-}
-
-/// The response to an `Await`.
-pub(crate) fn response(
-    read: v1::ReadMark,
-    flight: Result<Flight, Refusal>,
-) -> Result<Response, Failure> {
-    match flight {
-        Ok(flight) => Ok(Response::Await(r#await::reply(read, flight))),
-        Err(refusal) => operation::refuse(Kind::Await, read, refusal),
     }
 }

@@ -19,7 +19,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use jeton_core::ids::{ClientId, FamilyId, Generation, SecretDigest, TenantId};
-use jeton_core::token::{NativeToken, Secret, TokenText, opaque_digest, tenant_tag};
+use jeton_core::token::{NativeToken, Secret, opaque_digest, tenant_tag};
 use jeton_seal as seal;
 use jeton_seal::{NONCE_BYTES, SECRET_BYTES, SealContext, TextSealContext};
 use jeton_wire::pb::v1;
@@ -46,12 +46,6 @@ enum Token {
     Opaque(Zeroizing<String>),
 }
 
-impl std::fmt::Debug for MintedToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MintedToken").field("tenant", &self.tenant).finish_non_exhaustive()
-    }
-}
-
 /// Mints the token that a request leaves to the node. The request then contains only what may be
 /// stored.
 pub(crate) fn mint(
@@ -59,14 +53,11 @@ pub(crate) fn mint(
     request: &mut Request,
 ) -> Result<Option<Arc<MintedToken>>, Failure> {
     let minted = match request {
-        Request::CreateFamily(create) if create.mint => first(keys, create)?,
-        Request::Rotate(rotate) if rotate.successor.is_none() => match successor(rotate)? {
-            Some(minted) => minted,
-            None => return Ok(None),
-        },
-        _ => return Ok(None),
+        Request::CreateFamily(create) if create.mint => Some(first(keys, create)?),
+        Request::Rotate(rotate) if rotate.successor.is_none() => successor(rotate)?,
+        _ => None,
     };
-    Ok(Some(Arc::new(minted)))
+    Ok(minted.map(Arc::new))
 }
 
 /// Mints the first token of a family.
@@ -197,24 +188,14 @@ impl MintedToken {
 
     fn text(&self, token: &Token, issued: &v1::IssuedToken) -> Result<String, Failure> {
         let issued = answer::issued("token", issued).map_err(Failure::from)?;
-        let text: TokenText = match token {
+        let (secret, family, generation) = match token {
             Token::Opaque(text) => return Ok(text.to_string()),
-            Token::Native { secret, family, generation } => {
-                let Some(key) = issued.key else {
-                    return Err(reply::bug("a native token has no mac"));
-                };
-                NativeToken {
-                    kid: key.kid,
-                    tenant_tag: tenant_tag(&self.tenant),
-                    family: *family,
-                    generation: *generation,
-                    secret: secret.clone(),
-                    mac: key.mac,
-                }
-                .format()
-            }
+            Token::Native { secret, family, generation } => (secret.clone(), *family, *generation),
         };
-        Ok(text.expose().to_owned())
+        let key = issued.key.ok_or_else(|| reply::bug("a native token has no mac"))?;
+        let (kid, mac, tenant_tag) = (key.kid, key.mac, tenant_tag(&self.tenant));
+        let token = NativeToken { kid, tenant_tag, family, generation, secret, mac };
+        Ok(token.format().expose().to_owned())
     }
 }
 

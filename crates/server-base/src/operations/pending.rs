@@ -10,6 +10,7 @@ use jeton_wire::transaction::part;
 use tokio::time::Instant;
 
 use crate::admission::Permit;
+use crate::operations::minting::MintedToken;
 
 /// An operation that waits for its answer.
 #[derive(Clone)]
@@ -26,7 +27,7 @@ pub(crate) struct Pending {
     /// What the answer needs beyond the node's reply.
     pub(crate) needs: Followup,
     /// The token that this node has minted for the operation.
-    pub(crate) minted: Option<Arc<crate::operations::minting::MintedToken>>,
+    pub(crate) minted: Option<Arc<MintedToken>>,
     /// It counts towards the limits until it is answered, and is logged then.
     pub(crate) permit: Permit,
 }

@@ -404,10 +404,7 @@ impl ResponseQueue {
 
 /// An answer as its protobuf message.
 pub(crate) fn result_of(tag: u64, result: Result<Response, Failure>) -> v1::OperationResult {
-    let response = match result {
-        Ok(response) => response,
-        Err(failure) => Response::Failure(failure.into()),
-    };
+    let response = result.unwrap_or_else(|failure| Response::Failure(failure.into()));
     v1::OperationResult { tag, response: Some(response) }
 }
 

@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use super::revoke::fresh_id;
+use super::revoke::fresh_name;
 use super::{Endpoints, OAuthError, client_caller};
 use crate::endpoints::settings::GatewayClient;
 use crate::jwt::claims::Claims;
@@ -65,7 +65,7 @@ pub(super) async fn client(
         let jti = claims.text("jti").ok_or_else(|| OAuthError::assertion("has no jti"))?;
         let seen = v1::SeenOnceRequest {
             tenant: client.tenant.clone(),
-            request: Some(v1::RequestName { id: fresh_id()?, age_ms: 0 }),
+            request: Some(fresh_name()?),
             kind: "client_assertion".to_owned(),
             issuer: client.id.clone(),
             key: Bytes::copy_from_slice(&Sha256::digest(jti)[..16]),

@@ -124,11 +124,8 @@ impl From<Failure> for OAuthError {
     fn from(failure: Failure) -> Self {
         let (status, words) = match failure.code {
             Code::PermissionDenied => {
-                return Self::new(
-                    StatusCode::BAD_REQUEST,
-                    "unauthorized_client",
-                    description(&failure),
-                );
+                let words = description(&failure);
+                return Self::new(StatusCode::BAD_REQUEST, "unauthorized_client", words);
             }
             Code::Unavailable if failure.reason == reason::SHUTTING_DOWN => {
                 (StatusCode::SERVICE_UNAVAILABLE, description(&failure))

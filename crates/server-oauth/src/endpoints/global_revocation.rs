@@ -17,7 +17,6 @@ use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use axum::response::{IntoResponse as _, Response};
 use jeton_core::ids::TenantId;
 use jeton_server_api::http::body::{self, BodyError};
 use jeton_server_api::http::form::Form;
@@ -35,7 +34,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::revoke::fresh_id;
+use super::revoke::fresh_name;
 use super::{Endpoints, OAuthError, assertion, authenticate, check_authentication, client_caller};
 
 /// Largest body, in bytes.
@@ -61,11 +60,8 @@ pub(super) async fn answer(
     State(endpoints): State<Arc<Endpoints>>,
     Path(tenant): Path<String>,
     request: Request,
-) -> Response {
-    match revoke(&endpoints, &tenant, request).await {
-        Ok(()) => StatusCode::NO_CONTENT.into_response(),
-        Err(problem) => problem.into_response(),
-    }
+) -> Result<StatusCode, Problem> {
+    revoke(&endpoints, &tenant, request).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 async fn revoke(endpoints: &Arc<Endpoints>, tenant: &str, request: Request) -> Result<(), Problem> {
@@ -97,7 +93,7 @@ async fn revoke(endpoints: &Arc<Endpoints>, tenant: &str, request: Request) -> R
     let is_known = is_known(endpoints, &tenant, &subject, &caller, until).await?;
     let revocation = v1::RevokeWhereRequest {
         tenant: tenant.to_string(),
-        request: Some(v1::RequestName { id: fresh_id().map_err(failure)?, age_ms: 0 }),
+        request: Some(fresh_name().map_err(OAuthError::into_failure)?),
         subject,
         reason: "global token revocation".to_owned(),
         ..v1::RevokeWhereRequest::default()
@@ -129,7 +125,8 @@ async fn identify(
         true => assertion::client(endpoints, named, proof, parts, true, until).await,
         false => authenticate(endpoints, named, parts, &Form::default(), true, until).await,
     };
-    let client = check_authentication(endpoints, named, parts, client).await.map_err(failure)?;
+    let client = check_authentication(endpoints, named, parts, client).await;
+    let client = client.map_err(OAuthError::into_failure)?;
     Ok(client_caller(&client, parts, true))
 }
 
@@ -170,8 +167,4 @@ async fn is_known(
         }
         _ => false,
     })
-}
-
-fn failure(error: OAuthError) -> Failure {
-    error.into_failure()
 }

@@ -121,15 +121,11 @@ fn active(asked: &ClientRequest, family: &v1::Family, position: u64) -> Value {
         members["jeton_device"] = json!(family.device);
     }
     if let Some(binding) = &family.binding {
-        let mut confirmation = serde_json::Map::new();
         // RFC 9449 §6.1 and RFC 8705 §3.1.
         for (name, text) in [("jkt", &binding.jkt), ("x5t#S256", &binding.x5t_s256)] {
             if !text.is_empty() {
-                confirmation.insert(name.to_owned(), json!(text));
+                members["cnf"][name] = json!(text);
             }
-        }
-        if !confirmation.is_empty() {
-            members["cnf"] = Value::Object(confirmation);
         }
     }
     members

@@ -13,12 +13,13 @@
 use bytes::Bytes;
 use jeton_core::ids::{KeyDigest, RecordKind};
 use jeton_core::read;
-use jeton_server_base::calls::failures::{self, unreadable};
+use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::calls::local_state::cluster_time;
 use jeton_wire::pb::v1;
 use jeton_wire::record::get_record;
 use serde_json::{Value, json};
 
-use super::revoke::fresh_id;
+use super::revoke::fresh_name;
 use super::{ClientRequest, OAuthError};
 use crate::jwt::claims::Claims;
 
@@ -61,8 +62,7 @@ pub(super) async fn find_suspended(
     let Some((kind, key)) = kind.zip(key) else { return Ok(None) };
     let node = &asked.endpoints.dispatcher.services().node;
     // The leader may have answered the first question, as this node lags. Then it has no newer row.
-    let now = node.time(asked.deadline).await;
-    let now = now.map_err(|error| failures::of_read(&error, failures::leader(node)))?;
+    let now = cluster_time(node, asked.deadline).await?;
     let found = node.ask(|rows, _| read::record_to_delete(rows, now, &asked.tenant, &kind, &key));
     let Ok(found) = found.map_err(|error| unreadable(&error))? else { return Ok(None) };
     Reference::of(get_record::reply(v1::ReadMark::default(), found))
@@ -108,7 +108,7 @@ impl Reference {
     pub(super) async fn revoke(self, asked: &ClientRequest) -> Result<(), OAuthError> {
         let deletion = v1::DeleteRecordRequest {
             tenant: asked.tenant.as_str().to_owned(),
-            request: Some(v1::RequestName { id: fresh_id()?, age_ms: 0 }),
+            request: Some(fresh_name()?),
             kind: self.record.kind,
             key: Bytes::clone(&self.record.key),
             version: None,

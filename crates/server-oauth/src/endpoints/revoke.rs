@@ -61,7 +61,7 @@ async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result
     let Some(client) = owner else { return Ok(false) };
     let revocation = v1::RevokeTokenRequest {
         tenant: asked.tenant.as_str().to_owned(),
-        request: Some(v1::RequestName { id: fresh_id()?, age_ms: 0 }),
+        request: Some(fresh_name()?),
         token: Some(token),
         client,
     };
@@ -98,6 +98,6 @@ async fn owner(
 }
 
 /// A random request id. Callers send none, and may safely repeat the request.
-pub(super) fn fresh_id() -> Result<Bytes, OAuthError> {
-    Ok(Bytes::copy_from_slice(&random::<16>()?))
+pub(super) fn fresh_name() -> Result<v1::RequestName, OAuthError> {
+    Ok(v1::RequestName { id: Bytes::copy_from_slice(&random::<16>()?), age_ms: 0 })
 }

@@ -18,7 +18,7 @@ use tonic::Code;
 
 use super::ClientRequest;
 use super::error::OAuthError;
-use super::revoke::fresh_id;
+use super::revoke::fresh_name;
 use crate::jwt::claims::Claims;
 use crate::jwt::verify::Verified;
 
@@ -52,7 +52,7 @@ pub(super) async fn revoke(asked: &ClientRequest) -> Result<Denied, OAuthError> 
     }
     let denial = v1::RevokeAccessTokenRequest {
         tenant: asked.tenant.as_str().to_owned(),
-        request: Some(v1::RequestName { id: fresh_id()?, age_ms: 0 }),
+        request: Some(fresh_name()?),
         jti: jti.to_owned(),
         client: client.to_owned(),
         expires_at_unix_ms: Some((ends_s * 1_000.0).ceil() as u64),

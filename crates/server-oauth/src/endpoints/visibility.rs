@@ -1,7 +1,7 @@
 //! Which access tokens a client may introspect, and what it sees of them (RFC 7662 §2.2).
 
 use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
-use jeton_server_base::calls::failures;
+use jeton_server_base::calls::local_state::cluster_time;
 use serde_json::{Value, json};
 
 use super::{ClientRequest, OAuthError};
@@ -14,9 +14,7 @@ impl Claims {
             return Ok(true);
         }
         let node = &asked.endpoints.dispatcher.services().node;
-        let clock = node.time(asked.deadline).await;
-        let clock = clock.map_err(|error| failures::of_read(&error, failures::leader(node)))?;
-        Ok(self.is_current_at(clock))
+        Ok(self.is_current_at(cluster_time(node, asked.deadline).await?))
     }
 
     /// Whether the caller may use the token. A resource server may only use tokens with its name in

@@ -72,26 +72,18 @@ pub(crate) fn named(name: &str) -> Option<Algorithm> {
 /// Creates a key. For RSA this takes much processor time, since it looks for two primes.
 pub(crate) fn draw(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningError> {
     let failed = |_| unusable("no key could be made: this machine gives no random bytes");
+    let ecdsa = |curve| EcdsaKeyPair::generate(curve)?.to_pkcs8v1();
     let made = match algorithm {
-        Algorithm::ES256 | Algorithm::ES384 => {
-            let curve = match algorithm {
-                Algorithm::ES256 => &ECDSA_P256_SHA256_FIXED_SIGNING,
-                _ => &ECDSA_P384_SHA384_FIXED_SIGNING,
-            };
-            let pair = EcdsaKeyPair::generate(curve).and_then(|pair| pair.to_pkcs8v1());
-            pair.map_err(failed)?.as_ref().to_vec()
-        }
-        Algorithm::EdDSA => {
-            let pair = Ed25519KeyPair::generate().and_then(|pair| pair.to_pkcs8v1());
-            pair.map_err(failed)?.as_ref().to_vec()
-        }
+        Algorithm::ES256 => ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING),
+        Algorithm::ES384 => ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING),
+        Algorithm::EdDSA => Ed25519KeyPair::generate().and_then(|pair| pair.to_pkcs8v1()),
         _ => {
             let key = KeyPair::generate(KeySize::Rsa2048).map_err(failed)?;
             let der: Pkcs8V1Der<'_> = key.as_der().map_err(failed)?;
             return stored_form(der.as_ref(), Some(algorithm));
         }
     };
-    Ok(Zeroizing::new(made))
+    Ok(Zeroizing::new(made.map_err(failed)?.as_ref().to_vec()))
 }
 
 /// Reads a key in PEM, as all tools write it. `wanted` is how it shall sign.

@@ -31,8 +31,8 @@ pub struct TokenKeys {
 
 impl TokenKeys {
     /// Returns whether these keys apply to a token with this issuer.
-    pub(crate) fn are_for(&self, claims: &serde_json::Map<String, serde_json::Value>) -> bool {
-        let issuer = claims.get("iss").and_then(serde_json::Value::as_str);
+    pub(crate) fn are_for(&self, claims: &Map<String, Value>) -> bool {
+        let issuer = claims.get("iss").and_then(Value::as_str);
         self.issuer.is_none() || self.issuer.as_deref() == issuer
     }
 }

@@ -204,6 +204,9 @@ impl<T: ReadTables> EventConverter<'_, T> {
             let said = json!({ "event_timestamp": seconds, "reason_admin": { "en": why } });
             SecurityEvent::new(SESSION_REVOKED, subject, said)
         };
+        let account = |event, user| {
+            SecurityEvent::new(event, user, json!({ "event_timestamp": at.0 / 1_000 }))
+        };
         let said = match change {
             Change::SessionEnded { session } => {
                 revoked(self.session(session)?, "The user has signed out, or was signed out.")
@@ -243,16 +246,12 @@ impl<T: ReadTables> EventConverter<'_, T> {
                 revoked(self.complex(named), "The access token was revoked.")
             }
             // Only a user is an account (RISC §2.3).
-            Change::Suspended { what: what @ Suspendable::Subject(_) } => SecurityEvent::new(
-                DISABLED,
-                self.what(what)?,
-                json!({ "event_timestamp": at.0 / 1_000 }),
-            ),
-            Change::Resumed { what: what @ Suspendable::Subject(_) } => SecurityEvent::new(
-                ENABLED,
-                self.what(what)?,
-                json!({ "event_timestamp": at.0 / 1_000 }),
-            ),
+            Change::Suspended { what: what @ Suspendable::Subject(_) } => {
+                account(DISABLED, self.what(what)?)
+            }
+            Change::Resumed { what: what @ Suspendable::Subject(_) } => {
+                account(ENABLED, self.what(what)?)
+            }
             Change::Suspended { what } => revoked(self.what(what)?, "Access was suspended."),
             Change::Resumed { .. } => return Ok(Vec::new()),
             Change::Signal(signal) => self.signal(signal, at),
@@ -313,10 +312,8 @@ impl<T: ReadTables> EventConverter<'_, T> {
 
     fn family(&self, family: FamilyId) -> Result<Value, TablesError> {
         let view = known(read::family(self.tables, self.now, self.tenant, family))?;
-        let (user, client) = match &view {
-            Some(view) => (self.user(&view.subject), Some(opaque(view.client.as_str()))),
-            None => (None, None),
-        };
+        let user = view.as_ref().and_then(|view| self.user(&view.subject));
+        let client = view.map(|view| opaque(view.client.as_str()));
         let session = Some(opaque(&family.to_string()));
         Ok(self.complex([("user", user), ("application", client), ("session", session)]))
     }
@@ -363,13 +360,11 @@ impl<T: ReadTables> EventConverter<'_, T> {
                 let user = read::signed_in(tables, now, tenant, session, client);
                 let Some(user) = known(user)?.flatten() else { continue };
                 let sid = session.as_str();
-                logout(
-                    sid,
-                    match pairwise || user == personal_data::nobody() {
-                        true => json!({ "sid": sid }),
-                        false => json!({ "sub": user.as_str(), "sid": sid }),
-                    },
-                );
+                let subject = match pairwise || user == personal_data::nobody() {
+                    true => json!({ "sid": sid }),
+                    false => json!({ "sub": user.as_str(), "sid": sid }),
+                };
+                logout(sid, subject);
             }
         }
         Ok(all)
@@ -413,7 +408,7 @@ pub(crate) fn for_stream(
     tenant: &TenantId,
     stream: &StreamId,
     event: &str,
-    details: &serde_json::Value,
+    details: &Value,
 ) -> Result<Command, Failure> {
     let (event, details) = (event.into(), details.to_string().into());
     let signal = Signal { subject: None, stream: Some(stream.clone()), event, details };

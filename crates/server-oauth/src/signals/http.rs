@@ -9,17 +9,19 @@ mod poll;
 mod receiver;
 mod streams;
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, Request, State};
+use axum::http::header::AUTHORIZATION;
+use axum::routing::{MethodFilter, MethodRouter, get, on};
+
 use self::discovery::{discover, keys, status_list};
 use self::poll::poll;
 use self::receiver::{HttpResult, Receiver};
 use self::streams::{change, create, delete, read, read_status, set_status, verify};
 use crate::signals::Transmitter;
-use axum::Router;
-use axum::extract::{Path, Request, State};
-use axum::http::header::AUTHORIZATION;
-use axum::routing::{MethodFilter, MethodRouter, get, on};
-use std::collections::HashMap;
-use std::sync::Arc;
 
 /// The paths of Shared Signals, keys and status lists.
 pub fn routes(transmitter: Arc<Transmitter>) -> Router {

@@ -274,10 +274,10 @@ impl PushDelivery {
     async fn serve(&self, name: &Name) {
         let (tenant, id, _) = name;
         let Ok(feed) = self.transmitter.services.feed(tenant) else { return };
-        let (mut wakes, mut pause, mut standing) = (feed.wakes(), PAUSE, ReceiverHealth::default());
+        let (mut wakes, mut pause, mut health) = (feed.wakes(), PAUSE, ReceiverHealth::default());
         loop {
             wakes.borrow_and_update();
-            let run = self.send_due(name, &mut standing).await;
+            let run = self.send_due(name, &mut health).await;
             let run = run.unwrap_or_else(|why| Run { failed: Some(why.into()), ..Run::default() });
             if run.received > 0 {
                 pause = PAUSE;
@@ -301,12 +301,12 @@ impl PushDelivery {
                     (again.map_or(now + IDLE, |again| again.max(now + PAUSE)), true)
                 }
             };
-            standing.rest(until, &mut wakes, is_awake).await;
+            health.rest(until, &mut wakes, is_awake).await;
         }
     }
 
     /// Sends the events that are due.
-    async fn send_due(&self, name: &Name, standing: &mut ReceiverHealth) -> Result<Run, String> {
+    async fn send_due(&self, name: &Name, health: &mut ReceiverHealth) -> Result<Run, String> {
         let ((tenant, id, version), retries) = (name, &self.transmitter.retries);
         let node = &self.transmitter.services.node;
         let caught_up = catch_up(node, Instant::now() + NOTED_WITHIN).await;
@@ -314,9 +314,8 @@ impl PushDelivery {
         let since = Instant::now();
         let now = || began.plus(DurationMs(since.elapsed().as_millis() as u64));
         let postponed = retries.of(name, |refused| refused.count());
-        let reach =
-            ReadLimit { refused: postponed + standing.slow.len(), ..ReadLimit::items(ITEMS) };
-        let outbox = Outbox::read(node, tenant, id, reach, standing.known.take()).await;
+        let reach = ReadLimit { refused: postponed + health.slow.len(), ..ReadLimit::items(ITEMS) };
+        let outbox = Outbox::read(node, tenant, id, reach, health.known.take()).await;
         let mut run = Run::default();
         let Some(outbox) = outbox.map_err(|error| error.to_string())? else { return Ok(run) };
         if outbox.kept.version != *version {
@@ -324,26 +323,26 @@ impl PushDelivery {
             return Ok(run);
         }
         run.is_quiet = outbox.kept.stream.status != Status::Enabled;
-        standing.known = Some(outbox.known());
-        standing.accepted.retain(|event| outbox.find(*event).is_some());
+        health.known = Some(outbox.known());
+        health.accepted.retain(|event| outbox.find(*event).is_some());
         // Forgets the retry times of events that are no longer in the feed. A full outbox contains
         // the first event alone.
         if !outbox.is_full() {
             let due: HashSet<EventPosition> = outbox.due().map(|item| item.position).collect();
             retries.of(name, |refused| refused.retain(|event| due.contains(&event)));
         }
-        if outbox.is_to_be_renewed() || !standing.accepted.is_empty() {
-            self.note(&outbox, standing).await?;
+        if outbox.is_to_be_renewed() || !health.accepted.is_empty() {
+            self.note(&outbox, health).await?;
         }
-        while let Some(late) = standing.calls.try_join_next() {
-            standing.late.extend(late.ok());
+        while let Some(late) = health.calls.try_join_next() {
+            health.late.extend(late.ok());
         }
-        for LateResponse { event, answered } in std::mem::take(&mut standing.late) {
-            let begun = standing.slow.remove(&event);
+        for LateResponse { event, answered } in std::mem::take(&mut health.late) {
+            let begun = health.slow.remove(&event);
             let Some(item) = outbox.find(event) else { continue };
             // It accepted others meanwhile, so it fails only for this one.
-            let fails_alone = begun.is_some_and(|(_, count)| count < standing.count);
-            match self.settle(&outbox, item, now(), answered, fails_alone, standing) {
+            let fails_alone = begun.is_some_and(|(_, count)| count < health.count);
+            match self.settle(&outbox, item, now(), answered, fails_alone, health) {
                 Ok(is_done) => run.received += usize::from(is_done),
                 Err(pause) => run.failed = Some(pause),
             }
@@ -357,44 +356,44 @@ impl PushDelivery {
         let (again, new): (Vec<_>, Vec<_>) =
             outbox.due().partition(|item| retries.of(name, |refused| refused.has(item.position)));
         let mut queue: Vec<&Item> = new.into_iter().chain(again).collect();
-        if standing.accepts_none() {
-            queue.retain(|item| self.is_ready(&outbox, item, standing));
-            queue = standing.probe(&queue);
+        if health.accepts_none() {
+            queue.retain(|item| self.is_ready(&outbox, item, health));
+            queue = health.probe(&queue);
         }
         let mut noted = 0;
         for item in queue {
-            if run.failed.is_some() || standing.accepted.len() >= outbox.room().max(1) {
+            if run.failed.is_some() || health.accepted.len() >= outbox.room().max(1) {
                 // The others would not fit: the next look comes at once.
                 break;
             }
-            if !self.is_ready(&outbox, item, standing) {
+            if !self.is_ready(&outbox, item, health) {
                 continue;
             }
-            if standing.slow.len() >= SLOW_OF_ONE {
+            if health.slow.len() >= SLOW_OF_ONE {
                 // One of its calls must end first: the next look comes then.
                 break;
             }
-            let answered = self.call(&outbox, item, now(), standing).await?;
+            let answered = self.call(&outbox, item, now(), health).await?;
             let Some(answered) = answered else { continue };
-            match self.settle(&outbox, item, now(), answered, false, standing) {
+            match self.settle(&outbox, item, now(), answered, false, health) {
                 Ok(is_done) => run.received += usize::from(is_done),
                 Err(pause) => run.failed = Some(pause),
             }
             if run.received - noted >= noted_every {
-                self.note(&outbox, standing).await?;
+                self.note(&outbox, health).await?;
                 noted = run.received;
             }
         }
         if run.received > noted {
-            self.note(&outbox, standing).await?;
+            self.note(&outbox, health).await?;
         }
         Ok(run)
     }
 
     /// Stores which events the receiver has accepted.
-    async fn note(&self, outbox: &Outbox, standing: &ReceiverHealth) -> Result<(), String> {
+    async fn note(&self, outbox: &Outbox, health: &ReceiverHealth) -> Result<(), String> {
         let (progress, until) =
-            (outbox.progress_after(&standing.accepted), Instant::now() + NOTED_WITHIN);
+            (outbox.progress_after(&health.accepted), Instant::now() + NOTED_WITHIN);
         let (permit, node) = (Permit::of_node(), &self.transmitter.services.node);
         let noted = outbox.note(&permit, node, progress, until).await;
         noted.map_err(|failure| failure.message.into_owned())
@@ -402,13 +401,13 @@ impl PushDelivery {
 
     /// Whether an event may be sent now. While a call takes long, other events of the same user
     /// wait for it: an old state of an account must not overtake a newer one.
-    fn is_ready(&self, outbox: &Outbox, item: &Item, standing: &ReceiverHealth) -> bool {
+    fn is_ready(&self, outbox: &Outbox, item: &Item, health: &ReceiverHealth) -> bool {
         let retries = &self.transmitter.retries;
         let waits = retries.of(&outbox.name(), |refused| refused.waits(item.position));
         let user = item.about();
-        !standing.accepted.contains(&item.position)
+        !health.accepted.contains(&item.position)
             && (!waits || outbox.is_full())
-            && standing.slow.values().all(|(other, _)| *other != user)
+            && health.slow.values().all(|(other, _)| *other != user)
     }
 
     /// Calls the receiver with one event. `None`: the call takes long, and continues beside others.
@@ -417,14 +416,14 @@ impl PushDelivery {
         outbox: &Outbox,
         item: &Item,
         now: UnixMs,
-        standing: &mut ReceiverHealth,
+        health: &mut ReceiverHealth,
     ) -> Result<Option<Result<HttpResponse, String>>, String> {
         let Some(url) = outbox.kept.stream.delivery.url() else { return Ok(None) };
         let at_host = self.turns.at_host(url);
         // First the host's permit, then the general one: a call that waits for a slow host must not
         // take a general permit from others.
-        let own = at_host.turn(standing.is_failing()).await;
-        let turn = self.turns.everywhere.turn(standing.is_failing()).await;
+        let own = at_host.turn(health.is_failing()).await;
+        let turn = self.turns.everywhere.turn(health.is_failing()).await;
         let token = outbox.token(item, now).map_err(|error| error.to_string())?;
         let message = match &outbox.kept.stream.delivery {
             Delivery::Logout { .. } => {
@@ -440,7 +439,7 @@ impl PushDelivery {
         };
         let (transmitter, url) = (Arc::clone(&self.transmitter), url.to_owned());
         let mut call = Box::pin(async move { transmitter.http_client.post(&url, &message).await });
-        let patience = if standing.slow.is_empty() { SLOW_AFTER } else { SLOW_SOON };
+        let patience = if health.slow.is_empty() { SLOW_AFTER } else { SLOW_SOON };
         if let Ok(answered) = timeout(patience, &mut call).await {
             return Ok(Some(answered));
         }
@@ -448,8 +447,8 @@ impl PushDelivery {
         let Ok(place) = place else { return Ok(Some(call.await)) };
         drop((own, turn));
         let event = item.position;
-        standing.slow.insert(event, (item.about(), standing.count));
-        standing.calls.spawn(async move {
+        health.slow.insert(event, (item.about(), health.count));
+        health.calls.spawn(async move {
             let answered = call.await;
             drop(place);
             LateResponse { event, answered }
@@ -466,7 +465,7 @@ impl PushDelivery {
         now: UnixMs,
         answered: Result<HttpResponse, String>,
         fails_alone: bool,
-        standing: &mut ReceiverHealth,
+        health: &mut ReceiverHealth,
     ) -> Result<bool, Pause> {
         let (name, retries) = (outbox.name(), &self.transmitter.retries);
         let (status, words, after) = match answered {
@@ -477,13 +476,13 @@ impl PushDelivery {
                     refused.forget(item.position);
                     for event in outbox.made_void_by(item) {
                         refused.forget(event);
-                        standing.accepted.insert(event);
+                        health.accepted.insert(event);
                     }
-                    if standing.accepts_none() {
+                    if health.accepts_none() {
                         refused.hurry();
                     }
                 });
-                standing.accept(item.position);
+                health.accept(item.position);
                 return Ok(true);
             }
             Ok(HttpResponse { status, why, after }) => {
@@ -492,8 +491,8 @@ impl PushDelivery {
             Err(why) => (None, why, None),
         };
         let is_refused = status.is_some_and(|status| !is_unavailable(status));
-        let is_repeated = standing.failed.replace(item.position) == Some(item.position);
-        let is_down = standing.accepts_none() || outbox.is_full();
+        let is_repeated = health.failed.replace(item.position) == Some(item.position);
+        let is_down = health.accepts_none() || outbox.is_full();
         let is_known = retries.of(&name, |refused| refused.has(item.position));
         let is_postponed = is_refused || fails_alone || is_known || (is_repeated && !is_down);
         if !is_postponed || status.is_some_and(is_about_caller) {
@@ -503,18 +502,18 @@ impl PushDelivery {
             });
             return Err(Pause { why: words, after });
         }
-        standing.failed = None;
+        health.failed = None;
         if !is_known {
-            standing.in_a_row += 1;
-            standing.users.insert(item.about());
+            health.in_a_row += 1;
+            health.users.insert(item.about());
         }
         let code = status.map_or("unavailable".to_owned(), |status| status.as_str().to_owned());
         let why = RefusalCause { code, words, is_refused };
         if !refuse(&self.transmitter, outbox, item, now, &why) {
-            standing.accepted.insert(item.position);
+            health.accepted.insert(item.position);
             return Ok(true);
         }
-        let all_wait = standing.accepts_none();
+        let all_wait = health.accepts_none();
         retries.of(&name, |refused| refused.all_wait = all_wait);
         match all_wait {
             true => {
@@ -549,15 +548,15 @@ mod tests {
 
     #[test]
     fn a_receiver_that_fails_for_one_user_is_not_down() {
-        let mut standing = ReceiverHealth::default();
+        let mut health = ReceiverHealth::default();
         for _ in 1..EVENTS_OF_ALL {
-            standing.in_a_row += 1;
-            standing.users.insert("alice".to_owned());
-            assert!(!standing.accepts_none());
+            health.in_a_row += 1;
+            health.users.insert("alice".to_owned());
+            assert!(!health.accepts_none());
         }
-        standing.users.extend(["bob".to_owned(), "carol".to_owned()]);
-        assert!(standing.accepts_none() && standing.is_failing());
-        standing.accept(EventPosition::all_of(Position(7)));
-        assert!(!standing.accepts_none() && !standing.is_failing());
+        health.users.extend(["bob".to_owned(), "carol".to_owned()]);
+        assert!(health.accepts_none() && health.is_failing());
+        health.accept(EventPosition::all_of(Position(7)));
+        assert!(!health.accepts_none() && !health.is_failing());
     }
 }

@@ -12,8 +12,8 @@ use jeton_core::ids::TenantId;
 use jeton_core::{issuer, stream};
 use jeton_server_base::access::{AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::{Action, Counting, Permit};
-use jeton_server_base::calls::failures::{self, unexecuted};
-use jeton_server_base::calls::local_state::read_state;
+use jeton_server_base::calls::failures::unexecuted;
+use jeton_server_base::calls::local_state::{cluster_time, read_state};
 use jeton_server_base::operations::unary;
 use jeton_server_base::services::Services;
 use jeton_wire::Failure;
@@ -133,8 +133,7 @@ async fn client(
     };
     let claims = Claims(claims);
     let node = &transmitter.services.node;
-    let clock = node.time(until).await;
-    let clock = clock.map_err(|error| failures::of_read(&error, failures::leader(node)))?;
+    let clock = cluster_time(node, until).await?;
     let client = claims.text("client_id").map(str::to_owned);
     let Some(client) = client.filter(|_| claims.are_of_access_token(kind.as_deref())) else {
         return Err(unknown("this is no access token with a client_id"));

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use jeton_core::ids::{StreamId, TenantId, UnixMs};
-use jeton_core::stream::{self, Acknowledged, EventPosition};
+use jeton_core::stream::{self, EventPosition};
 use jeton_raft::{Node, Status, Trouble, TroubleKind};
 use jeton_wire::pb::admin_v1::DeliveryProblem;
 use parking_lot::Mutex;
@@ -165,11 +165,9 @@ impl Retries {
         for name in polled {
             let (tenant, id, version) = &name;
             let Ok(kept) = node.view(|rows, _| stream::of(rows, tenant, id)) else { continue };
-            let acknowledged = kept
-                .filter(|(kept, _)| kept.version == *version)
-                .map(|(_, acknowledged)| acknowledged);
+            let kept = kept.filter(|(kept, _)| kept.version == *version);
             let is_open =
-                |position| acknowledged.as_ref().is_some_and(|it: &Acknowledged| !it.has(position));
+                |position| kept.as_ref().is_some_and(|(_, accepted)| !accepted.has(position));
             self.of(&name, |refused| refused.retain(is_open));
         }
     }

@@ -1,16 +1,16 @@
 //! `EVAL`, `EVALSHA` and `SCRIPT`: finds the text of a script, and has it run.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use jeton_core::command::{RedisError, RedisKeyGuard};
 use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisAnswer;
 use jeton_server_base::admission::Permit;
 
-use super::Session;
+use super::{CommandResult, Session};
+use crate::command_table::lower;
 use crate::lua::{Script, sha1};
 use crate::pinned_memory::{bytes_of, copies};
+use crate::proposal::GuardedResult;
 use crate::scripts::{Item, Job, shebang};
 
 impl Session {
@@ -19,7 +19,7 @@ impl Session {
         tenant: &TenantId,
         name: &str,
         args: &[Bytes],
-    ) -> Result<RedisAnswer, RedisError> {
+    ) -> CommandResult {
         let script = self.parse_script(tenant, name, args);
         if let Some(queue) = &mut self.queue {
             return match script {
@@ -49,9 +49,8 @@ impl Session {
         args: &[Bytes],
     ) -> Result<Script, RedisError> {
         let [text, count, rest @ ..] = args else {
-            return Err(RedisError::new(&format!(
-                "ERR wrong number of arguments for '{name}' command"
-            )));
+            let words = format!("ERR wrong number of arguments for '{name}' command");
+            return Err(RedisError::new(&words));
         };
         let count = std::str::from_utf8(count).ok().and_then(|count| count.parse::<i64>().ok());
         let count = count.ok_or(RedisError::NotInteger)?;
@@ -62,10 +61,10 @@ impl Session {
         })?;
         let cache = &self.server.scripts.cache;
         let (digest, text) = if name.starts_with("evalsha") {
-            let digest = digest_in(text);
+            let digest = lower(text);
             let found = cache.lock().get(tenant, &digest);
             let unknown = || RedisError::new("NOSCRIPT No matching script. Please use EVAL.");
-            (digest, found.ok_or_else(unknown)?)
+            (digest.into(), found.ok_or_else(unknown)?)
         } else {
             let digest = sha1(text).into();
             let text = cache.lock().put(tenant, &digest, text);
@@ -77,13 +76,11 @@ impl Session {
     }
 
     /// `SCRIPT`.
-    pub(crate) fn script_texts(
-        &self,
-        what: &str,
-        args: &[Bytes],
-    ) -> Result<RedisAnswer, RedisError> {
-        let tenant =
-            self.tenant().ok_or_else(|| RedisError::new("NOAUTH Authentication required."))?;
+    pub(crate) fn script_texts(&self, what: &str, args: &[Bytes]) -> CommandResult {
+        let tenant = self
+            .tenant
+            .as_ref()
+            .ok_or_else(|| RedisError::new("NOAUTH Authentication required."))?;
         let cache = &self.server.scripts.cache;
         Ok(match (what, args) {
             ("load", [text]) => {
@@ -92,8 +89,8 @@ impl Session {
                 RedisAnswer::Text(digest.into())
             }
             ("exists", digests) => {
-                let is_known = |digest: Arc<str>| cache.lock().get(tenant, &digest).is_some();
-                RedisAnswer::List(digests.iter().map(|it| is_known(digest_in(it)).into()).collect())
+                let is_known = |digest: &str| cache.lock().get(tenant, digest).is_some();
+                RedisAnswer::List(digests.iter().map(|it| is_known(&lower(it)).into()).collect())
             }
             ("flush", _) => {
                 cache.lock().flush(tenant);
@@ -113,12 +110,8 @@ impl Session {
         tenant: &TenantId,
         items: Vec<Item>,
         guards: Vec<RedisKeyGuard>,
-    ) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
+    ) -> GuardedResult {
         let job = Job::new(items, guards, self.departure.clone(), permit.clone());
         self.server.scripts.run(self.server.services()?, tenant, self.db, job).await
     }
-}
-
-fn digest_in(word: &[u8]) -> Arc<str> {
-    String::from_utf8_lossy(word).to_ascii_lowercase().into()
 }

@@ -9,9 +9,9 @@ use jeton_core::reply::RedisAnswer;
 use jeton_wire::resp::Version;
 use tokio::time::Instant;
 
-use super::Session;
 use super::transaction::{Queue, Watched};
-use crate::command_table::OWN;
+use super::{CommandResult, Session};
+use crate::command_table::{self, OWN, lower};
 use crate::proposal::PATIENCE;
 use crate::time::{time_answer, unique_micros};
 
@@ -31,14 +31,12 @@ const SETTINGS: [(&str, &str); 6] = [
     ("timeout", "0"),
 ];
 
-type CommandResult = Result<RedisAnswer, RedisError>;
-
 pub(crate) fn text(text: impl Into<String>) -> RedisAnswer {
     RedisAnswer::Text(Bytes::from(text.into()))
 }
 
-fn lower(word: &[u8]) -> String {
-    String::from_utf8_lossy(word).to_ascii_lowercase()
+pub(crate) fn map(fields: impl IntoIterator<Item = (&'static str, RedisAnswer)>) -> RedisAnswer {
+    RedisAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
 }
 
 impl Session {
@@ -55,10 +53,7 @@ impl Session {
                 ("ping" | "echo", [it]) => {
                     return Some(Ok(queue.answer(RedisAnswer::Text(Bytes::copy_from_slice(it)))));
                 }
-                _ => {
-                    let error = self.refuse_in_transaction(name, args);
-                    return Some(Err(error));
-                }
+                _ => return Some(Err(self.refuse_in_transaction(name, args))),
             }
         }
         Some(match (name, args) {
@@ -114,7 +109,7 @@ impl Session {
     }
 
     fn refuse_in_transaction(&mut self, name: &str, args: &[Bytes]) -> RedisError {
-        let error = match crate::command_table::known(name) {
+        let error = match command_table::known(name) {
             "other" => self.refuse(name, args),
             known => RedisError::new(&format!("ERR {known} isn't possible within MULTI here")),
         };
@@ -147,7 +142,7 @@ impl Session {
         // Without a login, clients must learn that they need one.
         self.authorize().await?;
         self.version = version;
-        let fields = [
+        Ok(map([
             ("server", text("redis")),
             ("version", text(REDIS)),
             ("proto", RedisAnswer::Int(version.number())),
@@ -155,14 +150,12 @@ impl Session {
             ("mode", text("standalone")),
             ("role", text("master")),
             ("modules", RedisAnswer::List(Vec::new())),
-        ];
-        Ok(RedisAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect()))
+        ]))
     }
 
     /// `TIME`: the cluster's clock.
     pub(crate) async fn time(&self) -> CommandResult {
-        let node = self.server.serving()?.node.clone();
-        let now = node.time(Instant::now() + PATIENCE).await;
+        let now = self.server.serving()?.node.time(Instant::now() + PATIENCE).await;
         let now = now.map_err(|error| RedisError::new(&format!("ERR {error}")))?;
         Ok(time_answer(unique_micros(now)))
     }
@@ -183,21 +176,15 @@ impl Session {
             ("client", [what, rest @ ..]) => self.client(&lower(what), rest),
             ("info", _) => Ok(text(self.info())),
             ("config", [what, patterns @ ..]) if lower(what) == "get" => {
-                let patterns: Vec<_> = patterns.iter().map(|it| lower(it)).collect();
+                let patterns: Vec<_> = patterns.iter().map(|it| lower(it).into_bytes()).collect();
                 // Anybody may ask, and nothing paces this.
                 let budget = Budget::new(Work::pattern(100_000));
                 let fits = |name: &str| {
-                    patterns
-                        .iter()
-                        .any(|it| pattern::matches(it.as_bytes(), name.as_bytes(), &budget))
+                    patterns.iter().any(|it| pattern::matches(it, name.as_bytes(), &budget))
                 };
                 let found = SETTINGS.into_iter().filter(|(name, _)| fits(name));
-                let found = found.map(|(name, value)| (text(name), text(value))).collect();
-                if budget.is_spent() {
-                    Err(RedisError::TooCostly)
-                } else {
-                    Ok(RedisAnswer::Map(found))
-                }
+                let found = map(found.map(|(name, value)| (name, text(value))));
+                if budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(found) }
             }
             ("config", [what, ..]) if lower(what) == "resetstat" => Ok(RedisAnswer::Ok),
             ("config", _) => Err(RedisError::new(
@@ -222,10 +209,8 @@ impl Session {
             ("script", [what, rest @ ..]) => self.script_texts(&lower(what), rest),
             ("unsubscribe" | "punsubscribe", _) => Ok(RedisAnswer::Ok),
             ("exec", _) => Err(RedisError::new("ERR EXEC without MULTI")),
-            (name, args) if matches!(name, "subscribe" | "psubscribe" | "ssubscribe") => {
-                Err(self.refuse(name, args))
-            }
-            (name, args) => match crate::command_table::known(name) {
+            ("subscribe" | "psubscribe" | "ssubscribe", _) => Err(self.refuse(name, args)),
+            (name, args) => match command_table::known(name) {
                 "other" => Err(self.refuse(name, args)),
                 known => Err(RedisError::arity(known)),
             },
@@ -266,8 +251,7 @@ impl Session {
             ("maint_notifications", _) => RedisAnswer::Ok,
             ("info" | "list", _) => {
                 let address = self.slot.remote.from.map_or_else(String::new, |it| it.to_string());
-                let (number, name) =
-                    (self.number, String::from_utf8_lossy(&self.name).into_owned());
+                let (number, name) = (self.number, String::from_utf8_lossy(&self.name));
                 let (db, library) = (self.db, &self.library);
                 text(format!(
                     "id={number} addr={address} name={name} db={db} resp={} lib-name={library}\n",

@@ -10,16 +10,15 @@ use jeton_core::error::Error;
 use jeton_core::ids::{TenantId, UnixMs};
 use jeton_core::redis;
 use jeton_core::reply::RedisAnswer;
-use jeton_raft::Consistency;
 use jeton_server_base::admission::{Action, Counting, Denial, Permit};
 use jeton_server_base::calls::failures::unreadable;
-use jeton_server_base::calls::local_state::reach;
+use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
 use tokio::time::{Instant, sleep_until};
 
 use super::{METHOD, Output, Session};
 use crate::errors::{by_state, count_refusal, error_of};
-use crate::proposal::{PATIENCE, propose, random};
+use crate::proposal::{GuardedResult, PATIENCE, propose, random};
 
 /// Commands that run together.
 const STEPS_MAX: usize = 1_000;
@@ -115,8 +114,8 @@ impl Session {
         let action = action.audited_as(flushes.then_some("FlushKeys"));
         let requester = admission.requester(&self.caller);
         admission.admit(&requester, Some(tenant.as_str()), action).map_err(|denial| match *denial {
-            Denial::Limited(failure, until) => (error_of(&failure), Some(until)),
-            Denial::Forbidden(failure) | Denial::Unavailable(failure) => (error_of(&failure), None),
+            Denial::Limited(failure, until) => (error_of(failure), Some(until)),
+            Denial::Forbidden(failure) | Denial::Unavailable(failure) => (error_of(failure), None),
         })
     }
 
@@ -151,8 +150,7 @@ impl Session {
         while let (Some(Ok(tenant)), Some(permit), false) =
             (&tenant, permits.first(), steps.is_empty())
         {
-            let ran = self.run_steps(permit, tenant, &steps, writes).await;
-            let ran = match ran {
+            let ran = match self.run_steps(permit, tenant, &steps, writes).await {
                 // Not even the first answer fits.
                 Ok(ran) if ran.is_empty() => vec![RedisError::TooMuch.into()],
                 Ok(ran) => ran,
@@ -190,7 +188,7 @@ impl Session {
             if let (RedisAnswer::Error(error), Some(services)) =
                 (answer, self.server.services.get())
             {
-                count_refusal(&services.metrics, self.tenant(), error);
+                count_refusal(&services.metrics, self.tenant.as_ref(), error);
             }
         }
         out.put(self.version, answer).await
@@ -212,39 +210,32 @@ impl Session {
                 whole: false,
                 owners: self.server.subjects.of(steps),
             };
-            let ran = match writes {
-                true => self.write(permit, tenant, run).await?,
-                false => self.read(permit, tenant, run).await?,
-            };
-            match ran {
+            match self.run_keys(permit, tenant, run, writes).await? {
                 Some(ran) => return Ok(ran),
                 None => self.watched.is_changed = true,
             }
         }
     }
 
-    /// Reads keys. `None`: a guard failed.
-    pub(crate) async fn read(
+    /// Runs commands as one entry if one of them `writes`, or else as one read.
+    pub(crate) async fn run_keys(
         &self,
         permit: &Permit,
         tenant: &TenantId,
         run: RunKeys,
-    ) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
+        writes: bool,
+    ) -> GuardedResult {
         let node = &self.server.services()?.node;
-        if node.lags() {
-            // The state machine answers with newer rows than this node has.
-            return self.write(permit, tenant, run).await;
+        // If this node lags, the state machine answers with newer rows than this node has.
+        if writes || node.lags() {
+            return propose(permit, node, tenant, run).await;
         }
         let (keys, db) = (self.key_reader(tenant, "redis").await?, run.db);
-        let look = |rows: &MeteredRows<'_, '_>, now| match redis::holds(
-            rows,
-            now,
-            tenant,
-            db,
-            &run.guards,
-        )? {
-            true => redis::answer(rows, now, tenant, db, &run.steps, run.whole).map(Some),
-            false => Ok(None),
+        let look = |rows: &MeteredRows<'_, '_>, now| {
+            if !redis::holds(rows, now, tenant, db, &run.guards)? {
+                return Ok(None);
+            }
+            redis::answer(rows, now, tenant, db, &run.steps, run.whole).map(Some)
         };
         keys.read_rows(look).await
     }
@@ -258,20 +249,9 @@ impl Session {
     ) -> Result<KeyReader<'a>, RedisError> {
         let services = self.server.services()?;
         let (node, pacer) = (&services.node, &services.read_pacer);
-        let point = reach(node, Consistency::Linearizable, Instant::now() + PATIENCE).await;
-        let now = point.map_err(|failure| error_of(&failure))?.now;
+        let now = catch_up(node, Instant::now() + PATIENCE).await.map_err(error_of)?;
         let caller = services.admission.requester(&self.caller).number();
         Ok(KeyReader { reads: PacedReads { pacer, node, tenant, caller, kind }, now })
-    }
-
-    /// Runs commands as one entry. `None`: a guard failed.
-    pub(crate) async fn write(
-        &self,
-        permit: &Permit,
-        tenant: &TenantId,
-        run: RunKeys,
-    ) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
-        propose(permit, &self.server.services()?.node, tenant, run).await
     }
 }
 
@@ -287,12 +267,11 @@ impl KeyReader<'_> {
         &self,
         question: impl FnOnce(&MeteredRows<'_, '_>, UnixMs) -> Result<T, Error>,
     ) -> Result<T, RedisError> {
-        let turn = self.reads.turn(Instant::now() + PATIENCE).await;
-        let _turn = turn.map_err(|failure| error_of(&failure))?;
-        let found = self
-            .reads
-            .read_rows(Work::COMMAND, |rows, meta| question(rows, self.now.max(meta.clock)));
-        let found = found.map_err(|error| error_of(&unreadable(&error)))?;
-        found.map_err(|refusal| by_state(self.reads.tenant, &refusal))
+        let Self { reads, now } = *self;
+        let _turn = reads.turn(Instant::now() + PATIENCE).await.map_err(error_of)?;
+        let found =
+            reads.read_rows(Work::COMMAND, |rows, meta| question(rows, now.max(meta.clock)));
+        let found = found.map_err(|error| error_of(unreadable(&error)))?;
+        found.map_err(|refusal| by_state(reads.tenant, &refusal))
     }
 }

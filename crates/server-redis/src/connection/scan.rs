@@ -13,8 +13,9 @@ use jeton_core::tables::ReadTables as _;
 use jeton_server_base::calls::failures;
 use tokio::time::timeout;
 
-use super::Session;
 use super::key_commands::KeyReader;
+use super::{CommandResult, Session};
+use crate::command_table::lower;
 use crate::errors::error_of;
 use crate::proposal::{PATIENCE, random};
 
@@ -82,14 +83,12 @@ impl Session {
         tenant: &TenantId,
         name: &str,
         args: &[Bytes],
-    ) -> Result<RedisAnswer, RedisError> {
+    ) -> CommandResult {
         let _permit = self.admit_alone(tenant, false).await?;
         let walk = self.server.walks.take(tenant, 1);
         let walk = matches!(name, "keys" | "dbsize").then(|| timeout(PATIENCE, walk));
-        let _walk = OptionFuture::from(walk)
-            .await
-            .transpose()
-            .map_err(|_| error_of(&failures::reads_too_costly()))?;
+        let walk = OptionFuture::from(walk).await.transpose();
+        let _walk = walk.map_err(|_| error_of(failures::reads_too_costly()))?;
         let reader = self.key_reader(tenant, "redis scan").await?;
         let mut keys = Keys { reader, db: self.db, unusual: Budget::new(Work::STEP) };
         let all = ScanOptions::default();
@@ -143,19 +142,15 @@ impl Session {
     }
 }
 
-async fn scan(
-    keys: &mut Keys<'_>,
-    cursor: &[u8],
-    options: &[Bytes],
-) -> Result<RedisAnswer, RedisError> {
+async fn scan(keys: &mut Keys<'_>, cursor: &[u8], options: &[Bytes]) -> CommandResult {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
     let mut cursor = number(cursor).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
-    let (mut wanted, mut count) = (ScanOptions { pattern: None, kind: None }, 10);
+    let (mut wanted, mut count) = (ScanOptions::default(), 10);
     let (pairs, rest) = options.as_chunks::<2>();
     for [option, value] in pairs {
         match &*option.to_ascii_lowercase() {
             b"match" => wanted.pattern = Some(value),
-            b"type" => wanted.kind = Some(String::from_utf8_lossy(value).to_ascii_lowercase()),
+            b"type" => wanted.kind = Some(lower(value)),
             b"count" => {
                 let number = number(value).ok_or(RedisError::NotInteger)?;
                 count = usize::try_from(number).unwrap_or(COUNT_MAX);

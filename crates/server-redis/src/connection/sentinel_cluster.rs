@@ -8,25 +8,19 @@ use bytes::Bytes;
 use jeton_core::command::RedisError;
 use jeton_core::reply::RedisAnswer;
 
-use super::Session;
-use super::handshake::text;
+use super::handshake::{map, text};
+use super::{CommandResult, Session};
 
 /// Names of the master, besides those that clients ask for.
 const NAMES: [&str; 2] = ["jeton", "mymaster"];
 /// Slots of a Redis cluster.
 const SLOTS: i64 = 16_384;
 
-type CommandResult = Result<RedisAnswer, RedisError>;
-
 /// A node of the cluster, as its clients reach it.
 struct Place {
     id: String,
     host: String,
     port: i64,
-}
-
-fn map(fields: impl IntoIterator<Item = (&'static str, RedisAnswer)>) -> RedisAnswer {
-    RedisAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
 }
 
 impl Place {

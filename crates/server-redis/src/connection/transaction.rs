@@ -12,10 +12,10 @@ use jeton_core::reply::RedisAnswer;
 use jeton_server_base::admission::Permit;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
-use super::Session;
+use super::{CommandResult, Session};
 use crate::lua::Script;
 use crate::pinned_memory::{Claim, bytes_of, copies};
-use crate::proposal::random;
+use crate::proposal::{GuardedResult, random};
 use crate::scripts::Item;
 
 /// Commands of a transaction.
@@ -118,11 +118,7 @@ impl Watched {
 }
 
 impl Session {
-    pub(crate) async fn watch(
-        &mut self,
-        tenant: &TenantId,
-        names: &[Bytes],
-    ) -> Result<RedisAnswer, RedisError> {
+    pub(crate) async fn watch(&mut self, tenant: &TenantId, names: &[Bytes]) -> CommandResult {
         if names.is_empty() {
             return Err(RedisError::arity("watch"));
         }
@@ -145,7 +141,7 @@ impl Session {
         Ok(RedisAnswer::Ok)
     }
 
-    pub(crate) async fn exec(&mut self, tenant: &TenantId) -> Result<RedisAnswer, RedisError> {
+    pub(crate) async fn exec(&mut self, tenant: &TenantId) -> CommandResult {
         let Some(queue) = self.queue.take() else {
             return Err(RedisError::new("ERR EXEC without MULTI"));
         };
@@ -180,16 +176,12 @@ impl Session {
         tenant: &TenantId,
         queue: Queue,
         guards: Vec<RedisKeyGuard>,
-    ) -> Result<Option<Vec<RedisAnswer>>, RedisError> {
+    ) -> GuardedResult {
         let steps: Vec<_> = queue.items.iter().filter_map(Item::step).cloned().collect();
         let (count, owners) = (steps.len(), self.server.subjects.of(&steps));
         let run = RunKeys { db: self.db, guards, steps, whole: true, owners };
         let writes = queue.items.iter().any(|it| matches!(it, Item::Step { writes: true, .. }));
-        let ran = match writes {
-            true => self.write(permit, tenant, run).await?,
-            false => self.read(permit, tenant, run).await?,
-        };
-        let Some(ran) = ran else { return Ok(None) };
+        let Some(ran) = self.run_keys(permit, tenant, run, writes).await? else { return Ok(None) };
         if ran.len() < count {
             return Err(RedisError::over_limit(
                 if writes { "KEY_ANSWER_BYTES_MAX" } else { "PAGE_BYTES_MAX" },

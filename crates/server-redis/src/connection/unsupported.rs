@@ -1,6 +1,6 @@
 //! Answers a command that Jeton doesn't have, counts it, and logs it with the client's library.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +31,7 @@ const LIBRARIES: [&str; 11] = [
 const LOG_EVERY: Duration = Duration::from_secs(60 * 60);
 
 /// When each refused command was last logged.
-static LAST_LOGGED: Mutex<Option<HashMap<String, Instant>>> = Mutex::new(None);
+static LAST_LOGGED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 /// Most names that it contains.
 const LOGGED_MAX: usize = 1_000;
@@ -64,16 +64,12 @@ impl Session {
         }
         let now = Instant::now();
         let mut logged = LAST_LOGGED.lock();
-        let logged = logged.get_or_insert_default();
         // A faulty client may send a secret as a command: those have digits, or are longer.
         let is_plain = name.len() <= 24
             && name.bytes().all(|it| b"._".contains(&it) || it.is_ascii_lowercase());
         let name = if is_plain && logged.len() < LOGGED_MAX { name } else { command };
-        let last = logged.entry(name.to_owned());
-        let is_new = !matches!(&last, std::collections::hash_map::Entry::Occupied(last)
-            if now < *last.get() + LOG_EVERY);
-        if is_new {
-            last.insert_entry(now);
+        if logged.get(name).is_none_or(|last| now >= *last + LOG_EVERY) {
+            logged.insert(name.to_owned(), now);
             warn!(
                 command = name,
                 library = self.library,

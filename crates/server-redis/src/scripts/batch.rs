@@ -23,11 +23,11 @@ use jeton_core::tables::TablesError;
 use jeton_server_base::calls::failures::unreadable;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
-use super::{Item, Job, JobResult};
+use super::{Item, Job};
 use crate::command_table;
 use crate::errors::error_of;
 use crate::lua::{Commands, Interpreter, SLOW, ScriptBudget, thread_time};
-use crate::proposal::random;
+use crate::proposal::{GuardedResult, random};
 use crate::time::{time_answer, unique_micros};
 
 /// Bytes of the commands by which scripts change keys. A command of the largest size fits.
@@ -43,7 +43,7 @@ const FREE_TIME: Duration = Duration::from_millis(1);
 #[derive(Default)]
 pub(super) struct Batch {
     /// For the first jobs, at least one. The others are left for the next batch.
-    pub(super) answers: Vec<JobResult>,
+    pub(super) answers: Vec<GuardedResult>,
     pub(super) answer_bytes: usize,
     pub(super) guards: Vec<RedisKeyGuard>,
     pub(super) steps: Vec<RedisCommand>,
@@ -233,8 +233,7 @@ impl<S: KeySource> State<S> {
 
     /// A command that a script calls.
     fn call(&mut self, words: &[Bytes], budget: &ScriptBudget) -> mlua::Result<RedisAnswer> {
-        let name = &words[0][..words[0].len().min(128)];
-        let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+        let name = command_table::lower(&words[0][..words[0].len().min(128)]);
         let Some(spoken) = RedisCommandSpec::find(&name) else {
             return Ok(match (&*name, &words[1..]) {
                 ("time", []) => {
@@ -281,7 +280,7 @@ impl<S: KeySource> State<S> {
 }
 
 fn failed(budget: &ScriptBudget, error: &TablesError) -> mlua::Error {
-    budget.refuse(error_of(&unreadable(error)))
+    budget.refuse(error_of(unreadable(error)))
 }
 
 #[cfg(test)]

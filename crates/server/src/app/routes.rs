@@ -48,7 +48,7 @@ pub(super) fn open(
         .of(grpc::admin::audit::methods)
         .of(grpc::admin::backup::methods)
         .of(|table| grpc::admin::cluster::methods(table, logging::newest))
-        .of(jeton_server_oauth::endpoints::admin::methods)
+        .of(endpoints::admin::methods)
         .of(|table| signals::admin::methods(table, Arc::clone(transmitter)))
         .of(grpc::subjects::methods);
     let watches = WatchServiceServer::new(Watches(services.clone()));
@@ -59,7 +59,7 @@ pub(super) fn open(
     ];
     let grpc = GrpcRoutes::new(dispatcher, bytes_max, &room)
         .with(streams)
-        .with(config.reflection.then(jeton_server_api::grpc::reflection::reflection))
+        .with(config.reflection.then(grpc::reflection::reflection))
         .with(sized.services())
         .with(others.services());
     let own = grpc.clone();

@@ -24,8 +24,7 @@ use jeton_server_base::services::Services;
 use jeton_server_oauth::endpoints::{Clients, Endpoints};
 use jeton_server_oauth::signals::Transmitter;
 use jeton_server_oauth::signals::push::PushDelivery;
-use jeton_server_redis;
-use jeton_server_redis::RedisServer;
+use jeton_server_redis::{RedisServer, detect_protocol};
 use jeton_storage::disk::Disk;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -89,7 +88,7 @@ impl App {
         let subjects = &config.redis_subjects;
         let redis =
             RedisServer::new(starting.progress(), Arc::clone(access), closing.clone(), subjects);
-        let connections = jeton_server_redis::detect_protocol(connections, Arc::clone(&redis));
+        let connections = detect_protocol(connections, Arc::clone(&redis));
         certificates.follow();
         parts.token_keys.follow();
         parts.client_keys.follow();
@@ -203,11 +202,8 @@ impl Parts {
             transmitter: Arc::downgrade(&transmitter),
             port: Arc::downgrade(port),
         }));
-        let clients = Clients::new(
-            config.gateway_clients.clone(),
-            self.client_keys.clone(),
-            Arc::clone(&self.clock),
-        );
+        let (configured, keys) = (config.gateway_clients.clone(), self.client_keys.clone());
+        let clients = Clients::new(configured, keys, Arc::clone(&self.clock));
         let endpoints = Endpoints { dispatcher: Arc::clone(&dispatcher), clients, token_keys };
         // Set only here.
         let _ = port.set(routes::open(config, &dispatcher, endpoints, &transmitter, health));
@@ -249,14 +245,12 @@ fn connection_limit(config: &Config) -> ConnectionLimit {
              files: raise its hard limit (ulimit -Hn, LimitNOFILE)"
         );
     }
+    // Without access control, a first request of the largest size must fit.
+    let first_bytes = config.message_bytes_max.saturating_mul(2);
     ConnectionLimit::new(&ConnectionSizes {
         connections_max,
         excess_max: open_files::excess(files),
-        // Without access control, a first request of the largest size must fit.
-        unidentified_bytes_max: config
-            .message_bytes_max
-            .saturating_mul(2)
-            .max(UNIDENTIFIED_BYTES_MAX),
+        unidentified_bytes_max: first_bytes.max(UNIDENTIFIED_BYTES_MAX),
         unread_bytes_max: memory::for_state() / 4,
     })
 }

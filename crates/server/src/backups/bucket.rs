@@ -160,17 +160,15 @@ impl Bucket {
         tokio::spawn(async move {
             let mut pieces = response.into_body().into_data_stream();
             loop {
-                let piece =
-                    match timeout_at(until.min(Instant::now() + ANSWERED_WITHIN), pieces.next())
-                        .await
-                    {
-                        Ok(None) => return,
-                        Ok(Some(Ok(piece))) if piece.len() as u64 > left => {
-                            Err(io::Error::other("the storage sends more than the backup has"))
-                        }
-                        Ok(Some(piece)) => piece.map_err(io::Error::other),
-                        Err(_) => Err(late()),
-                    };
+                let next_by = until.min(Instant::now() + ANSWERED_WITHIN);
+                let piece = match timeout_at(next_by, pieces.next()).await {
+                    Ok(None) => return,
+                    Ok(Some(Ok(piece))) if piece.len() as u64 > left => {
+                        Err(io::Error::other("the storage sends more than the backup has"))
+                    }
+                    Ok(Some(piece)) => piece.map_err(io::Error::other),
+                    Err(_) => Err(late()),
+                };
                 left -= piece.as_ref().map_or(0, |piece| piece.len() as u64);
                 let is_last = piece.is_err();
                 if sender.send(piece).await.is_err() || is_last {

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 
 use jeton_storage::disk::{Disk as _, RealDisk};
 
-use super::BackupSettings;
 use super::bucket::Bucket;
-use super::{BackupError, Steps, explain};
+use super::{BackupError, BackupSettings, Steps, explain};
 
 /// A folder, or a bucket of object storage.
 pub(super) enum Place {
@@ -33,13 +32,6 @@ impl Place {
             return Err(("backup_to", problem));
         }
         Ok(Some(Self::Folder(to.into())))
-    }
-
-    pub(super) fn folder(&self) -> Option<&Path> {
-        match self {
-            Self::Folder(folder) => Some(folder),
-            Self::Bucket(_) => None,
-        }
     }
 
     /// The names of all files there.

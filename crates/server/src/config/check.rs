@@ -1,7 +1,6 @@
 //! Bounds of settings, and how they must fit together.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use jeton_core::ids::ClusterId;
 use jeton_core::ip::IpRange;
@@ -13,21 +12,17 @@ use jeton_server_base::http_client;
 use jeton_server_base::traces::otlp;
 use jeton_tls::Mode;
 
+use super::features::advertised;
 use super::{Config, ConfigError, MIB};
 
 /// A setting that is out of bounds.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{key} {problem}")]
 pub struct Fault {
     /// The key.
     pub key: &'static str,
     /// What is wrong and what to do.
     pub problem: String,
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.key, self.problem)
-    }
 }
 
 #[derive(Default)]
@@ -213,11 +208,7 @@ impl Config {
             );
             faults.add("join", problem);
         }
-        let own = if self.peer_advertise.is_empty() {
-            self.peer_listen.to_string()
-        } else {
-            self.peer_advertise.clone()
-        };
+        let own = advertised(&self.peer_advertise, self.peer_listen);
         if self.bootstrap_expect > 1 && !seen.contains(&own) {
             let problem = format!(
                 "does not name this node, {own}: the list must be the same on all nodes, this one \

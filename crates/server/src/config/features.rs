@@ -12,6 +12,11 @@ use super::{Config, cluster_id};
 use crate::backups::BackupSettings;
 use crate::certificates::TlsSettings;
 
+/// The address at which others reach a port: its setting, or else where it listens.
+pub(super) fn advertised(setting: &str, listened: SocketAddr) -> String {
+    if setting.is_empty() { listened.to_string() } else { setting.to_owned() }
+}
+
 impl Config {
     pub(crate) fn backups(&self) -> BackupSettings {
         BackupSettings {
@@ -44,13 +49,10 @@ impl Config {
 
     /// The settings of consensus, for a node whose ports are bound to these addresses.
     pub(crate) fn node(&self, client_addr: SocketAddr, peer_addr: SocketAddr) -> NodeConfig {
-        let named = |advertised: &str, listened: SocketAddr| {
-            if advertised.is_empty() { listened.to_string() } else { advertised.to_owned() }
-        };
         let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let mut node = NodeConfig::new(self.data_dir.clone(), self.peer_listen);
-        node.peer_addr = named(&self.peer_advertise, peer_addr);
-        node.client_addr = named(&self.client_advertise, client_addr);
+        node.peer_addr = advertised(&self.peer_advertise, peer_addr);
+        node.client_addr = advertised(&self.client_advertise, client_addr);
         node.bootstrap_expect = self.bootstrap_expect;
         node.join = self.join.clone();
         let others = self.other_clusters.iter();

@@ -8,7 +8,7 @@ use jeton_core::text::hex;
 use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash};
 use toml::{Table, Value};
 
-use super::setting::{Entry, SettingError};
+use super::setting::{Entry, SettingError, quoted};
 
 /// More clients than this are refused.
 const CLIENTS_MAX: usize = 1_000;
@@ -26,17 +26,6 @@ fn kind_of(kind: Option<&str>, audience: Option<&str>) -> Result<ClientKind, &'s
             Err("has an audience, which only the kind \"resource_server\" has")
         }
         (Some(_), _) => Err("has a kind that is not \"resource_server\" or \"public\""),
-    }
-}
-
-fn kind_written(kind: &ClientKind) -> String {
-    match kind {
-        ClientKind::Confidential => String::new(),
-        ClientKind::Public => ", kind = \"public\"".to_owned(),
-        ClientKind::ResourceServer { audience } => {
-            let audience = Value::String(audience.to_string());
-            format!(", kind = \"resource_server\", audience = {audience}")
-        }
     }
 }
 
@@ -127,27 +116,28 @@ impl Entry for GatewayClient {
 }
 
 fn written(client: &GatewayClient, hash: &dyn Fn(&SecretHash) -> String) -> String {
-    let text = |text: &str| Value::String(text.to_owned()).to_string();
-    let kind = client.access_token_kind.as_deref();
-    let kind = kind.map(|kind| format!(", access_token_kind = {}", text(kind)));
-    let certificate = client.certificate.as_deref();
-    let certificate = certificate.map(|name| format!(", certificate = {}", text(name)));
+    let (kind, audience) = match &client.kind {
+        ClientKind::Confidential => (None, None),
+        ClientKind::Public => (Some("public"), None),
+        ClientKind::ResourceServer { audience } => (Some("resource_server"), Some(&**audience)),
+    };
     let hash = client.secret_sha256.as_ref().map(hash);
-    let hash = hash.map(|hash| format!(" secret_sha256 = \"{hash}\","));
-    let keys =
-        client.keys.as_ref().map(|keys| format!(", keys = {}", text(&keys.to_string_lossy())));
-    format!(
-        "{{ id = {}, tenant = {},{} revoke = \"{}\", introspect = \"{}\"{}{}{}{} }}",
-        text(&client.id),
-        text(&client.tenant),
-        hash.unwrap_or_default(),
-        client.revoke.name(),
-        client.introspect.name(),
-        kind.unwrap_or_default(),
-        kind_written(&client.kind),
-        keys.unwrap_or_default(),
-        certificate.unwrap_or_default(),
-    )
+    let keys = client.keys.as_ref().map(|keys| keys.to_string_lossy());
+    let fields = [
+        ("id", Some(&*client.id)),
+        ("tenant", Some(&*client.tenant)),
+        ("secret_sha256", hash.as_deref()),
+        ("revoke", Some(client.revoke.name())),
+        ("introspect", Some(client.introspect.name())),
+        ("access_token_kind", client.access_token_kind.as_deref()),
+        ("kind", kind),
+        ("audience", audience),
+        ("keys", keys.as_deref()),
+        ("certificate", client.certificate.as_deref()),
+    ];
+    let set =
+        fields.into_iter().filter_map(|(key, text)| Some(format!("{key} = {}", quoted(text?))));
+    format!("{{ {} }}", set.collect::<Vec<_>>().join(", "))
 }
 
 /// As they are written in the file, for people who only want to know who is there.
@@ -193,12 +183,10 @@ pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
             wrong("has the same id and tenant as an earlier entry".to_owned());
         }
         // Without the tenant in the path, id and secret say which tenant is meant.
-        let twin = |other: &&GatewayClient| {
-            other.id == client.id
-                && other.secret_sha256 == client.secret_sha256
-                && client.secret_sha256.is_some()
+        let is_twin = |other: &GatewayClient| {
+            other.id == client.id && other.secret_sha256 == client.secret_sha256
         };
-        if before.iter().any(|other| twin(&other)) {
+        if client.secret_sha256.is_some() && before.iter().any(is_twin) {
             wrong(
                 "has id and secret of another tenant's client: give it its own secret".to_owned(),
             );

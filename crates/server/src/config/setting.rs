@@ -67,7 +67,8 @@ fn found(value: &toml::Value) -> String {
     format!("the {} {value}", value.type_str())
 }
 
-fn quoted(text: &str) -> String {
+/// A text as a string of TOML.
+pub(super) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
@@ -195,12 +196,8 @@ impl<T: Entry> Setting for Vec<T> {
 impl Setting for Vec<String> {
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
         let wrong = || SettingError { want: "an array of strings", found: found(value) };
-        value
-            .as_array()
-            .ok_or_else(wrong)?
-            .iter()
-            .map(|item| item.as_str().map(str::to_owned).ok_or_else(wrong))
-            .collect()
+        let items = value.as_array().ok_or_else(wrong)?;
+        items.iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(wrong)).collect()
     }
 
     /// Separated by commas.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use jeton_server_oauth::jwt::verify::TokenKeys;
 use toml::{Table, Value};
 
-use super::setting::{Entry, SettingError};
+use super::setting::{Entry, SettingError, quoted};
 
 impl Entry for TokenKeys {
     const WANT: &'static str = "an array of tables { tenant, file }, with an issuer if need be";
@@ -25,9 +25,8 @@ impl Entry for TokenKeys {
     }
 
     fn to_toml(&self) -> String {
-        let text = |text: &str| Value::String(text.to_owned()).to_string();
-        let (tenant, file) = (text(&self.tenant), text(&self.file.display().to_string()));
-        let issuer = self.issuer.as_deref().map(|issuer| format!(", issuer = {}", text(issuer)));
+        let (tenant, file) = (quoted(&self.tenant), quoted(&self.file.display().to_string()));
+        let issuer = self.issuer.as_deref().map(|issuer| format!(", issuer = {}", quoted(issuer)));
         format!("{{ tenant = {tenant}, file = {file}{} }}", issuer.unwrap_or_default())
     }
 }

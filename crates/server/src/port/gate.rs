@@ -24,6 +24,7 @@ use std::sync::{Arc, OnceLock};
 
 use jeton_raft::bootstrap::StartProgress;
 use jeton_server_api::grpc::in_process::{LocalService, ResponseFuture};
+use jeton_server_api::http::json::Received;
 use jeton_server_base::access::{self, Access, CATCH_UP, Caller};
 use jeton_server_base::calls::{deadline, failures};
 use jeton_server_base::connections::limit::{self, ConnectionSlot, Remote};
@@ -148,7 +149,7 @@ async fn answer_late(
         return Ok(port.refuse(&request, failure));
     }
     drop(method);
-    request.extensions_mut().insert(jeton_server_api::http::json::Received(received));
+    request.extensions_mut().insert(Received(received));
     answer_with_room(&port, request).await
 }
 

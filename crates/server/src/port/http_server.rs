@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
 use jeton_server_api::grpc::in_process::LocalService;
-use jeton_server_redis::HttpConnection;
+use jeton_server_base::connections::accept::Connection;
 use jeton_wire::decode::DEADLINE_MS_MAX;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -29,7 +29,7 @@ const PENDING_RESETS_MAX: usize = 64;
 /// goodbye (`GOAWAY`), and a connection that fails its probation needs that, too.
 pub(crate) async fn serve(
     calls_per_connection_max: u32,
-    incoming: impl Stream<Item = io::Result<HttpConnection>> + Send + 'static,
+    incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
     gate: LocalService,
     mut closing: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
@@ -58,12 +58,12 @@ pub(crate) async fn serve(
         };
         let Some(connection) = connection else { break };
         let Ok(connection) = connection else { continue };
-        let (admission, mut closing) = (connection.connect_info(), closing.clone());
+        let (slot, mut closing) = (connection.connect_info(), closing.clone());
         let leaves = async move {
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => {}
-                () = admission.probation().asked_to_leave() => {}
+                () = slot.probation().asked_to_leave() => {}
             }
         };
         let one = stream::iter([io::Result::Ok(connection)]).chain(stream::pending());

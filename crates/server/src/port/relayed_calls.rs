@@ -52,20 +52,19 @@ impl RelayHandler for RelayedCalls {
             // No identity's limits count the call here. Those of its tenant do.
             called.insert(Arc::new(Caller::relay()));
             if let Some((path, message)) = relay::called(&read) {
-                if path == WhoAmIRequest::PATH {
-                    let known =
-                        leader::answer(&dispatcher.services().access, message, deadline).await;
-                    return Some(relay::answered(known));
-                }
-                if path == GetLoginHistoryRequest::PATH {
-                    return Some(relay::answered(
-                        login_history::part(dispatcher.services(), message).await,
-                    ));
-                }
-                // Called without the audit log, which contains only calls of this node's callers.
-                let service = port?.get()?.grpc.service(path)?.on_behalf_of(&called);
-                let path = PathAndQuery::from_static(path);
-                return Some(relay::answered(service.unary(&path, message, deadline).await));
+                let services = dispatcher.services();
+                let answer = match path {
+                    WhoAmIRequest::PATH => {
+                        leader::answer(&services.access, message, deadline).await
+                    }
+                    GetLoginHistoryRequest::PATH => login_history::part(services, message).await,
+                    // Called without the audit log, which contains only calls of this node's callers.
+                    _ => {
+                        let service = port?.get()?.grpc.service(path)?.on_behalf_of(&called);
+                        service.unary(&PathAndQuery::from_static(path), message, deadline).await
+                    }
+                };
+                return Some(relay::answered(answer));
             }
             let operation = relayed::asked(read)?;
             let queue = dispatcher.queue(1, &called);

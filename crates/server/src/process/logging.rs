@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::io;
 
+use jeton_server_base::audit::security_events;
 use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
@@ -165,10 +166,7 @@ impl<'a> MakeWriter<'a> for LogWriter {
     }
 
     fn make_writer_for(&'a self, meta: &Metadata<'_>) -> LogLine {
-        LogLine {
-            kept: *meta.level() <= Level::WARN
-                && meta.target() != jeton_server_base::audit::security_events::TARGET,
-        }
+        LogLine { kept: *meta.level() <= Level::WARN && meta.target() != security_events::TARGET }
     }
 }
 

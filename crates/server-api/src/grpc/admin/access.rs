@@ -6,10 +6,9 @@ use jeton_core::reply::Refusal;
 use jeton_raft::Node;
 use jeton_server_base::access::leader;
 use jeton_server_base::calls::local_state::read_state;
-use jeton_wire::check::Violation;
 use jeton_wire::identity::RequestedKey;
 use jeton_wire::pb::admin_v1 as pb;
-use jeton_wire::{Failure, identity as wire, refusal};
+use jeton_wire::{Failure, Violation, identity as wire, refusal};
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 

@@ -8,10 +8,9 @@ use jeton_raft::Consistency;
 use jeton_server_base::calls::failures;
 use jeton_server_base::calls::local_state::{reach, read_state};
 use jeton_server_base::resources::random::random;
-use jeton_wire::check::{self, Violation};
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::Asks;
-use jeton_wire::{Failure, admin, refusal, reply};
+use jeton_wire::{Failure, Violation, admin, check, refusal, reply};
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 

@@ -115,13 +115,10 @@ fn print_field(
 }
 
 fn print_value(kind: &Kind, raw: Option<Raw<'_>>, json: &mut Vec<u8>) -> Result<(), Garbled> {
-    let number = match raw {
-        Some(Raw::Number(number)) => number,
-        _ => 0,
-    };
-    let bytes = match raw {
-        Some(Raw::Bytes(bytes)) => bytes,
-        _ => &[],
+    let (number, bytes): (u64, &[u8]) = match raw {
+        Some(Raw::Number(number)) => (number, &[]),
+        Some(Raw::Bytes(bytes)) => (0, bytes),
+        None => (0, &[]),
     };
     match kind {
         Kind::Bool => json.extend_from_slice(if number == 0 { b"false" } else { b"true" }),

@@ -1,4 +1,5 @@
-//! Sends reads to the leader if this node can't keep up. The service `for_others` is the other end.
+//! Sends reads to the leader if this node can't keep up. `RelayedCalls` in `jeton-server` is the
+//! other end.
 
 use std::sync::Arc;
 
