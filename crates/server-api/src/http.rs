@@ -14,6 +14,7 @@
 mod batch;
 pub mod body;
 mod console;
+mod empty_criteria;
 pub mod form;
 pub mod fuzzing;
 pub mod json;
@@ -22,14 +23,10 @@ pub mod paths;
 pub mod probes;
 pub mod problem;
 mod request_id;
-pub mod server_sent_events;
-
-mod empty_criteria;
 mod router;
+pub mod server_sent_events;
 mod transcode;
 
-pub use openapi::Comments;
-pub use openapi::document as openapi;
-
 pub use json::JsonApi;
+pub use openapi::{Comments, document as openapi};
 pub use router::HttpRouter;

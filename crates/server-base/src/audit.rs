@@ -38,16 +38,15 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 use tracing::{debug, error};
 
-use self::quota::LineQuota;
-use crate::metrics::AuditLines;
-use crate::traces::context::Trace;
-
 use self::files::Log;
 pub use self::files::{FileLimits, files};
 pub use self::line::{AuditEvent, Outcome};
 pub(crate) use self::operator_calls::{is_audited, is_refusal, outcome_of};
+use self::quota::LineQuota;
 pub use self::request_json::{operation, shown};
 use self::writer::{AuditWriter, Job, WriterEvent};
+use crate::metrics::AuditLines;
+use crate::traces::context::Trace;
 
 /// How often the node sends the log's last line to the cluster.
 const REPORT_EVERY: Duration = Duration::from_secs(1);

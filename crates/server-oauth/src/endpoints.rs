@@ -15,12 +15,11 @@ mod clients;
 mod error;
 mod global_revocation;
 mod introspect;
-mod visibility;
-
 mod reference_tokens;
 mod revoke;
 pub mod settings;
 mod signed_tokens;
+mod visibility;
 
 use std::sync::Arc;
 

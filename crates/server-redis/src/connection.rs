@@ -47,6 +47,8 @@ const TENANT: &str = "default";
 const CONNECTION_WAIT: Duration = Duration::from_millis(400);
 /// The error for a connection beyond the limit.
 const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached: use another node";
+/// The error for a client that must log in first.
+const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
 /// Requests that are taken at once.
 const REQUESTS_MAX: usize = 1_000;
 /// Bytes that are read at once.
@@ -201,12 +203,7 @@ impl Session {
                     _ => return,
                 }
             }
-            // Without access control, a complete request identifies its caller.
-            if !self.server.access.is_on() && !taken.is_empty() {
-                self.slot.remote.identify();
-            }
-            // Beyond the limit, the requests are replaced by an error that ends the connection.
-            if !self.slot.is_within_limit() {
+            if !self.is_within_limit(&taken) {
                 taken.clear();
                 broken = Some(RedisError::new(TOO_MANY_CLIENTS));
             }
@@ -228,6 +225,15 @@ impl Session {
                 input = self.server.pinned.claim(None);
             }
         }
+    }
+
+    /// Whether the connection is within the limit, so that these complete requests may pass.
+    /// Without access control, any of them identifies its caller.
+    fn is_within_limit(&self, requests: &[Request]) -> bool {
+        if !self.server.access.is_on() && !requests.is_empty() {
+            self.slot.remote.identify();
+        }
+        self.slot.is_within_limit()
     }
 
     async fn answer(
@@ -371,7 +377,7 @@ impl Session {
         match (admission.admit_after_catch_up(&self.caller, tenant, action, until).await, tenant) {
             (Ok(_), Some(tenant)) => Ok(tenant.clone()),
             (Err(failure), Some(_)) => Err(error_of(failure)),
-            (_, None) => Err(RedisError::new("NOAUTH Authentication required.")),
+            (_, None) => Err(RedisError::new(NOT_LOGGED_IN)),
         }
     }
 

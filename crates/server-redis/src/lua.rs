@@ -10,23 +10,6 @@ mod errors;
 mod globals;
 mod matcher;
 mod patterns;
-
-/// One script with its arguments.
-#[derive(Clone, Default)]
-pub(crate) struct Script {
-    pub(crate) digest: Arc<str>,
-    pub(crate) text: Bytes,
-    pub(crate) keys: Vec<Bytes>,
-    pub(crate) args: Vec<Bytes>,
-    pub(crate) only_reads: bool,
-}
-
-/// The digest by which clients of Redis name scripts.
-pub(crate) fn sha1(text: &[u8]) -> String {
-    use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-    hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref())
-}
-
 #[cfg(test)]
 mod tests;
 mod values;
@@ -58,6 +41,22 @@ const NAME: &str = "@user_script";
 
 /// Runs a command that a script calls. It has at least one word.
 pub(crate) type Commands = Rc<dyn Fn(&[Bytes]) -> mlua::Result<RedisAnswer>>;
+
+/// One script with its arguments.
+#[derive(Clone, Default)]
+pub(crate) struct Script {
+    pub(crate) digest: Arc<str>,
+    pub(crate) text: Bytes,
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) args: Vec<Bytes>,
+    pub(crate) only_reads: bool,
+}
+
+/// The digest by which clients of Redis name scripts.
+pub(crate) fn sha1(text: &[u8]) -> String {
+    use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+    hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref())
+}
 
 /// A Lua state in which the scripts of one job run.
 pub(crate) struct Interpreter {

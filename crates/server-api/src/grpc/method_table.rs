@@ -1,5 +1,5 @@
 //! The table of unary and streaming methods that are not operations. It does what all of them need:
-//! sizes, deadlines and admission.
+//! sizes, deadlines, admission, and the relay of reads to the leader.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -52,11 +52,6 @@ impl<Q: Asks> Call<Q> {
     /// Changes something that has versions, and returns its new version.
     pub async fn change(&self, operation: Operation) -> Result<u64, Failure> {
         self.permit.change(&self.services.node, operation, self.until).await
-    }
-
-    /// The leader's answer to a read, if this node can't keep up.
-    pub async fn relayed(&self) -> Option<MethodResult<Q::Response>> {
-        relay::call(&self.services.node, &self.asked, self.until).await
     }
 
     /// Reads the state after a read barrier.
@@ -121,6 +116,9 @@ impl MethodTable {
                     tenant(&asked).map(check::tenant).transpose().map_err(Failure::from)?;
                 let caller = access::caller(&extensions);
                 let permit = admit(&services, &caller, tenant.as_ref(), Q::PATH).await?;
+                if let Some(relayed) = relay::call(&services.node, &asked, until).await {
+                    return Ok(Response::new(relayed?));
+                }
                 Ok(Response::new(answer(Call { asked, services, caller, permit, until }).await?))
             })
         })

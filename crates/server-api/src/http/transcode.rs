@@ -16,12 +16,12 @@ mod print;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use jeton_server_base::calls::descriptors::API;
 use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor, MessageDescriptor};
 
 pub(super) use self::field_names::as_json_names;
 pub(super) use self::parse::{Parsed, parse};
 pub(super) use self::print::{Garbled, print};
-use jeton_server_base::calls::descriptors::API;
 
 /// Prefix of the API's message names.
 const OWN: &str = "jeton.";

@@ -17,9 +17,8 @@ use jeton_wire::rpc::client::Asks;
 use prost::Message as _;
 use tokio::time::Instant;
 
-/// The methods that are relayed. All of them only read.
-const METHODS: [&str; 9] = [
-    admin_v1::WhoAmIRequest::PATH,
+/// The methods that the leader answers for a node that can't keep up. All of them only read.
+const READS: [&str; 7] = [
     admin_v1::GetTenantRequest::PATH,
     admin_v1::ListTenantsRequest::PATH,
     admin_v1::ListRecordKindsRequest::PATH,
@@ -27,17 +26,18 @@ const METHODS: [&str; 9] = [
     admin_v1::ListOauthClientsRequest::PATH,
     admin_v1::ListIssuersRequest::PATH,
     admin_v1::ListStreamsRequest::PATH,
-    v1::GetLoginHistoryRequest::PATH,
 ];
+/// The methods that a node calls for a part of its own answer. They only read, too.
+const PARTS: [&str; 2] = [admin_v1::WhoAmIRequest::PATH, v1::GetLoginHistoryRequest::PATH];
 
-/// Lets the leader answer one of [`METHODS`], if this node can't keep up. `None`: it can, or the
-/// leader gave no answer.
+/// Lets the leader answer a call, if this node can't keep up. `None`: it can, the method is not
+/// one of [`READS`], or the leader gave no answer.
 pub async fn call<Q: Asks>(
     node: &Node,
     message: &Q,
     deadline: Instant,
 ) -> Option<Result<Q::Response, Failure>> {
-    if !node.lags() {
+    if !READS.contains(&Q::PATH) || !node.lags() {
         return None;
     }
     let answered = ask(node, Q::PATH, &message.encode_to_vec(), deadline).await?;
@@ -55,7 +55,7 @@ pub(crate) async fn ask(
     Some(answer_in(answered))
 }
 
-/// Lets all other members answer one of [`METHODS`]. `None`: that member gave no answer.
+/// Lets all other members answer one of [`PARTS`]. `None`: that member gave no answer.
 pub async fn ask_others<Q: Asks>(
     node: &Node,
     message: &Q,
@@ -80,11 +80,11 @@ fn answer_in(mut answered: Bytes) -> Result<Bytes, Failure> {
     }
 }
 
-/// The leader's side: the path and the message of a call of one of [`METHODS`].
+/// The leader's side: the path and the message of a call of one of [`READS`] or [`PARTS`].
 pub fn called(read: &Bytes) -> Option<(&'static str, Bytes)> {
     let [0, len, rest @ ..] = &read[..] else { return None };
     let path = rest.get(..usize::from(*len))?;
-    let path = METHODS.into_iter().find(|method| method.as_bytes() == path)?;
+    let path = READS.into_iter().chain(PARTS).find(|method| method.as_bytes() == path)?;
     Some((path, read.slice(2 + path.len()..)))
 }
 
@@ -108,7 +108,7 @@ mod tests {
             let head = [0, u8::try_from(path.len()).expect("short")];
             Bytes::from([&head[..], path.as_bytes(), b"message"].concat())
         };
-        for method in METHODS {
+        for method in READS.into_iter().chain(PARTS) {
             assert_eq!(called(&call(method)), Some((method, Bytes::from_static(b"message"))));
         }
         for other in ["/jeton.admin.v1.AccessService/SetIdentity", "/", ""] {

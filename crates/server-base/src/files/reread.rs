@@ -1,8 +1,9 @@
 //! Rereads files that others replace while the node runs, such as certificates and keys.
 
-use jeton_tls::waiting::aside;
 use std::sync::Arc;
 use std::time::Duration;
+
+use jeton_tls::waiting::aside;
 use tracing::error;
 
 /// How often the files are checked.

@@ -46,6 +46,12 @@ enum Token {
     Opaque(Zeroizing<String>),
 }
 
+impl std::fmt::Debug for MintedToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MintedToken").field("tenant", &self.tenant).finish_non_exhaustive()
+    }
+}
+
 /// Mints the token that a request leaves to the node. The request then contains only what may be
 /// stored.
 pub(crate) fn mint(

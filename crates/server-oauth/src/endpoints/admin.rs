@@ -49,9 +49,6 @@ async fn remove_oauth_client(
 async fn list_oauth_clients(
     call: Call<pb::ListOauthClientsRequest>,
 ) -> MethodResult<pb::ListOauthClientsResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     catch_up(&call.services.node, call.until).await?;
     let all = kept(&call.services.node, None)?;
     let clients = all.iter().map(|(tenant, id, kept)| wire::to_pb(tenant, id, kept)).collect();

@@ -61,18 +61,14 @@ pub(super) async fn answer(
     Path(tenant): Path<String>,
     request: Request,
 ) -> Result<StatusCode, Problem> {
-    revoke(&endpoints, &tenant, request).await.map(|()| StatusCode::NO_CONTENT)
-}
-
-async fn revoke(endpoints: &Arc<Endpoints>, tenant: &str, request: Request) -> Result<(), Problem> {
     let received = Instant::now();
     let (parts, body) = request.into_parts();
     let until = received + json::deadline(&parts.headers)?;
-    let tenant = check::tenant(tenant)?;
+    let tenant = check::tenant(&tenant)?;
     if !body::is_of_type(&parts.headers, "application/json") {
         return Err(Problem::unsupported_media_type("application/json"));
     }
-    let caller = identify(endpoints, &tenant, &parts, until).await?;
+    let caller = identify(&endpoints, &tenant, &parts, until).await?;
     // Its operations are admitted one by one, and count then.
     let action =
         Action::method(v1::RevokeWhereRequest::PATH).for_clients_with(ClientRight::RevokeAny);
@@ -90,7 +86,7 @@ async fn revoke(endpoints: &Arc<Endpoints>, tenant: &str, request: Request) -> R
     let (Subject::Opaque { id: subject }
     | Subject::Email { email: subject }
     | Subject::IssSub { sub: subject }) = asked.sub_id;
-    let is_known = is_known(endpoints, &tenant, &subject, &caller, until).await?;
+    let is_known = is_known(&endpoints, &tenant, &subject, &caller, until).await?;
     let revocation = v1::RevokeWhereRequest {
         tenant: tenant.to_string(),
         request: Some(fresh_name().map_err(OAuthError::into_failure)?),
@@ -104,7 +100,7 @@ async fn revoke(endpoints: &Arc<Endpoints>, tenant: &str, request: Request) -> R
                      name that the authorization server gives it";
         return Err(unexecuted(Code::NotFound, reason::NOT_FOUND, words).into());
     }
-    Ok(())
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// The caller: an identity with its API key, or an OAuth client.

@@ -131,9 +131,6 @@ async fn remove_issuer(
 }
 
 async fn list_issuers(call: Call<pb::ListIssuersRequest>) -> MethodResult<pb::ListIssuersResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let mut all = call.read_rows(|rows, _| issuer::all(rows)).await?;
     all.retain(|(tenant, _)| call.asked.tenant.is_empty() || tenant.as_str() == call.asked.tenant);
     let issuers = all.iter().map(|(tenant, kept)| wire::issuer_to_pb(tenant, kept)).collect();
@@ -227,9 +224,6 @@ async fn remove_stream(
 
 async fn list_streams(call: Call<pb::ListStreamsRequest>) -> MethodResult<pb::ListStreamsResponse> {
     let tenant = check::tenant(&call.asked.tenant)?;
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let mut streams = Vec::new();
     for (id, _) in call.read_rows(|rows, _| stream::of_tenant(rows, &tenant)).await? {
         streams.push(show(&call.services, &tenant, &id).await?);

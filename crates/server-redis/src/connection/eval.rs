@@ -6,7 +6,7 @@ use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisAnswer;
 use jeton_server_base::admission::Permit;
 
-use super::{CommandResult, Session};
+use super::{CommandResult, NOT_LOGGED_IN, Session};
 use crate::command_table::lower;
 use crate::lua::{Script, sha1};
 use crate::pinned_memory::{bytes_of, copies};
@@ -77,10 +77,7 @@ impl Session {
 
     /// `SCRIPT`.
     pub(crate) fn script_texts(&self, what: &str, args: &[Bytes]) -> CommandResult {
-        let tenant = self
-            .tenant
-            .as_ref()
-            .ok_or_else(|| RedisError::new("NOAUTH Authentication required."))?;
+        let tenant = self.tenant.as_ref().ok_or_else(|| RedisError::new(NOT_LOGGED_IN))?;
         let cache = &self.server.scripts.cache;
         Ok(match (what, args) {
             ("load", [text]) => {

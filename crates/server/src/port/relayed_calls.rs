@@ -58,7 +58,7 @@ impl RelayHandler for RelayedCalls {
                         leader::answer(&services.access, message, deadline).await
                     }
                     GetLoginHistoryRequest::PATH => login_history::part(services, message).await,
-                    // Called without the audit log, which contains only calls of this node's callers.
+                    // Without the audit log, which contains only calls of this node's callers.
                     _ => {
                         let service = port?.get()?.grpc.service(path)?.on_behalf_of(&called);
                         service.unary(&PathAndQuery::from_static(path), message, deadline).await

@@ -50,9 +50,6 @@ async fn remove_identity(
 async fn list_identities(
     call: Call<pb::ListIdentitiesRequest>,
 ) -> MethodResult<pb::ListIdentitiesResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let all = call.read_rows(|rows, _| identity::identities(rows)).await?;
     let identities = all.iter().map(|(name, kept)| wire::to_pb(name, kept)).collect();
     Ok(pb::ListIdentitiesResponse { identities })

@@ -69,17 +69,11 @@ async fn set_tenant(call: Call<pb::SetTenantRequest>) -> MethodResult<pb::SetTen
 }
 
 async fn get_tenant(call: Call<pb::GetTenantRequest>) -> MethodResult<pb::GetTenantResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let view = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?;
     Ok(pb::GetTenantResponse { tenant: Some(admin::tenant(&view)) })
 }
 
 async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::ListTenantsResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let size = page_size(call.asked.page_size)?;
     let after = match call.asked.page_token.as_str() {
         "" => None,
@@ -131,9 +125,6 @@ async fn set_record_kind(
 async fn list_record_kinds(
     call: Call<pb::ListRecordKindsRequest>,
 ) -> MethodResult<pb::ListRecordKindsResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let tenant = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?.tenant;
     let kinds = read_state(&call.services.node, |rows, _| read::record_kinds(rows, &tenant))?;
     let kinds = kinds.iter().map(|(kind, settings)| admin::record_kind(kind, settings));
