@@ -6,10 +6,9 @@ use jeton_core::reply::Refusal;
 use jeton_raft::Node;
 use jeton_server_base::access::leader;
 use jeton_server_base::calls::local_state::read_state;
-use jeton_wire::check::Violation;
 use jeton_wire::identity::RequestedKey;
 use jeton_wire::pb::admin_v1 as pb;
-use jeton_wire::{Failure, identity as wire, refusal};
+use jeton_wire::{Failure, Violation, identity as wire, refusal};
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
@@ -51,9 +50,6 @@ async fn remove_identity(
 async fn list_identities(
     call: Call<pb::ListIdentitiesRequest>,
 ) -> MethodResult<pb::ListIdentitiesResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let all = call.read_rows(|rows, _| identity::identities(rows)).await?;
     let identities = all.iter().map(|(name, kept)| wire::to_pb(name, kept)).collect();
     Ok(pb::ListIdentitiesResponse { identities })

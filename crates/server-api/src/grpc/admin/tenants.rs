@@ -8,10 +8,9 @@ use jeton_raft::Consistency;
 use jeton_server_base::calls::failures;
 use jeton_server_base::calls::local_state::{reach, read_state};
 use jeton_server_base::resources::random::random;
-use jeton_wire::check::{self, Violation};
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::Asks;
-use jeton_wire::{Failure, admin, refusal, reply};
+use jeton_wire::{Failure, Violation, admin, check, refusal, reply};
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
@@ -70,17 +69,11 @@ async fn set_tenant(call: Call<pb::SetTenantRequest>) -> MethodResult<pb::SetTen
 }
 
 async fn get_tenant(call: Call<pb::GetTenantRequest>) -> MethodResult<pb::GetTenantResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let view = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?;
     Ok(pb::GetTenantResponse { tenant: Some(admin::tenant(&view)) })
 }
 
 async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::ListTenantsResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let size = page_size(call.asked.page_size)?;
     let after = match call.asked.page_token.as_str() {
         "" => None,
@@ -132,9 +125,6 @@ async fn set_record_kind(
 async fn list_record_kinds(
     call: Call<pb::ListRecordKindsRequest>,
 ) -> MethodResult<pb::ListRecordKindsResponse> {
-    if let Some(answer) = call.relayed().await {
-        return answer;
-    }
     let tenant = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?.tenant;
     let kinds = read_state(&call.services.node, |rows, _| read::record_kinds(rows, &tenant))?;
     let kinds = kinds.iter().map(|(kind, settings)| admin::record_kind(kind, settings));
