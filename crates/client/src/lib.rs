@@ -75,7 +75,7 @@ mod suspension;
 mod watch;
 
 // What combines several operations.
-mod flight;
+mod single_flight;
 mod transact;
 mod view;
 
@@ -88,7 +88,6 @@ pub use entropy::{Entropy, EntropyError, OsEntropy, SeededEntropy};
 pub use envelope::{RecordSealError, RecordSecret};
 pub use error::{Error, Violation};
 pub use family::{Check, FamilyUpdate, NewFamily, RotateContext};
-pub use flight::{FlightError, Landed, SingleFlight};
 pub use id::IntoId;
 pub use jeton_core::access::{Access, Basis, Claims, Denied};
 pub use jeton_core::command::{
@@ -133,6 +132,7 @@ pub use revocation::{Cut, RevokedMatching};
 #[expect(deprecated, reason = "programs that name it go on working")]
 pub use session::SessionOver;
 pub use session::{NewSession, SessionChange, SessionEnded, SessionMade, SessionUsed, Sessions};
+pub use single_flight::{FlightError, Landed, SingleFlight};
 pub use suspension::Held;
 pub use tls::Tls;
 pub use token::{Issued, RefreshToken};

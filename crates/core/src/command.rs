@@ -34,9 +34,9 @@ pub(crate) mod personal_data;
 mod record;
 mod redis;
 mod revocation;
-mod revoking;
 mod session;
 pub(crate) mod signals;
+mod skip_impact;
 mod transact;
 
 use std::fmt;

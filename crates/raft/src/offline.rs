@@ -36,10 +36,10 @@ use jeton_core::codec::DecodeError;
 use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId};
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
+use jeton_storage::encrypted_backup::SealedError;
 use jeton_storage::encryption::{self, EncryptionError};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 use jeton_storage::ownership::{OwnershipError, Parts};
-use jeton_storage::sealed::SealedError;
 use jeton_storage::state::{BackupReader, Marker, State, StateError, StateOptions, base_of_backup};
 
 use crate::host::random;
@@ -49,8 +49,8 @@ use crate::time::clock::{Clock, SystemClock};
 use crate::types::encoding::{encode_log_id, encode_vote};
 use crate::types::{Member, NodeId, RaftMembership, Vote, log_id};
 use file::Source;
+pub use jeton_storage::encrypted_backup::Passphrase;
 pub use jeton_storage::encryption::OperatorKeys;
-pub use jeton_storage::sealed::Passphrase;
 
 pub use file::Incoming;
 pub(crate) use file::Writer;

@@ -9,7 +9,7 @@
 //! There is no queue. Pending events are made from the feed each time they are sent, and only the
 //! progress of each receiver is stored. So a slow or unreachable receiver costs one row, and a new
 //! leader continues where the old one stopped. An event always has the same `jti`, whichever node
-//! sends it. `retries.rs` has those that a receiver did not accept.
+//! sends it. `retry_schedule.rs` has those that a receiver did not accept.
 
 pub mod admin;
 pub(crate) mod events;
@@ -17,8 +17,8 @@ pub mod http;
 pub(crate) mod outbox;
 pub mod push;
 mod receiver_auth;
-pub(crate) mod refused_events;
-pub(crate) mod retries;
+pub(crate) mod report_refusal;
+pub(crate) mod retry_schedule;
 pub(crate) mod status_list;
 
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use prost::Message as _;
 
 use self::status_list::StatusLists;
 use crate::jwt::verify::TokenVerifier;
-use crate::signals::retries::Retries;
+use crate::signals::retry_schedule::Retries;
 
 /// The transmitter of a started node, as Shared Signals calls the sender of events.
 pub struct Transmitter {

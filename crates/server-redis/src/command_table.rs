@@ -55,127 +55,35 @@ const SERVER: &str = "operators of Jeton use its own commands, see `jeton --help
 const ONE_BY_ONE: &str = "Jeton doesn't have this way to combine or sort values";
 const FIELDS: &str = "fields of a hash can't expire here: use a key for each";
 
-/// Commands of Redis that are refused, by the reason.
-const REFUSED: [(&str, &[&str]); 6] = [
+/// Commands of Redis that are refused, by the reason. Blanks separate their names.
+const REFUSED: [(&str, &str); 6] = [
     (
         FIELDS,
-        &[
-            "hexpire",
-            "hpexpire",
-            "hexpireat",
-            "hpexpireat",
-            "hexpiretime",
-            "hpexpiretime",
-            "httl",
-            "hpttl",
-            "hpersist",
-            "hsetex",
-            "hgetex",
-        ],
+        "hexpire hpexpire hexpireat hpexpireat hexpiretime hpexpiretime httl hpttl hpersist \
+         hsetex hgetex",
     ),
     (
         QUEUES,
-        &[
-            "blpop",
-            "brpop",
-            "blmove",
-            "blmpop",
-            "brpoplpush",
-            "bzpopmin",
-            "bzpopmax",
-            "bzmpop",
-            "xadd",
-            "xread",
-            "xreadgroup",
-            "xgroup",
-            "xack",
-            "xlen",
-            "xrange",
-            "xrevrange",
-            "xdel",
-            "xtrim",
-            "xinfo",
-            "xpending",
-            "xclaim",
-            "xautoclaim",
-            "xsetid",
-        ],
+        "blpop brpop blmove blmpop brpoplpush bzpopmin bzpopmax bzmpop xadd xread xreadgroup \
+         xgroup xack xlen xrange xrevrange xdel xtrim xinfo xpending xclaim xautoclaim xsetid",
     ),
-    (PUB_SUB, &["publish", "spublish", "pubsub", "subscribe", "psubscribe", "ssubscribe"]),
+    (PUB_SUB, "publish spublish pubsub subscribe psubscribe ssubscribe"),
     (
         OTHERS,
-        &[
-            "setbit",
-            "getbit",
-            "bitcount",
-            "bitpos",
-            "bitop",
-            "bitfield",
-            "bitfield_ro",
-            "pfadd",
-            "pfcount",
-            "pfmerge",
-            "geoadd",
-            "geodist",
-            "geohash",
-            "geopos",
-            "georadius",
-            "geosearch",
-            "geosearchstore",
-            "georadiusbymember",
-            "module",
-            "function",
-            "fcall",
-            "fcall_ro",
-        ],
+        "setbit getbit bitcount bitpos bitop bitfield bitfield_ro pfadd pfcount pfmerge geoadd \
+         geodist geohash geopos georadius geosearch geosearchstore georadiusbymember module \
+         function fcall fcall_ro",
     ),
     (
         SERVER,
-        &[
-            "migrate",
-            "dump",
-            "restore",
-            "object",
-            "debug",
-            "monitor",
-            "replicaof",
-            "slaveof",
-            "shutdown",
-            "save",
-            "bgsave",
-            "bgrewriteaof",
-            "failover",
-            "acl",
-            "slowlog",
-            "latency",
-            "memory",
-            "psync",
-            "sync",
-            "replconf",
-            "swapdb",
-            "move",
-            "waitaof",
-        ],
+        "migrate dump restore object debug monitor replicaof slaveof shutdown save bgsave \
+         bgrewriteaof failover acl slowlog latency memory psync sync replconf swapdb move \
+         waitaof",
     ),
     (
         ONE_BY_ONE,
-        &[
-            "sort",
-            "sort_ro",
-            "lcs",
-            "lmpop",
-            "zmpop",
-            "zunion",
-            "zunionstore",
-            "zinter",
-            "zinterstore",
-            "zintercard",
-            "zdiff",
-            "zdiffstore",
-            "zrangestore",
-            "zrandmember",
-            "hgetdel",
-        ],
+        "sort sort_ro lcs lmpop zmpop zunion zunionstore zinter zinterstore zintercard zdiff \
+         zdiffstore zrangestore zrandmember hgetdel",
     ),
 ];
 
@@ -205,6 +113,6 @@ pub(crate) fn in_script(name: &str) -> RedisError {
 /// A command that Jeton doesn't have, and why.
 pub(crate) fn reason(name: &str) -> Option<(&'static str, &'static str)> {
     REFUSED.iter().find_map(|(why, names)| {
-        names.iter().find(|known| **known == name).map(|known| (*known, *why))
+        names.split(' ').find(|known| *known == name).map(|known| (known, *why))
     })
 }

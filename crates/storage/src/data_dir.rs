@@ -12,7 +12,7 @@
 //! <data>/logins/ the history of logins: see [`crate::history`]
 //! <data>/KEYS    only if files are encrypted: see [`crate::encryption`]
 //! <data>/LIVES   distinguishes this directory, and those of other members, from old copies:
-//!                see [`crate::lives`]
+//!                see [`crate::incarnations`]
 //! <data>/SKIPPED only after an operator has skipped commands: their ids
 //! <data>/APPLYING only while a start applies the log again: the current command
 //! <data>/…       the log and the state, created after the stamp
@@ -34,11 +34,10 @@
 //!
 //! This module never reads what other modules keep in the directory.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, io};
 
 use jeton_core::ids::ClusterId;
 use parking_lot::{Mutex, MutexGuard};

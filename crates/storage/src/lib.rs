@@ -12,11 +12,11 @@ pub mod disk;
 
 // The data directory and its small files.
 pub mod data_dir;
+pub mod incarnations;
 pub mod init_plan;
-pub mod lives;
 
+pub mod encrypted_backup;
 pub mod encryption;
-pub mod sealed;
 
 // What a node stores.
 pub mod history;

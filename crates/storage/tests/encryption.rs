@@ -14,9 +14,9 @@ use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables as _, Tables as _};
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect};
 use jeton_storage::disk::{Disk, Loss, MemDisk};
+use jeton_storage::encrypted_backup::{Cost, Passphrase};
 use jeton_storage::encryption::{self, EncryptedDisk, EncryptionError, Keyring, OperatorKeys};
 use jeton_storage::log::{LogOptions, RaftLog};
-use jeton_storage::sealed::{Cost, Passphrase};
 use jeton_storage::state::{Marker, State, StateOptions};
 
 const DIR: &str = "/data";

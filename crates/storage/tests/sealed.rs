@@ -8,7 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jeton_storage::disk::{Disk, DiskFile, MemDisk};
-use jeton_storage::sealed::{Cost, Passphrase, SealedError, SealedFile, SealedWriter, is_sealed};
+use jeton_storage::encrypted_backup::{
+    Cost, Passphrase, SealedError, SealedFile, SealedWriter, is_sealed,
+};
 
 /// Cheap: what is tested is not how long it takes.
 const CHEAP: Cost = Cost(4);

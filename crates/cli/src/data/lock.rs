@@ -1,7 +1,7 @@
 //! `jeton lock`: locks that expire by themselves, for scripts and operators.
 
 pub mod guard;
-mod tree;
+mod process_tree;
 
 use std::ffi::OsString;
 use std::time::Duration;

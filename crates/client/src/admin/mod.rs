@@ -14,7 +14,6 @@
 
 mod audit;
 mod backup;
-mod everywhere;
 mod identities;
 mod logins;
 mod oauth_clients;
@@ -23,6 +22,7 @@ mod signals;
 mod status;
 mod subjects;
 mod tenants;
+mod wait_for_all;
 
 use std::time::Duration;
 
@@ -37,7 +37,6 @@ use tonic::{Code, Streaming};
 
 pub use audit::{AuditChain, AuditLine, AuditLogStream};
 pub use backup::BackupStream;
-pub use everywhere::Pending;
 pub use identities::{Caller, HeldKey, Identity};
 pub use logins::{LoginHistory, MemberHistory, WhoseLogins};
 pub use oauth_clients::OauthClient;
@@ -46,6 +45,7 @@ pub use signals::{Delivery, DeliveryProblem, Issuer, IssuerChange, SigningKey, S
 pub use status::{ClusterStatus, Member, MemberReport, NodeState, Problem};
 pub use subjects::{Erased, KeptRow, SubjectPage};
 pub use tenants::TenantPage;
+pub use wait_for_all::Pending;
 
 use crate::api_key::KeyedChannel;
 use crate::client::{Calling, Client, Deadline, Make};

@@ -15,8 +15,8 @@
 //! remembered reply contains its place; the grant then replaces it. The queue is part of the state,
 //! so a crash does not change it.
 
-use super::loaded::LoadedLock;
 use super::row::Waiter;
+use super::transitions::LoadedLock;
 use crate::codec::{decode_row, read_row};
 use crate::command::{Acquire, Command, Operation, RequestName, Withdraw};
 use crate::context::Context;

@@ -5,8 +5,8 @@
 //! The index by lease time has exactly one entry for each held lock, each waiter and each result.
 //! The command can be repeated: a crash leaves it either undone or done.
 
-use super::loaded::LoadedLock;
 use super::row::Waiter;
+use super::transitions::LoadedLock;
 use super::{schedule, unschedule};
 use crate::codec::decode_row;
 use crate::command::Sweep;

@@ -1,8 +1,8 @@
 //! Commands of lock holders: `Renew`, `Release`, `Publish`. All of them compare lock, holder and
 //! fence. A holder that is too late gets `LOST`, and changes nothing of the next holder's lease.
 
-use super::loaded::LoadedLock;
 use super::row::Landed;
+use super::transitions::LoadedLock;
 use super::{schedule, unschedule};
 use crate::codec::{decode_row, encode};
 use crate::command::{Publish, Release, Renew};

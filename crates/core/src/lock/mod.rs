@@ -22,8 +22,8 @@
 pub(crate) mod acquire;
 pub(crate) mod expire;
 pub(crate) mod hold;
-mod loaded;
 mod row;
+mod transitions;
 pub(crate) mod view;
 
 use crate::codec::{FORMAT, read_row};

@@ -27,7 +27,7 @@
 //! Like the whole crate, this module has no side effects. Time and ids come from the caller. The
 //! code that writes the rows is responsible for what a crash leaves behind.
 
-mod lasting;
+mod restorable_records;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,7 @@ use crate::tables::digest::row_digest;
 use crate::tables::{Pages, Tables, TablesError};
 use crate::tenant::{self, Restored, TenantRow};
 
-pub use lasting::LastingRecord;
+pub use restorable_records::LastingRecord;
 
 /// The lifetime of proofs that a restore assumes if the operator gives none.
 pub const PROOFS_LIVE: DurationMs = DurationMs::from_secs(24 * 3_600);

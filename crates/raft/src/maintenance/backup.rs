@@ -15,8 +15,8 @@ use bytes::Bytes;
 use jeton_core::backup::{self, Header};
 use jeton_storage::background;
 use jeton_storage::disk::{Disk, DiskFile};
+use jeton_storage::encrypted_backup::Passphrase;
 use jeton_storage::encryption::OperatorKeys;
-use jeton_storage::sealed::Passphrase;
 use jeton_storage::state::{Marker, write_backup};
 use tokio::sync::mpsc;
 

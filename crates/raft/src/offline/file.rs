@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jeton_storage::disk::{Disk, DiskFile, RealDisk};
-use jeton_storage::sealed::{self, Cost, Passphrase, SealedFile, SealedWriter};
+use jeton_storage::encrypted_backup::{self, Cost, Passphrase, SealedFile, SealedWriter};
 use jeton_storage::state::{BackupReader, publish_backup};
 
 use super::{OfflineError, OperatorKeys, Verified, io_error, random, verify, with_keys};
@@ -28,7 +28,8 @@ impl Source {
     ) -> Result<Self, OfflineError> {
         let file = disk.open_to_read(path).map_err(io_error("open", path))?;
         let bytes = file.len().map_err(io_error("read", path))?;
-        let encrypted = sealed::is_sealed(file.as_ref()).map_err(io_error("read", path))?;
+        let encrypted =
+            encrypted_backup::is_sealed(file.as_ref()).map_err(io_error("read", path))?;
         let file = match (encrypted, passphrase) {
             (false, None) => file,
             (true, Some(passphrase)) => {

@@ -15,7 +15,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use jeton_storage::background;
 use jeton_storage::disk::DiskFile;
-use jeton_storage::sealed::{Cost, Passphrase, starts_sealed};
+use jeton_storage::encrypted_backup::{Cost, Passphrase, starts_sealed};
 use parking_lot::Mutex;
 
 use super::file::{Source, Writer};

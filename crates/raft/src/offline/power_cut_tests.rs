@@ -15,7 +15,7 @@ use jeton_core::tables::ReadTables as _;
 use jeton_core::tables::digest::row_digest;
 use jeton_storage::data_dir::Stamp;
 use jeton_storage::disk::{Loss, MemDisk};
-use jeton_storage::sealed::Cost;
+use jeton_storage::encrypted_backup::Cost;
 use jeton_storage::state::write_backup;
 
 use super::*;

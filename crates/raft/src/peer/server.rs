@@ -6,7 +6,7 @@
 //! doesn't wait for connections that would stay open for ever.
 
 pub(crate) mod forwarded;
-pub(crate) mod raft_rpc;
+pub(crate) mod openraft_calls;
 pub(crate) mod receive_snapshot;
 pub(crate) mod routes;
 
@@ -19,6 +19,7 @@ use jeton_core::ids::{Position, UnixMs};
 use jeton_core::level::Level;
 use jeton_storage::data_dir::Incarnation;
 use jeton_tls::{ConnectionInfo, Handshake};
+use openraft_calls::{ConsensusStopped, RaftRpc};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
@@ -44,7 +45,6 @@ use super::pb::raft_service_server::RaftService;
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, headers, pb};
 use crate::types::NodeId;
 use forwarded::ForwardedStream;
-use raft_rpc::{ConsensusStopped, RaftRpc};
 use receive_snapshot::receive;
 use routes::Routes;
 

@@ -26,7 +26,7 @@ use super::receiver_auth::OF_CLIENT;
 use crate::jwt::sign;
 use crate::signals::events::{self, UPDATED};
 use crate::signals::outbox::{Outbox, ReadLimit};
-use crate::signals::retries::problem_of;
+use crate::signals::retry_schedule::problem_of;
 
 /// How long a key is published before it signs, if the request doesn't contain that.
 const AHEAD: DurationMs = DurationMs::from_secs(60 * 60);

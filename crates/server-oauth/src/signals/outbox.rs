@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::events::{EventConverter, SecurityEvent, UPDATED, VERIFICATION, as_opaque};
 use crate::jwt::sign::{self, SigningError};
-use crate::signals::retries::Name;
+use crate::signals::retry_schedule::Name;
 
 /// Feed entries that one look reads. Applying commands waits meanwhile.
 const ENTRIES_A_LOOK: usize = 32;

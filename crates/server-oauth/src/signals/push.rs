@@ -1,6 +1,6 @@
 //! The leader sends events to the receivers that want to be called. Each receiver gets one event at
 //! a time, in order; many receivers are called at once. An event that is refused, or that takes
-//! long, holds back no other: see [`crate::signals::retries`].
+//! long, holds back no other: see [`crate::signals::retry_schedule`].
 //!
 //! | the leader crashes | what the new leader does |
 //! |---|---|
@@ -31,8 +31,8 @@ use tracing::warn;
 
 use super::Transmitter;
 use super::outbox::{Item, Outbox, OutboxRead, ReadLimit};
-use super::refused_events::{RefusalCause, refuse};
-use crate::signals::retries::Name;
+use super::report_refusal::{RefusalCause, refuse};
+use crate::signals::retry_schedule::Name;
 
 /// How often the node checks whether it leads, and which receivers want to be called.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

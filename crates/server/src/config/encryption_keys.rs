@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_server_base::files::text;
+use jeton_storage::encrypted_backup::Passphrase;
 use jeton_storage::encryption::OperatorKeys;
-use jeton_storage::sealed::Passphrase;
 use jeton_tls::waiting::{Wait, aside};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;

@@ -1,7 +1,7 @@
 //! Encryption of everything that a node stores about users, with a key from its operator.
 //!
 //! ```text
-//!   operator's key ──► <data>/KEYS: the data keys, the newest first     (see `crate::sealed`)
+//!   operator's key ──► <data>/KEYS: the data keys, the newest first     (see `crate::encrypted_backup`)
 //!                           └─► a key for each file: log segments, bases, redo files, …
 //! ```
 //!
@@ -45,7 +45,7 @@ use zeroize::Zeroizing;
 
 use crate::data_dir::{AUDIT, DataDir, DataDirError, KEYS};
 use crate::disk::{self, Disk, DiskFile as _, tmp_path};
-use crate::sealed::{Cost, Passphrase, SealedError, SealedFile, SealedWriter};
+use crate::encrypted_backup::{Cost, Passphrase, SealedError, SealedFile, SealedWriter};
 pub use encrypted_disk::EncryptedDisk;
 pub use keyring::Keyring;
 use keyring::{DataKey, Random};

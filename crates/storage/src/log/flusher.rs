@@ -14,7 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use super::cache::Cache;
 use super::error::LogError;
 use super::index::Index;
-use super::kept::Kept;
+use super::log_state::Kept;
 use super::recovery::{self, LogReport};
 use super::segment::{OWNER_BYTES_MAX, RESERVED_BYTES, SEALED_RESERVED_BYTES, SMALL_BYTES_MAX};
 use super::spare::Spare;

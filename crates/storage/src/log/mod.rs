@@ -63,7 +63,7 @@ mod cache;
 mod error;
 mod flusher;
 mod index;
-mod kept;
+mod log_state;
 mod record;
 mod recovery;
 mod segment;

@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 use super::error::LogError;
 use super::index::Index;
-use super::kept::Kept;
+use super::log_state::Kept;
 use super::record::{self, Kind};
 use super::segment::{self, FIRST_RECORD, SegmentFile};
 use super::writer::Tail;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::error::LogError;
 use super::index::Index;
-use super::kept::Kept;
+use super::log_state::Kept;
 use super::record::{self, Kind};
 use super::segment::{self, FIRST_RECORD, SegmentFile};
 use super::spare::Spare;

@@ -13,9 +13,9 @@ use jeton_core::tables::digest::row_digest;
 use parking_lot::Mutex;
 
 use super::base::BaseInfo;
-use super::edge::Edges;
 use super::error::{RowsError, StateError};
 use super::filter::{Filter, hash};
+use super::first_keys::Edges;
 use super::memory::Memory;
 use super::packed::{Packed, Row};
 use super::page::Page;

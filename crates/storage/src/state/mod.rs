@@ -53,18 +53,18 @@
 //! even if nothing has changed since the last one. It replaces that in one step, and is the only
 //! copy, too.
 
+mod backpressure;
 mod backup;
 mod base;
 mod changes;
 mod checkpoint;
 mod checkpointer;
-mod edge;
 mod error;
 mod files;
 mod filter;
+mod first_keys;
 mod frames;
 mod gaps;
-mod gate;
 mod import;
 mod install;
 mod layers;
@@ -99,7 +99,7 @@ pub use touched::{Follows, TouchedKeys};
 pub use view::View;
 
 use crate::disk::Disk;
-use gate::Gate;
+use backpressure::Gate;
 use layers::Layers;
 use memory::Memory;
 use overlay::Writes;

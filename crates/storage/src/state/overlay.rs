@@ -12,8 +12,8 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::edge::{Near, near};
 use super::filter::{Filter, hash};
+use super::first_keys::{Near, near};
 
 /// Writes in order of key; `None` is a removal.
 pub(super) type Writes = BTreeMap<Bytes, Option<Bytes>>;

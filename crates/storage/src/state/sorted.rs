@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::edge::Edges;
+use super::first_keys::Edges;
 use super::packed::{Packed, Row};
 
 /// A part larger than this is split.

@@ -23,7 +23,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::tree;
+use super::process_tree;
 use crate::output::Format;
 use crate::output::errors::print_error;
 use crate::output::exit::Exit;
@@ -118,7 +118,7 @@ pub fn code_of(ended: ExitStatus) -> i32 {
 /// Kills all processes below `root` until none is left.
 async fn gone_below(root: u32) {
     let until = Instant::now() + GONE_WITHIN;
-    while tree::signal_below(root, Signal::KILL) > 0 && Instant::now() < until {
+    while process_tree::signal_below(root, Signal::KILL) > 0 && Instant::now() < until {
         sleep_until(Instant::now() + GONE_POLL).await;
     }
 }
@@ -231,14 +231,14 @@ async fn watch(holder: i32, times: &KillDelays, command: &[OsString]) -> Result<
                     _ => continue,
                 };
                 terminated = true;
-                tree::signal_below(this, Signal::TERM);
+                process_tree::signal_below(this, Signal::TERM);
                 kill_at = within.map(|within| Instant::now() + within).or(kill_at);
             }
             () = late => {
                 kill_at = None;
                 gone_below(this).await;
             }
-            _ = children.recv() => tree::reap_orphans(child.id()),
+            _ = children.recv() => process_tree::reap_orphans(child.id()),
         }
     };
     if terminated {
@@ -246,7 +246,7 @@ async fn watch(holder: i32, times: &KillDelays, command: &[OsString]) -> Result<
         let left =
             kill_at.map_or(times.kill_after, |at| at.saturating_duration_since(Instant::now()));
         let quiet = async {
-            while tree::signal_below(this, Signal::TERM) > 0 {
+            while process_tree::signal_below(this, Signal::TERM) > 0 {
                 sleep_until(Instant::now() + GONE_POLL * 10).await;
             }
         };

@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, timeout};
 use tonic::{Status, Streaming};
 
-use super::raft_rpc::RaftRpc;
+use super::openraft_calls::RaftRpc;
 use crate::host::worker;
 use crate::peer::client::send_snapshot::STALL_TIMEOUT;
 use crate::peer::convert::{snapshot_begin_from_pb, vote_to_pb};

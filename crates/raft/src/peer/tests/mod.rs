@@ -36,7 +36,7 @@ use super::handler::{
     IntroductionAnswer, IntroductionResult, MemberHealth, PeerHandler, ReadIndexError,
     ReportAnswer,
 };
-use super::server::raft_rpc::{AppendRequests, AppendResults, ConsensusStopped, RaftRpc};
+use super::server::openraft_calls::{AppendRequests, AppendResults, ConsensusStopped, RaftRpc};
 use super::{PeerServer, Peers, RunningNode};
 use crate::peer::join_handler::JoinHandler;
 use crate::store::snapshot::SnapshotFile;

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::receiver::{HttpResult, Receiver, json_response, not_found, parsed};
 use crate::signals::outbox::{Item, Outbox, ReadLimit};
-use crate::signals::refused_events::{RefusalCause, refuse};
+use crate::signals::report_refusal::{RefusalCause, refuse};
 
 /// Most events in the answer to one poll.
 const EVENTS_MAX: usize = 100;
