@@ -425,6 +425,12 @@ impl DurationMs {
     }
 }
 
+/// Returns the whole milliseconds of a duration, at most the largest number.
+#[must_use]
+pub fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// An instant of lease time: milliseconds on the leaders' monotonic clocks since the cluster was
 /// created. It is never faster than real time, and stops while there is no leader.
 #[derive(

@@ -143,11 +143,11 @@ async fn play<O: Operation>(
     for caller in join_all(callers).await {
         caller?;
     }
-    judge(recording, object)
+    check_history(recording, object)
 }
 
 /// Fails unless one order explains the recorded calls. Returns their number.
-fn judge<O: Operation>(recording: &Recording<O>, object: u64) -> Result<usize> {
+fn check_history<O: Operation>(recording: &Recording<O>, object: u64) -> Result<usize> {
     let history = recording.history();
     match check(&history) {
         Linearizability::Linearizable => Ok(history.0.len()),
@@ -492,5 +492,5 @@ async fn watch(setup: Setup<'_>, object: u64) -> Result<usize> {
     };
     let (received, ()) = join(join_all(receive), revoke).await;
     received.into_iter().collect::<Result<Vec<()>>>()?;
-    judge(&recording, object)
+    check_history(&recording, object)
 }

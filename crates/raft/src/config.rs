@@ -4,11 +4,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jeton_core::ids::ClusterId;
+use jeton_core::ids::{ClusterId, millis};
 use jeton_core::planted::Fault;
 use jeton_storage::encryption::OperatorKeys;
 
-use crate::time::millis;
 use crate::types::command_id::CommandId;
 
 /// Settings of a node. Every field has a default, except the directory and the addresses.

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use jeton_core::ids::{DurationMs, Position, UnixMs};
+use jeton_core::ids::{DurationMs, Position, UnixMs, millis};
 use jeton_core::planted::Fault;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -27,7 +27,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::replica::Replica;
-use crate::time::millis;
 use crate::types::errors::ReadError;
 use crate::types::leadership::ConfirmedIndex;
 use confirm_leader::AnswerTimes;

@@ -309,7 +309,8 @@ impl History {
         Ok(names)
     }
 
-    fn path(&self, (day, attempt): Name) -> PathBuf {
+    fn path(&self, name: Name) -> PathBuf {
+        let (day, attempt) = name;
         self.dir.join(format!("{day}-{attempt}"))
     }
 
@@ -366,7 +367,8 @@ impl Drop for History {
 }
 
 /// The name of a day in an entry.
-fn written((day, attempt): Name) -> Vec<u8> {
+fn written(name: Name) -> Vec<u8> {
+    let (day, attempt) = name;
     [&day.to_be_bytes()[..], &attempt.to_be_bytes()].concat()
 }
 

@@ -6,6 +6,7 @@ use jeton_core::ids::{Mac, TenantId};
 use crate::decode::Consistency;
 use crate::field::Wire as _;
 use crate::pb::v1;
+use jeton_core::ids::millis;
 
 /// The parts of a mutation's request besides the command itself.
 #[derive(Debug, Clone, Copy, Default)]
@@ -82,9 +83,7 @@ pub fn consistency(consistency: Consistency) -> Option<v1::Consistency> {
     let level = match consistency {
         Consistency::Linearizable => return None,
         Consistency::AtLeast(position) => Level::AtLeastPosition(position.0),
-        Consistency::Bounded(age) => {
-            Level::BoundedMaxAgeMs(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
-        }
+        Consistency::Bounded(age) => Level::BoundedMaxAgeMs(millis(age)),
     };
     Some(v1::Consistency { level: Some(level) })
 }

@@ -115,7 +115,7 @@ pub async fn run(args: InTenant<LockCommand>, format: Format) -> Result<Exit> {
             match acquire(&tenant, asked, timeout).await? {
                 Acquisition::Granted(lease) => {
                     let LeaseName { lock, holder, fence } = lease.into_name();
-                    let ttl_ms = duration::millis(asked.ttl);
+                    let ttl_ms = jeton_core::ids::millis(asked.ttl);
                     let granted = Printout::result("GRANTED")
                         .fact("lock", lock.as_str())
                         .fact("holder", holder.as_str())
@@ -167,7 +167,7 @@ async fn acquire(tenant: &Tenant, ask: &AcquireArgs, timeout: Duration) -> Resul
 }
 
 fn held(holder: HolderId, remaining: Duration) -> Refusal {
-    let remaining = duration::millis(remaining);
+    let remaining = jeton_core::ids::millis(remaining);
     Refusal::Held { holder, remaining: jeton_core::ids::DurationMs(remaining) }
 }
 

@@ -229,7 +229,7 @@ pub fn exceptions_printout(Except { families, sessions }: &Except) -> Printout {
 fn confirmations(pending: Option<Pending>) -> Printout {
     let (nodes, safe_after) =
         pending.map(|it| (it.nodes, it.bounded_reads_safe_after)).unwrap_or_default();
-    let safe_ms = duration::millis(safe_after);
+    let safe_ms = jeton_core::ids::millis(safe_after);
     let nodes: Vec<_> = nodes.iter().map(|(node, at)| format!("{node} at {at}")).collect();
     let note = match nodes.is_empty() {
         true => "Every member has applied it.".to_owned(),

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use jeton_core::ids::millis;
 use jeton_harness::chaos::{self, Count, Fault, Plan, Report};
 use parking_lot::Mutex;
 
 use crate::lab::demo::random_seed;
 use crate::lab::demo::view::View;
-use crate::output::duration::millis;
 use crate::output::exit::Exit;
 use crate::output::{Format, Printout, say};
 use crate::runtime::interrupt::unless_interrupted;

@@ -172,7 +172,7 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
             keep,
             proofs_live,
         } => {
-            let live = duration::millis(proofs_live);
+            let live = jeton_core::ids::millis(proofs_live);
             let owner = DataOwner::of(&data_dir);
             let restore = Restore {
                 data_dir,

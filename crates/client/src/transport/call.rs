@@ -1,5 +1,6 @@
 //! One attempt at an operation: its timing, and the errors instead of an answer.
 
+use jeton_core::ids::millis;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub(crate) struct Attempt {
 impl Attempt {
     /// Returns the operation's age in milliseconds at `now`.
     pub fn age_ms(&self, now: Instant) -> u64 {
-        u64::try_from(now.saturating_duration_since(self.first).as_millis()).unwrap_or(u64::MAX)
+        millis(now.saturating_duration_since(self.first))
     }
 
     /// Returns the operation's current age and remaining time.

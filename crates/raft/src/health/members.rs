@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use jeton_core::ids::millis;
 use jeton_core::release;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::HealthMonitor;
 use super::status::MemberStatus;
 use crate::peer::handler::{CallError, ClusterHealth, MemberHealth, ReportAnswer};
-use crate::time::millis;
 use crate::types::leadership::{Leadership, NotLeader};
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};

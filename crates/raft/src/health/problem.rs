@@ -9,11 +9,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_core::ids::DurationMs;
+use jeton_core::ids::{DurationMs, millis};
 
 use super::status::Status;
 use crate::config::NodeConfig;
-use crate::time::millis;
 use crate::types::NodeId;
 use crate::types::node_health::Health;
 use crate::types::severity::Severity;

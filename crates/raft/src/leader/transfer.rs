@@ -5,12 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jeton_core::ids::millis;
 use tokio::time::{Instant, timeout_at};
 
 use crate::health::reports::REPORT_EVERY;
 use crate::read::Reads;
 use crate::replica::Replica;
-use crate::time::millis;
 use crate::types::NodeId;
 use crate::types::errors::{MembersError, MembersResult};
 use crate::types::node_health::Health;

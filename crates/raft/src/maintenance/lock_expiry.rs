@@ -13,12 +13,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jeton_core::command::{Operation, Sweep};
-use jeton_core::ids::LeaseMs;
+use jeton_core::ids::{LeaseMs, millis};
 use jeton_core::{limits, read};
 use tokio::time::Instant;
 
 use crate::replica::Replica;
-use crate::time::millis;
 use crate::write::Writes;
 
 /// Pause after a failed proposal: leaders change in milliseconds.

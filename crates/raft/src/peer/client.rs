@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_core::ids::{Position, UnixMs};
+use jeton_core::ids::{Position, UnixMs, millis};
 use jeton_storage::disk::Disk;
 use openraft::RaftNetworkFactory;
 use openraft::raft::{StreamAppendError, StreamAppendResult};
@@ -41,7 +41,6 @@ use super::pb::leader_service_client::LeaderServiceClient;
 use super::pb::raft_service_client::RaftServiceClient;
 use super::{MESSAGE_BYTES_MAX, pb};
 use crate::store::follower_waiters::FollowerWaiters;
-use crate::time::millis;
 use crate::types::leadership::ConfirmedIndex;
 use crate::types::{Member, NodeId, TypeConfig, Vote};
 use connect::{Connections, Connector, Lane, PeerCallError};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use jeton_core::ids::millis;
 use tokio::sync::watch;
 
 use super::Replica;
-use crate::time::millis;
 use crate::types::node_health::Health;
 
 impl Replica {

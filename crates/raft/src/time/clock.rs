@@ -15,13 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_core::ids::{DurationMs, UnixMs};
+use jeton_core::ids::{DurationMs, UnixMs, millis};
 use jeton_core::planted::Fault;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::cluster_clock::{ClusterClock, signed_ms};
-use super::millis;
 use crate::types::NodeId;
 use crate::types::leadership::is_majority;
 

@@ -10,9 +10,7 @@
 
 use std::time::Duration;
 
-use jeton_core::ids::{DurationMs, UnixMs};
-
-use super::millis;
+use jeton_core::ids::{DurationMs, UnixMs, millis};
 
 /// Interval of the corrections. With a shorter one, a hundredth would be lost in rounding.
 const CHECK_EVERY: DurationMs = DurationMs::from_secs(1);

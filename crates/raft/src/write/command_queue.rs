@@ -18,7 +18,7 @@ use std::time::Duration;
 use jeton_core::budget::Work;
 use jeton_core::codec::Needs;
 use jeton_core::command::{Binding, Command, Operation, Presented, PresentedToken};
-use jeton_core::ids::{ClientId, DurationMs, TenantId};
+use jeton_core::ids::{ClientId, DurationMs, TenantId, millis};
 use jeton_core::level::Level;
 use jeton_core::limits;
 use jeton_core::reply::{Refusal, Reply};
@@ -28,7 +28,6 @@ use tokio::time::Instant;
 
 use super::apply_speed::ApplySpeed;
 use super::pacing::WorkTicket;
-use crate::time::millis;
 use crate::types::NodeId;
 use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;

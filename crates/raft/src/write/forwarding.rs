@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jeton_core::command::{Command, Operation};
-use jeton_core::ids::DurationMs;
+use jeton_core::ids::{DurationMs, millis};
 use jeton_core::reply::Reply;
 use jeton_core::{codec, limits};
 use parking_lot::Mutex;
@@ -21,7 +21,6 @@ use super::Writes;
 use super::command_queue::PendingCommand;
 use crate::peer::ForwardLink;
 use crate::peer::handler::{ForwardAnswers, Forwarded};
-use crate::time::millis;
 use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
 use crate::types::{Member, NodeId};

@@ -35,7 +35,7 @@ enum Traffic {
     Answers,
 }
 
-/// See the module's documentation.
+/// The links between all nodes of a test.
 #[derive(Clone)]
 pub struct Network {
     /// How long bytes travel.

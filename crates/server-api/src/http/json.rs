@@ -46,6 +46,7 @@ use super::transcode::{self, Garbled, Parsed, Shape, as_json_names};
 use super::{batch, empty_criteria, request_id};
 use crate::grpc::in_process::LocalService;
 use crate::request_room::{RequestRoom, SMALL_BYTES, TakenRoom};
+use jeton_core::ids::millis;
 
 /// Header: how long the caller waits, in milliseconds.
 pub const DEADLINE_HEADER: &str = "jeton-deadline-ms";
@@ -213,7 +214,7 @@ impl Call<'_> {
             return Err(deadline::expired());
         }
         let left = deadline::without_travel(self.deadline - self.received);
-        Ok(u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1))
+        Ok(millis(left).max(1))
     }
 }
 

@@ -6,6 +6,7 @@
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use jeton_core::ids::millis;
 use jeton_wire::failure::reason;
 use jeton_wire::{Failure, Violation};
 use serde_json::{Value, json};
@@ -108,7 +109,7 @@ impl IntoResponse for Problem {
         }
         let mut retry_after = None;
         if let Some(after) = failure.retry_after {
-            let ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
+            let ms = millis(after);
             problem["retryAfterMs"] = Value::from(ms);
             retry_after = Some(ms.div_ceil(1_000).max(1));
         } else if status == StatusCode::SERVICE_UNAVAILABLE {

@@ -43,6 +43,7 @@ use super::form::Form;
 use super::problem::Problem;
 use super::{json, transcode};
 use crate::grpc::in_process::LocalService;
+use jeton_core::ids::millis;
 
 /// The path of the stream.
 pub const PATH: &str = "/v1/WatchService/Watch";
@@ -262,7 +263,7 @@ impl EventWatch {
     }
 
     fn elapsed_ms(&self) -> u64 {
-        u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX)
+        millis(self.begun.elapsed())
     }
 
     async fn next(&mut self) -> Result<String, Status> {

@@ -287,7 +287,8 @@ impl HistoryThread {
             self.shared.waiting.lock().erased.append(&mut erased);
             match job {
                 Ok(Job::Find(whose, to)) => {
-                    let (events, since) = find(&mut days, &secrets, &whose);
+                    let hash = secrets.hash(&whose.0, whose.1.as_ref());
+                    let (events, since) = find(&mut days, &secrets, hash);
                     let found = Found {
                         events,
                         since_unix_ms: since.map_or(0, |since| since.0),
@@ -322,9 +323,8 @@ impl HistoryThread {
 fn find(
     days: &mut history::History,
     secrets: &Secrets,
-    (tenant, subject): &Whose,
+    hash: Hash,
 ) -> (Vec<v1::LoginEvent>, Option<UnixMs>) {
-    let hash = secrets.hash(tenant, subject.as_ref());
     let mut found = BTreeMap::new();
     let since = days.find(&prefixes(iter::once(&hash)), |entries| {
         for (key, value) in entries {
@@ -588,7 +588,7 @@ mod tests {
         erase(&mut days, &secrets, &erased).expect("they are erased");
         let mut left = |name| {
             let (tenant, subject) = whose(name);
-            find(&mut days, &secrets, &(tenant, Some(subject))).0.len()
+            find(&mut days, &secrets, secrets.hash(&tenant, Some(&subject))).0.len()
         };
         assert_eq!([left("ann"), left("ben"), left("eve")], [0, 1, 2]);
     }

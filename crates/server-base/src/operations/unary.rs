@@ -17,6 +17,7 @@ use crate::access::Caller;
 use crate::calls::deadline;
 use crate::operations::dispatcher::Dispatcher;
 use crate::operations::response_queue::ResponseQueue;
+use jeton_core::ids::millis;
 
 /// Answers a call of an operation.
 pub async fn call(
@@ -26,8 +27,7 @@ pub async fn call(
 ) -> Result<Response<Bytes>, Status> {
     let received = Instant::now();
     let deadline = deadline::of_unary(request.metadata(), received)?;
-    let left = deadline.saturating_duration_since(received).as_millis();
-    let left_ms = u64::try_from(left).unwrap_or(u64::MAX).max(1);
+    let left_ms = millis(deadline.saturating_duration_since(received)).max(1);
     let queue = dispatcher.queue(1, request.extensions());
     let request =
         operation::request_from_bytes(kind, request.into_inner()).inspect_err(|failure| {

@@ -125,25 +125,10 @@ pub(super) fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -
     let meant = CALLED_ELSEWHERE.iter().find(|(name, _)| *name == key).map(|(_, meant)| *meant);
     let ranked = known.into_iter().map(|known| match meant {
         Some(meant) if meant == known => (0, known),
-        _ => (distance(key, known), known),
+        _ => (strsim::levenshtein(key, known), known),
     });
     let (distance, known) = ranked.min()?;
     (distance <= known.len() / 3).then_some(known)
-}
-
-/// Levenshtein's distance, in bytes.
-fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let replaced = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// Where settings come from. The later field wins.

@@ -7,6 +7,7 @@ use jeton_raft::Timers;
 use super::Config;
 use super::check::Faults;
 use super::setting::words;
+use jeton_core::ids::millis;
 
 /// How far apart the nodes are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -28,10 +29,6 @@ impl Timing {
 }
 
 words!(Timing: "local" = Local, "regions" = Regions);
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
 
 impl Config {
     /// The timers that are set, and the others as `timing` has them.

@@ -47,7 +47,7 @@ pub async fn run(
     format: Format,
 ) -> anyhow::Result<Exit> {
     if let KindCommand::Set(set) = command {
-        let window = duration::millis(set.window);
+        let window = jeton_core::ids::millis(set.window);
         let limits = set.misses.zip(set.misses_per_tenant);
         let attempts = limits.map(|(misses_per_guesser, misses_per_tenant)| AttemptLimits {
             misses_per_guesser,

@@ -1,10 +1,10 @@
 //! The result of the demo.
 
+use jeton_core::ids::millis;
 use jeton_harness::check::Rule;
 use jeton_harness::workload::Drill;
 
 use crate::output::Printout;
-use crate::output::duration::millis;
 
 /// Returns whether every guarantee held, including those without a number in the answer. A run in
 /// which one kind of event never happened proves nothing about it, so it doesn't count.

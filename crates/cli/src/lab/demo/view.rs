@@ -119,7 +119,7 @@ fn plain(elapsed: Duration, totals: Totals, rate: u64) -> String {
 }
 
 fn rate(count: u64, time: Duration) -> u64 {
-    let millis = duration::millis(time).max(1);
+    let millis = jeton_core::ids::millis(time).max(1);
     count.saturating_mul(1_000) / millis
 }
 

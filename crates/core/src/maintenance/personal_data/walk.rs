@@ -185,8 +185,9 @@ impl<'a> SubjectWalk<'a> {
         &self,
         tables: &impl ReadTables,
         entry: Option<&[u8]>,
-        (key, bytes): SubjectRow,
+        found: SubjectRow,
     ) -> RowsResult<Option<SubjectRow>> {
+        let (key, bytes) = found;
         let row = Candidate { id: self.id, subject: self.subject, key: &key, bytes: &bytes };
         let is_found = match entry {
             // Up to three entries lead to a record, and an export must return it only once.

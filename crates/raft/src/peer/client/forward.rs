@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use jeton_core::codec;
+use jeton_core::ids::millis;
 use jeton_core::reply::Reply;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -28,7 +29,6 @@ use super::connect::{Lane, PeerCallError};
 use super::{Peers, within};
 use crate::peer::handler::{ForwardAnswers, Forwarded};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
-use crate::time::millis;
 use crate::types::NodeId;
 use crate::types::errors::ProposeError;
 

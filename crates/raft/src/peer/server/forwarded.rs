@@ -12,6 +12,7 @@ use std::task::{Context, Poll, Waker};
 
 use futures::Stream;
 use jeton_core::codec;
+use jeton_core::ids::millis;
 use jeton_core::reply::Reply;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -19,7 +20,6 @@ use tonic::{Status, Streaming};
 
 use crate::peer::handler::Forwarded;
 use crate::peer::pb;
-use crate::time::millis;
 use crate::types::errors::{DISK_FULL_PAUSE, ProposeError};
 use crate::types::reply_sink::ReplySink;
 

@@ -4,12 +4,12 @@
 use serde_json::{Map, Value, json};
 
 /// The status of an answer, and its type if it has a body.
-type Answer = (u16, Option<&'static str>);
+type StatusAndSchema = (u16, Option<&'static str>);
 
 const JSON: &str = "application/json";
-const OBJECT: Answer = (200, Some(JSON));
-const CREATED: Answer = (201, Some(JSON));
-const EMPTY: Answer = (204, None);
+const OBJECT: StatusAndSchema = (200, Some(JSON));
+const CREATED: StatusAndSchema = (201, Some(JSON));
+const EMPTY: StatusAndSchema = (204, None);
 
 const DISCOVERY: &str = "/.well-known/ssf-configuration";
 const STREAM: &str = "/t/{tenant}/ssf/stream";
@@ -17,7 +17,7 @@ const STATUS: &str = "/t/{tenant}/ssf/status";
 
 /// Path, method, name, description and answer. Requests have a JSON body, except for `get` and
 /// `delete`.
-const PATHS: [(&str, &str, &str, &str, Answer); 14] = [
+const PATHS: [(&str, &str, &str, &str, StatusAndSchema); 14] = [
     (DISCOVERY, "get", "transmitter", "Discovery (SSF 1.0 §7).", OBJECT),
     (
         "/.well-known/ssf-configuration/{issuer}",

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::calls::failures::{self, unreadable};
 use crate::resources::read_pacing::{MeteredRows, PacedReads};
+use jeton_core::ids::millis;
 
 /// Rows that one look reads.
 pub(crate) const ROWS_A_LOOK: u32 = 32;
@@ -132,6 +133,6 @@ impl<'a> RowReader<'a> {
 
 /// How fresh an answer at this point is.
 pub(crate) fn mark(point: &ReadPoint) -> v1::ReadMark {
-    let age = point.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+    let age = point.age.map(millis);
     operation::mark(point.position, age.map(DurationMs))
 }

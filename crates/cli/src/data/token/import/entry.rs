@@ -90,7 +90,7 @@ impl Defaults {
         }
         let (Some(issued), Some(lifetime)) = (issued, self.lifetime) else { return Ok(None) };
         let issued = self.parse_time(issued).map_err(|why| format!("when it was issued: {why}"))?;
-        let lifetime = duration::millis(lifetime);
+        let lifetime = jeton_core::ids::millis(lifetime);
         Ok(Some(UnixMs(issued.0.saturating_add(lifetime))))
     }
 
