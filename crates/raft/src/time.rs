@@ -3,5 +3,3 @@
 pub(crate) mod clock;
 pub(crate) mod cluster_clock;
 pub(crate) mod work;
-
-use std::time::Duration;

@@ -10,8 +10,6 @@ use std::time::Duration;
 use jeton_harness::recorder::Totals;
 use tokio::time::Instant;
 
-use crate::output::duration;
-
 /// Time between two updates on a terminal.
 pub const TICK_TERMINAL: Duration = Duration::from_millis(250);
 /// Time between two progress lines elsewhere.

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::rows::{Field, Row};
 use crate::input::secret_args::bare_token;
-use crate::output::{duration, time};
+use crate::output::time;
 
 /// Values for what rows don't contain.
 #[derive(Debug, Clone)]
