@@ -43,7 +43,8 @@ impl Outcome {
 
     /// Whether the tenant's pace has refused it. That depends on how fast the machine is.
     pub fn is_paced(&self) -> bool {
-        matches!(self, Self::Refused(why) if why.contains("too many costly") || why.starts_with("TRYAGAIN"))
+        let Self::Refused(why) = self else { return false };
+        why.contains("too many costly") || why.starts_with("TRYAGAIN")
     }
 
     pub fn of_failure(failure: &Failure) -> Self {

@@ -9,7 +9,7 @@
 //!
 //! A name and a number can be copied. So each side also sends the incarnation of its directory,
 //! which distinguishes it from another directory. It also sends the directory's lives, which
-//! distinguish it from an old copy ([`jeton_storage::incarnations`]). A node accepts the first directory
+//! distinguish it from an old copy by its incarnation. A node accepts the first directory
 //! that it meets for a member, and later only the same one. One case remains: a copy made in the
 //! latest life. If the original still answers at its address, the copy is refused. If not, no node
 //! can distinguish them.

@@ -1,7 +1,7 @@
 //! Encryption of everything that a node stores about users, with a key from its operator.
 //!
 //! ```text
-//!   operator's key ──► <data>/KEYS: the data keys, the newest first     (see `crate::encrypted_backup`)
+//!   operator's key ──► <data>/KEYS: the data keys, the newest first  (as in `encrypted_backup`)
 //!                           └─► a key for each file: log segments, bases, redo files, …
 //! ```
 //!
