@@ -17,7 +17,7 @@ const CIRCULAR_LAYER: &str = "// The rules that depend on each other.";
 /// A macro in core that names the type of each kind of rows. Only higher layers expand the types.
 const TABLE_OF_KINDS: &str = "rows/kinds.rs";
 
-/// How many names a crate may have at the top of `src`. `x.rs` with `x/` is one name.
+/// How many names a crate may have beside `lib.rs`. `x.rs` with `x/` is one name.
 fn top_names_max(name: &str) -> Option<usize> {
     match name {
         "core" => Some(30),
@@ -59,7 +59,8 @@ fn read_sources(folder: &Path) -> Sources {
 /// Everything that is wrong with the structure of a crate.
 fn faults(name: &str, sources: &Sources) -> Vec<String> {
     let mut faults = Vec::new();
-    let top_names: BTreeSet<_> = sources.keys().map(|file| module_path(file)[0]).collect();
+    let modules = sources.keys().filter(|file| *file != "lib.rs");
+    let top_names: BTreeSet<_> = modules.map(|file| module_path(file)[0]).collect();
     if let Some(max) = top_names_max(name).filter(|max| top_names.len() > *max) {
         faults.push(format!("src has {} names, and may have {max}", top_names.len()));
     }
@@ -335,7 +336,7 @@ fn only_the_rules_of_core_may_form_a_circle() {
 
 #[test]
 fn too_many_names_at_the_top_are_found() {
-    let names: Vec<_> = (0..12).map(|number| format!("folder{number}/mod.rs")).collect();
+    let names: Vec<_> = (0..13).map(|number| format!("folder{number}/mod.rs")).collect();
     let files: Vec<_> = names.iter().map(|name| (name.as_str(), "")).collect();
     assert_eq!(faults_of_example("server-api", &files), ["src has 17 names, and may have 16"]);
     assert_eq!(faults_of_example("server-api", &files[1..]), [""; 0]);

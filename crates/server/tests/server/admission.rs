@@ -142,10 +142,14 @@ async fn node(change: impl FnOnce(&mut Config)) -> (Rig, Login) {
         let set = call(rig.addr, "/admin/v1/AccessService/SetIdentity", &asked).await;
         assert_eq!(set.status, 200, "{}", set.body);
     }
-    let asked = json!({ "tenant": TENANT, "subject": "alice", "client": CLIENT });
+    let asked = json!({ "tenant": TENANT, "subject": "alice", "client": CLIENT, "mint": true });
     let created = call(rig.addr, "/v1/TokenService/CreateFamily", &asked).await.json();
-    let token = created["created"]["token"].as_str().expect("a token").to_owned();
+    let token = created["token"].as_str().expect("a token").to_owned();
     let login = Login { token, family: created["created"]["familyId"].clone() };
+
+    let session = json!({ "tenant": TENANT, "session": "browser", "subject": "alice" });
+    let created = call(rig.addr, "/v1/SessionService/CreateSession", &session).await.json();
+    assert!(created["created"].is_object(), "{created}");
 
     let dir = rig.stop().await;
     let mut config = config(dir.path());
