@@ -12,7 +12,7 @@
 //! <data>/logins/ the history of logins: see [`crate::history`]
 //! <data>/KEYS    only if files are encrypted: see [`crate::encryption`]
 //! <data>/LIVES   distinguishes this directory, and those of other members, from old copies:
-//!                see [`crate::incarnations`]
+//!                see [`crate::directory_lives`]
 //! <data>/SKIPPED only after an operator has skipped commands: their ids
 //! <data>/APPLYING only while a start applies the log again: the current command
 //! <data>/…       the log and the state, created after the stamp

@@ -12,7 +12,7 @@ pub mod disk;
 
 // The data directory and its small files.
 pub mod data_dir;
-pub mod incarnations;
+pub mod directory_lives;
 pub mod init_plan;
 
 pub mod encrypted_backup;

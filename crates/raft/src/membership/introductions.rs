@@ -9,7 +9,7 @@
 //!
 //! A name and a number can be copied. So each side also sends the incarnation of its directory,
 //! which distinguishes it from another directory. It also sends the directory's lives, which
-//! distinguish it from an old copy by its incarnation. A node accepts the first directory
+//! distinguish it from an old copy (`directory_lives` in storage). A node accepts the first one
 //! that it meets for a member, and later only the same one. One case remains: a copy made in the
 //! latest life. If the original still answers at its address, the copy is refused. If not, no node
 //! can distinguish them.
@@ -24,7 +24,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jeton_storage::data_dir::{DataDir, Incarnation};
-use jeton_storage::incarnations::{Lives, Met};
+use jeton_storage::directory_lives::{Lives, Met};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

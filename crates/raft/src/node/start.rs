@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt as _;
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect};
+use jeton_storage::directory_lives::Lives;
 use jeton_storage::disk::Disk;
 use jeton_storage::encryption;
-use jeton_storage::incarnations::Lives;
 use openraft::errors::{InitializeError, RaftError};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -174,7 +174,7 @@ async fn open_dir(
     worker::run("jeton-open", open).await.map_err(StartError::Thread)?
 }
 
-/// Durably records a new life of the directory: see [`jeton_storage::incarnations`].
+/// Durably records a new life of the directory: see [`jeton_storage::directory_lives`].
 async fn begin_life(dir: &Arc<DataDir>, life: u64) -> Result<Lives, StartError> {
     let dir = Arc::clone(dir);
     let begin = move || Lives::begin(&dir, life).map_err(boxed(StartError::DataDir));
