@@ -209,16 +209,26 @@ impl Audit {
             writer.send(Job::Begin(known));
         }
         let mut reported = 0;
-        while self.is_on() {
+        while let Some(writer) = &self.writer {
             sleep(REPORT_EVERY).await;
+            // This tries a failing log again, so that no caller is refused after its repair.
+            writer.is_failing();
             self.sum_up();
             reported = self.report_last_line(&node, reported).await;
         }
     }
 
+    /// Writes all that is left when the node stops, and sends the last line to the cluster.
+    pub async fn close(&self, node: &Node) {
+        let Some(writer) = &self.writer else { return };
+        self.sum_up();
+        writer.flush().await;
+        self.report_last_line(node, 0).await;
+    }
+
     /// Sends the last line to the cluster unless its number is `reported`. Returns the last number
     /// sent.
-    pub async fn report_last_line(&self, node: &Node, reported: u64) -> u64 {
+    async fn report_last_line(&self, node: &Node, reported: u64) -> u64 {
         let Some(head) = self.writer.as_ref().and_then(AuditWriter::head) else { return reported };
         if head.sequence == reported {
             return reported;

@@ -110,7 +110,10 @@ fn with_key(change: IssuerChange, new: KeyArgs) -> anyhow::Result<IssuerChange> 
     let change = change.algorithm(&algorithm);
     let Some(file) = key else { return Ok(change) };
     let unreadable = |error| Usage::error(format!("cannot read {}: {error}", file.display()));
-    let pem = std::fs::read_to_string(&file).map_err(unreadable)?;
+    let bytes = std::fs::read(&file).map_err(unreadable)?;
+    // Text around a key may be in any encoding, as the names that `openssl pkcs12` writes there.
+    let pem =
+        jeton_server::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
     Ok(change.private_key(&pem).key_id(&id.unwrap_or_default()))
 }
 

@@ -198,7 +198,8 @@ mod tests {
         methods.extend(
             health
                 .into_iter()
-                .chain(["/metrics", "/redis", "/ssf", REVOKE_WITHOUT_SUBJECT])
+                .chain(["/metrics", "/redis", "/ssf", "/ssf of a stream's owner"])
+                .chain([REVOKE_WITHOUT_SUBJECT])
                 .map(str::to_owned),
         );
         methods.sort();

@@ -12,6 +12,11 @@ const TEXT_BYTES_MAX: usize = 1_024;
 /// Longest request that is logged, in bytes.
 const REQUEST_BYTES_MAX: usize = 8 * 1_024;
 
+/// What refresh tokens, API keys and the secrets of OAuth clients begin with.
+const SECRET_PREFIXES: [&str; 3] = ["jrt_", "jkey_", "jsec_"];
+/// Fewer bytes behind such a prefix are a name.
+const SECRET_BYTES_MIN: usize = 32;
+
 /// How an action ended.
 #[derive(Debug, Clone, Copy)]
 pub enum Outcome<'a> {
@@ -111,13 +116,29 @@ pub(super) fn line(event: &AuditEvent<'_>, at: UnixMs, node: Option<u64>) -> Str
         };
         put("jeton.request", shown);
     }
-    let mut line = Value::Object(fields).to_string();
+    let mut line = without_secrets(Value::Object(fields).to_string());
     line.pop();
     line
 }
 
-fn cut(text: &str) -> &str {
+pub(super) fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
+}
+
+/// Removes tokens, API keys and OAuth secrets that a caller has put into another field by mistake.
+pub(super) fn without_secrets(mut text: String) -> String {
+    for prefix in SECRET_PREFIXES {
+        let mut from = 0;
+        while let Some(found) = text[from..].find(prefix) {
+            from += found + prefix.len();
+            let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
+            let bytes = text[from..].bytes().take_while(is_part).count();
+            if bytes >= SECRET_BYTES_MIN {
+                text.replace_range(from..from + bytes, "…");
+            }
+        }
+    }
+    text
 }
 
 /// RFC 3339, in UTC.
@@ -143,6 +164,24 @@ mod tests {
         ] {
             assert_eq!(date_time(UnixMs(ms)), text);
         }
+    }
+
+    #[test]
+    fn secrets_in_the_wrong_field_are_removed() {
+        let (actor, secret) = (Actor::default(), "aB3-_".repeat(9));
+        let (tenant, request) = (
+            format!("jkey_{secret}"),
+            json!({ "client": format!("jrt_{secret}"), "subject": "jsec_admin" }),
+        );
+        let words = format!("no tenant jsec_{secret}: create it");
+        let event =
+            AuditEvent::new(&actor, "redis", Outcome::Failure { reason: "", words: &words });
+        let event = AuditEvent { tenant: Some(&tenant), request: Some(&request), ..event };
+        let read: Value =
+            serde_json::from_str(&(line(&event, UnixMs(1), None) + "}")).expect("JSON");
+        assert_eq!(read["jeton.tenant"], "jkey_…");
+        assert_eq!(read["event.reason"], "no tenant jsec_…: create it");
+        assert_eq!(read["jeton.request"], json!({ "client": "jrt_…", "subject": "jsec_admin" }));
     }
 
     #[test]

@@ -2,20 +2,21 @@
 //! Beyond the quota of a second, equal events share a line.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use super::Actor;
-use super::line::{AuditEvent, Outcome};
+use super::line::{AuditEvent, Outcome, cut};
 
 /// Events of a second that get a line each.
 const LINES_MAX: u32 = 1_000;
-/// Different kinds of events that are counted beyond that. Later ones lose their caller's name.
+/// Different kinds of events that are counted beyond that. Later ones keep only their caller's
+/// name and their outcome.
 const KINDS_MAX: usize = 1_000;
 
 /// What events have in common that share a line.
 #[derive(PartialEq, Eq, Hash)]
 struct EventKind {
-    name: Option<Arc<str>>,
+    actor: Actor,
+    tenant: Option<String>,
     action: String,
     /// The reason of a failure.
     reason: Option<String>,
@@ -40,11 +41,15 @@ impl LineQuota {
             Outcome::Failure { reason, .. } => Some(reason.to_owned()),
             Outcome::Success | Outcome::Unknown => None,
         };
-        let (name, action) = (event.actor.name.clone(), event.action.to_owned());
+        // Port 0 is not logged: all connections from one address count together.
+        let from = event.actor.from.map(|from| (from.ip(), 0).into());
+        let actor = Actor { name: event.actor.name.clone(), from, trace: None };
+        let (tenant, action) =
+            (event.tenant.map(|it| cut(it).to_owned()), cut(event.action).to_owned());
         let is_done = matches!(event.outcome, Outcome::Success);
-        let mut kind = EventKind { name, action, reason, is_done };
+        let mut kind = EventKind { actor, tenant, action, reason, is_done };
         if self.counted.len() >= KINDS_MAX && !self.counted.contains_key(&kind) {
-            (kind.name, kind.action) = (None, String::new());
+            (kind.actor.from, kind.tenant, kind.action) = (None, None, String::new());
         }
         *self.counted.entry(kind).or_default() += 1;
         false
@@ -52,15 +57,19 @@ impl LineQuota {
 
     /// Passes on one event for each kind that was counted.
     pub(super) fn for_each_shared_line(self, write: impl Fn(&AuditEvent<'_>)) {
-        for (EventKind { name, action, reason, is_done }, count) in self.counted {
+        for (EventKind { actor, tenant, action, reason, is_done }, count) in self.counted {
             let words = "refused so often that these calls share a line";
             let outcome = match &reason {
                 Some(reason) => Outcome::Failure { reason, words },
                 None if is_done => Outcome::Success,
                 None => Outcome::Unknown,
             };
-            let actor = Actor { name, ..Actor::default() };
-            write(&AuditEvent { count, ..AuditEvent::new(&actor, &action, outcome) });
+
+            write(&AuditEvent {
+                count,
+                tenant: tenant.as_deref(),
+                ..AuditEvent::new(&actor, &action, outcome)
+            });
         }
     }
 }

@@ -57,6 +57,7 @@ impl EventLog {
                 revoked = reuse.revoked,
             ),
             EventKind::ClientMismatch { presented } => {
+                let presented = super::line::without_secrets(presented.to_string());
                 line!(warn, event, "client_mismatch", presented = presented.as_str())
             }
             EventKind::BindingMismatch => line!(warn, event, "binding_mismatch"),

@@ -31,6 +31,8 @@ pub(super) enum Job {
     Line(String, Option<oneshot::Sender<bool>>),
     /// Reports the last line that the cluster knows. No line is written before this job.
     Begin(Option<(u64, Mac)>),
+    /// Notifies the sender when all earlier lines are written or lost.
+    Flush(oneshot::Sender<bool>),
     /// Tries whether the log can be written again.
     Try,
 }
@@ -88,6 +90,16 @@ impl AuditWriter {
         let (done, written) = oneshot::channel();
         self.send(Job::Line(line, Some(done)));
         matches!(timeout(PATIENCE, written).await, Ok(Ok(true)))
+    }
+
+    /// Waits until all lines so far are written, but no longer than for a single one.
+    pub(super) async fn flush(&self) {
+        let (done, written) = oneshot::channel();
+        if self.jobs.try_send(Job::Flush(done)).is_err()
+            || timeout(PATIENCE, written).await.is_err()
+        {
+            error!("the audit log can't keep up: its last lines may be missing");
+        }
     }
 
     /// Queues a job without waiting for it.
@@ -179,9 +191,13 @@ fn write(
 ) {
     let (mut lines, mut waiting) = (Vec::new(), Vec::new());
     for job in jobs {
-        if let Job::Line(line, done) = job {
-            lines.push(line);
-            waiting.extend(done);
+        match job {
+            Job::Line(line, done) => {
+                lines.push(line);
+                waiting.extend(done);
+            }
+            Job::Flush(done) => waiting.push(done),
+            Job::Begin(_) | Job::Try => {}
         }
     }
     let (asked, lost) = (lines.len() as u64, shared.counted.lost.load(Ordering::Relaxed));

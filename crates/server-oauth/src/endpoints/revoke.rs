@@ -70,7 +70,8 @@ async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result
     match answered.outcome {
         Some(Outcome::Result(result)) => Ok(result != i32::from(v1::RevocationResult::Unknown)),
         Some(Outcome::Refusal(refusal)) => match refusal.code() {
-            Code::ClientMismatch => Err(asked.refuse_foreign_token()),
+            // The operation has its line in the audit log.
+            Code::ClientMismatch => Err(OAuthError::issued_to_another()),
             Code::NotFound | Code::TenantUnknown => Ok(false),
             _ => Err(OAuthError::server()),
         },

@@ -110,7 +110,7 @@ pub(crate) fn from_pem(
 /// Finds the first private key in a PEM file, and skips certificates and parameters.
 fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
     // Editors add a byte order mark. A copied key may be indented, or lack some of its dashes.
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
     let lines = lines.flat_map(|line| match line.starts_with("-----") {
         true => [line.trim_end_matches('-'), "-----\n"],
         false => [line, "\n"],

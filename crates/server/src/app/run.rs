@@ -136,6 +136,7 @@ impl App {
         tasks.abort_all();
         health::report(&reporter, false).await;
         if let Some(error) = failed {
+            services.access.audit.close(&services.node).await;
             services.node.shutdown().await;
             return Err(error);
         }
@@ -147,7 +148,7 @@ impl App {
             warn!(left, "some requests did not finish in time: their outcome is unknown");
         }
         close_port(&close, &mut serving).await;
-        services.access.audit.report_last_line(&services.node, 0).await;
+        services.access.audit.close(&services.node).await;
         if let Some(history) = &services.history
             && timeout(CLOSE_TIME, history.close()).await.is_err()
         {

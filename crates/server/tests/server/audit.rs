@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use crate::pipelines::{Pipeline, operation};
 use crate::rig::{PATIENCE, Rig, TENANT, config, id, soon};
 use crate::web::request;
 
@@ -208,4 +209,33 @@ async fn wrong_secrets_slow_down() {
     assert!(answers.iter().all(|answer| answer.json()["error"] == "invalid_client"));
     assert!(began.elapsed() >= Duration::from_millis(600), "{:?}", began.elapsed());
     rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_logouts_is_whole_in_the_log_of_a_node_that_stops_at_once() {
+    const LOGOUTS: u64 = 2_500;
+    let rig = audited().await;
+    rig.family(1).await;
+    let revoke = |tag: u64| {
+        let name = v1::RequestName { id: u128::from(tag).to_be_bytes().to_vec().into(), age_ms: 0 };
+        let (tenant, request) = (TENANT.to_owned(), Some(name));
+        let revoke =
+            v1::RevokeFamilyRequest { tenant, request, family_id: id(1), ..Default::default() };
+        operation(tag, v1::operation::Request::RevokeFamily(revoke))
+    };
+    let mut pipeline = Pipeline::open(&rig).await;
+    let tags: Vec<u64> = (1..=LOGOUTS).collect();
+    for tags in tags.chunks(250) {
+        pipeline.send(tags.iter().copied().map(revoke).collect()).await;
+        pipeline.answers(tags.len()).await;
+    }
+    let dir = rig.stop().await;
+    let text = std::fs::read_to_string(dir.path().join("audit.jsonl")).expect("a log");
+    let mut logged = 0;
+    for line in text.lines().filter(|line| line.contains("RevokeFamily")) {
+        let line: Value = serde_json::from_str(line).expect("JSON");
+        assert!(line["source.ip"] == "127.0.0.1" && line["jeton.tenant"] == TENANT, "{line}");
+        logged += line["jeton.count"].as_u64().unwrap_or(1);
+    }
+    assert_eq!(logged, LOGOUTS);
 }
