@@ -110,7 +110,7 @@ fn with_key(change: IssuerChange, new: KeyArgs) -> anyhow::Result<IssuerChange> 
     let change = change.algorithm(&algorithm);
     let Some(file) = key else { return Ok(change) };
     let unreadable = |error| Usage::error(format!("cannot read {}: {error}", file.display()));
-    let bytes = std::fs::read(&file).map_err(unreadable)?;
+    let bytes = jeton_server::text::bytes_of(&file).map_err(unreadable)?;
     // Text around a key may be in any encoding, as the names that `openssl pkcs12` writes there.
     let pem =
         jeton_server::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
