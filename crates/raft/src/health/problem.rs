@@ -5,7 +5,6 @@
 //! reads and revocations. It proves that by reading (see [`crate::read`]). It is no longer ready
 //! when its last proof is older than an ordinary election takes.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,50 +29,79 @@ const VOTERS_MIN: usize = 3;
 const PLANNED_STOP_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
 
 /// A problem of this node or its cluster. Its `Display` describes it from the node's point of view.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Problem {
     /// The node is shutting down.
+    #[error("it is stopping")]
     Stopping,
     /// The node's disk or log failed.
+    #[error("{0}")]
     Failed(Arc<str>),
     /// The node's state differs from the cluster's.
+    #[error("{0}")]
     Fenced(Arc<str>),
     /// The node was removed from its cluster.
+    #[error("it was removed from the cluster")]
     Removed,
     /// The node knows no leader.
+    #[error("there is no leader")]
     NoLeader,
     /// The node leads, but no majority answers it.
+    #[error("it leads, but no majority of the voters answers it")]
     NoMajority,
     /// The leader doesn't answer this node.
+    #[error("the leader, node {0}, does not answer it")]
     LeaderSilent(NodeId),
     /// The leader answers this node, but no majority answers the leader.
+    #[error("the leader, node {0}, gets no answer from a majority of the voters")]
     LeaderAlone(NodeId),
     /// The node has just started and is catching up.
+    #[error("it has not caught up with the leader yet")]
     CatchingUp,
     /// The node is late to apply committed entries. `disk_full`: its disk has no room for the log.
+    #[error("{}it falls behind the leader", if *disk_full { "its disk is full, and " } else { "" })]
     Behind { disk_full: bool },
     /// The node's clock is too far from the voters' time. Positive: it is ahead.
+    #[error("its clock is {skew_ms} ms from the median of the voters'")]
     ClockSkewed { skew_ms: i64 },
     /// All writes but revocations are refused, since this node's full disk prevents a majority.
+    #[error("all writes but revocations are refused: the disk of node {0} is full")]
     WritesRefused(NodeId),
     /// A member is down or unreachable: it has been silent for this long.
+    #[error("node {node} at {addr} is unreachable for {} s", silent.as_secs())]
     MemberSilent { node: NodeId, addr: String, silent: Duration },
     /// A member's disk is full.
+    #[error("the disk of node {0} is full")]
     DiskFull(NodeId),
     /// A member doesn't keep up: it lacks this many entries.
+    #[error("node {node} is {lag} entries behind")]
     MemberBehind { node: NodeId, lag: u64 },
     /// A member's clock is too far from the voters' time. Positive: it is ahead.
+    #[error("the clock of node {node} is {skew_ms} ms from the voters' median")]
     MemberClock { node: NodeId, skew_ms: i64 },
     /// There are enough members, but so few vote that the next failure stops the cluster.
+    #[error("only {voters} of {members} members vote, so the cluster stops if one of these fails")]
     FewVoters { voters: usize, members: usize },
     /// The node has reached its maximum of client connections. Only its server can see this.
+    #[error("all {connections_max} client connections are in use, and more clients wait")]
     ConnectionsExhausted { connections_max: usize },
     /// A trouble that a node reports of itself. `None`: this node.
+    #[error("{}{trouble}", node.map(|node| format!("node {node}: ")).unwrap_or_default())]
     Own { node: Option<NodeId>, trouble: Trouble },
     /// All hosts' clocks have jumped. The cluster's clock is ahead of them by this much.
+    #[error(
+        "the hosts' clocks are {} s {} the cluster's, which does not follow their jumps",
+        ahead_ms.unsigned_abs() / 1_000,
+        if *ahead_ms > 0 { "behind" } else { "ahead of" }
+    )]
     ClocksApart { ahead_ms: i64 },
     /// The cluster's clock jumped when the cluster was started.
+    #[error(
+        "the cluster's clock jumped ahead by {} s when it started; expired data is kept for ten \
+         minutes",
+        .0.0 / 1_000
+    )]
     ClockJumped(DurationMs),
 }
 
@@ -191,71 +219,6 @@ impl Problem {
             }
         };
         words.to_owned()
-    }
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Stopping => f.write_str("it is stopping"),
-            Self::Failed(why) | Self::Fenced(why) => f.write_str(why),
-            Self::Removed => f.write_str("it was removed from the cluster"),
-            Self::NoLeader => f.write_str("there is no leader"),
-            Self::NoMajority => f.write_str("it leads, but no majority of the voters answers it"),
-            Self::LeaderSilent(leader) => {
-                write!(f, "the leader, node {leader}, does not answer it")
-            }
-            Self::LeaderAlone(leader) => {
-                write!(f, "the leader, node {leader}, gets no answer from a majority of the voters")
-            }
-            Self::CatchingUp => f.write_str("it has not caught up with the leader yet"),
-            Self::Behind { disk_full: true } => {
-                f.write_str("its disk is full, and it falls behind the leader")
-            }
-            Self::Behind { disk_full: false } => f.write_str("it falls behind the leader"),
-            Self::ClockSkewed { skew_ms } => {
-                write!(f, "its clock is {skew_ms} ms from the median of the voters'")
-            }
-            Self::WritesRefused(node) => {
-                write!(f, "all writes but revocations are refused: the disk of node {node} is full")
-            }
-            Self::MemberSilent { node, addr, silent } => {
-                write!(f, "node {node} at {addr} is unreachable for {} s", silent.as_secs())
-            }
-            Self::DiskFull(node) => write!(f, "the disk of node {node} is full"),
-            Self::MemberBehind { node, lag } => write!(f, "node {node} is {lag} entries behind"),
-            Self::MemberClock { node, skew_ms } => {
-                write!(f, "the clock of node {node} is {skew_ms} ms from the voters' median")
-            }
-            Self::FewVoters { voters, members } => write!(
-                f,
-                "only {voters} of {members} members vote, so the cluster stops if one of these \
-                 fails"
-            ),
-            Self::ConnectionsExhausted { connections_max } => {
-                write!(
-                    f,
-                    "all {connections_max} client connections are in use, and more clients wait"
-                )
-            }
-            Self::Own { node: None, trouble } => trouble.fmt(f),
-            Self::Own { node: Some(node), trouble } => write!(f, "node {node}: {trouble}"),
-            Self::ClocksApart { ahead_ms } => {
-                let side = if *ahead_ms > 0 { "behind" } else { "ahead of" };
-                write!(
-                    f,
-                    "the hosts' clocks are {} s {side} the cluster's, which does not follow their \
-                     jumps",
-                    ahead_ms.unsigned_abs() / 1_000
-                )
-            }
-            Self::ClockJumped(by) => write!(
-                f,
-                "the cluster's clock jumped ahead by {} s when it started; expired data is kept \
-                 for ten minutes",
-                by.0 / 1_000
-            ),
-        }
     }
 }
 
