@@ -376,18 +376,6 @@ impl Node {
         Box::pin(self.inner.parts.reads.confirmed(deadline))
     }
 
-    /// Waits until this node has applied `position`.
-    ///
-    /// # Errors
-    /// [`ReadError`] if that does not happen before the deadline.
-    pub fn wait_applied(
-        &self,
-        position: Position,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        self.read_point(Consistency::AtLeast(position), deadline)
-    }
-
     /// Waits until every member, including learners, has applied `position`. Returns the members
     /// that have not reported so before the deadline, from the list of members that this node
     /// knows.
