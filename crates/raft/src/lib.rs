@@ -84,7 +84,7 @@ pub use types::command_id::{CommandId, CommandSummary, NoCommandId};
 pub use types::durations::{Durations, Stages};
 pub use types::errors::{DISK_FULL_PAUSE, MembersError, ProposeError, ReadError, StartError};
 pub use types::node_health::Health;
-pub use types::reply_sink::ReplySink;
+pub use types::reply_sink::{ReplySink, ReplyWaiter};
 pub use types::severity::Severity;
 pub use types::trouble::{Trouble, TroubleKind};
 pub use types::{Member, NodeId};

@@ -187,7 +187,7 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        let (sink, reply) = ReplyWaiter::new();
+        let (sink, reply) = ReplyWaiter::new(0);
         self.submit(command, Instant::now(), deadline, 0, sink);
         reply.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }))
     }

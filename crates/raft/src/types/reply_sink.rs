@@ -22,21 +22,28 @@ pub trait ReplySink: Send + Sync {
 }
 
 /// A sink for the answer to one command.
-pub(crate) struct ReplyWaiter(Mutex<Option<oneshot::Sender<Result<Reply, ProposeError>>>>);
+pub struct ReplyWaiter {
+    sender: Mutex<Option<oneshot::Sender<Result<Reply, ProposeError>>>>,
+    caller: u64,
+}
 
 impl ReplyWaiter {
-    /// Returns the sink, and the receiver of its answer.
-    pub(crate) fn new() -> (Arc<Self>, oneshot::Receiver<Result<Reply, ProposeError>>) {
+    /// Returns the sink, and the receiver of its answer. For `caller`, see [`ReplySink::caller`].
+    pub fn new(caller: u64) -> (Arc<Self>, oneshot::Receiver<Result<Reply, ProposeError>>) {
         let (sender, receiver) = oneshot::channel();
-        (Arc::new(Self(Mutex::new(Some(sender)))), receiver)
+        (Arc::new(Self { sender: Mutex::new(Some(sender)), caller }), receiver)
     }
 }
 
 impl ReplySink for ReplyWaiter {
     fn reply(&self, _tag: u64, result: Result<Reply, ProposeError>) {
-        if let Some(sender) = self.0.lock().take() {
+        if let Some(sender) = self.sender.lock().take() {
             // The caller may have given up.
             let _ = sender.send(result);
         }
+    }
+
+    fn caller(&self) -> u64 {
+        self.caller
     }
 }

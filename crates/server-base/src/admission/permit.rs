@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use jeton_core::command::{Command, Operation};
 use jeton_core::reply::{Done, Refusal, Reply};
-use jeton_raft::{Node, ProposeError, ReplySink};
+use jeton_raft::{Node, ProposeError, ReplySink, ReplyWaiter};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::{Failure, refusal, reply};
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::action::ends_login;
@@ -84,7 +83,7 @@ impl Permit {
 
     /// Submits a command whose reply nobody waits for.
     pub(crate) fn submit_and_forget(&self, node: &Node, command: Command, deadline: Instant) {
-        let sink = Arc::new(OneReply { sender: Mutex::new(None), caller: self.caller });
+        let (sink, _) = ReplyWaiter::new(self.caller);
         self.submit(node, Submission { command, received: Instant::now(), deadline, tag: 0, sink });
     }
 
@@ -118,8 +117,7 @@ impl Permit {
         received: Instant,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        let (sender, reply) = oneshot::channel();
-        let sink = Arc::new(OneReply { sender: Mutex::new(Some(sender)), caller: self.caller });
+        let (sink, reply) = ReplyWaiter::new(self.caller);
         self.submit(node, Submission { command, received, deadline, tag: 0, sink });
         let replied = reply.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }));
         self.note_reply(&replied);
@@ -188,25 +186,6 @@ pub struct Submission {
     /// What the sink gets with the reply.
     pub(crate) tag: u64,
     pub(crate) sink: Arc<dyn ReplySink>,
-}
-
-/// Receives the reply to one command.
-struct OneReply {
-    sender: Mutex<Option<oneshot::Sender<Result<Reply, ProposeError>>>>,
-    caller: u64,
-}
-
-impl ReplySink for OneReply {
-    fn reply(&self, _: u64, result: Result<Reply, ProposeError>) {
-        if let Some(sender) = self.sender.lock().take() {
-            // The caller may have gone.
-            let _ = sender.send(result);
-        }
-    }
-
-    fn caller(&self) -> u64 {
-        self.caller
-    }
 }
 
 /// A line of the audit log. If no reply has come when this is dropped, it is written then.
