@@ -180,7 +180,10 @@ pub fn consistency(consistency: Option<v1::Consistency>) -> Result<Consistency, 
 pub const PAGE_DEFAULT: u32 = 100;
 
 /// Checks the number of rows per page.
-pub(crate) fn page_size(asked: u32) -> Result<u32, Violation> {
+///
+/// # Errors
+/// If it is above the limit.
+pub fn page_size(asked: u32) -> Result<u32, Violation> {
     match asked {
         0 => Ok(PAGE_DEFAULT),
         size if size > limits::PAGE_ROWS_MAX => {

@@ -10,12 +10,9 @@ use jeton_server_base::calls::local_state::{reach, read_state};
 use jeton_server_base::resources::random::random;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::rpc::client::Asks;
-use jeton_wire::{Failure, Violation, admin, check, refusal, reply};
+use jeton_wire::{Failure, Violation, admin, check, decode, refusal, reply};
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
-
-/// Rows of a page if the request contains no size.
-const PAGE_DEFAULT: u32 = 100;
 
 pub fn methods(table: MethodTable) -> MethodTable {
     let table = table
@@ -74,7 +71,7 @@ async fn get_tenant(call: Call<pb::GetTenantRequest>) -> MethodResult<pb::GetTen
 }
 
 async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::ListTenantsResponse> {
-    let size = page_size(call.asked.page_size)?;
+    let size = decode::page_size(call.asked.page_size)? as usize;
     let after = match call.asked.page_token.as_str() {
         "" => None,
         token => Some(TenantId::new(token).map_err(|_| {
@@ -129,15 +126,4 @@ async fn list_record_kinds(
     let kinds = read_state(&call.services.node, |rows, _| read::record_kinds(rows, &tenant))?;
     let kinds = kinds.iter().map(|(kind, settings)| admin::record_kind(kind, settings));
     Ok(pb::ListRecordKindsResponse { kinds: kinds.collect() })
-}
-
-fn page_size(asked: u32) -> Result<usize, Violation> {
-    let max = jeton_core::limits::PAGE_ROWS_MAX;
-    match asked {
-        0 => Ok(PAGE_DEFAULT as usize),
-        size if size > max => {
-            Err(Violation::new("page_size", format!("is {size}: the limit is {max}")))
-        }
-        size => Ok(size as usize),
-    }
 }
