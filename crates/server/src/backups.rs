@@ -313,13 +313,6 @@ impl Backups {
     }
 }
 
-/// The name of a backup's file until it is complete.
-fn partial(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".partial");
-    name.into()
-}
-
 /// Writes a backup, checks it, and returns its length.
 fn write(
     mut pieces: mpsc::Receiver<io::Result<Bytes>>,
@@ -338,7 +331,7 @@ fn write(
     let written = all().and_then(|bytes| incoming.finish(keys).map(|_| bytes));
     if written.is_err() {
         // It is of no use, and the next attempt has another name.
-        let _ = RealDisk.remove(&partial(to));
+        let _ = RealDisk.remove(&to.with_added_extension("partial"));
     }
     written
 }

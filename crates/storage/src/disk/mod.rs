@@ -246,11 +246,20 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Removes a file, if there is one.
+///
+/// # Errors
+/// The operating system's error.
+pub fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    match disk.remove(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
 /// Adds `.tmp` to `path`: the name of a file until it is complete.
 pub(crate) fn tmp_path(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".tmp");
-    name.into()
+    path.with_added_extension("tmp")
 }
 
 /// Replaces the file `path` by `bytes`, durably and atomically. A crash leaves the old or the new

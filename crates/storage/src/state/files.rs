@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::StateError;
 use super::row_file::disk_error;
-use crate::disk::Disk;
+use crate::disk::{Disk, remove_if_exists};
 use crate::encryption::outdated_files;
 
 /// The files in the directory, each list in ascending order.
@@ -113,12 +113,7 @@ pub(super) fn are_outdated(disk: &dyn Disk, dir: &Path) -> Result<bool, StateErr
 
 /// Removes a file that is no longer needed, if it exists.
 pub(super) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), StateError> {
-    match disk.remove(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(disk_error("remove", path)(error))
-        }
-        _ => Ok(()),
-    }
+    remove_if_exists(disk, path).map_err(disk_error("remove", path))
 }
 
 /// Removes a file that is no longer needed. A failure is only logged, because the next start

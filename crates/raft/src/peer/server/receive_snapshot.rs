@@ -15,13 +15,13 @@
 //! Only one transfer runs at a time. Another one is refused meanwhile.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use jeton_storage::disk::{Disk, DiskFile, check_room};
+use jeton_storage::disk::{DiskFile, check_room, remove_if_exists};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, timeout};
 use tonic::{Status, Streaming};
@@ -164,7 +164,8 @@ async fn transfer<H: PeerHandler>(
     // An installed file was renamed, and a refused or outdated one is useless. An interrupted
     // transfer may resume.
     if !matches!(result, Err(ReceiveError::Broken(_))) {
-        let removed = worker::run("base-remove", move || remove(disk.as_ref(), &path)).await;
+        let removed =
+            worker::run("base-remove", move || remove_if_exists(disk.as_ref(), &path)).await;
         if let Err(error) = removed.and_then(|result| result) {
             tracing::warn!(%error, "a received base file can't be removed");
         }
@@ -202,7 +203,7 @@ impl PartialFile {
         let opened = worker::run("base-open", move || -> io::Result<_> {
             let parts = disk.list(&dir)?.into_iter().filter(|other| other.ends_with(PART));
             for other in parts.filter(|other| *other != name) {
-                remove(disk.as_ref(), &dir.join(other))?;
+                remove_if_exists(disk.as_ref(), &dir.join(other))?;
             }
             let file = disk.open_or_create(&opened_path)?;
             // Longer than the offered file, so it is no part of that file.
@@ -211,7 +212,7 @@ impl PartialFile {
             }
             let written = file.len()?;
             if let Err(full) = check_room(disk.as_ref(), &dir, bytes_total - written) {
-                remove(disk.as_ref(), &opened_path)?;
+                remove_if_exists(disk.as_ref(), &opened_path)?;
                 return Err(full);
             }
             Ok((file, written))
@@ -272,12 +273,5 @@ impl PartialFile {
         let file = self.file.clone();
         worker::run("base-sync", move || file.sync()).await??;
         Ok(SnapshotFile::new(self.path, self.bytes_total))
-    }
-}
-
-fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    match disk.remove(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
     }
 }
