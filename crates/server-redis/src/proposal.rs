@@ -58,8 +58,6 @@ fn answers(tenant: &TenantId, reply: Reply) -> GuardedResult {
 
 /// A random number.
 pub(crate) fn random() -> u64 {
-    let mut bytes = [0; 8];
     // Only the choice of commands like SPOP depends on it.
-    let _ = getrandom::fill(&mut bytes);
-    u64::from_ne_bytes(bytes)
+    getrandom::u64().unwrap_or(0)
 }

@@ -157,7 +157,5 @@ impl SpanExporter {
 
 /// A new id. If the system has no randomness, zeros: collectors refuse such a span.
 fn span_id() -> String {
-    let mut id = [0; 8];
-    let _ = getrandom::fill(&mut id);
-    hex::encode(&id)
+    hex::encode(&getrandom::u64().unwrap_or(0).to_ne_bytes())
 }
