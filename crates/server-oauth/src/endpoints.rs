@@ -82,6 +82,20 @@ pub struct Endpoints {
     pub token_keys: TokenVerifier,
 }
 
+/// A request whose client has yet to prove who it is.
+#[derive(Clone, Copy)]
+struct Unproved<'a> {
+    endpoints: &'a Endpoints,
+    /// The tenant in its path.
+    tenant: Option<&'a str>,
+    request: &'a Parts,
+    revokes: bool,
+    deadline: Instant,
+}
+
+/// The client that sent a request, or why it is not believed.
+type Authenticated = Result<Arc<GatewayClient>, OAuthError>;
+
 /// A request whose client is authenticated and admitted.
 struct ClientRequest {
     endpoints: Arc<Endpoints>,
@@ -155,8 +169,8 @@ async fn ask(
         BodyError::Incomplete => OAuthError::incomplete(),
     })?;
     let form = Form::parse(&bytes).map_err(OAuthError::form)?;
-    let authenticated = authenticate(&endpoints, tenant, &parts, &form, revokes, deadline).await;
-    let client = check_authentication(&endpoints, tenant, &parts, authenticated).await?;
+    let sent = Unproved { endpoints: &endpoints, tenant, request: &parts, revokes, deadline };
+    let client = check_authentication(sent, authenticate(sent, &form).await).await?;
     // The configuration was checked, so this can't fail.
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
     let caller = client_caller(&client, &parts, revokes);
@@ -174,14 +188,8 @@ async fn ask(
 
 /// The client that sent a request. This node may lag: an unknown client is refused only after it
 /// has caught up.
-async fn authenticate(
-    endpoints: &Arc<Endpoints>,
-    tenant: Option<&str>,
-    request: &Parts,
-    form: &Form,
-    revokes: bool,
-    until: Instant,
-) -> Result<Arc<GatewayClient>, OAuthError> {
+async fn authenticate(sent: Unproved<'_>, form: &Form) -> Authenticated {
+    let Unproved { endpoints, tenant, request, deadline, .. } = sent;
     if let Some(signed) = form.get("client_assertion") {
         let has_other = form.get("client_secret").is_some()
             || request.headers.contains_key(AUTHORIZATION)
@@ -189,7 +197,7 @@ async fn authenticate(
         if has_other {
             return Err(OAuthError::two_methods());
         }
-        let client = assertion::client(endpoints, tenant, signed, request, revokes, until).await?;
+        let client = assertion::client(sent, signed).await?;
         // RFC 7521 §4.2.
         let other = form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
         return if other { Err(OAuthError::two_methods()) } else { Ok(client) };
@@ -209,8 +217,8 @@ async fn authenticate(
     match find() {
         Err(error) if error.is_wrong_client() => {
             // Not the caller's deadline: a short one would end the check without a trace.
-            if let Err(failure) = catch_up(node, until.max(Instant::now() + CATCH_UP)).await {
-                refuse_wrong_client(endpoints, tenant, request).await;
+            if let Err(failure) = catch_up(node, deadline.max(Instant::now() + CATCH_UP)).await {
+                refuse_wrong_client(sent).await;
                 return Err(failure.into());
             }
             find()
@@ -220,19 +228,12 @@ async fn authenticate(
 }
 
 /// Passes on the result of an authentication, once its consequences for the caller have followed.
-async fn check_authentication(
-    endpoints: &Endpoints,
-    tenant: Option<&str>,
-    request: &Parts,
-    authenticated: Result<Arc<GatewayClient>, OAuthError>,
-) -> Result<Arc<GatewayClient>, OAuthError> {
+async fn check_authentication(sent: Unproved<'_>, authenticated: Authenticated) -> Authenticated {
     match &authenticated {
-        Err(error) if error.is_wrong_client() => {
-            refuse_wrong_client(endpoints, tenant, request).await
-        }
+        Err(error) if error.is_wrong_client() => refuse_wrong_client(sent).await,
         // Anyone may know the id of a public client.
         Ok(client) if client.kind != oauth_client::OauthKind::Public => {
-            access::caller(&request.extensions).remote.identify();
+            access::caller(&sent.request.extensions).remote.identify();
         }
         _ => {}
     }
@@ -240,7 +241,8 @@ async fn check_authentication(
 }
 
 /// Writes a failed authentication to the audit log, and delays its answer.
-async fn refuse_wrong_client(endpoints: &Endpoints, tenant: Option<&str>, request: &Parts) {
+async fn refuse_wrong_client(sent: Unproved<'_>) {
+    let Unproved { endpoints, tenant, request, .. } = sent;
     let words = "unknown client id, or wrong secret";
     let failure = Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, words);
     let (caller, path) = (access::caller(&request.extensions), request.uri.path());

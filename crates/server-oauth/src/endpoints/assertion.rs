@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use axum::http::request::Parts;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -15,10 +14,9 @@ use jeton_wire::check;
 use jeton_wire::pb::v1;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
-use tokio::time::Instant;
 
 use super::revoke::fresh_name;
-use super::{Endpoints, OAuthError, client_caller};
+use super::{Authenticated, Endpoints, OAuthError, Unproved, client_caller};
 use crate::endpoints::settings::GatewayClient;
 use crate::jwt::claims::Claims;
 use crate::jwt::verify::Verified;
@@ -31,14 +29,8 @@ const SKEW_S: f64 = 60.0;
 const LIFE_S_MAX: f64 = 3_600.0;
 
 /// The client that signed an assertion for this path. One that changes something is accepted once.
-pub(super) async fn client(
-    endpoints: &Arc<Endpoints>,
-    tenant: Option<&str>,
-    assertion: &str,
-    request: &Parts,
-    changes: bool,
-    until: Instant,
-) -> Result<Arc<GatewayClient>, OAuthError> {
+pub(super) async fn client(sent: Unproved<'_>, assertion: &str) -> Authenticated {
+    let Unproved { endpoints, tenant, request, revokes, deadline } = sent;
     // Not verified yet: it only says whose keys to take.
     let named = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
     let named = named.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
@@ -61,7 +53,7 @@ pub(super) async fn client(
         let words = "names another server in aud: it must be the tenant's issuer, or this URL";
         return Err(OAuthError::assertion(words));
     }
-    if changes {
+    if revokes {
         let jti = claims.text("jti").ok_or_else(|| OAuthError::assertion("has no jti"))?;
         let seen = v1::SeenOnceRequest {
             tenant: client.tenant.clone(),
@@ -72,7 +64,7 @@ pub(super) async fn client(
             expires_at_unix_ms: ((ends + SKEW_S) * 1_000.0) as u64,
         };
         let caller = client_caller(&client, request, true);
-        let answered = unary::ask(&endpoints.dispatcher, &caller, until, seen).await?;
+        let answered = unary::ask(&endpoints.dispatcher, &caller, deadline, seen).await?;
         if answered.refusal.is_some() {
             return Err(OAuthError::assertion("was used before: sign a new one for each request"));
         }

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::AUTHORIZATION;
-use axum::http::request::Parts;
 use jeton_core::ids::TenantId;
 use jeton_server_api::http::body::{self, BodyError};
 use jeton_server_api::http::form::Form;
@@ -35,7 +34,9 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::revoke::fresh_name;
-use super::{Endpoints, OAuthError, assertion, authenticate, check_authentication, client_caller};
+use super::{
+    Endpoints, OAuthError, Unproved, assertion, authenticate, check_authentication, client_caller,
+};
 
 /// Largest body, in bytes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
@@ -63,18 +64,20 @@ pub(super) async fn answer(
 ) -> Result<StatusCode, Problem> {
     let received = Instant::now();
     let (parts, body) = request.into_parts();
-    let until = received + json::deadline(&parts.headers)?;
+    let deadline = received + json::deadline(&parts.headers)?;
     let tenant = check::tenant(&tenant)?;
     if !body::is_of_type(&parts.headers, "application/json") {
         return Err(Problem::unsupported_media_type("application/json"));
     }
-    let caller = identify(&endpoints, &tenant, &parts, until).await?;
+    let (endpoints, named) = (&*endpoints, Some(tenant.as_str()));
+    let sent = Unproved { endpoints, tenant: named, request: &parts, revokes: true, deadline };
+    let caller = identify(sent).await?;
     // Its operations are admitted one by one, and count then.
     let action =
         Action::method(v1::RevokeWhereRequest::PATH).for_clients_with(ClientRight::RevokeAny);
     let admission = &endpoints.dispatcher.services().admission;
-    admission.admit_after_catch_up(&caller, Some(&tenant), action, until).await?;
-    let body = body::read(body, BODY_BYTES_MAX, until).await.map_err(|error| match error {
+    admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
+    let body = body::read(body, BODY_BYTES_MAX, deadline).await.map_err(|error| match error {
         BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
         BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
     })?;
@@ -86,7 +89,7 @@ pub(super) async fn answer(
     let (Subject::Opaque { id: subject }
     | Subject::Email { email: subject }
     | Subject::IssSub { sub: subject }) = asked.sub_id;
-    let is_known = is_known(&endpoints, &tenant, &subject, &caller, until).await?;
+    let is_known = is_known(endpoints, &tenant, &subject, &caller, deadline).await?;
     let revocation = v1::RevokeWhereRequest {
         tenant: tenant.to_string(),
         request: Some(fresh_name().map_err(OAuthError::into_failure)?),
@@ -94,7 +97,7 @@ pub(super) async fn answer(
         reason: "global token revocation".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    let answered = unary::ask(&endpoints.dispatcher, &caller, until, revocation).await?;
+    let answered = unary::ask(&endpoints.dispatcher, &caller, deadline, revocation).await?;
     if answered.refusal.is_some() || !is_known {
         let words = "this tenant has no session and no token of such a user: sub_id must have the \
                      name that the authorization server gives it";
@@ -104,31 +107,26 @@ pub(super) async fn answer(
 }
 
 /// The caller: an identity with its API key, or an OAuth client.
-async fn identify(
-    endpoints: &Arc<Endpoints>,
-    tenant: &TenantId,
-    parts: &Parts,
-    until: Instant,
-) -> Result<Arc<Caller>, Problem> {
-    let header = parts.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+async fn identify(sent: Unproved<'_>) -> Result<Arc<Caller>, Problem> {
+    let header = sent.request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let (scheme, proof) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
-    let (proof, named) = (proof.trim(), Some(tenant.as_str()));
+    let proof = proof.trim();
     let is_bearer = scheme.eq_ignore_ascii_case("bearer");
     if is_bearer && !proof.contains('.') {
-        return Ok(access::caller(&parts.extensions).at_endpoint(None, true));
+        return Ok(access::caller(&sent.request.extensions).at_endpoint(None, true));
     }
     let client = match is_bearer {
-        true => assertion::client(endpoints, named, proof, parts, true, until).await,
-        false => authenticate(endpoints, named, parts, &Form::default(), true, until).await,
+        true => assertion::client(sent, proof).await,
+        false => authenticate(sent, &Form::default()).await,
     };
-    let client = check_authentication(endpoints, named, parts, client).await;
+    let client = check_authentication(sent, client).await;
     let client = client.map_err(OAuthError::into_failure)?;
-    Ok(client_caller(&client, parts, true))
+    Ok(client_caller(&client, sent.request, true))
 }
 
 /// Whether the user has, or had lately, a session or a token.
 async fn is_known(
-    endpoints: &Arc<Endpoints>,
+    endpoints: &Endpoints,
     tenant: &TenantId,
     subject: &str,
     caller: &Arc<Caller>,

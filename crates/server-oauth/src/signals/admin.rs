@@ -10,6 +10,7 @@ use jeton_core::issuer::{self, Issuer, KeptIssuer, SigningKey};
 use jeton_core::reply::Refusal;
 use jeton_core::stream::{self, Delivery, Stream};
 use jeton_core::{identity, read, release};
+use jeton_raft::Node;
 use jeton_server_api::grpc::method_table::{Call, MethodResult, MethodTable};
 use jeton_server_base::calls::failures::{nothing, unexecuted, unreadable};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
@@ -161,7 +162,7 @@ async fn set_stream(
     }
     // The leader has applied it; this node may do so a moment later.
     catch_up(&services.node, until).await?;
-    Ok(pb::SetStreamResponse { stream: Some(show(services, &tenant, &id).await?) })
+    Ok(pb::SetStreamResponse { stream: Some(show(&services.node, &tenant, &id).await?) })
 }
 
 /// Checks whether a stream can work as an operator wants to change it. Replaces short names of
@@ -226,21 +227,17 @@ async fn list_streams(call: Call<pb::ListStreamsRequest>) -> MethodResult<pb::Li
     let tenant = check::tenant(&call.asked.tenant)?;
     let mut streams = Vec::new();
     for (id, _) in call.read_rows(|rows, _| stream::of_tenant(rows, &tenant)).await? {
-        streams.push(show(&call.services, &tenant, &id).await?);
+        streams.push(show(&call.services.node, &tenant, &id).await?);
     }
     Ok(pb::ListStreamsResponse { streams })
 }
 
-async fn show(
-    services: &Services,
-    tenant: &TenantId,
-    id: &StreamId,
-) -> Result<pb::Stream, Failure> {
-    let found = read_state(&services.node, |rows, _| stream::of(rows, tenant, id))?;
+async fn show(node: &Node, tenant: &TenantId, id: &StreamId) -> Result<pb::Stream, Failure> {
+    let found = read_state(node, |rows, _| stream::of(rows, tenant, id))?;
     let (kept, acknowledged) = found.ok_or_else(|| nothing("there is no such stream"))?;
-    let outbox = Outbox::read(&services.node, tenant, id, SHOWN, None).await;
+    let outbox = Outbox::read(node, tenant, id, SHOWN, None).await;
     let behind = outbox.map_err(|error| unreadable(&error))?.and_then(|it| it.behind_since());
-    let problem = problem_of(&services.node.status(), tenant, id);
+    let problem = problem_of(&node.status(), tenant, id);
     Ok(wire::stream_to_pb(tenant, id, &kept, &acknowledged, behind, problem))
 }
 

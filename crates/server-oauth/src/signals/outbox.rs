@@ -109,10 +109,14 @@ pub(crate) struct Outbox {
     pub(crate) tenant: TenantId,
     pub(crate) id: StreamId,
     pub(crate) kept: KeptStream,
+    /// The client, if the stream delivers its logouts.
+    client: Option<ClientId>,
     issuer: Issuer,
     acknowledged: Acknowledged,
     /// Pending events in order; as many as were requested.
     next: Vec<Item>,
+    /// Reading ends when this many are pending.
+    next_max: usize,
     seen: ReadProgress,
     /// Entries that were read, and how many of them came before the first event.
     read: usize,
@@ -148,9 +152,11 @@ impl Outbox {
             tenant: tenant.clone(),
             id: id.clone(),
             kept,
+            client,
             issuer: issuer.issuer,
             acknowledged,
             next: Vec::new(),
+            next_max: max,
             seen,
             read: 0,
             passed: 0,
@@ -161,11 +167,11 @@ impl Outbox {
             outbox.next.push(Item { position: outbox.acknowledged.through.next(), at: now, said });
         }
         let before = before.unwrap_or_default();
-        if outbox.look_again(node, client.as_ref(), &before.open, max)? {
+        if outbox.look_again(node, &before.open)? {
             outbox.seen = outbox.seen.max(before.seen);
         }
         while outbox.next.len() < max && outbox.read < reach.entries {
-            if !outbox.look_on(node, client.as_ref(), max)? {
+            if !outbox.look_on(node)? {
                 break;
             }
             // The feed may contain a whole day.
@@ -176,13 +182,7 @@ impl Outbox {
 
     /// Reads the events of these commands, and returns whether all of them fit. They are made
     /// again, since their subject may have been erased meanwhile.
-    fn look_again(
-        &mut self,
-        node: &Node,
-        client: Option<&ClientId>,
-        open: &[Position],
-        max: usize,
-    ) -> Result<bool, TablesError> {
+    fn look_again(&mut self, node: &Node, open: &[Position]) -> Result<bool, TablesError> {
         for some in open.chunks(ENTRIES_A_LOOK) {
             let found = node.view(|rows, meta| {
                 let mut entries = Vec::new();
@@ -191,15 +191,14 @@ impl Outbox {
                     let next = feed::entries(rows, &self.tenant, before, 1)?;
                     entries.extend(next.into_iter().filter(|entry| entry.position == *position));
                 }
-                let events =
-                    entries.iter().map(|entry| self.events(rows, meta.clock, client, entry));
+                let events = entries.iter().map(|entry| self.events(rows, meta.clock, entry));
                 events.collect::<Result<Vec<_>, _>>()
             })?;
-            if !self.add(found, max) {
+            if !self.add(found) {
                 return Ok(false);
             }
         }
-        Ok(self.next.len() < max)
+        Ok(self.next.len() < self.next_max)
     }
 
     /// The events of an entry.
@@ -207,12 +206,11 @@ impl Outbox {
         &self,
         rows: &impl ReadTables,
         now: UnixMs,
-        client: Option<&ClientId>,
         entry: &FeedEntry,
     ) -> Result<CommandEvents, TablesError> {
         let converter =
             EventConverter { tables: rows, tenant: &self.tenant, now, issuer: &self.issuer.url };
-        let mut said = match client {
+        let mut said = match &self.client {
             Some(client) => converter.logouts(entry, client, self.kept.stream.pairwise)?,
             None => converter.events(entry)?,
         };
@@ -221,10 +219,10 @@ impl Outbox {
     }
 
     /// Adds these events, and returns whether all of them fit.
-    fn add(&mut self, found: Vec<CommandEvents>, max: usize) -> bool {
+    fn add(&mut self, found: Vec<CommandEvents>) -> bool {
         for (position, at, said) in found {
             for said in said {
-                if self.next.len() == max {
+                if self.next.len() == self.next_max {
                     return false;
                 }
                 self.push(position, at, said);
@@ -235,12 +233,7 @@ impl Outbox {
     }
 
     /// Reads a few more entries. Returns whether there may be others.
-    fn look_on(
-        &mut self,
-        node: &Node,
-        client: Option<&ClientId>,
-        max: usize,
-    ) -> Result<bool, TablesError> {
+    fn look_on(&mut self, node: &Node) -> Result<bool, TablesError> {
         let (found, end) = node.view(|rows, meta| {
             let behind = self.seen.0.before_it();
             let entries = feed::entries(rows, &self.tenant, behind, ENTRIES_A_LOOK)?;
@@ -249,7 +242,7 @@ impl Outbox {
                 if items >= ITEMS_A_LOOK {
                     break;
                 }
-                let events = self.events(rows, meta.clock, client, entry)?;
+                let events = self.events(rows, meta.clock, entry)?;
                 items += events.2.len();
                 found.push(events);
             }
@@ -258,7 +251,7 @@ impl Outbox {
         })?;
         self.read += found.len();
         self.passed += if self.next.is_empty() { found.len() } else { 0 };
-        if !self.add(found, max) {
+        if !self.add(found) {
             return Ok(false);
         }
         self.seen = end.map_or(self.seen, |end| end.max(self.seen));
@@ -483,9 +476,11 @@ mod tests {
         let through = EventPosition::all_of(Position(5));
         Outbox {
             kept: KeptStream { stream: stream.clone(), version: 1 },
+            client: None,
             issuer: Issuer { url: nothing(), endpoints: nothing(), keys: Vec::new() },
             acknowledged: Acknowledged { through, at: UnixMs(HOUR), ahead: Vec::new() },
             next: next.iter().map(item).collect(),
+            next_max: next.len(),
             seen: (EventPosition::all_of(Position(9)), UnixMs(100 * HOUR)),
             read: 0,
             passed: 0,

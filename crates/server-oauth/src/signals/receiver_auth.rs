@@ -68,7 +68,7 @@ impl Credentials {
         until: Instant,
     ) -> Result<KnownReceiver, Failure> {
         let (access, caller) = (&transmitter.services.access, Arc::clone(&self.caller));
-        let client = client(transmitter, tenant, &self.headers, &caller, until).await;
+        let client = client(transmitter, tenant, self, until).await;
         let client = client.map_err(|why| access.refused(METHOD, &caller, Some(tenant), why))?;
         Ok(client.unwrap_or(KnownReceiver { caller, client: None }))
     }
@@ -110,13 +110,11 @@ impl Credentials {
     }
 }
 
-/// The OAuth client whose access token these headers contain. `None`: they contain none.
+/// The OAuth client whose access token these credentials contain. `None`: they contain none.
 async fn client(
     transmitter: &Transmitter,
     tenant: &TenantId,
-    headers: &HeaderMap,
-    caller: &Caller,
-
+    Credentials { caller, headers, .. }: &Credentials,
     until: Instant,
 ) -> Result<Option<KnownReceiver>, Failure> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());

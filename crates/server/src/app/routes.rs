@@ -10,7 +10,6 @@ use jeton_server_api::grpc::routes::GrpcRoutes;
 use jeton_server_api::grpc::watch::Watches;
 use jeton_server_api::http::{HttpRouter, JsonApi};
 use jeton_server_api::request_room::{RequestRoom, SMALL_BYTES};
-use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::resources::memory;
 use jeton_server_oauth::endpoints::{self, Endpoints};
 use jeton_server_oauth::signals::{self, Transmitter};
@@ -25,11 +24,11 @@ use crate::process::logging;
 /// Everything that a started node serves.
 pub(super) fn open(
     config: &Config,
-    dispatcher: &Arc<Dispatcher>,
     endpoints: Endpoints,
     transmitter: &Arc<Transmitter>,
     health: HealthServer<HealthChecks>,
 ) -> Port {
+    let dispatcher = &endpoints.dispatcher;
     let services = dispatcher.services();
     let bytes_max = config.message_bytes_max;
     let outstanding_max = config.pipeline_outstanding_max;

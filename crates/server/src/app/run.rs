@@ -205,9 +205,9 @@ impl Parts {
         }));
         let (configured, keys) = (config.gateway_clients.clone(), self.client_keys.clone());
         let clients = Clients::new(configured, keys, Arc::clone(&self.clock));
-        let endpoints = Endpoints { dispatcher: Arc::clone(&dispatcher), clients, token_keys };
+        let endpoints = Endpoints { dispatcher, clients, token_keys };
         // Set only here.
-        let _ = port.set(routes::open(config, &dispatcher, endpoints, &transmitter, health));
+        let _ = port.set(routes::open(config, endpoints, &transmitter, health));
         transmitter
     }
 
