@@ -47,7 +47,7 @@ use permissions::Permission;
 pub(crate) use permissions::REVOKE_WITHOUT_SUBJECT;
 
 use crate::access::login_throttle::LoginThrottle;
-use crate::audit::{self, Actor, Audit};
+use crate::audit::{self, Actor, Audit, AuditEvent};
 use crate::calls::ResponseFuture;
 use crate::calls::failures::unexecuted;
 use crate::calls::local_state::catch_up;
@@ -251,7 +251,8 @@ impl Access {
             let action = path.rsplit('/').next().unwrap_or_default();
             let tenant = tenant.map(TenantId::as_str);
             let actor = Actor { trace, ..self.actor(caller) };
-            self.audit.refused(&actor, action, tenant, &failure);
+            let event = AuditEvent::new(&actor, action, audit::outcome_of(&failure));
+            self.audit.note_refusal(&AuditEvent { tenant, ..event });
         }
         failure
     }

@@ -173,16 +173,9 @@ impl Audit {
     }
 
     /// Logs that a caller was refused for lack of authentication or permission.
-    pub(crate) fn refused(
-        &self,
-        actor: &Actor,
-        action: &str,
-        tenant: Option<&str>,
-        failure: &Failure,
-    ) {
-        let event = AuditEvent { tenant, ..AuditEvent::new(actor, action, outcome_of(failure)) };
-        if self.refusals.lock().take(&event) {
-            self.note(&event);
+    pub(crate) fn note_refusal(&self, event: &AuditEvent<'_>) {
+        if self.refusals.lock().take(event) {
+            self.note(event);
         }
     }
 

@@ -57,6 +57,8 @@ struct WriterState {
     failing: AtomicBool,
     head: Mutex<Head>,
     chain: ChainId,
+    /// Makes the lines that the log writes about itself.
+    own: Box<dyn Fn(WriterEvent) -> String + Send + Sync>,
 }
 
 impl AuditWriter {
@@ -64,14 +66,14 @@ impl AuditWriter {
     pub(super) fn start(
         log: Log,
         counted: Arc<AuditLines>,
-        own: impl Fn(WriterEvent) -> String + Send + 'static,
+        own: impl Fn(WriterEvent) -> String + Send + Sync + 'static,
     ) -> std::io::Result<Self> {
         let (file, (jobs, inbox)) = (log.path.clone(), sync_channel(WAITING_MAX));
         let (head, failing) = (log.head().clone(), AtomicBool::new(false));
         let (chain, head) = (ChainId::of(&head.key), Mutex::new(head));
-        let shared = Arc::new(WriterState { counted, failing, head, chain });
+        let shared = Arc::new(WriterState { counted, failing, head, chain, own: Box::new(own) });
         let writing = Arc::clone(&shared);
-        background::thread("jeton-audit", move || run(log, &inbox, &writing, own))?;
+        background::thread("jeton-audit", move || run(log, &inbox, &writing))?;
         Ok(Self { file, jobs, shared })
     }
 
@@ -129,12 +131,7 @@ impl AuditWriter {
 }
 
 /// Writes lines until all senders are gone.
-fn run(
-    mut log: Log,
-    inbox: &Receiver<Job>,
-    shared: &WriterState,
-    own: impl Fn(WriterEvent) -> String,
-) {
+fn run(mut log: Log, inbox: &Receiver<Job>, shared: &WriterState) {
     let mut early = Vec::new();
     loop {
         match inbox.recv() {
@@ -159,22 +156,18 @@ fn run(
     while let Some(first) = early.next().or_else(|| inbox.recv().ok()) {
         let mut jobs = vec![first];
         jobs.extend(early.by_ref().chain(inbox.try_iter()).take(TOGETHER_MAX - 1));
-        write(&mut log, jobs, shared, &own);
-        if let Err(error) = tidy(&mut log, shared, &own) {
+        write(&mut log, jobs, shared);
+        if let Err(error) = tidy(&mut log, shared) {
             warn!(%error, "an old file of the audit log can't be removed");
         }
     }
 }
 
 /// Removes old files. A line reports each removal before it happens.
-fn tidy(
-    log: &mut Log,
-    shared: &WriterState,
-    own: &impl Fn(WriterEvent) -> String,
-) -> std::io::Result<()> {
+fn tidy(log: &mut Log, shared: &WriterState) -> std::io::Result<()> {
     while let Some((file, last)) = log.outdated()? {
         if last > 0 {
-            log.append(&[own(WriterEvent::Removed(last))])?;
+            log.append(&[(shared.own)(WriterEvent::Removed(last))])?;
             *shared.head.lock() = log.head().clone();
             shared.counted.written.fetch_add(1, Ordering::Relaxed);
         }
@@ -183,12 +176,7 @@ fn tidy(
     Ok(())
 }
 
-fn write(
-    log: &mut Log,
-    jobs: Vec<Job>,
-    shared: &WriterState,
-    own: &impl Fn(WriterEvent) -> String,
-) {
+fn write(log: &mut Log, jobs: Vec<Job>, shared: &WriterState) {
     let (mut lines, mut waiting) = (Vec::new(), Vec::new());
     for job in jobs {
         match job {
@@ -204,7 +192,7 @@ fn write(
     let failing = shared.failing.load(Ordering::Relaxed);
     if failing {
         // Readers of the log must see that lines are missing.
-        lines.insert(0, own(WriterEvent::Gap(lost)));
+        lines.insert(0, (shared.own)(WriterEvent::Gap(lost)));
     }
     if lines.is_empty() {
         return;
@@ -253,7 +241,12 @@ mod tests {
         let log = Log::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
         let (head, failing, counted) = (log.head().clone(), AtomicBool::new(false), Arc::default());
         let chain = ChainId::of(&head.key);
-        let shared = WriterState { counted, failing, head: Mutex::new(head), chain };
+        let own = |own| match own {
+            WriterEvent::Gap(lost) => format!("{{\"lost\":{lost}"),
+            WriterEvent::Removed(_) => panic!("no file is old"),
+        };
+        let shared =
+            WriterState { counted, failing, head: Mutex::new(head), chain, own: Box::new(own) };
 
         let (jobs, inbox) = sync_channel(WAITING_MAX + 4);
         for _ in 0..WAITING_MAX + 3 {
@@ -268,11 +261,7 @@ mod tests {
             std::io::sink()
         };
         let lines = tracing_subscriber::fmt().with_max_level(Level::ERROR).with_writer(writer);
-        let own = |own| match own {
-            WriterEvent::Gap(lost) => format!("{{\"lost\":{lost}"),
-            WriterEvent::Removed(_) => panic!("no file is old"),
-        };
-        tracing::subscriber::with_default(lines.finish(), || run(log, &inbox, &shared, own));
+        tracing::subscriber::with_default(lines.finish(), || run(log, &inbox, &shared));
 
         assert_eq!(errors.load(Ordering::Relaxed), 1);
         assert_eq!(shared.counted.lost.load(Ordering::Relaxed), 3);

@@ -29,7 +29,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 use tonic::codegen::http::Extensions;
 
-use crate::access::{self, CATCH_UP};
+use crate::access::{self, CATCH_UP, Caller};
 use crate::admission::{Action, Denial, Permit, Submission};
 use crate::calls::failures;
 use crate::calls::local_state::{catch_up, read_state};
@@ -126,7 +126,7 @@ impl Dispatcher {
             let identified = access.identify(caller.who(), until).await;
             let forbid = |operation: v1::Operation, failure| {
                 let failure = identified.clone().err().unwrap_or(failure);
-                let failure = dispatcher.log_refusal(&operation, &caller, failure);
+                let failure = dispatcher.log_refusal(&operation, caller.who(), failure);
                 caller.answer(operation.tag, Err(failure));
             };
             dispatcher.take_all(operations, received, &caller, forbid);
@@ -136,15 +136,10 @@ impl Dispatcher {
     }
 
     /// Writes the refusal of a caller to the audit log.
-    fn log_refusal(
-        &self,
-        operation: &v1::Operation,
-        caller: &ResponseQueue,
-        failure: Failure,
-    ) -> Failure {
+    fn log_refusal(&self, operation: &v1::Operation, who: &Caller, failure: Failure) -> Failure {
         let Some(request) = &operation.request else { return failure };
         let tenant = check::tenant(operation::tenant(request)).ok();
-        let (path, who) = (Kind::of(request).path(), caller.who());
+        let path = Kind::of(request).path();
         let trace = Trace::parse(&operation.traceparent).or(who.trace);
         self.services.access.refused_in(trace, path, who, tenant.as_ref(), failure)
     }
@@ -252,9 +247,16 @@ impl Dispatcher {
             self.submit(&permit, write.command, slot, call);
             return Ok(());
         }
-        let (dispatcher, tenant) = (Arc::clone(self), tenant.clone());
+        // Verifies a token again after this node has caught up, since its tenant or key was
+        // unknown. However long that takes, the token counts as presented when its message arrived.
+        let (this, tenant) = (Arc::clone(self), tenant.clone());
         tokio::spawn(async move {
-            dispatcher.verify_after_catch_up(permit, write, tenant, slot, call).await
+            let caught_up = catch_up(&this.services.node, call.deadline).await;
+            match caught_up.and_then(|_| this.refusal_of(&write, &tenant)) {
+                Ok(None) => this.submit(&permit, write.command, slot, call),
+                Ok(Some(refusal)) => call.caller.complete(slot, this.refuse(call.kind, refusal)),
+                Err(failure) => call.caller.complete(slot, Err(failure)),
+            }
         });
         Ok(())
     }
@@ -284,24 +286,6 @@ impl Dispatcher {
         };
         let submission = Submission { command, received, deadline, tag: slot.0, sink };
         permit.submit(&self.services.node, submission);
-    }
-
-    /// Verifies a token again after this node has caught up, since its tenant or key was unknown.
-    /// However long that takes, the token counts as presented when its message arrived.
-    async fn verify_after_catch_up(
-        &self,
-        permit: Permit,
-        write: Write,
-        tenant: TenantId,
-        slot: Slot,
-        call: Call,
-    ) {
-        let caught_up = catch_up(&self.services.node, call.deadline).await;
-        match caught_up.and_then(|_| self.refusal_of(&write, &tenant)) {
-            Ok(None) => self.submit(&permit, write.command, slot, call),
-            Ok(Some(refusal)) => call.caller.complete(slot, self.refuse(call.kind, refusal)),
-            Err(failure) => call.caller.complete(slot, Err(failure)),
-        }
     }
 
     /// The refusal of a mutation whose tokens this node could verify only after a barrier.
@@ -373,9 +357,7 @@ impl Dispatcher {
     ) -> Option<Result<Response, Failure>> {
         responses::audit(&pending, &reply);
         self.services.metrics.over_limit.count_outcome(&pending.tenant, &reply.outcome);
-        let again = !self.services.admission.is_draining();
-        let Services { node, read_pacer, .. } = &*self.services;
-        let reply = revocation_counts::settle(node, read_pacer, &pending, reply, caller, again)?;
+        let reply = revocation_counts::settle(&self.services, &pending, reply, caller)?;
         match self.responses.write(&pending, reply) {
             Ok(WriteResult::Response(response)) => Some(Ok(response)),
             Ok(WriteResult::KeyUnknown(reply)) => {

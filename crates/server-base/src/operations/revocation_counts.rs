@@ -20,7 +20,8 @@ use crate::operations::pending::{Followup, MatchingRevocation, Pending};
 use crate::operations::reads::queries::count_matching;
 use crate::operations::reads::rows::RowReader;
 use crate::operations::response_queue::ResponseQueue;
-use crate::resources::read_pacing::{PacedReads, ReadPacer};
+use crate::resources::read_pacing::PacedReads;
+use crate::services::Services;
 
 /// Longest time that the answer to a revocation waits for its count.
 const COUNT_WITHIN: Duration = Duration::from_secs(2);
@@ -28,15 +29,14 @@ const COUNT_WITHIN: Duration = Duration::from_secs(2);
 const WAY_BACK: Duration = Duration::from_millis(100);
 
 /// Returns the reply if it can be answered now. Otherwise takes over: it counts, or retries.
-/// `may_try_again` is false while the node stops.
+/// It does not retry while the node stops.
 pub(crate) fn settle(
-    node: &Node,
-    pacer: &Arc<ReadPacer>,
+    services: &Services,
     pending: &Pending,
     reply: Reply,
     caller: &Arc<ResponseQueue>,
-    may_try_again: bool,
 ) -> Option<Reply> {
+    let Services { node, read_pacer: pacer, admission, .. } = services;
     let Followup::Count(revocation) = &pending.needs else { return Some(reply) };
     let Reply { position, at, outcome } = reply;
     let outcome = match outcome {
@@ -54,7 +54,8 @@ pub(crate) fn settle(
             return None;
         }
         Err(Refusal::SweepsPending { retry_after })
-            if may_try_again && try_again(node, pending, revocation, retry_after, caller) =>
+            if !admission.is_draining()
+                && try_again(node, pending, revocation, retry_after, caller) =>
         {
             return None;
         }
