@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::{Args, Subcommand};
 use jeton_client::{
     Collected, Consistency, Consumption, Error, FamilyId, NewRecord, Position, RecordName,
@@ -280,7 +281,7 @@ pub struct SeenArgs {
 }
 
 /// Runs the command. Describes refusals in terms of records.
-pub async fn run(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> {
     execute(args, format).await.map_err(|error| {
         if let Some(Error::Refused(refusal)) = error.downcast_ref()
             && let Some(words) = refusal_message(Kind::GetRecord, refusal)
@@ -291,7 +292,7 @@ pub async fn run(args: InTenant<RecordCommand>, format: Format) -> anyhow::Resul
     })
 }
 
-async fn execute(args: InTenant<RecordCommand>, format: Format) -> anyhow::Result<Exit> {
+async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let timeout = args.connection.timeout;
     let tenant = client.tenant(&args.tenant.tenant)?;
@@ -364,7 +365,7 @@ fn put_printout(put: Updated) -> Printout {
 }
 
 /// Returns a value as it was given, or from standard input. Then no key may come from there.
-fn value_of(text: &str, key: &KeyArg, index: &[KeyArg]) -> anyhow::Result<Vec<u8>> {
+fn value_of(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
     if text != "-" {
         return Ok(text.as_bytes().to_vec());
     }
@@ -376,7 +377,7 @@ fn value_of(text: &str, key: &KeyArg, index: &[KeyArg]) -> anyhow::Result<Vec<u8
     Ok(value)
 }
 
-fn change(args: &UpdateArgs) -> anyhow::Result<RecordUpdate> {
+fn change(args: &UpdateArgs) -> Result<RecordUpdate> {
     let OneArgs { kind, key } = &args.one;
     let value = args.value.as_ref().map(|text| value_of(text, key, &args.index)).transpose()?;
     let mut change = with!(
@@ -394,7 +395,7 @@ fn change(args: &UpdateArgs) -> anyhow::Result<RecordUpdate> {
     Ok(change)
 }
 
-fn new_record(args: &PutArgs) -> anyhow::Result<NewRecord> {
+fn new_record(args: &PutArgs) -> Result<NewRecord> {
     let value = value_of(&args.value, &args.one.key, &args.index)?;
     let mut new = with!(
         NewRecord::new(&args.one.kind, args.one.key.digest()?).value(value),
@@ -422,11 +423,7 @@ fn new_record(args: &PutArgs) -> anyhow::Result<NewRecord> {
     Ok(args.preconditions.iter().fold(new, |new, (name, value)| new.precondition(name, value)))
 }
 
-async fn run_delete(
-    tenant: &Tenant,
-    args: DeleteArgs,
-    timeout: Duration,
-) -> anyhow::Result<Printout> {
+async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Result<Printout> {
     if let Some(index) = args.all_of {
         let position = tenant.delete_records(&args.kind, index.digest()?, timeout).await?;
         let note = format!(
@@ -450,7 +447,7 @@ async fn run_consume(
     args: ConsumeArgs,
     timeout: Duration,
     format: Format,
-) -> anyhow::Result<Exit> {
+) -> Result<Exit> {
     let mut consumption = with!(
         Consumption::new(&args.one.kind, args.one.key.digest()?),
         family = args.family,

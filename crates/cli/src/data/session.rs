@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::{Args, Subcommand};
 use jeton_client::{
     ClientId, Consistency, NewSession, Position, Proof, Revocation, SessionChange, SessionEnded,
@@ -147,7 +148,7 @@ pub struct ListArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: InTenant<SessionCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: InTenant<SessionCommand>, format: Format) -> Result<Exit> {
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
     match args.command {
@@ -213,7 +214,7 @@ async fn ended(
     session: &str,
     ended: SessionEnded,
     timeout: Duration,
-) -> anyhow::Result<Printout> {
+) -> Result<Printout> {
     let mut clients = ended.clients;
     let mut next = ended.next;
     while let Some(behind) = next {
@@ -236,12 +237,7 @@ async fn ended(
         .note(note))
 }
 
-async fn list(
-    tenant: &Tenant,
-    args: &ListArgs,
-    timeout: Duration,
-    format: Format,
-) -> anyhow::Result<()> {
+async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Format) -> Result<()> {
     let (mut listed, mut next) = (Vec::new(), args.page.clone());
     loop {
         let left = args.limit - u32::try_from(listed.len()).unwrap_or(args.limit);

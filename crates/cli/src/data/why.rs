@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::Result;
 use clap::Args;
 use jeton_client::admin::{LoginHistory, WhoseLogins};
 use jeton_client::{
@@ -61,7 +62,7 @@ pub struct LoginSelector {
 }
 
 /// Runs the command.
-pub async fn run(args: WhyArgs, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
@@ -84,7 +85,7 @@ async fn find_logins(
     tenant: &Tenant,
     whose: LoginSelector,
     timeout: Duration,
-) -> anyhow::Result<(Result<Vec<FamilyView>, Error>, WhoseLogins)> {
+) -> Result<(Result<Vec<FamilyView>, Error>, WhoseLogins)> {
     if let Some(token) = whose.token {
         let token = TokenArgument::read(&token)?;
         let newest = Consistency::Linearizable;
@@ -171,11 +172,7 @@ fn explained(
     printout.notes(nobody).notes(missing).parts("logins", logins).parts("members", members)
 }
 
-async fn all(
-    tenant: &Tenant,
-    families: Families,
-    timeout: Duration,
-) -> anyhow::Result<Vec<FamilyView>> {
+async fn all(tenant: &Tenant, families: Families, timeout: Duration) -> Result<Vec<FamilyView>> {
     let (families, mut found, mut next) = (families.include_dead(), Vec::new(), None);
     loop {
         let page = tenant.list_families(&families, next.as_deref(), timeout).await?.value;

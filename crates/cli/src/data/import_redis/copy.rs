@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use jeton_core::reply::RedisAnswer;
 use tokio::time::Instant;
@@ -74,7 +74,7 @@ impl Copier {
     }
 
     /// Compares all keys with what was copied, and copies the differences.
-    pub async fn pass(&mut self) -> anyhow::Result<Counts> {
+    pub async fn pass(&mut self) -> Result<Counts> {
         self.pass += 1;
         let (mut counts, mut cursor) = (Counts::default(), Bytes::from_static(b"0"));
         loop {
@@ -91,12 +91,7 @@ impl Copier {
         Ok(counts)
     }
 
-    async fn copy(
-        &mut self,
-        keys: Vec<Key>,
-        asked: Instant,
-        counts: &mut Counts,
-    ) -> anyhow::Result<()> {
+    async fn copy(&mut self, keys: Vec<Key>, asked: Instant, counts: &mut Counts) -> Result<()> {
         let unsure = asked.elapsed();
         let (mut purposes, mut commands) = (Vec::new(), Vec::new());
         for Key { name, value, left } in keys {
@@ -165,7 +160,7 @@ impl Copier {
     }
 
     /// Deletes keys that were deleted in Redis before their end, as a logout does.
-    async fn delete(&mut self, counts: &mut Counts) -> anyhow::Result<()> {
+    async fn delete(&mut self, counts: &mut Counts) -> Result<()> {
         let (pass, soon) = (self.pass, Instant::now() + TOLERANCE);
         let gone = self.copied.extract_if(|_, copied| copied.pass < pass);
         let gone = gone.filter(|(_, copied)| copied.ends.is_none_or(|ends| ends > soon));

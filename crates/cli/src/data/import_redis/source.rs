@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use jeton_client::{RedisConnection, Tls};
 use jeton_core::reply::RedisAnswer;
@@ -79,7 +79,7 @@ impl RedisSource {
         address: &Address,
         authorities: Option<PathBuf>,
         patience: Duration,
-    ) -> anyhow::Result<Self> {
+    ) -> Result<Self> {
         let tls = address.tls.then(|| with!(Tls::new().or_1_2(), authorities = authorities));
         let connecting = RedisConnection::connect(&address.host_port, tls);
         let connection = timeout(patience, connecting).await.map_err(anyhow::Error::from);
@@ -106,17 +106,14 @@ impl RedisSource {
         Ok(source)
     }
 
-    async fn ask<W: AsRef<[u8]>>(
-        &mut self,
-        commands: &[Vec<W>],
-    ) -> anyhow::Result<Vec<RedisAnswer>> {
+    async fn ask<W: AsRef<[u8]>>(&mut self, commands: &[Vec<W>]) -> Result<Vec<RedisAnswer>> {
         let answers = timeout(self.patience, self.connection.ask(commands)).await;
         let answers = answers.map_err(anyhow::Error::from).and_then(|answers| Ok(answers?));
         answers.context("lost the connection to Redis; start the import again to continue")
     }
 
     /// Reads the next names. Returns the next cursor, which is `0` after the last page.
-    pub async fn names(&mut self, cursor: &Bytes) -> anyhow::Result<(Bytes, Vec<Bytes>)> {
+    pub async fn names(&mut self, cursor: &Bytes) -> Result<(Bytes, Vec<Bytes>)> {
         let scan = vec![&b"SCAN"[..], cursor, b"COUNT", PAGE.as_bytes()];
         let Some(RedisAnswer::List(answer)) = self.ask(&[scan]).await?.pop() else {
             bail!("Redis doesn't answer SCAN");
@@ -129,7 +126,7 @@ impl RedisSource {
     }
 
     /// Reads keys. Those that have ended meanwhile are missing.
-    pub async fn keys(&mut self, names: Vec<Bytes>) -> anyhow::Result<Vec<Key>> {
+    pub async fn keys(&mut self, names: Vec<Bytes>) -> Result<Vec<Key>> {
         let types: Vec<_> = names.iter().map(|name| vec![&b"TYPE"[..], name]).collect();
         let types = self.ask(&types).await?;
         let (mut asked, mut commands, mut keys) = (Vec::new(), Vec::new(), Vec::new());
