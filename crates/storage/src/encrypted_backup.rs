@@ -21,9 +21,8 @@
 //! A frame is authenticated before any byte of it is used, and each frame can be decrypted alone.
 //! So [`SealedFile`] supports reads at any offset. This module never interprets the content.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::stream::{NewStream as _, StreamBE32, StreamPrimitive as _};

@@ -1,12 +1,11 @@
 //! The parts that the requests of all operations share, as a client encodes them.
 
 use jeton_core::command::{Presented, RequestName};
-use jeton_core::ids::{Mac, TenantId};
+use jeton_core::ids::{Mac, TenantId, millis};
 
 use crate::decode::Consistency;
 use crate::field::Wire as _;
 use crate::pb::v1;
-use jeton_core::ids::millis;
 
 /// The parts of a mutation's request besides the command itself.
 #[derive(Debug, Clone, Copy, Default)]

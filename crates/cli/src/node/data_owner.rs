@@ -2,10 +2,9 @@
 //! to open it. If the command is interrupted before, the directory is root's, and the service can't
 //! start in it.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
+use std::{fs, io};
 
 use anyhow::Context as _;
 use rustix::process::geteuid;

@@ -10,10 +10,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Workload;
 use super::family::Held;
 use super::plan::{REST, TENANTS};
-use super::present;
+use super::{Workload, present};
 use crate::history::{self, RotationSeen, Target};
 
 /// Number of scenes in a thousand. The rest are plain rotations.

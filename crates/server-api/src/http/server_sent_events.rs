@@ -25,7 +25,7 @@ use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{self, HeaderMap, HeaderName};
 use axum::response::{IntoResponse as _, Response};
 use futures::{Stream, StreamExt as _, stream};
-use jeton_core::ids::ClusterId;
+use jeton_core::ids::{ClusterId, millis};
 use jeton_core::text::hex;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
@@ -43,7 +43,6 @@ use super::form::Form;
 use super::problem::Problem;
 use super::{json, transcode};
 use crate::grpc::in_process::LocalService;
-use jeton_core::ids::millis;
 
 /// The path of the stream.
 pub const PATH: &str = "/v1/WatchService/Watch";

@@ -7,10 +7,9 @@
 //! consists of 8 random bytes, drawn each time that the file is opened, and a counter. So none is
 //! used twice, even if a crash takes back what was written and something else takes its place.
 
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fmt, io};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use hkdf::Hkdf;

@@ -4,11 +4,10 @@ use std::mem::take;
 
 use jeton_core::reply::SessionView;
 
-use crate::Failure;
 use crate::check::Violation;
 use crate::field::{Wire as _, message, stored_attributes};
 use crate::pb::v1;
-use crate::refusal;
+use crate::{Failure, refusal};
 
 message!(SessionView = Session {
     session: session,

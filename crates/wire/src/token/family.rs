@@ -6,11 +6,10 @@ use std::mem::take;
 use jeton_core::command::{CapPolicy, CapScope, CreateFamily, FamilyCap};
 use jeton_core::read::FamilyView;
 
-use crate::Failure;
 use crate::check::Violation;
 use crate::field::{Wire as _, choice, message, stored, stored_attributes};
 use crate::pb::v1;
-use crate::refusal;
+use crate::{Failure, refusal};
 
 message!(CreateFamily = CreateFamilyRequest {
     family: family_id,

@@ -4,14 +4,13 @@ use jeton_core::command::{Operation, Touch};
 use jeton_core::ids::Mac;
 use jeton_core::reply::{Done, Refusal};
 
-use crate::Failure;
 use crate::answer::{WriteOutcome, unless_refused};
 use crate::check::Violation;
 use crate::decode::{Write, presented};
 use crate::encode::Header;
 use crate::pb::v1;
-use crate::refusal;
 use crate::reply::misfit;
+use crate::{Failure, refusal};
 
 /// The answer to a client.
 pub type Answer = WriteOutcome<()>;

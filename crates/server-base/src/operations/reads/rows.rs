@@ -7,7 +7,7 @@
 
 use jeton_core::budget::Work;
 use jeton_core::error::Error;
-use jeton_core::ids::{DurationMs, TenantId, UnixMs};
+use jeton_core::ids::{DurationMs, TenantId, UnixMs, millis};
 use jeton_core::limits;
 use jeton_core::machine::Meta;
 use jeton_core::reply::{Page, Refusal};
@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use crate::calls::failures::{self, unreadable};
 use crate::resources::read_pacing::{MeteredRows, PacedReads};
-use jeton_core::ids::millis;
 
 /// Rows that one look reads.
 pub(crate) const ROWS_A_LOOK: u32 = 32;
