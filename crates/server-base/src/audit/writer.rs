@@ -101,6 +101,9 @@ impl AuditWriter {
             || timeout(PATIENCE, written).await.is_err()
         {
             error!("the audit log can't keep up: its last lines may be missing");
+        } else if self.shared.failing.load(Ordering::Relaxed) {
+            let lost = self.shared.counted.lost.load(Ordering::Relaxed);
+            error!(lost, "the audit log still fails, so it won't say that lines are missing");
         }
     }
 
