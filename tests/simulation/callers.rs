@@ -98,6 +98,7 @@ impl Callers {
             never = self.follow_leader() => match never {},
         }
         invariants::liveness::holds(self).await?;
+        invariants::late_copies::holds(self).await?;
         invariants::replicas::holds(self).await
     }
 

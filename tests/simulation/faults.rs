@@ -34,6 +34,8 @@ const LEFT_BYTES: std::ops::Range<u64> = 0..600_000;
 const CLOCK_REPORTED: Duration = Duration::from_millis(3_500);
 /// How wrong a clock is at most.
 const WRONG_MS: [i64; 3] = [5_000, 3_600_000, 86_400_000];
+/// With so many of 100 faults, a node also stands still, if the seed is a long one.
+const STANDSTILL_PERCENT: u32 = 10;
 
 /// What can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +89,7 @@ enum End {
     Clock(usize, i64),
     Join,
     Mend(usize),
+    GoOn(usize),
 }
 
 /// Messages that no longer arrive.
@@ -111,6 +114,8 @@ pub struct Faults {
     /// The rest of this round.
     round: Vec<Kind>,
     calm: bool,
+    /// Whether nodes stand still without an order.
+    pub has_standstills: bool,
     pub counts: Counts,
 }
 
@@ -128,8 +133,21 @@ impl Faults {
         let (ends, cuts, round, counts) = Default::default();
         let recovery = liveness::recovery(timing);
         let rest = begin + PATIENCE - recovery - LAST_MAX;
-        let (next, begun, calm) = (begin, 0, false);
-        Self { machines, stage, next, recovery, rest, ends, cuts, begun, round, calm, counts }
+        let (next, begun, calm, has_standstills) = (begin, 0, false, false);
+        Self {
+            machines,
+            stage,
+            next,
+            recovery,
+            rest,
+            ends,
+            cuts,
+            begun,
+            round,
+            calm,
+            has_standstills,
+            counts,
+        }
     }
 
     fn note(&self, what: fmt::Arguments<'_>) {
@@ -177,6 +195,14 @@ impl Faults {
                 let others = self.machines.iter().map(|other| other.number);
                 let cuts = others.filter(|other| *other != node).map(|it| Cut::Both(node, it));
                 self.cut(sim, cuts.collect());
+                self.stage.done();
+            }
+            Some(Order::Delay(node)) => {
+                self.cut(sim, vec![Cut::Both(CALLERS, node)]);
+                self.stage.done();
+            }
+            Some(Order::StandStill(node)) => {
+                self.stand_still(sim, node, Duration::MAX);
                 self.stage.done();
             }
         }
@@ -278,6 +304,22 @@ impl Faults {
                 self.ends.push((now() + CLOCK_REPORTED, End::Clock(node, ahead)));
             }
         }
+        let is_any_still = self.ends.iter().any(|(_, end)| matches!(end, End::GoOn(_)));
+        if self.has_standstills && !is_any_still && chance(STANDSTILL_PERCENT) {
+            self.stand_still(sim, node, until);
+        }
+    }
+
+    /// The process reads and sends nothing, and sees no time pass. Its timers still fire.
+    fn stand_still(&mut self, sim: &mut Sim<'_>, node: usize, until: Duration) {
+        self.note(format_args!("node {node} stands still"));
+        self.machine(node).set_still(true);
+        self.hosts_beside(node).for_each(|other| sim.hold(address(node), address(other)));
+        self.ends.push((until, End::GoOn(node)));
+    }
+
+    fn hosts_beside(&self, node: usize) -> impl Iterator<Item = usize> {
+        (1..=self.machines.len()).chain([CALLERS]).filter(move |other| *other != node)
     }
 
     /// Which messages don't arrive: of two nodes, of one node, of a minority, in one direction
@@ -374,6 +416,12 @@ impl Faults {
             End::Join => {
                 self.join(sim);
                 self.note(format_args!("joined"));
+            }
+            End::GoOn(node) => {
+                self.machine(node).set_still(false);
+                self.hosts_beside(node)
+                    .for_each(|other| sim.release(address(node), address(other)));
+                self.note(format_args!("node {node} goes on"));
             }
             End::Mend(node) => {
                 self.machine(node).mend();

@@ -1,6 +1,7 @@
 //! What must hold in every simulation, beside the verdicts of the plays.
 
 pub mod keys;
+pub mod late_copies;
 pub mod listings;
 pub mod liveness;
 pub mod replicas;

@@ -14,6 +14,7 @@ use jeton_raft::{Clock, Seams};
 use jeton_server::config::Timing;
 use jeton_server::{App, Config};
 use jeton_storage::disk::MemDisk;
+use parking_lot::Mutex;
 
 use crate::network::{Simulated, listen};
 use crate::{work, world};
@@ -60,16 +61,24 @@ pub struct Cluster {
 #[derive(Default)]
 struct WrongClock {
     ahead_ms: AtomicI64,
+    /// Since when the process stands still. It sees no later time until it goes on.
+    still_since: Mutex<Option<Duration>>,
+}
+
+impl WrongClock {
+    fn now(&self) -> Duration {
+        self.still_since.lock().unwrap_or_else(world::now)
+    }
 }
 
 impl Clock for WrongClock {
     fn wall(&self) -> UnixMs {
-        let now = EPOCH_MS + u64::try_from(world::now().as_millis()).expect("a short simulation");
+        let now = EPOCH_MS + u64::try_from(self.now().as_millis()).expect("a short simulation");
         UnixMs(now.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed)))
     }
 
     fn uptime(&self) -> Duration {
-        Duration::from_secs(1_000) + world::now()
+        Duration::from_secs(1_000) + self.now()
     }
 }
 
@@ -105,6 +114,12 @@ impl Machine {
     /// Puts the clock wrong by this much.
     pub fn set_clock(&self, ahead_ms: i64) {
         self.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+    }
+
+    /// Stops the clocks that the process sees, or lets them jump to the present.
+    pub fn set_still(&self, is_still: bool) {
+        let since = is_still.then(|| self.clock.now());
+        *self.clock.still_since.lock() = since;
     }
 
     /// Installs the newest release for the next start. Returns whether it was an older one.

@@ -110,6 +110,7 @@ fn simulate(seed: u64) -> Result<Report> {
         Ok(callers.perform().await?)
     });
     let mut faults = Faults::new(machines, Rc::clone(&stage), QUIET, cluster.timing);
+    faults.has_standstills = seed >= SHORT;
     loop {
         world::set_now(sim.elapsed());
         if sim.step().map_err(|error| anyhow!("at {} ms: {error:?}", now().as_millis()))? {

@@ -13,6 +13,10 @@ pub enum Order {
     Calm,
     /// This node can't talk to the others.
     CutOff(usize),
+    /// What callers send to this node arrives when the cluster is calm again.
+    Delay(usize),
+    /// This node stands still until then, with requests in its sockets.
+    StandStill(usize),
 }
 
 #[derive(Default)]

@@ -51,6 +51,10 @@ faults! {
     RepeatedFence,
     /// Watchers miss some revocations.
     MissedNotice,
+    /// A family remembers the requests of its last four rotations only.
+    ForgottenRotation,
+    /// A node that stood still treats the requests in its sockets as new.
+    UnnoticedStandstill,
 }
 
 #[cfg(feature = "planted-faults")]

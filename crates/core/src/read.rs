@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::codec::{read_row, read_rows};
 use crate::command::{Binding, Presented, RecordKindSettings, RequestName, Rotate};
 use crate::error::Error;
-use crate::family::rotate::{self, Presentation};
+use crate::family::rotate::{self, Presentation, RotationDecision};
 use crate::family::{self, ChainPlace, opaque};
 use crate::ids::{
     ClientId, FamilyId, KeyDigest, RecordKind, SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
@@ -49,6 +49,8 @@ pub enum RotationRead {
     Settled(Reply),
     /// The rotation changes rows or raises an event: propose the command, and return apply's reply.
     Enter,
+    /// The token counts as stolen. That needs an entry, too.
+    Reuse,
 }
 
 /// A cache of decoded tenants, because every rotation needs its tenant.
@@ -391,6 +393,9 @@ pub fn try_rotation<T: ReadTables>(
     let shown = Presentation { command: rotate, request, now };
     let rows = known.rows(tables, now);
     let (case, decision) = rotate::decide(rows, &shown)?;
+    if matches!(decision, RotationDecision::Reuse(_)) {
+        return Ok(RotationRead::Reuse);
+    }
     if rotate::needs_entry(&decision) {
         return Ok(RotationRead::Enter);
     }

@@ -814,6 +814,40 @@ fn other_kinds_of_rows_keep_their_bytes() {
     golden("rows-3.txt", &lines);
 }
 
+#[test]
+fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
+    let (mut machine, mut tables, mut index) = (Machine::new(), MemTables::new(), 0);
+    let mut apply = |tables: &mut MemTables, after_s, operation| {
+        index += 1;
+        let mut entry = entry(index, operation);
+        entry.stamp = STAMP.plus(DurationMs::from_secs(after_s));
+        let mut replies = Ignored(Vec::new());
+        machine.apply(tables, LogIndex(index as u64), &entry, &mut replies).unwrap();
+        assert!(replies.0[0].outcome.is_ok(), "{:?}", replies.0);
+    };
+    let rows = |tables: &MemTables| -> Vec<_> {
+        let kinds = ["family", "trail_page"];
+        let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
+        rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect()
+    };
+    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    apply(&mut tables, 0, Operation::CreateTenant(tenant));
+    apply(&mut tables, 0, Operation::RaiseLevel(Level::OF_BUDGETS));
+    apply(&mut tables, 0, CreateFamily { lifetime: None, ..create() }.into());
+    for generation in 0..22 {
+        apply(&mut tables, generation, Operation::Rotate(Box::new(rotate(generation))));
+    }
+    let kept = golden("trails-1.txt", &rows(&tables));
+    assert_eq!(kept.len(), 2);
+    // In steps, since a jump of the clock makes the sweep wait.
+    for minutes in 1..=25 * 60 {
+        apply(&mut tables, minutes * 60, Operation::Sweep(Sweep { rows_max: 100 }));
+    }
+    let left = rows(&tables);
+    assert_eq!(left.len(), 1, "the page has expired");
+    assert!(left[0].1.starts_with("01"), "the family's row has its first form again");
+}
+
 /// Tokens contain the indices. So the same tokens must always be shown at the same ones.
 #[test]
 fn indices_in_status_lists_are_spread_and_stay() {

@@ -127,6 +127,7 @@ transcripts! {
     access_tokens_outlive_their_family: "access tokens outlive their family.txt",
     an_answer_is_lost_overnight: "an answer is lost overnight.txt",
     a_retry_is_answered_alike: "a retry is answered alike.txt",
+    a_copy_arrives_late: "a copy arrives late.txt",
     siblings_present_the_same_token: "siblings present the same token.txt",
     the_wrong_client_or_key: "the wrong client or key.txt",
     a_family_ends_by_itself: "a family ends by itself.txt",

@@ -34,6 +34,7 @@ use crate::store::progress::Progress;
 use crate::store::state_machine::{MarkerForm, StateMachine};
 use crate::store::stores::{ClaimedStores, Stores};
 use crate::time::clock::{Clock, Stamps};
+use crate::time::standstills::Standstills;
 use crate::types::durations::Stages;
 use crate::types::errors::{Boxed, StartError, boxed};
 use crate::types::leadership::Leadership;
@@ -61,6 +62,7 @@ pub(crate) struct Replica {
     peers: Arc<Peers>,
     clock: Arc<dyn Clock>,
     stamps: Stamps,
+    standstills: Standstills,
     questions: Questions,
     digests: Mutex<ReportedDigests>,
     leadership: watch::Sender<Leadership>,
@@ -130,6 +132,7 @@ impl Replica {
             peers: Arc::new(peers),
             clock: Arc::clone(&seams.clock),
             stamps: Stamps::new(Arc::clone(&seams.clock)),
+            standstills: Standstills::new(Arc::clone(&seams.clock)),
             questions: Questions::default(),
             digests: Mutex::default(),
             leadership: watch::Sender::default(),
@@ -187,6 +190,10 @@ impl Replica {
 
     pub(crate) fn stamps(&self) -> &Stamps {
         &self.stamps
+    }
+
+    pub(crate) fn standstills(&self) -> &Standstills {
+        &self.standstills
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {

@@ -115,12 +115,17 @@ impl Writes {
         // the exception: from an older state, a rate only ever looks slower.
         let now = self.replica.stamps().estimate().unwrap_or_default();
         match self.check_rotation(&waiting.command, now) {
-            Ok(None | Some(RotationRead::Enter)) => self.enqueue(waiting),
-            Ok(Some(RotationRead::Settled(reply))) => {
-                if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) {
-                    self.answer(waiting, Ok(reply));
-                } else {
-                    self.settle([waiting]);
+            Ok(None) => self.enqueue(waiting),
+            Ok(Some(RotationRead::Settled(reply)))
+                if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) =>
+            {
+                self.answer(waiting, Ok(reply));
+            }
+            Ok(Some(read)) => {
+                waiting.uncounted = self.replica.standstills().look();
+                match matches!(read, RotationRead::Settled(_)) || waiting.uncounted.0 > 0 {
+                    true => self.settle([waiting]),
+                    false => self.enqueue(waiting),
                 }
             }
             Err(error) => self.fail_read(waiting, &error),

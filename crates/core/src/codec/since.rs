@@ -37,6 +37,7 @@ since! {
     "RecordRoots" { grant: OF_GRANTS }
     "RecordRow" { value_kept: OF_GRANTS, idle: OF_GRANTS, last: OF_GRANTS }
     "RecordView" { idle: OF_GRANTS }
+    "Links" { trail: OF_BUDGETS }
     "SessionRow" { proof: OF_GRANTS }
     "TenantRow" { older_tokens_until: OF_SIGNALS }
     "Places" { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }

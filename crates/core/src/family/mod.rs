@@ -3,7 +3,7 @@
 //! [`row`] defines the stored data, `liveness` decides whether a family is active, and `rotate` is
 //! the central rule. Each operation changes one family in one entry, so a crash leaves it either
 //! unchanged or completely changed. If the caller retries under the same request id, it gets the
-//! remembered reply (from `request` or the row's ring).
+//! remembered reply (from `request`, the row's ring, or its `trail`).
 
 pub(crate) mod cap;
 pub(crate) mod create;
@@ -15,6 +15,7 @@ pub(crate) mod revoke;
 pub(crate) mod rotate;
 mod row;
 pub(crate) mod touch;
+pub(crate) mod trail;
 pub(crate) mod update;
 
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{FamilyRow, index};
+use super::{FamilyRow, index, trail};
 use crate::context::Context;
 use crate::context::expiry::VisitResult;
 use crate::ids::UnixMs;
@@ -33,7 +33,7 @@ pub(crate) fn visit<T: Tables>(
 
 /// Removes data that no answer contains any more. Returns whether it removed anything.
 fn tidy(row: &mut FamilyRow, now: UnixMs) -> bool {
-    let mut changed = row.erase_old_seal(now);
+    let mut changed = row.erase_old_seal(now) | trail::erase_old(row, now);
     if row.ends_at().passed(limits::RETENTION, now) {
         changed |= row.head.seal.take().is_some();
         changed |= !row.payload.is_empty() || !row.attributes.is_empty();

@@ -18,9 +18,9 @@
 
 use bytes::Bytes;
 
-use super::LoadedFamily;
 use super::opaque::{self, Ancestor};
 use super::row::{ChainPlace, Spent};
+use super::{LoadedFamily, trail};
 use crate::command::{Binding, Losers, PresentedToken, RequestName, Rotate};
 use crate::context::Context;
 use crate::ids::{DurationMs, Generation, Position, TenantId, UnixMs};
@@ -56,6 +56,8 @@ pub(crate) struct RotationCase {
     pub(crate) token: PresentedToken,
     /// The existing token with the successor's digest, if any. Only looked up for opaque tokens.
     taken: Option<Ancestor>,
+    /// Whether the token is older than the ring, and this same request rotated it.
+    is_late_copy: bool,
 }
 
 impl RotationCase {
@@ -172,6 +174,9 @@ pub(crate) fn apply_table(
         if within_grace {
             return RotationDecision::Superseded { older_than_ring: false };
         }
+    } else if case.is_late_copy {
+        // 7: the same for a token that has left the ring.
+        return RotationDecision::Superseded { older_than_ring: false };
     } else if row.ring.last().is_some_and(|oldest| !oldest.rotated_at.passed(row.grace.time(), at))
     {
         // 9: rotated so fast that the ring no longer contains the token.
@@ -283,7 +288,10 @@ pub(crate) fn decide(
         Some(_) => opaque::find(rows, shown.command.successor)?,
         None => None,
     };
-    let case = RotationCase { loaded, token, taken: taken.map(|(ancestor, _)| ancestor) };
+    let taken = taken.map(|(ancestor, _)| ancestor);
+    let is_late_copy =
+        trail::contains(rows, token.family, &loaded.row, token.generation, shown.request.id)?;
+    let case = RotationCase { loaded, token, taken, is_late_copy };
     let decision = apply_table(&case, rows.tenant, shown);
     Ok((Some(case), decision))
 }
@@ -412,7 +420,7 @@ fn advance<T: Tables>(
         row.arrival = arrival;
     }
     let request = shown.request.id;
-    row.ring.truncate(limits::RING_LEN - 1);
+    let left = if row.ring.len() == limits::RING_LEN { row.ring.pop() } else { None };
     row.ring.insert(0, Spent { digest: token.digest, request, rotated_at: now });
     row.head = super::row::Head {
         generation: before.next(),
@@ -428,6 +436,9 @@ fn advance<T: Tables>(
         row.ip = shown.command.origin.ip.clone();
     }
     assert!(row.head.generation > before, "generations only grow");
+    if let Some(left) = left {
+        trail::extend(ctx, &tenant.id, token.family, row, &left)?;
+    }
     if row.opaque.is_some() {
         opaque::follow(ctx, &tenant.id, token.family, row)?;
     }

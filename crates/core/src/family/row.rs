@@ -1,5 +1,5 @@
 //! The fields of a family: its row, how [`new`] makes it, and what [`view`] shows of it. The row's
-//! size does not grow with rotations.
+//! size is bounded, however often it is rotated.
 //!
 //! ```text
 //!   head (generation g) ◄── ring[0] (g−1) ◄── ring[1] (g−2) ◄── ring[2] ◄── ring[3] (g−4)
@@ -79,11 +79,15 @@ pub(crate) struct FamilyRow {
 /// Fields that few families have and that were added later. They are written last, and only if one
 /// of them is set. Add new fields here and in `codec/since.rs`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "Links")]
 pub(crate) struct Links {
     /// The grant that it belongs to.
     pub(crate) grant: Option<GrantId>,
     /// The family whose token was exchanged for this one.
     pub(crate) parent: Option<FamilyId>,
+    /// The newest marks of its [trail](super::trail).
+    #[serde(default)]
+    pub(crate) trail: Bytes,
 }
 
 /// How much of a chain of opaque tokens is kept, apart from the head and the ring.
@@ -151,7 +155,7 @@ plain!(FamilyRow {
     attributes,
     payload,
 } later { links });
-plain!(Links { grant, parent });
+plain!(Links { grant, parent } later { trail });
 plain!(Head { generation, digest, kid, position, made_at, confirmed_at, seal });
 plain!(Spent { digest, request, rotated_at });
 plain!(Binding { jkt, x5t_s256 });
@@ -402,7 +406,7 @@ pub(super) fn new<T>(
         grace: command.grace.unwrap_or(settings.grace_default.into()),
         attributes: command.attributes.clone(),
         payload: command.payload.clone(),
-        links: Links { grant: command.grant.clone(), parent: command.parent },
+        links: Links { grant: command.grant.clone(), parent: command.parent, trail: Bytes::new() },
     }
 }
 

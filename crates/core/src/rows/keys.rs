@@ -285,6 +285,13 @@ pub(crate) fn family(tenant: &TenantId, family: FamilyId) -> Vec<u8> {
     key
 }
 
+pub(crate) fn trail_page(tenant: &TenantId, family: FamilyId, page: u64) -> Vec<u8> {
+    let mut key = start(kind::TRAIL_PAGE, tenant, 24);
+    key.extend_from_slice(&family.0);
+    key.extend_from_slice(&page.to_be_bytes());
+    key
+}
+
 /// Returns the tenant and the family in a key of kind [`kind::FAMILY`].
 pub(crate) fn family_of(key: &[u8]) -> Option<(TenantId, FamilyId)> {
     let (tenant, rest) = split_tenant(key)?;

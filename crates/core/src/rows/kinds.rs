@@ -192,6 +192,11 @@ macro_rules! every_kind {
                 [crate::maintenance::personal_data::backfill::Backfill]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::maintenance::personal_data::backfill::visit]
+            /// The requests of earlier rotations of a family.
+            0x5e TRAIL_PAGE trail_page [tenant, family, number page]
+                [crate::family::trail::TrailPage]
+                clock [moves |by, row| by.instant(&mut row.followed_at)]
+                person [nobody] backup [out] due [ends |row| row.forgotten_at()]
         }
     };
 }

@@ -420,7 +420,7 @@ impl World {
                 assert_eq!(self.tables, before);
                 assert_eq!(self.said.events.len(), events);
             }
-            Some(RotationRead::Enter) => {
+            Some(RotationRead::Enter | RotationRead::Reuse) => {
                 let silent = self.tables == before && self.said.events.len() == events;
                 assert!(!silent, "an entry for nothing: {reply:?}");
             }

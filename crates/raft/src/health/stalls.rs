@@ -46,6 +46,7 @@ impl HealthMonitor {
         loop {
             let due = Instant::now() + CHECK_EVERY;
             sleep_until(due).await;
+            self.replica.standstills().look();
             share = after(share, due.elapsed());
             self.stalls.0.store((share * 100.0) as u32, Ordering::Relaxed);
         }

@@ -141,6 +141,22 @@ async fn time_that_a_caller_was_held_before_is_part_of_the_age() {
     node.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_standstill_a_doubtful_token_gets_nothing_and_its_retry_is_judged() {
+    let (_dir, node, clock, rotated_at) = rotated().await;
+    let present = async || node.propose(command(4, rotate()), Instant::now() + WAIT).await;
+    clock.0.store(rotated_at.plus(DurationMs(5_000)).0, Ordering::Release);
+    let Err(ProposeError::NotProposed { retry_after }) = present().await else {
+        panic!("it may have waited in a socket since the grace");
+    };
+    tokio::time::sleep(retry_after).await;
+    // Its grace had ended before this standstill began.
+    clock.0.store(rotated_at.plus(DurationMs(10_000)).0, Ordering::Release);
+    let reply = present().await.unwrap();
+    assert!(matches!(&reply.outcome, Err(Refusal::Reused(it)) if it.revoked), "{reply:?}");
+    node.shutdown().await;
+}
+
 /// Number of remembered replies in the rows.
 fn remembered(node: &Node) -> usize {
     let rows = node.view(|view, _| view.scan(&[0x41], &[0x42], 1_000));

@@ -19,7 +19,9 @@ pub const DISK_FULL_PAUSE: Duration = Duration::from_millis(500);
 pub enum ProposeError {
     /// The command entered no log. It is safe to try again after this time, here or on another
     /// node.
-    #[error("there is no leader at the moment; the command was not proposed")]
+    #[error(
+        "there is no leader at the moment, or this node stood still; the command was not proposed"
+    )]
     NotProposed { retry_after: Duration },
     /// The command may or may not take effect. Repeat it under the same request id.
     #[error("whether it took effect is unknown ({why}); repeat it under the same request id")]

@@ -55,6 +55,8 @@ pub(crate) struct PendingCommand {
     pub(crate) level: Level,
     /// The time up to which the request's age is counted.
     pub(crate) since: Instant,
+    /// How much older than its age the request may be, since this node stood still.
+    pub(crate) uncounted: DurationMs,
     pub(crate) deadline: Instant,
     pub(crate) tag: u64,
     pub(crate) sink: Arc<dyn ReplySink>,
@@ -87,6 +89,7 @@ impl PendingCommand {
             bytes,
             level,
             since,
+            uncounted: DurationMs(0),
             deadline,
             tag,
             sink,

@@ -1,10 +1,15 @@
 //! Decides rotations that change nothing by a confirmed read instead of a log entry: replays, and
 //! the equals of a rotation that was just applied.
+//!
+//! After a standstill, every rotation takes this way first. It may be a copy that waited in a
+//! socket, while its retry was answered by a read elsewhere, which leaves no trace. If only that
+//! time would make it a theft, the node declines it, as if the connection had been lost. So it gets
+//! no token. A caller that still waits repeats it, and then real reuse revokes the family.
 
 use std::time::Duration;
 
 use jeton_core::command::{Command, Operation};
-use jeton_core::ids::UnixMs;
+use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_core::read::{self, RotationRead};
 use jeton_core::tables::TablesError;
 use tokio::time::Instant;
@@ -12,6 +17,7 @@ use tokio::time::Instant;
 use super::Writes;
 use super::command_queue::PendingCommand;
 use crate::read::ConfirmedRound;
+use crate::time::standstills::SOCKETS_READ_WITHIN;
 use crate::types::errors::ProposeError;
 
 /// How often deadlines are checked while rotations wait for a confirmed read.
@@ -70,11 +76,31 @@ impl Writes {
             return;
         }
         waiting.age(now);
-        match self.check_rotation(&waiting.command, confirmed.stamp_at(now)) {
+        let stamp = confirmed.stamp_at(now);
+        let uncounted = std::mem::take(&mut waiting.uncounted);
+        match self.check_rotation(&waiting.command, stamp) {
             Ok(Some(RotationRead::Settled(reply))) => self.answer(waiting, Ok(reply)),
+            Ok(Some(RotationRead::Reuse)) if uncounted.0 > 0 => {
+                self.settle_reuse(waiting, uncounted, stamp);
+            }
+            Ok(_) if uncounted.0 > 0 => self.enqueue(waiting),
             // The rotation does change something. It enters the queue alone: its equals were
             // judged in the same way.
-            Ok(Some(RotationRead::Enter) | None) => self.queue.push(waiting, false),
+            Ok(_) => self.queue.push(waiting, false),
+            Err(error) => self.fail_read(waiting, &error),
+        }
+    }
+
+    /// Queues a rotation that looks like reuse, if it also does at the highest age that it may have.
+    fn settle_reuse(&self, waiting: PendingCommand, uncounted: DurationMs, now: UnixMs) {
+        let mut oldest = Command::clone(&waiting.command);
+        oldest.grow_older(uncounted);
+        match self.check_rotation(&oldest, now) {
+            Ok(Some(RotationRead::Reuse)) => self.enqueue(waiting),
+            Ok(_) => {
+                let retry_after = SOCKETS_READ_WITHIN;
+                self.answer(waiting, Err(ProposeError::NotProposed { retry_after }));
+            }
             Err(error) => self.fail_read(waiting, &error),
         }
     }

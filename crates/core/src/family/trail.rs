@@ -1,0 +1,123 @@
+//! The trail of a family: which requests made the rotations that have left its ring. With it, a
+//! late copy of an answered rotation is recognized for [`REMEMBERED`], however many rotations came
+//! between. It contains no seal, so it can never lead to a token.
+//!
+//! ```text
+//!   page 0 (0 to 15)    page 1 (16 to 31)    in the family's row (32, 33)    ring (34 to 37)
+//! ```
+//!
+//! Only a family that rotates more often within that time than its ring holds has a trail. Each
+//! rotation adds a mark of eight bytes to its row. The last generation of a page moves the marks to
+//! a row of their own, which expires. So the family's row stays small, and one of 16 such rotations
+//! writes more than that row.
+//!
+//! A mark is a hash of the request id, and the time until the next rotation. Marks have no gaps, so
+//! their generations and instants follow from the rotation after the last one. Another id has the
+//! same hash once in 2³² attempts, and each attempt that fails revokes the family.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::row::{FamilyRow, Spent};
+use crate::codec::read_row;
+use crate::context::level::Level;
+use crate::context::{Context, expiry};
+use crate::ids::{DurationMs, FamilyId, Generation, RequestId, TenantId, UnixMs};
+use crate::limits;
+use crate::planted::Fault;
+use crate::request::REMEMBERED;
+use crate::rows::keys;
+use crate::tables::digest::bytes_digest;
+use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tenant::TenantRows;
+
+/// Generations of one page.
+const PAGE_LEN: u64 = 16;
+/// Bytes of a mark: four of the hash, and four of the milliseconds until the next rotation.
+const MARK_BYTES: usize = 8;
+
+/// The marks of the last generations of a page, oldest first.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TrailPage {
+    /// When the generation after the page was rotated.
+    pub(crate) followed_at: UnixMs,
+    marks: Bytes,
+}
+
+impl TrailPage {
+    pub(crate) fn forgotten_at(&self) -> UnixMs {
+        self.followed_at.plus(REMEMBERED)
+    }
+
+    /// The hash of the request and the time of the rotation `behind` generations before the last.
+    fn rotation(&self, behind: usize) -> Option<([u8; 4], UnixMs)> {
+        let marks = self.marks.as_chunks::<MARK_BYTES>().0.iter().rev();
+        let mut rotations = marks.scan(self.followed_at, |at, &[a, b, c, d, pause @ ..]| {
+            *at = at.minus(DurationMs(u32::from_le_bytes(pause).into()));
+            Some(([a, b, c, d], *at))
+        });
+        rotations.nth(behind)
+    }
+}
+
+fn hash(request: RequestId) -> [u8; 4] {
+    (bytes_digest(&request.0) as u32).to_le_bytes()
+}
+
+/// The generation that left the ring last; `None` if none has.
+fn newest(row: &FamilyRow) -> Option<u64> {
+    row.head.generation.0.checked_sub(limits::RING_LEN as u64 + 1)
+}
+
+/// Adds the rotation that has just left the ring of `row`.
+pub(super) fn extend<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    family: FamilyId,
+    row: &mut FamilyRow,
+    left: &Spent,
+) -> RowsResult<()> {
+    let earlier = std::mem::take(&mut row.links.trail);
+    let (Some(generation), Some(next)) = (newest(row), row.ring.last()) else { return Ok(()) };
+    if ctx.level < Level::OF_BUDGETS || left.rotated_at.passed(REMEMBERED, ctx.now) {
+        return Ok(());
+    }
+    // Shorter than `REMEMBERED`, so it fits.
+    let pause = next.rotated_at.since(left.rotated_at).0 as u32;
+    let marks = Bytes::from([&earlier[..], &hash(left.request), &pause.to_le_bytes()].concat());
+    if generation % PAGE_LEN < PAGE_LEN - 1 {
+        row.links.trail = marks;
+        return Ok(());
+    }
+    let page = TrailPage { followed_at: next.rotated_at, marks };
+    let key = keys::trail_page(id, family, generation / PAGE_LEN);
+    expiry::write(ctx, key, &page, page.forgotten_at())
+}
+
+/// Whether `request` rotated this generation lately. `false` for generations in the ring.
+pub(super) fn contains(
+    rows: TenantRows<'_, impl ReadTables>,
+    family: FamilyId,
+    row: &FamilyRow,
+    Generation(generation): Generation,
+    request: RequestId,
+) -> RowsResult<bool> {
+    let (Some(newest), Some(next)) = (newest(row), row.ring.last()) else { return Ok(false) };
+    if generation > newest || Fault::ForgottenRotation.is_planted() {
+        return Ok(false);
+    }
+    let number = generation / PAGE_LEN;
+    let last = number * PAGE_LEN + (PAGE_LEN - 1);
+    let page = match last > newest {
+        true => Some(TrailPage { followed_at: next.rotated_at, marks: row.links.trail.clone() }),
+        false => read_row(rows.tables, &keys::trail_page(rows.id(), family, number))?,
+    };
+    let found = page.and_then(|page| page.rotation((last.min(newest) - generation) as usize));
+    Ok(found.is_some_and(|(by, at)| by == hash(request) && !at.passed(REMEMBERED, rows.now)))
+}
+
+/// Removes the marks in a family's row if all of them are too old. Returns whether it did.
+pub(super) fn erase_old(row: &mut FamilyRow, now: UnixMs) -> bool {
+    let is_old = row.ring.last().is_some_and(|next| next.rotated_at.passed(REMEMBERED, now));
+    is_old && !std::mem::take(&mut row.links.trail).is_empty()
+}

@@ -1,0 +1,101 @@
+//! A late copy of an answered refresh logs nobody out and gets no token. Real reuse still revokes.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jeton_client::{NewFamily, RefreshToken, Refusal, RequestId, RotateContext, Rotation, Tenant};
+use jeton_core::level::Level;
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{sleep, timeout};
+use turmoil::net::TcpStream;
+
+use crate::callers::{Callers, PATIENCE, TENANT};
+use crate::node::client_address;
+use crate::stage::Order;
+
+const GRACE: Duration = Duration::from_secs(2);
+/// More than a family's ring holds.
+const ROTATIONS_BETWEEN: usize = 5;
+/// The id of the copy, and of its retry.
+const REQUEST: RequestId = RequestId([7; 16]);
+
+pub async fn holds(callers: &Callers) -> Result<()> {
+    let (leader, status) = callers.of_leader().await?;
+    let Some(node) = callers.founders().into_iter().find(|node| *node != leader) else {
+        bail!("no node follows");
+    };
+    let tenant = callers.tenant_on(leader)?;
+    if status.level >= Level::OF_BUDGETS.0 {
+        // The node can't notice this delay, so the family must remember the request.
+        refresh(callers, &tenant, node, Order::Delay(node), false).await?;
+    }
+    // A read answers the retry and leaves no trace, so the node must notice the delay.
+    refresh(callers, &tenant, node, Order::StandStill(node), true).await
+}
+
+/// Sends a refresh to `node`, where `delay` keeps it, and repeats it through `tenant`.
+async fn refresh(
+    callers: &Callers,
+    tenant: &Tenant,
+    node: usize,
+    delay: Order,
+    sibling_is_first: bool,
+) -> Result<()> {
+    let own = || RotateContext::new("web");
+    let new = NewFamily::new("dave", "web").grace(GRACE);
+    let first = tenant.create_family(new, PATIENCE).await?.token;
+    // As a proxy does, this keeps the connection open.
+    let mut connection = TcpStream::connect(client_address(node)).await?;
+    connection.write_all(b"GET /readyz HTTP/1.1\r\nHost: jeton\r\n\r\n").await?;
+    ensure!(connection.read(&mut [0; 4_096]).await? > 0, "node {node} closes a new connection");
+    callers.stage.order(delay).await;
+    connection.write_all(copy(&first).as_bytes()).await?;
+
+    if sibling_is_first {
+        rotate(tenant, &first, own()).await?;
+    }
+    let mut token = rotate(tenant, &first, own().request_id(REQUEST)).await?;
+    for _ in 0..ROTATIONS_BETWEEN {
+        token = rotate(tenant, &token, own()).await?;
+    }
+    sleep(GRACE * 2).await;
+    callers.stage.order(Order::Calm).await;
+    let mut answer = String::new();
+    timeout(PATIENCE, connection.read_to_string(&mut answer)).await??;
+    ensure!(answer.contains("HTTP/1.1"), "after {delay:?}, the copy has no answer");
+    ensure!(!answer.contains("jrt_"), "after {delay:?}, a late copy gets a token");
+    let last = tenant.rotate(&token, own(), PATIENCE).await?;
+    let is_active = matches!(last, Rotation::Rotated(_) | Rotation::Replayed(_));
+    ensure!(is_active, "after {delay:?}, a late copy logs its user out: {last:?}");
+
+    let theft = callers.tenant_on(node)?.rotate(&first, own(), PATIENCE).await?;
+    let is_caught = matches!(theft, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
+    ensure!(is_caught, "after {delay:?}, a stolen token is excused: {theft:?}");
+    Ok(())
+}
+
+async fn rotate(tenant: &Tenant, token: &RefreshToken, by: RotateContext) -> Result<RefreshToken> {
+    match tenant.rotate(token, by, PATIENCE).await? {
+        Rotation::Rotated(issued) | Rotation::Replayed(issued) => Ok(issued.token),
+        other => bail!("the newest token is refused: {other:?}"),
+    }
+}
+
+/// The refresh as a caller without a client library sends it.
+fn copy(token: &RefreshToken) -> String {
+    let body = json!({
+        "tenant": TENANT,
+        "request": { "id": STANDARD.encode(REQUEST.0) },
+        "token": { "text": token.expose().expose() },
+        "client": "web",
+    });
+    let body = body.to_string();
+    format!(
+        "POST /v1/TokenService/Rotate HTTP/1.1\r\nHost: jeton\r\nConnection: close\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+}
