@@ -173,6 +173,7 @@ impl OfflineError {
             | Self::Encrypted(_)
             | Self::NotEncrypted(_) => true,
             Self::Inspect(error) => error.is_verdict(),
+            Self::Encryption(error) => error.is_clear_file(),
             Self::Sealed { source, .. } => !matches!(source, SealedError::Io(_)),
             Self::File(StateError::Damaged { .. } | StateError::Newer { .. }) => true,
             _ => false,
@@ -194,7 +195,8 @@ pub struct Verified {
 }
 
 /// Opens a backup with its passphrase. Without one, tries the keys of a data directory, too: with
-/// the current one of them, nodes encrypt backups.
+/// the current one of them, nodes encrypt backups. If the keys are required, no backup in
+/// clear opens.
 ///
 /// # Errors
 /// Those of `open`.
@@ -203,6 +205,18 @@ pub fn with_keys<T>(
     keys: &OperatorKeys,
     open: impl Fn(Option<&Passphrase>) -> Result<T, OfflineError>,
 ) -> Result<T, OfflineError> {
+    if passphrase.is_none() && keys.required {
+        let mut opened = open(keys.current.as_deref());
+        for key in &keys.earlier {
+            if opened.as_ref().is_err_and(OfflineError::is_wrong_passphrase) {
+                opened = open(Some(key));
+            }
+        }
+        return opened.map_err(|error| match error {
+            OfflineError::NotEncrypted(file) => EncryptionError::Required { file }.into(),
+            other => other,
+        });
+    }
     let mut opened = open(passphrase);
     for key in keys.all().filter(|_| passphrase.is_none()) {
         opened = match opened {

@@ -121,6 +121,11 @@ settings! {
     /// replace. See docs/encryption.md.
     encryption_keys: Vec<String> = Vec::new();
 
+    /// Whether the node refuses to start if data_dir has files that are not encrypted, which anyone
+    /// who can write to the disk could have made. Default false. Set it for a new node, or once
+    /// `jeton cluster status` shows no files left to replace. Needs encryption_keys.
+    encryption_required: bool = false;
+
     /// Address and port for clients. Default 127.0.0.1:7401.
     client_listen: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 7401));
 

@@ -60,6 +60,12 @@ pub(crate) const INIT: &str = "INIT";
 pub(crate) const LIVES: &str = "LIVES";
 /// The key of the node's audit log.
 pub(crate) const AUDIT: &str = "AUDIT";
+/// The history of logins.
+pub const LOGINS: &str = "logins";
+/// The keys of the history, in its directory.
+pub const LOGINS_KEY: &str = "KEY";
+/// Exists in that directory while parts of the history may be encrypted with an earlier key.
+pub const LOGINS_REKEYING: &str = "REKEYING";
 /// Names that may exist in a directory that no node has used yet.
 const NOT_COUNTED: [&str; 16] = [
     AUDIT,

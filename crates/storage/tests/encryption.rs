@@ -25,10 +25,12 @@ const SECRET: &[u8] = b"subject alice-4711";
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Keys by name, the current one first; "off" writes in clear.
+/// Keys by name, the current one first; "off" writes in clear, and "required" is that setting.
 fn keys(names: &[&str]) -> OperatorKeys {
     let mut keys = OperatorKeys { cost: Cost(1), ..OperatorKeys::default() };
-    for (nth, name) in names.iter().enumerate().filter(|(_, name)| **name != "off") {
+    keys.required = names.contains(&"required");
+    let names = names.iter().enumerate();
+    for (nth, name) in names.filter(|(_, name)| !["off", "required"].contains(name)) {
         let key = Arc::new(Passphrase::new(name.as_bytes().to_vec()).unwrap());
         match nth {
             0 => keys.current = Some(key),
@@ -261,12 +263,12 @@ fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], leaks_
 
 #[test]
 fn power_cuts_while_a_directory_gets_its_key_lose_nothing() {
-    change_with_power_cuts(&["off"], &["a"], &["a"], true);
+    change_with_power_cuts(&["off"], &["a"], &["a", "required"], true);
 }
 
 #[test]
 fn power_cuts_while_a_key_is_replaced_lose_nothing_and_the_old_one_is_needed_once() {
-    change_with_power_cuts(&["a"], &["b", "a"], &["b"], true);
+    change_with_power_cuts(&["a"], &["b", "a", "required"], &["b"], true);
 }
 
 #[test]
@@ -286,4 +288,91 @@ fn a_replaced_key_opens_nothing_any_more_and_old_files_go() {
     disk.crash(Loss::Nothing);
     assert!(matches!(refused(&disk, &["a"]), EncryptionError::WrongKey { .. }));
     Node::start(&disk, &["b"]).unwrap().check(3);
+}
+
+/// A directory that was in clear, and is completely encrypted now.
+fn turned_on() -> MemDisk {
+    let disk = used(&["off"]);
+    let node = Node::start(&disk, &["a"]).unwrap();
+    while !node.replace_files().unwrap() {}
+    drop(node);
+    disk.crash(Loss::Nothing);
+    disk
+}
+
+fn plant(disk: &MemDisk, path: &Path, content: &[u8]) {
+    jeton_storage::disk::replace(disk, path, content).unwrap();
+}
+
+#[test]
+fn each_file_in_clear_is_refused_once_all_were_encrypted() {
+    let twin = used(&["off"]);
+    plant(&twin, &Path::new(DIR).join("AUDIT"), &[b'7'; 64]);
+    let mut files = vec![Path::new(DIR).join("AUDIT")];
+    for part in ["log", "state"].map(|part| Path::new(DIR).join(part)) {
+        files.extend(twin.list(&part).unwrap().iter().map(|name| part.join(name)));
+    }
+    assert!(files.len() > 3, "{files:?}");
+    for encrypted in [used(&["a"]), turned_on()] {
+        for (file, names) in files.iter().flat_map(|it| [(it, &["a"][..]), (it, &["b", "a"])]) {
+            let disk = encrypted.fork();
+            plant(&disk, file, &twin.content(file).unwrap());
+            let error = refused(&disk, names);
+            assert!(matches!(&error, EncryptionError::Clear { file: it } if it == file), "{error}");
+            let dir = DataDir::open(Arc::new(disk), Path::new(DIR), Expect::default()).unwrap();
+            let copies = encryption::open_copies(&dir, &keys(names), &|| Ok([1; 32]));
+            assert!(matches!(copies, Err(EncryptionError::Clear { .. })));
+        }
+        let disk = encrypted.fork();
+        disk.create_dir_all(&Path::new(DIR).join("state/rows-000001")).unwrap();
+        assert!(matches!(refused(&disk, &["a"]), EncryptionError::Clear { .. }));
+    }
+}
+
+#[test]
+fn a_file_in_clear_that_comes_after_the_start_is_not_read() {
+    let twin = used(&["off"]);
+    let (log, segment) = (Path::new("/other"), Path::new(DIR).join("log/log-0000000000000001"));
+    for disk in [used(&["off"]), turned_on()] {
+        let node = Node::start(&disk, &["a"]).unwrap();
+        while !node.replace_files().unwrap() {}
+        disk.create_dir_all(log).unwrap();
+        let file = log.join("log-0000000000000001");
+        plant(&disk, &file, &twin.content(&segment).unwrap());
+        let error = node.disk.open(&file).unwrap().read_all().unwrap_err();
+        assert!(error.to_string().contains("not encrypted"), "{error}");
+        let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
+        let Err(error) = RaftLog::open(node.disk, log, options) else { panic!("it is read") };
+        assert!(error.to_string().contains("not encrypted"), "{error}");
+    }
+}
+
+#[test]
+fn a_whole_directory_in_clear_is_refused_unchanged_if_encryption_is_required() {
+    let disk = used(&["off"]);
+    assert!(matches!(refused(&disk, &["a", "required"]), EncryptionError::Required { .. }));
+    Node::start(&disk, &[]).unwrap().check(3);
+    Node::start(&used(&["a", "required"]), &["a", "required"]).unwrap().check(3);
+}
+
+#[test]
+fn an_operator_may_turn_encryption_on_again_before_it_is_off() {
+    let disk = used(&["a"]);
+    Node::start(&disk, &["off", "a"]).unwrap().write(4).unwrap();
+    disk.crash(Loss::Nothing);
+    Node::start(&disk, &["a"]).unwrap().check(4);
+}
+
+#[test]
+fn a_change_is_not_complete_before_the_history_has_its_new_key() {
+    let (disk, logins) = (used(&["off"]), Path::new(DIR).join("logins"));
+    disk.create_dir_all(&logins).unwrap();
+    plant(&disk, &logins.join("KEY"), &[7; 32]);
+    let node = Node::start(&disk, &["a"]).unwrap();
+    assert!(!node.replace_files().unwrap());
+    plant(&disk, &logins.join("REKEYING"), b"");
+    jeton_storage::disk::replace(node.disk.as_ref(), &logins.join("KEY"), &[8; 33]).unwrap();
+    assert!(!node.replace_files().unwrap());
+    disk.remove(&logins.join("REKEYING")).unwrap();
+    assert!(node.replace_files().unwrap());
 }

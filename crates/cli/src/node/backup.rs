@@ -188,6 +188,10 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
             let restored = passphrase.open(&restore.encryption_keys, |it| {
                 offline::restore(source.path(), it, &restore)
             })?;
+            if restore.encryption_keys.current.is_some() && !restored.backup.encrypted {
+                let words = "the backup is not encrypted: anyone could have made or changed it";
+                crate::output::errors::warn(words, format);
+            }
             owner.give(&restore.data_dir)?;
             printout("RESTORED", &restored.backup)
                 .fact("new_cluster", restored.cluster.to_string())

@@ -16,6 +16,10 @@ pub struct DiskKeys {
     /// has encrypted.
     #[arg(long, env = "JETON_ENCRYPTION_KEYS", value_name = "KEYS", value_delimiter = ',')]
     pub encryption_keys: Vec<String>,
+    /// Refuse a data directory or a backup that is not encrypted, as the setting
+    /// encryption_required does.
+    #[arg(long, env = "JETON_ENCRYPTION_REQUIRED")]
+    pub encryption_required: bool,
 }
 
 impl DiskKeys {
@@ -25,7 +29,12 @@ impl DiskKeys {
             self.encryption_keys.iter().map(|entry| entry.trim().to_owned()).collect();
         // Commands run on the main thread, and other threads drive the runtime meanwhile.
         let read = encryption_keys::read(&entries);
-        block_in_place(|| Handle::current().block_on(read))
-            .map_err(|error| Usage::error(error.to_string()))
+        let keys = block_in_place(|| Handle::current().block_on(read))
+            .map_err(|error| Usage::error(error.to_string()))?;
+        if self.encryption_required && keys.current.is_none() {
+            let words = "--encryption-required needs a key at the beginning of --encryption-keys";
+            return Err(Usage::error(words.to_owned()));
+        }
+        Ok(OperatorKeys { required: self.encryption_required, ..keys })
     }
 }

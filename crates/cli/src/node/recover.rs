@@ -72,6 +72,9 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
     };
     progress(&format!("reading all of {}", args.dir.display()));
     let recovered = offline::recover(&args.dir, scratch.path(), &restore, args.cut)?;
+    if let Some(warning) = &recovered.unprotected {
+        crate::output::errors::warn(warning, format);
+    }
     DataOwner::of(&args.dir).give(&args.data_dir)?;
     format.print(&printout(&recovered, args.cut))?;
     Ok(Exit::Ok)

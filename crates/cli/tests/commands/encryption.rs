@@ -217,3 +217,122 @@ async fn commands_without_a_node_take_its_keys() {
     let (record, _) = json("record --tenant acme get code c", &nodes.at).await;
     assert_eq!(record["value"], PLANTED[1], "{record}");
 }
+
+async fn copy(from: &Path, to: &Path) {
+    let copied = tokio::process::Command::new("cp").arg("-a").arg(from).arg(to).status().await;
+    assert!(copied.unwrap().success());
+}
+
+async fn log_in(at: &str, device: &str) {
+    let words = format!("token create --tenant acme --subject ann --client web --device {device}");
+    assert_eq!(json(&words, at).await.1, 0);
+}
+
+/// The number of events in the history of that user.
+async fn events(at: &str) -> usize {
+    let shown = jeton("subject export ann --tenant acme", at).await;
+    assert_eq!(code(&shown), 0, "{}", errors(&shown));
+    String::from_utf8_lossy(&shown.stdout).matches("\"kind\":\"login_event\"").count()
+}
+
+impl Nodes {
+    async fn stop(&mut self) {
+        self.cluster.stop(0, PATIENCE).await.unwrap();
+    }
+
+    async fn restart(&mut self, keys: &[&str]) {
+        configure(self.home.path(), keys);
+        self.cluster.restart(0).unwrap();
+        self.cluster.wait_ready(PATIENCE).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_history_survives_each_change_of_keys_and_no_earlier_key_opens_it() {
+    let mut nodes = Nodes::start(1, &[]).await;
+    let (at, data) = (nodes.at.clone(), nodes.cluster.data_dir(0));
+    let (earlier, current) = (nodes.home.path().join("earlier"), nodes.home.path().join("current"));
+    json("tenant create acme", &at).await;
+    log_in(&at, "phone").await;
+    let mut before = &[][..];
+    for (keys, logins) in [(&["first"][..], 2), (&["second", "first"], 3), (&["off", "second"], 4)]
+    {
+        nodes.stop().await;
+        copy(&data, &earlier).await;
+        nodes.restart(keys).await;
+        nodes.complete(keys[0] != "off").await;
+        log_in(&at, "laptop").await;
+        assert_eq!(events(&at).await, logins, "{keys:?}");
+        nodes.stop().await;
+        // The earlier directory, with its keys, and the days as they are now.
+        copy(&data, &current).await;
+        std::fs::remove_dir_all(&data).unwrap();
+        copy(&earlier, &data).await;
+        std::fs::remove_dir_all(data.join("logins")).unwrap();
+        copy(&current.join("logins"), &data.join("logins")).await;
+        copy(&earlier.join("logins/KEY"), &data.join("logins/KEY")).await;
+        nodes.restart(before).await;
+        assert_eq!(events(&at).await, 0, "{keys:?}");
+        nodes.stop().await;
+        std::fs::remove_dir_all(&data).unwrap();
+        copy(&current, &data).await;
+        [&earlier, &current].iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+        before = &keys[..1];
+        nodes.restart(before).await;
+    }
+    json("subject erase ann --tenant acme", &at).await;
+    assert_eq!(events(&at).await, 0, "events under all keys are erased");
+}
+
+#[tokio::test]
+async fn files_in_clear_are_refused_by_the_node_and_by_commands() {
+    let mut nodes = Nodes::start(1, &[]).await;
+    let (at, data) = (nodes.at.clone(), nodes.cluster.data_dir(0));
+    let (home, twin) = (nodes.home.path().display().to_string(), nodes.home.path().join("twin"));
+    json("tenant create acme", &at).await;
+    log_in(&at, "phone").await;
+    assert_eq!(code(&jeton(&format!("backup create --to {home}/backup"), &at).await), 0);
+    nodes.stop().await;
+    copy(&data, &twin).await;
+    nodes.restart(&["first"]).await;
+    nodes.complete(true).await;
+    nodes.stop().await;
+    let replace = async |part: &str| {
+        std::fs::remove_dir_all(data.join(part)).unwrap();
+        copy(&twin.join(part), &data.join(part)).await;
+    };
+    replace("logins").await;
+    nodes.restart(&["first"]).await;
+    assert_eq!(events(&at).await, 0, "a history with a key in clear is not used");
+    nodes.stop().await;
+    replace("log").await;
+    replace("state").await;
+
+    let key = format!("--encryption-keys file:{home}/first");
+    let made = format!("--data-dir {home}/made --client-address 127.0.0.1:1");
+    let listen = "--client-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0";
+    let refuses = async |words: String, why: &str| {
+        let output = jeton(&format!("{words} {key}"), "").await;
+        assert!(code(&output) != 0 && errors(&output).contains(why), "{words}: {output:?}");
+    };
+    let (data, twin) = (data.display(), twin.display());
+    for words in [format!("inspect {data}"), format!("recover {data} {made}")] {
+        refuses(words, "although all files").await;
+    }
+    refuses(format!("server --data-dir {data} {listen}"), "although all files").await;
+    let required = "encryption_required is set";
+    refuses(format!("server --data-dir {twin} {listen} --encryption-required=true"), required)
+        .await;
+    for words in [
+        format!("inspect {twin}"),
+        format!("recover {twin} {made}"),
+        format!("backup restore {home}/backup {made}"),
+    ] {
+        refuses(format!("{words} --encryption-required"), required).await;
+        let output = jeton(&format!("{words} {key}"), "").await;
+        let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), errors(&output));
+        assert!(code(&output) == 0 && text.contains("is not encrypted"), "{words}: {text}");
+        // Only two of them make it.
+        let _ = std::fs::remove_dir_all(format!("{home}/made"));
+    }
+}

@@ -91,6 +91,7 @@ impl InspectError {
                 !matches!(error, DataDirError::InUse { .. } | DataDirError::Io { .. })
             }
             Self::NoNode(_) | Self::Form(_) | Self::Rows(_) | Self::Replay(_) => true,
+            Self::Encryption(error) => error.is_clear_file(),
             _ => false,
         }
     }
@@ -214,6 +215,8 @@ impl Tally {
 pub struct Inspection {
     stamp: Option<Stamp>,
     format: u32,
+    /// Why the files may be forged, although there is a key.
+    pub(super) unprotected: Option<String>,
     disk: Arc<dyn Disk>,
     log: Option<RaftLog>,
     segments: usize,
@@ -240,6 +243,11 @@ impl Inspection {
         for part in ["log", "state"] {
             copy(&dir.join(part), &scratch.join(part))?;
         }
+        let clear = encryption::clear_file(&held)?.filter(|_| keys.current.is_some());
+        let unprotected = clear.map(|file| {
+            let file = file.display();
+            format!("{file} is not encrypted: anyone who can write there could have made it")
+        });
         let mut inspection = Self {
             stamp: held.stamped(),
             format: held.format(),
@@ -250,7 +258,8 @@ impl Inspection {
             skipped: SkippedCommands::default(),
             problems: Vec::new(),
             repaired: 0,
-            notes: Vec::new(),
+            notes: unprotected.iter().cloned().collect(),
+            unprotected,
         };
         let (log, state) = (dir.join("log"), dir.join("state"));
         let parts = Parts { dir: &held, log: &log, state: &state };

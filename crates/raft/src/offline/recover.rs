@@ -57,6 +57,8 @@ pub struct Recovered {
     pub clock: UnixMs,
     /// Damage that was repaired with other files of the directory.
     pub repaired: Vec<String>,
+    /// A warning if a key was given, and the directory has files in clear.
+    pub unprotected: Option<String>,
 }
 
 /// Makes the directory of the first node of a new cluster from that of a stopped node. `scratch` is
@@ -72,6 +74,7 @@ pub fn recover(
     cut: bool,
 ) -> Result<Recovered, OfflineError> {
     let mut survivor = Inspection::open(from, scratch, &restore.encryption_keys)?;
+    let unprotected = survivor.unprotected.take();
     let repaired = survivor.problems().to_vec();
     if !survivor.is_whole() {
         return Err(OfflineError::NotWhole { dir: from.to_owned(), why: repaired.join("; ") });
@@ -105,6 +108,7 @@ pub fn recover(
         position: meta.position,
         clock: meta.clock,
         repaired,
+        unprotected,
         made,
     })
 }

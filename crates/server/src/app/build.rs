@@ -63,6 +63,7 @@ impl App {
             node_config.encryption_keys =
                 config::encryption_keys::read(&config.encryption_keys).await?;
         }
+        node_config.encryption_keys.required = config.encryption_required;
 
         let metrics = Arc::new(Metrics { started: clock.wall(), ..Metrics::default() });
         let keys = node_config.encryption_keys.clone();

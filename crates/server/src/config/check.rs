@@ -107,6 +107,11 @@ impl Config {
                            lines would be in clear beside them";
             faults.add("audit_log_encrypted", problem);
         }
+        if self.encryption_required && !super::encryption_keys::encrypt(&self.encryption_keys) {
+            let problem = "is on, but encryption_keys has no key at its beginning: name a key \
+                           there, or turn this off";
+            faults.add("encryption_required", problem);
+        }
         let near = self.client_listen.ip().is_loopback();
         if self.access_control && self.client_tls == Mode::Off && !near {
             let problem = "is true, but client_tls is off, so callers can't prove their identity: \

@@ -14,8 +14,8 @@
 //! The log can't afford that. It takes the disk below and the keys from [`EncryptedDisk`], and
 //! encrypts its records one by one: what was synced never changes.
 //!
-//! Files that were written in clear are read as they are. Nothing is added to them while new files
-//! are encrypted.
+//! Files that were written in clear are read as they are, until the keyring refuses them. Nothing
+//! is added to them while new files are encrypted.
 
 use std::any::Any;
 use std::path::Path;
@@ -26,7 +26,7 @@ use parking_lot::RwLock;
 
 use crate::disk::{Disk, DiskFile, Lock};
 use crate::encryption::{
-    Change, FileCipher, FileId, HEAD_BYTES, Keyring, SEAL_BYTES, finish_head, id_of,
+    Change, FileCipher, FileId, HEAD_BYTES, Keyring, SEAL_BYTES, files, finish_head, id_of,
 };
 
 const MAGIC: [u8; 8] = *b"JETONCRY";
@@ -72,6 +72,20 @@ impl EncryptedDisk {
     #[must_use]
     pub fn change(&self) -> Option<&Change> {
         self.change.as_ref()
+    }
+
+    /// Whether new files are encrypted.
+    #[must_use]
+    pub fn encrypts(&self) -> bool {
+        self.keyring.encrypts
+    }
+
+    /// Whether a file is encrypted otherwise than new ones. A missing or empty one is not.
+    ///
+    /// # Errors
+    /// The operating system's error.
+    pub fn is_outdated(&self, path: &Path) -> io::Result<bool> {
+        files::is_outdated(self.below(), path, &self.keyring)
     }
 
     fn file(&self, below: Arc<dyn DiskFile>) -> io::Result<Arc<dyn DiskFile>> {
@@ -274,7 +288,14 @@ fn unsupported(words: &str) -> io::Error {
 impl DiskFile for EncryptedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let form = self.form.read();
-        let Form::Encrypted(chunks) = &*form else { return self.below.read_at(buffer, offset) };
+        let chunks = match &*form {
+            Form::Encrypted(chunks) => chunks,
+            Form::Empty if self.below.is_empty()? => return Ok(0),
+            Form::Empty | Form::Clear => {
+                self.keyring.admit_clear()?;
+                return self.below.read_at(buffer, offset);
+            }
+        };
         let to = chunks.len.min(offset.saturating_add(buffer.len() as u64));
         if offset >= to {
             return Ok(0);

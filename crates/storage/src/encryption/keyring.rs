@@ -8,7 +8,7 @@
 //! used twice, even if a crash takes back what was written and something else takes its place.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{fmt, io};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -62,6 +62,12 @@ impl DataKey {
         &self.0
     }
 
+    /// What follows this key in `KEYS` once no file is in clear any more. Release 0.2.0 treats it
+    /// as an earlier data key, which no file uses.
+    pub(super) fn proof(&self) -> Self {
+        Self::new(derive(&self.0, b"jeton/no-clear-files/1", &[]))
+    }
+
     /// Names the key, and reveals nothing about it.
     fn id(&self) -> [u8; 8] {
         derive(&self.0, b"jeton/data-key-id/1", &[])
@@ -92,6 +98,7 @@ pub struct Keyring {
     ids: Vec<[u8; 8]>,
     /// Whether new files are encrypted, with the first key.
     pub(super) encrypts: bool,
+    refuses_clear: AtomicBool,
     pub(super) random: Random,
 }
 
@@ -104,7 +111,24 @@ impl fmt::Debug for Keyring {
 impl Keyring {
     pub(super) fn new(keys: Vec<DataKey>, encrypts: bool, random: Random) -> Self {
         let ids = keys.iter().map(DataKey::id).collect();
-        Self { keys, ids, encrypts, random }
+        Self { keys, ids, encrypts, refuses_clear: AtomicBool::new(false), random }
+    }
+
+    /// From now on, no file in clear is read.
+    pub(super) fn refuse_clear(&self) {
+        self.refuses_clear.store(true, Ordering::Release);
+    }
+
+    /// Checks that a file in clear may be read.
+    ///
+    /// # Errors
+    /// `InvalidData`, as for an altered file: anyone who can write to the disk can make one.
+    pub(crate) fn admit_clear(&self) -> io::Result<()> {
+        if self.refuses_clear.load(Ordering::Acquire) {
+            let words = "it is not encrypted, as all files of this directory must be";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, words));
+        }
+        Ok(())
     }
 
     /// Data keys that are not stored anywhere, the newest first, for tests of what lies above.

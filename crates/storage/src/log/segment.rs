@@ -166,7 +166,8 @@ pub fn open(
     let id = id_of(&content);
     let keyring = disk.encryption().map(|encrypted| encrypted.keyring());
     let cipher = match (&id, keyring) {
-        (None, _) => None,
+        (None, None) => None,
+        (None, Some(keyring)) => keyring.admit_clear().err().map(Err),
         (Some(id), Some(keyring)) => Some(keyring.cipher(id)),
         (Some(_), None) => Some(Err(io::Error::other("it is encrypted, and there is no key"))),
     };

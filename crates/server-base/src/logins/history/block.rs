@@ -1,0 +1,42 @@
+//! Blocks of events, and the keys under which they are stored.
+
+use std::collections::BTreeSet;
+
+/// Subjects are distributed over this many.
+const BUCKETS: u16 = 4_096;
+/// The key of unsorted blocks begins with this.
+pub(super) const UNSORTED: Prefix = [0xff; 2];
+const HASH_BYTES: usize = 16;
+
+/// The beginning of a block's key: a bucket, or [`UNSORTED`].
+pub(super) type Prefix = [u8; 2];
+/// Whose an event in a block is.
+pub(super) type Hash = [u8; HASH_BYTES];
+
+/// Where the events of these subjects may be.
+pub(super) fn prefixes<'a>(hashes: impl Iterator<Item = &'a Hash>) -> Vec<Vec<u8>> {
+    let all: BTreeSet<Prefix> = hashes.map(bucket).chain([UNSORTED]).collect();
+    all.into_iter().map(Vec::from).collect()
+}
+
+pub(super) fn bucket(hash: &Hash) -> Prefix {
+    (u16::from_be_bytes([hash[0], hash[1]]) % BUCKETS).to_be_bytes()
+}
+
+/// Adds an event to a block: its subject, its length, and the encoded `LoginEvent`.
+pub(super) fn append(block: &mut Vec<u8>, of: &[u8], event: &[u8]) {
+    block.extend_from_slice(of);
+    block.extend_from_slice(&(event.len() as u32).to_be_bytes());
+    block.extend_from_slice(event);
+}
+
+/// The events of a block, each with its subject.
+pub(super) fn events(mut block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    std::iter::from_fn(move || {
+        let (of, rest) = block.split_at_checked(HASH_BYTES)?;
+        let (len, rest) = rest.split_first_chunk()?;
+        let (event, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
+        block = rest;
+        Some((of, event))
+    })
+}

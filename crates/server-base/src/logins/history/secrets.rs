@@ -1,0 +1,224 @@
+//! The keys of the history, in its file `KEY`. They are replaced whenever the keys of the disk are,
+//! so that a copy of the directory opens nothing that is written after that.
+//!
+//! ```text
+//!   secret 32                                            in clear, and never replaced
+//!   2 ‖ secret 32 ‖ (names 32 ‖ values 32 ‖ day u64)…    with the earlier keys, big endian
+//! ```
+//!
+//! Blocks don't contain names, so they can't be hashed again: an earlier key for names stays until
+//! the last day with its hashes has gone. An earlier key for values is zeroed once all days are
+//! encrypted anew. Release 0.2.0 knows only the first form. With the second one, it removes the
+//! history and begins another.
+//!
+//! | after the step | the next start |
+//! |---|---|
+//! | create `REKEYING`, which keeps the change of the disk's keys incomplete | begins again |
+//! | write `KEY` with a new secret, and the earlier keys | copies all days |
+//! | copy each day, encrypted with the new secret | copies all days again |
+//! | write `KEY` without the earlier keys for values | removes `REKEYING` |
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hmac;
+use jeton_core::ids::{SubjectId, TenantId};
+use jeton_storage::data_dir::{LOGINS_KEY, LOGINS_REKEYING};
+use jeton_storage::disk::{self, Disk};
+use jeton_storage::history::Entry;
+use zeroize::Zeroizing;
+
+use super::block::Hash;
+
+const VERSION: u8 = 2;
+const KEY_BYTES: usize = 32;
+const EARLIER_BYTES: usize = 2 * KEY_BYTES + 8;
+
+type Key = Zeroizing<[u8; KEY_BYTES]>;
+
+/// Hashes names, and encrypts values.
+pub(super) struct Secrets {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    secret: Key,
+    names: hmac::Key,
+    cipher: LessSafeKey,
+    earlier: Vec<EarlierKeys>,
+}
+
+/// What is left of a secret that was replaced.
+struct EarlierKeys {
+    names: Key,
+    /// `None`: no block needs it any more.
+    values: Option<Key>,
+    /// No later day has hashes of this key.
+    last_day: u64,
+}
+
+impl Secrets {
+    /// Makes the key of an empty history.
+    pub(super) fn create(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Self> {
+        disk.create_dir_all(dir)?;
+        let secrets = Self::new(disk, dir, random()?, Vec::new());
+        secrets.write()?;
+        Ok(secrets)
+    }
+
+    /// Reads the keys of a history from the first to the last of these days. Replaces them if the
+    /// disk has other keys now.
+    pub(super) fn read(disk: &Arc<dyn Disk>, dir: &Path, days: (u64, u64)) -> io::Result<Self> {
+        let path = dir.join(LOGINS_KEY);
+        let content = Zeroizing::new(disk.open(&path)?.read_all()?);
+        let (secret, mut earlier) = decode(&content).ok_or(io::ErrorKind::InvalidData)?;
+        earlier.retain(|keys| keys.values.is_some() || keys.last_day >= days.0);
+        // A crash may have left it, with any of the earlier keys.
+        disk::remove_if_exists(disk.as_ref(), &path.with_extension("tmp"))?;
+        let must_replace = match disk.encryption() {
+            // Release 0.2.0 kept its secret for ever, also one that had been in clear.
+            Some(disk) if disk.encrypts() && content.len() == KEY_BYTES => true,
+            Some(disk) => disk.is_outdated(&path)?,
+            None => false,
+        };
+        if !must_replace {
+            let secrets = Self::new(disk, dir, secret, earlier);
+            if !secrets.are_changing() {
+                disk::remove_if_exists(disk.as_ref(), &dir.join(LOGINS_REKEYING))?;
+            }
+            return Ok(secrets);
+        }
+        disk.open_or_create(&dir.join(LOGINS_REKEYING))?;
+        disk.sync_dir(dir)?;
+        let (names, values) = derive(&secret);
+        earlier.push(EarlierKeys { names, values: Some(values), last_day: days.1 });
+        let secrets = Self::new(disk, dir, random()?, earlier);
+        secrets.write()?;
+        Ok(secrets)
+    }
+
+    fn new(disk: &Arc<dyn Disk>, dir: &Path, secret: Key, earlier: Vec<EarlierKeys>) -> Self {
+        let (names, values) = derive(&secret);
+        let (names, cipher) = (mac_key(&names), cipher(&values));
+        Self { disk: Arc::clone(disk), dir: dir.to_owned(), secret, names, cipher, earlier }
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let mut content = Zeroizing::new(Vec::new());
+        if self.disk.encryption().is_some() || !self.earlier.is_empty() {
+            content.push(VERSION);
+        }
+        content.extend_from_slice(&*self.secret);
+        for keys in &self.earlier {
+            content.extend_from_slice(&*keys.names);
+            content.extend_from_slice(keys.values.as_deref().unwrap_or(&[0; KEY_BYTES]));
+            content.extend_from_slice(&keys.last_day.to_be_bytes());
+        }
+        disk::replace(self.disk.as_ref(), &self.dir.join(LOGINS_KEY), &content)
+    }
+
+    /// Whether blocks may be encrypted with an earlier key.
+    pub(super) fn are_changing(&self) -> bool {
+        self.earlier.iter().any(|keys| keys.values.is_some())
+    }
+
+    /// Forgets the earlier keys for values, after all blocks were [recoded](Self::recode).
+    pub(super) fn finish_change(&mut self) -> io::Result<()> {
+        let values: Vec<_> = self.earlier.iter_mut().map(|keys| keys.values.take()).collect();
+        let mark = self.dir.join(LOGINS_REKEYING);
+        let done = self.write().and_then(|()| disk::remove_if_exists(self.disk.as_ref(), &mark));
+        if done.is_err() {
+            // So that it is tried again.
+            self.earlier.iter_mut().zip(values).for_each(|(keys, values)| keys.values = values);
+        }
+        done
+    }
+
+    /// The hash in new events.
+    pub(super) fn hash(&self, tenant: &TenantId, subject: Option<&SubjectId>) -> Hash {
+        hash(&self.names, tenant, subject)
+    }
+
+    /// The hashes in all events, new or old.
+    pub(super) fn hashes(&self, tenant: &TenantId, subject: Option<&SubjectId>) -> Vec<Hash> {
+        let earlier = self.earlier.iter().map(|keys| hash(&mac_key(&keys.names), tenant, subject));
+        earlier.chain([self.hash(tenant, subject)]).collect()
+    }
+
+    pub(super) fn seal(&self, key: &[u8], mut block: Vec<u8>) -> io::Result<Vec<u8>> {
+        let mut nonce = [0; NONCE_LEN];
+        getrandom::fill(&mut nonce).map_err(io::Error::other)?;
+        let unique = Nonce::assume_unique_for_key(nonce);
+        let done = self.cipher.seal_in_place_append_tag(unique, Aad::from(key), &mut block);
+        done.map_err(io::Error::other)?;
+        block.extend_from_slice(&nonce);
+        Ok(block)
+    }
+
+    /// `None`: it is damaged.
+    pub(super) fn open(&self, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        let mut earlier = self.earlier.iter().filter_map(|keys| keys.values.as_ref());
+        open(&self.cipher, key, sealed)
+            .or_else(|| earlier.find_map(|values| open(&cipher(values), key, sealed)))
+    }
+
+    /// A block for the copy of its day, encrypted with the current key. `None`: it is empty or
+    /// damaged, or there is no randomness.
+    pub(super) fn recode(&self, (key, sealed): Entry) -> Option<Entry> {
+        let block = self.open(&key, &sealed).filter(|block| !block.is_empty())?;
+        let sealed = if self.are_changing() { self.seal(&key, block).ok()? } else { sealed };
+        Some((key, sealed))
+    }
+}
+
+fn random() -> io::Result<Key> {
+    let mut secret = Key::default();
+    getrandom::fill(&mut *secret).map_err(io::Error::other)?;
+    Ok(secret)
+}
+
+fn decode(content: &[u8]) -> Option<(Key, Vec<EarlierKeys>)> {
+    if let Ok(secret) = content.try_into() {
+        return Some((Key::new(secret), Vec::new()));
+    }
+    let (secret, rest) = content.strip_prefix(&[VERSION])?.split_first_chunk()?;
+    let earlier = rest.chunks(EARLIER_BYTES).map(|keys| {
+        let (names, keys) = keys.split_first_chunk()?;
+        let (values, day) = keys.split_first_chunk()?;
+        let values = (*values != [0; KEY_BYTES]).then(|| Key::new(*values));
+        let last_day = u64::from_be_bytes(day.try_into().ok()?);
+        Some(EarlierKeys { names: Key::new(*names), values, last_day })
+    });
+    Some((Key::new(*secret), earlier.collect::<Option<_>>()?))
+}
+
+/// The keys for names and for values.
+fn derive(secret: &Key) -> (Key, Key) {
+    let derive = |what: &[u8]| {
+        let derived = hmac::sign(&mac_key(secret), what);
+        Key::new(derived.as_ref().try_into().expect("it has 32 bytes"))
+    };
+    (derive(b"jeton/logins/names/1"), derive(b"jeton/logins/values/1"))
+}
+
+fn mac_key(key: &Key) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, &key[..])
+}
+
+fn cipher(key: &Key) -> LessSafeKey {
+    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key[..]).expect("it has 32 bytes"))
+}
+
+fn hash(key: &hmac::Key, tenant: &TenantId, subject: Option<&SubjectId>) -> Hash {
+    // No name contains a zero or is empty.
+    let names = [tenant.as_str(), subject.map_or("", SubjectId::as_str)].join("\0");
+    *hmac::sign(key, names.as_bytes()).as_ref().first_chunk().expect("it has 32 bytes")
+}
+
+fn open(cipher: &LessSafeKey, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    let (sealed, nonce) = sealed.split_last_chunk::<NONCE_LEN>()?;
+    let (mut block, nonce) = (sealed.to_vec(), Nonce::assume_unique_for_key(*nonce));
+    let len = cipher.open_in_place(nonce, Aad::from(key), &mut block).ok()?.len();
+    block.truncate(len);
+    Some(block)
+}

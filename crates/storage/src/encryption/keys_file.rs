@@ -1,0 +1,105 @@
+//! The file `KEYS`: a directory's data keys, under a key of its operator.
+//!
+//! ```text
+//!   version 1 ‖ data keys of 32 bytes, the newest first ‖ perhaps a proof of 32 bytes
+//! ```
+//!
+//! The proof means that all files were encrypted when it was written. It is derived from a data
+//! key, and nobody can add or remove it without the operator's key.
+
+use std::sync::Arc;
+
+use zeroize::Zeroizing;
+
+use super::OperatorKeys;
+use super::error::{EncryptionError, io_error};
+use super::keyring::DataKey;
+use crate::data_dir::{DataDir, KEYS};
+use crate::disk::{DiskFile as _, tmp_path};
+use crate::encrypted_backup::{Cost, Passphrase, SealedError, SealedFile, SealedWriter};
+
+/// First byte of its content.
+const VERSION: u8 = 1;
+const KEY_BYTES: usize = 32;
+
+/// The content of `KEYS`.
+pub(super) struct KeysFile {
+    /// The newest first; at least one.
+    pub(super) keys: Vec<DataKey>,
+    /// No file in clear belongs to the directory.
+    pub(super) has_proof: bool,
+}
+
+impl KeysFile {
+    /// Reads the file, if there is one. Also returns the operator's key that opens it.
+    pub(super) fn read<'o>(
+        dir: &DataDir,
+        operator: &'o OperatorKeys,
+    ) -> Result<Option<(Self, &'o Arc<Passphrase>)>, EncryptionError> {
+        let path = dir.path().join(KEYS);
+        if !dir.disk().exists(&path).map_err(io_error("look for", &path))? {
+            return match dir.is_encrypted() {
+                true => Err(EncryptionError::Lost { file: path }),
+                false => Ok(None),
+            };
+        }
+        if operator.all().next().is_none() {
+            return Err(EncryptionError::NoKey { dir: dir.path().to_owned() });
+        }
+        let file = dir.disk().open_to_read(&path).map_err(io_error("open", &path))?;
+        for key in operator.all() {
+            match SealedFile::open(Arc::clone(&file), key).and_then(|file| Ok(file.read_all()?)) {
+                Ok(content) => {
+                    let keys = Self::decode(&Zeroizing::new(content));
+                    let newer = || EncryptionError::Damaged {
+                        file: path.clone(),
+                        source: SealedError::Newer { version: u16::from(VERSION) + 1 },
+                    };
+                    return Ok(Some((keys.ok_or_else(newer)?, key)));
+                }
+                Err(SealedError::Passphrase) => {}
+                Err(SealedError::Io(source)) => return Err(io_error("read", &path)(source)),
+                Err(source) => return Err(EncryptionError::Damaged { file: path, source }),
+            }
+        }
+        Err(EncryptionError::WrongKey { file: path })
+    }
+
+    fn decode(content: &[u8]) -> Option<Self> {
+        let (version, keys) = content.split_first()?;
+        let (keys, rest) = keys.as_chunks::<KEY_BYTES>();
+        let (last, before) =
+            keys.split_last().filter(|_| *version == VERSION && rest.is_empty())?;
+        // Release 0.2.0 may have put a new key before the one that the proof belongs to.
+        let has_proof = before.iter().any(|key| DataKey::new(*key).proof().secret() == last);
+        let keys = if has_proof { before } else { keys };
+        Some(Self { keys: keys.iter().copied().map(DataKey::new).collect(), has_proof })
+    }
+
+    /// Replaces the file, durably and atomically. `salt` must be random.
+    pub(super) fn write(
+        &self,
+        dir: &DataDir,
+        under: &Passphrase,
+        cost: Cost,
+        salt: [u8; 32],
+    ) -> Result<(), EncryptionError> {
+        let mut content = Zeroizing::new(vec![VERSION]);
+        let proof = self.keys.first().filter(|_| self.has_proof).map(DataKey::proof);
+        self.keys.iter().chain(&proof).for_each(|key| content.extend_from_slice(key.secret()));
+        let (path, disk) = (dir.path().join(KEYS), dir.disk());
+        let write = || {
+            let _held = dir.hold()?;
+            let tmp = tmp_path(&path);
+            let file = disk.open_or_create(&tmp)?;
+            file.set_len(0)?;
+            let mut writer = SealedWriter::begin(Arc::clone(&file), under, salt, cost)?;
+            writer.write(&content)?;
+            writer.finish()?;
+            file.sync()?;
+            disk.rename(&tmp, &path)?;
+            disk.sync_dir(dir.path())
+        };
+        write().map_err(io_error("write", &path))
+    }
+}

@@ -1,0 +1,208 @@
+//! Takes replaced values out of a day's files. sled only appends, so the day is copied, in steps
+//! between which it is read and written as usual.
+//!
+//! A day without such values has the file `COMPACT`, which is removed durably before one is
+//! replaced. Days of release 0.2.0 lack it, so they are copied once.
+//!
+//! | after the step | a crash leaves | [`History::recover`] |
+//! |---|---|---|
+//! | copy `DAY` to `DAY.new`, sync | a copy, perhaps unfinished | removes the copy |
+//! | rename `DAY` to `DAY.old` | both, and no `DAY` | continues |
+//! | rename `DAY.new` to `DAY` | `DAY.old`, or a part of it | removes it |
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::database::Database;
+use super::{BEGUN, Entry, History, Name, apply};
+use crate::disk::{self, Disk as _, RealDisk};
+
+const COMPACT: &str = "COMPACT";
+/// Entries that one step copies. Most have far less than 4 KiB.
+const STEP_ENTRIES: usize = 1_024;
+
+/// The unfinished copy of a day.
+pub(super) struct DayCopy {
+    of: Name,
+    db: Database,
+    /// Entries before this key are copied.
+    next: Vec<u8>,
+    /// No value has been replaced in the copy.
+    is_compact: bool,
+}
+
+impl History {
+    /// Finishes or undoes a compaction that was interrupted. Call it before anything else.
+    ///
+    /// # Errors
+    /// The operating system's error.
+    pub fn recover(&self) -> io::Result<()> {
+        if !RealDisk.exists(&self.dir)? {
+            return Ok(());
+        }
+        // In ascending order, so `DAY.new` comes before `DAY.old`.
+        for name in RealDisk.list(&self.dir)? {
+            let Some((day, kind @ ("new" | "old"))) = name.split_once('.') else { continue };
+            let (path, day) = (self.dir.join(&name), self.dir.join(day));
+            let is_whole = kind == "new" && RealDisk.exists(&day.with_extension("old"))?;
+            if is_whole && !RealDisk.exists(&day)? {
+                RealDisk.rename(&path, &day)?;
+            } else {
+                RealDisk.remove_dir_all(&path)?;
+            }
+        }
+        RealDisk.sync_dir(&self.dir)
+    }
+
+    /// Chooses the days that [`History::compact`] copies: those with replaced values, or `all`.
+    /// Returns whether there are any. A copy that has begun continues.
+    ///
+    /// # Errors
+    /// The operating system's error.
+    pub fn plan_compaction(&mut self, all: bool) -> io::Result<bool> {
+        if self.copy.is_none() {
+            self.recover()?;
+        }
+        for name in self.names()? {
+            let is_due = all || !RealDisk.exists(&self.path(name).join(COMPACT))?;
+            if is_due && !self.planned.contains(&name) {
+                self.planned.push_back(name);
+            }
+        }
+        Ok(!self.planned.is_empty())
+    }
+
+    /// Copies the next entries of the planned days, each as `recode` returns it. Returns whether
+    /// more steps are needed.
+    ///
+    /// # Errors
+    /// Those of the files; the remaining days must then be planned again. If the copy has no room,
+    /// the day is removed: what was replaced must not stay.
+    pub fn compact(&mut self, recode: impl Fn(Entry) -> Option<Entry>) -> io::Result<bool> {
+        let Some(&name) = self.planned.front() else { return Ok(false) };
+        match self.copy_some(name, recode) {
+            Ok(true) => {}
+            Ok(false) => self.planned.retain(|planned| *planned != name),
+            Err(error) => {
+                self.abandon_compaction();
+                if disk::is_full(&error) {
+                    self.give_up(name);
+                }
+                return Err(error);
+            }
+        }
+        Ok(!self.planned.is_empty())
+    }
+
+    /// Returns whether entries are left.
+    fn copy_some(
+        &mut self,
+        name: Name,
+        recode: impl Fn(Entry) -> Option<Entry>,
+    ) -> io::Result<bool> {
+        if self.failed.contains(&name) || !RealDisk.exists(&self.path(name))? {
+            self.abandon_copy();
+            return Ok(false);
+        }
+        if (self.lacking)() > 0 {
+            let words = "there is no room for the copy of a day, so the day is removed";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, words));
+        }
+        let from = self.copy.as_ref().map(|copy| copy.next.clone()).unwrap_or_default();
+        let found: Vec<Entry> = self.with(name, move |db| {
+            let found = db.range(from..).take(STEP_ENTRIES);
+            found.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
+        })?;
+        let mut copy = match self.copy.take() {
+            Some(copy) => copy,
+            None => {
+                remove_dir(&self.copy_path(name))?;
+                let db = Database::new(self.copy_path(name), true, self.patience);
+                DayCopy { of: name, db, next: Vec::new(), is_compact: true }
+            }
+        };
+        let Some((last, _)) = found.last() else {
+            return self.replace_by(copy).map(|()| false);
+        };
+        copy.next = [&last[..], &[0]].concat();
+        let recode = |entry: Entry| if entry.0 == BEGUN { Some(entry) } else { recode(entry) };
+        let entries = found.into_iter().filter_map(recode).collect();
+        let copied = copy.db.call(self.patience, move |db| apply(db, entries, Vec::new()));
+        self.copy = Some(copy);
+        copied.map(|()| true)
+    }
+
+    /// Puts a finished copy in the place of its day.
+    fn replace_by(&mut self, mut copy: DayCopy) -> io::Result<()> {
+        let (day, new) = (self.path(copy.of), self.copy_path(copy.of));
+        let old = day.with_extension("old");
+        let mut replace = || {
+            copy.db.call(self.patience, |db| db.flush().map(drop))?;
+            copy.db.close();
+            self.open.remove(&copy.of);
+            if copy.is_compact {
+                RealDisk.open_or_create(&new.join(COMPACT))?;
+            }
+            RealDisk.sync_dir(&new)?;
+            RealDisk.rename(&day, &old)?;
+            RealDisk.sync_dir(&self.dir)
+        };
+        let replaced = replace();
+        drop(copy);
+        replaced.and(self.recover())
+    }
+
+    /// Begins a day, which has nothing to compact.
+    pub(super) fn create(&self, name: Name) -> io::Result<()> {
+        RealDisk.create_dir_all(&self.path(name))?;
+        RealDisk.open_or_create(&self.path(name).join(COMPACT)).map(drop)
+    }
+
+    /// Records, durably, that a day will have replaced values.
+    pub(super) fn mark_for_compaction(&mut self, name: Name) -> io::Result<()> {
+        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.of == name) {
+            copy.is_compact = false;
+        }
+        disk::remove_if_exists(&RealDisk, &self.path(name).join(COMPACT))?;
+        RealDisk.sync_dir(&self.path(name))
+    }
+
+    /// Repeats a change of a day in its copy. If that fails, the copy begins again.
+    pub(super) fn write_copy(&mut self, name: Name, entries: &[Entry], removed: &[Vec<u8>]) {
+        let Some(copy) = self.copy.as_mut().filter(|copy| copy.of == name) else { return };
+        let (entries, removed) = (entries.to_vec(), removed.to_vec());
+        if copy.db.call(self.patience, move |db| apply(db, entries, removed)).is_err() {
+            self.abandon_copy();
+        }
+    }
+
+    /// Removes the copy of a day that has been removed.
+    pub(super) fn abandon_orphaned_copy(&mut self) {
+        let is_gone = |copy: &DayCopy| RealDisk.exists(&self.path(copy.of)).is_ok_and(|it| !it);
+        if self.copy.as_ref().is_some_and(is_gone) {
+            self.abandon_copy();
+        }
+    }
+
+    pub(super) fn abandon_compaction(&mut self) {
+        self.planned.clear();
+        self.abandon_copy();
+    }
+
+    fn abandon_copy(&mut self) {
+        let Some(name) = self.copy.take().map(|copy| copy.of) else { return };
+        // Else the next plan removes it.
+        let _ = RealDisk.remove_dir_all(&self.copy_path(name));
+    }
+
+    fn copy_path(&self, name: Name) -> PathBuf {
+        self.path(name).with_extension("new")
+    }
+}
+
+fn remove_dir(dir: &Path) -> io::Result<()> {
+    match RealDisk.remove_dir_all(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
