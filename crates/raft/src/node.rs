@@ -483,6 +483,14 @@ impl Node {
         self.on_runtime(stopping, async |it| it.compaction.rebase().await)
     }
 
+    /// As [`Node::rebase`], and also removes the files with older rows and entries.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn rebase_and_forget(&self) -> BoxFuture<'_, std::io::Result<()>> {
+        self.on_runtime(stopping, async |it| it.compaction.rebase_and_forget().await)
+    }
+
     /// Makes a backup of the state that this node has applied. `encrypt`: with this node's key, if
     /// it has one.
     ///

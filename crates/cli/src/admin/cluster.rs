@@ -87,7 +87,7 @@ pub enum ClusterCommand {
     },
     /// Write a checkpoint on the node at the endpoint now.
     Checkpoint {
-        /// Also write a base file, and purge the log up to it.
+        /// Also write a base file, and remove older files with the data of erased subjects.
         #[arg(long)]
         base: bool,
     },

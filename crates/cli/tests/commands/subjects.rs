@@ -1,6 +1,10 @@
 //! What is kept of a person, shown and erased from the shell; and a backup behind that.
 
-use super::{cluster, code, errors, jeton, json};
+use std::path::{Path, PathBuf};
+
+use tokio::time::Instant;
+
+use super::{PATIENCE, cluster, code, errors, jeton, json};
 
 /// Whether rows of this kind in a data directory hold a name.
 async fn has(kind: &str, name: &str, dir: &str) -> bool {
@@ -43,4 +47,79 @@ async fn of_an_erased_subject_new_backups_know_only_that_it_was_revoked() {
     assert!(has("family", "bob", &dir).await);
     let nobody = jeton("subject erase alice --tenant nobody", &at).await;
     assert_ne!(code(&nobody), 0);
+}
+
+/// All files below a directory, with their content. The node may remove some meanwhile.
+#[allow(clippy::disallowed_methods, reason = "the test searches the node's files")]
+fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let read = |path: PathBuf| match std::fs::read(&path) {
+        Ok(content) => vec![(path, content)],
+        Err(_) => files(&path),
+    };
+    paths.flat_map(read).collect()
+}
+
+/// The bytes of the history that aren't zero. Events are encrypted, so no search finds them.
+fn history_bytes(data: &Path) -> usize {
+    let files = files(&data.join("logins"));
+    files.iter().flat_map(|(_, content)| content).filter(|byte| **byte != 0).count()
+}
+
+#[tokio::test]
+async fn no_file_keeps_an_erased_subject_after_a_requested_base() {
+    let mut cluster = cluster(1).await;
+    let (at, data) = (cluster.endpoints().join(","), cluster.data_dir(0));
+    json("tenant create acme", &at).await;
+    let device = "phone-of-alice".repeat(8);
+    let log_in = async || {
+        for _ in 0..16 {
+            let words = format!("token create --tenant acme --subject alice --device {device}");
+            assert_eq!(json(&format!("{words} --client web"), &at).await.1, 0);
+        }
+        let until = Instant::now() + PATIENCE;
+        while history_bytes(&data) < 2_500 {
+            assert!(Instant::now() < until, "the history is not written");
+        }
+    };
+    log_in().await;
+    assert_eq!(json("subject erase alice --tenant acme", &at).await.1, 0);
+    // The node may not have begun; the next one must finish it by itself.
+    cluster.kill(0).await.expect("it is killed");
+    cluster.restart(0).expect("it starts");
+    cluster.wait_ready(PATIENCE).await.expect("it gets ready");
+    let until = Instant::now() + PATIENCE;
+    while history_bytes(&data) > 1_500 {
+        assert!(Instant::now() < until, "the history keeps {} bytes", history_bytes(&data));
+    }
+
+    // Rows in a base, in a redo file and in the log, and the rest of a transfer.
+    log_in().await;
+    for words in ["cluster checkpoint --base", "tenant create other", "cluster checkpoint"] {
+        assert_eq!(json(words, &at).await.1, 0, "{words}");
+    }
+    let part = std::fs::File::create_new(data.join("state/base-1-1-2-9-from-2.part"));
+    std::io::Write::write_all(&mut part.expect("a file"), b"alice").expect("it is written");
+    assert_eq!(json("subject erase alice --tenant acme", &at).await.1, 0);
+    let (written, exit) = json("cluster checkpoint --base", &at).await;
+    assert_eq!(exit, 0, "{written}");
+    assert!(history_bytes(&data) < 1_500, "the history keeps {} bytes", history_bytes(&data));
+    // Base and redo files are compressed. The newest base has the rows that the manual lists.
+    let base = written["base_index"].as_u64().expect("an index");
+    let is_left = |(path, content): &(PathBuf, Vec<u8>)| {
+        let name = path.file_name().expect("a name").to_string_lossy();
+        match name.split_once('-').map(|(kind, index)| (kind, index.parse::<u64>())) {
+            Some(("base", Ok(index))) => index < base,
+            Some(("redo", Ok(index))) => index <= base,
+            _ => !name.ends_with(".tmp") && memchr::memmem::find(content, b"alice").is_some(),
+        }
+    };
+    let until = Instant::now() + PATIENCE;
+    while let Some((path, _)) = files(&data).into_iter().find(is_left) {
+        assert!(Instant::now() < until, "{} is left", path.display());
+    }
+    cluster.stop(0, PATIENCE).await.expect("it stops");
+    for kind in jeton_core::inspect::kinds().filter(|kind| *kind != "reply") {
+        assert!(!has(kind, "phone-of-alice", &data.display().to_string()).await, "{kind}");
+    }
 }

@@ -16,9 +16,11 @@ use std::time::Duration;
 
 use jeton_storage::disk;
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::host::worker;
+use crate::peer::index_in;
 use crate::replica::Replica;
 use crate::types::node_health::Health;
 use crate::write::disk_space::{DiskSpace, FullPeriod};
@@ -28,6 +30,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Largest log that is kept for members that are behind; less if the disk has not twice as much
 /// room for it. A member that needs older entries receives the base instead.
 const LAGGARDS_LOG_BYTES: u64 = 1024 * 1024 * 1024;
+/// How long a requested base waits for the next segment, and for the entries before it.
+const SEAL_TIME: Duration = Duration::from_secs(5);
+const SEAL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Builds base files, and purges the log behind them.
 pub(crate) struct Compaction {
@@ -129,6 +134,31 @@ impl Compaction {
         }
     }
 
+    /// Builds a base, and removes the files that hold older rows and entries, such as those of
+    /// erased subjects. Only the log for members that lag stays, until they have caught up.
+    pub(crate) async fn rebase_and_forget(&self) -> io::Result<()> {
+        let log = self.replica.log();
+        let until = Instant::now() + SEAL_TIME;
+        while !log.can_seal() && !log.full() && Instant::now() < until {
+            tokio::time::sleep(SEAL_PAUSE).await;
+        }
+        if !log.can_seal() {
+            tracing::warn!("the log has no next segment yet: old entries stay in the current one");
+        }
+        let (sender, sealed) = oneshot::channel();
+        log.seal(Box::new(move |outcome| drop(sender.send(outcome))));
+        sealed.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        // The sealed segment is removed only if the base contains its last entry.
+        let last = log.state().last;
+        let applying = self.replica.raft().wait(Some(SEAL_TIME));
+        if applying.applied_index_at_least(last, "the sealed entries are applied").await.is_err() {
+            tracing::warn!("entries are not applied yet: their segment stays until the next base");
+        }
+        self.rebase().await?;
+        let replica = Arc::clone(&self.replica);
+        worker::run("jeton-forget", move || remove_older_files(&replica)).await?
+    }
+
     /// Builds a base and purges the log behind it.
     pub(crate) async fn rebase(&self) -> io::Result<()> {
         let (began, before) = (Instant::now(), self.replica.state().base());
@@ -194,4 +224,17 @@ impl Compaction {
         let free = free.saturating_sub(self.replica.state().left_free().load(Ordering::Acquire));
         LAGGARDS_LOG_BYTES.min(free.saturating_add(self.replica.log().bytes_since(0)) / 2)
     }
+}
+
+/// Removes the files of the state from before its base, and what is left of interrupted transfers.
+fn remove_older_files(replica: &Replica) -> io::Result<()> {
+    let Some(base) = replica.state().base() else { return Ok(()) };
+    let dir = replica.config().data_dir.join("state");
+    for name in replica.disk().list(&dir)? {
+        // A newer file may be about to be installed.
+        if name.ends_with(".part") && index_in(&name).is_some_and(|it| it <= base.marker.index) {
+            disk::remove_if_exists(replica.disk().as_ref(), &dir.join(name))?;
+        }
+    }
+    replica.state().remove_older_files().map_err(io::Error::other)
 }

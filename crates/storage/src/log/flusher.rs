@@ -461,6 +461,7 @@ impl Core {
                 self.kept.purge(*index, log_id.clone());
                 self.cache.purge(*index);
             }
+            Op::Seal => {}
         }
         self.ticket = ticket;
         Ok(())
@@ -491,7 +492,7 @@ impl Op {
             | Self::Committed(bytes)
             | Self::Owner(bytes)
             | Self::Purge(_, bytes) => std::slice::from_ref(bytes),
-            Self::Truncate(_) => &[],
+            Self::Truncate(_) | Self::Seal => &[],
         }
     }
 

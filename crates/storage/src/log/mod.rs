@@ -255,6 +255,18 @@ impl RaftLog {
         self.inner.shared.submit(Op::Purge(upto, log_id), Some(done));
     }
 
+    /// Continues in a new segment, so that a purge of all entries so far removes their bytes, too.
+    /// Does nothing unless [`RaftLog::can_seal`].
+    pub fn seal(&self, done: Done) {
+        self.inner.shared.submit(Op::Seal, Some(done));
+    }
+
+    /// Whether the next segment is ready. That takes a moment after a seal, and room on the disk.
+    #[must_use]
+    pub fn can_seal(&self) -> bool {
+        self.inner.shared.spare.is_ready()
+    }
+
     /// Returns the existing entries in `from..to` with their indexes, in order: at most `bytes_max`
     /// bytes, but at least one entry. Includes entries that are not synced yet. An empty or
     /// inverted range returns nothing.

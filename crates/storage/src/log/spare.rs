@@ -127,6 +127,11 @@ impl Spare {
         }
     }
 
+    /// Whether [`Spare::take`] returns without waiting for another thread.
+    pub fn is_ready(&self) -> bool {
+        self.inline || self.work.lock().ready.is_some()
+    }
+
     /// Returns the requested segment, waiting until it is ready.
     pub fn take(&self, sequence: u64) -> Result<SegmentFile, LogError> {
         let mut work = self.work.lock();

@@ -23,6 +23,7 @@ pub enum Op {
     Owner(Bytes),
     Truncate(u64),
     Purge(u64, Bytes),
+    Seal,
 }
 
 /// The live segment, and the end of its records.
@@ -120,6 +121,12 @@ impl Writer {
                 self.put(Kind::Purge, *index, log_id)?;
                 self.kept.purge(*index, log_id.clone());
                 self.index.lock().purge(*index);
+                self.purged = true;
+            }
+            // Waiting for a segment could stop all writes for as long as the disk is full.
+            Op::Seal if !self.spare.is_ready() => {}
+            Op::Seal => {
+                self.rotate()?;
                 self.purged = true;
             }
         }

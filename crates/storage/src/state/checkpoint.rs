@@ -135,6 +135,22 @@ impl State {
         self.count_spared()
     }
 
+    /// Removes the files with rows from before the newest base, durably. Until the next base, the
+    /// state can't be rebuilt if that one is damaged.
+    ///
+    /// # Errors
+    /// Those of the disk. The store continues.
+    pub fn remove_older_files(&self) -> Result<(), StateError> {
+        let _building = self.inner.building.lock();
+        let (disk, dir) = (self.inner.place.disk.as_ref(), self.inner.place.dir.as_path());
+        for (path, _) in self.second_way()? {
+            self.inner.lonely.store(true, Ordering::Release);
+            files::remove(disk, &path)?;
+        }
+        disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
+        self.count_spared()
+    }
+
     /// Removes all files that the newest base makes unnecessary, and with them the second way to
     /// the state.
     fn remove_second_way(&self) -> Result<(), StateError> {

@@ -62,6 +62,11 @@ pub(crate) fn name(snapshot: &Snapshot, node: NodeId) -> String {
     }
 }
 
+/// The log index in a file name that begins with a [`name`].
+pub(crate) fn index_in(name: &str) -> Option<u64> {
+    name.split('-').nth(3)?.parse().ok()
+}
+
 /// Sends a base file until the peer has installed it. Returns the peer's vote.
 pub(crate) async fn send(
     peers: &Peers,

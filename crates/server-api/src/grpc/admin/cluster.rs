@@ -188,7 +188,7 @@ async fn set_clock_back(
 /// still required, so that no caller waits for ever.
 async fn checkpoint(call: Call<pb::CheckpointRequest>) -> MethodResult<pb::CheckpointResponse> {
     let node = &call.services.node;
-    let made = if call.asked.base { node.rebase().await } else { node.checkpoint().await };
+    let made = if call.asked.base { forget(&call.services).await } else { node.checkpoint().await };
     made.map_err(|source| {
         error!(error = %source, "the requested checkpoint failed");
         let words = format!("the checkpoint failed: {source}; check the disk and the node's log");
@@ -197,6 +197,15 @@ async fn checkpoint(call: Call<pb::CheckpointRequest>) -> MethodResult<pb::Check
     let status = node.status();
     let base_index = if call.asked.base { status.base.unwrap_or_default().0 } else { 0 };
     Ok(pb::CheckpointResponse { checkpoint_index: status.checkpoint, base_index })
+}
+
+/// Writes a base file, and removes what erased subjects have left in older files and the history.
+async fn forget(services: &Services) -> std::io::Result<()> {
+    services.node.rebase_and_forget().await?;
+    match &services.history {
+        Some(history) => history.compact().await,
+        None => Ok(()),
+    }
 }
 
 /// The failure if a node was added but not promoted. So the call was partly executed.
