@@ -4,13 +4,14 @@
 //! ```text
 //!  drill (families, codes, locks, revocations) ─┐
 //!  objects, each judged by itself               ├─▶ cluster ◀── faults, one after the other
-//!  apps of the Redis protocol                   ─┘
+//!  web apps, and apps of the Redis protocol     ─┘
 //! ```
 //!
 //! Some faults need networks and disks of the nodes' own ([`Plan::isolated`]). The result names
 //! those that are left out, and why.
 
 mod disk;
+mod evidence;
 mod fault;
 mod inject;
 mod network;
@@ -22,9 +23,9 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use futures::future::{Either, join_all, select};
-use jeton_client::Tenant;
+use jeton_client::{Client, Tenant};
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -38,8 +39,11 @@ use crate::plays::{KINDS, Setup, play_with};
 use crate::recorder::Recorder;
 use crate::redis_apps;
 use crate::scratch::Scratch;
+use crate::tick::Tick;
+use crate::web_apps::{USER_FIELD, WebApp};
 use crate::workload::{self, Drill, Moment, TENANTS};
 use disk::Disk;
+use evidence::Evidence;
 use fault::Needs;
 use inject::{HEALED_WITHIN, Injector};
 use network::Network;
@@ -57,6 +61,11 @@ const FLAGS: [&str; 5] = [
     "--log-segment-bytes=1048576",
     "--log-filter=warn",
 ];
+/// The flag that gives Redis sessions their users.
+const REDIS_SUBJECTS: &str = "--redis-subjects";
+/// The kinds of objects after those of plays.
+const REDIS_APPS: usize = KINDS;
+const WEB_APPS: usize = KINDS + 1;
 
 /// Settings of a run.
 #[derive(Debug, Clone)]
@@ -97,7 +106,7 @@ pub struct Report {
     pub longest_gap: Option<(Duration, Fault)>,
     /// Each broken promise.
     pub violations: Vec<String>,
-    /// Where data and logs are, if they are kept.
+    /// Where history and logs are, after a violation or with [`Plan::keep`].
     pub kept: Option<PathBuf>,
 }
 
@@ -183,7 +192,7 @@ impl Machines {
 }
 
 /// Runs a plan. Calls `log` with each step, in words. Everything that it makes is removed when it
-/// returns, or when it is dropped.
+/// returns, or when it is dropped. Only the evidence of a broken promise or a failed run stays.
 ///
 /// # Errors
 /// If the run itself failed. Broken promises are in the report.
@@ -203,6 +212,11 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     let mut spec = ClusterSpec::new(plan.from.as_ref().unwrap_or(&plan.binary), plan.nodes);
     spec.dir = Some(dir.clone());
     spec.flags = FLAGS.map(Into::into).into();
+    let has_redis_subjects = knows_flag(&spec.binary, REDIS_SUBJECTS).await?;
+    match has_redis_subjects {
+        true => spec.flags.push(format!("{REDIS_SUBJECTS}={USER_FIELD}").into()),
+        false => log("Redis sessions with users are left out: the older release has none"),
+    }
     spec.wrong_clocks = true;
     spec.hosts = machines.hosts(plan.nodes);
     let mut cluster = Cluster::start(spec)?;
@@ -217,6 +231,8 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         objects: AtomicU64::new(plan.seed.wrapping_mul(1_000_000)),
         is_new: AtomicBool::new(plan.from.is_none()),
         over: AtomicBool::new(false),
+        has_redis_subjects,
+        timeline: Mutex::default(),
     };
     let drill = workload::Plan {
         seed: plan.seed,
@@ -236,16 +252,42 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     let drill = Drill::run_while(drill, &mut cluster, run.recorder.clone(), say, happen).await;
     let mut report = run.report.into_inner();
     report.operations += run.recorder.totals().calls;
-    match drill {
+    let failure = match drill {
         Ok(drill) => {
             report.violations.extend(drill.verdict.violations.iter().map(ToString::to_string));
+            None
         }
         // The cluster did not heal, so nobody can ask it.
-        Err(_) if !report.violations.is_empty() => {}
-        Err(error) => return Err(error),
+        Err(_) if !report.violations.is_empty() => None,
+        Err(error) => Some(error),
+    };
+    let (faults, history) = (run.timeline.into_inner(), run.recorder.take());
+    let evidence = Evidence { violations: &report.violations, faults: &faults, history: &history };
+    if plan.keep {
+        evidence.write(&dir)?;
+        report.kept = Some(dir);
+    } else if failure.is_some() || !report.violations.is_empty() {
+        let nodes: Vec<&str> = (0..cluster.len()).map(|node| cluster.name(node)).collect();
+        // The verdict matters more than its evidence.
+        let kept = Scratch::new().and_then(|kept| evidence.keep_in(kept, &dir, &nodes));
+        report.kept =
+            kept.inspect_err(|error| log(&format!("no evidence is kept: {error:#}"))).ok();
     }
-    report.kept = plan.keep.then_some(dir);
-    Ok(report)
+    match (failure, &report.kept) {
+        (None, _) => Ok(report),
+        (Some(error), None) => Err(error),
+        (Some(error), Some(kept)) => {
+            log(&format!("history and logs: {}", kept.display()));
+            Err(error)
+        }
+    }
+}
+
+/// Whether the nodes of this binary accept a flag.
+async fn knows_flag(binary: &Path, flag: &str) -> Result<bool> {
+    let help = tokio::process::Command::new(binary).args(["server", "--help"]).output().await;
+    let help = help.with_context(|| format!("can't start {}", binary.display()))?;
+    Ok(String::from_utf8_lossy(&help.stdout).contains(flag))
 }
 
 /// A run that has begun.
@@ -259,6 +301,9 @@ struct Run<'p> {
     /// Whether all nodes run the binary under test.
     is_new: AtomicBool,
     over: AtomicBool,
+    has_redis_subjects: bool,
+    /// When each fault began and had ended.
+    timeline: Mutex<Vec<String>>,
 }
 
 impl Run<'_> {
@@ -266,11 +311,12 @@ impl Run<'_> {
     async fn all_at_once(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
         let tenant = TENANTS[0].name;
         // Through each node alone, and through one that the client chooses.
-        let clients = cluster.pinned()?.into_iter().chain(cluster.callers().await?.pop());
+        let mut clients = cluster.pinned()?;
+        clients.extend(cluster.callers().await?.pop());
         let tenants: Vec<Tenant> =
-            clients.map(|client| client.tenant(tenant)).collect::<Result<_, _>>()?;
+            clients.iter().map(|client| client.tenant(tenant)).collect::<Result<_, _>>()?;
         let nodes = cluster.endpoints();
-        let players = (0..=KINDS).map(|kind| self.play(kind, &tenants, &nodes, tenant));
+        let players = (0..=WEB_APPS).map(|kind| self.play(kind, &clients, &tenants, &nodes));
         let faults = async {
             let happened = self.faults(cluster, log).await;
             self.over.store(true, Relaxed);
@@ -285,8 +331,10 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// One object after the other. The last kind is keys of the Redis protocol.
-    async fn play(&self, kind: usize, tenants: &[Tenant], nodes: &[String], tenant: &str) {
+    /// One object after the other.
+    async fn play(&self, kind: usize, clients: &[Client], tenants: &[Tenant], nodes: &[String]) {
+        let tenant = TENANTS[0].name;
+        let redis_nodes = self.has_redis_subjects.then_some(nodes);
         while !self.over.load(Relaxed) {
             // Older releases don't know all kinds.
             if !self.is_new.load(Relaxed) {
@@ -295,11 +343,12 @@ impl Run<'_> {
             }
             let object = self.objects.fetch_add(1, Relaxed);
             let played = timeout(OBJECT_WITHIN, async {
-                if kind == KINDS {
-                    redis_apps::run(nodes, tenant, object, &AtomicUsize::new(0)).await
-                } else {
-                    let setup = Setup { tenants, rest: Duration::ZERO };
-                    play_with(kind, setup, object).await
+                match kind {
+                    REDIS_APPS => {
+                        redis_apps::run(nodes, tenant, object, &AtomicUsize::new(0)).await
+                    }
+                    WEB_APPS => WebApp { clients, redis_nodes, tenant }.run(object).await,
+                    _ => play_with(kind, Setup { tenants, rest: Duration::ZERO }, object).await,
                 }
             });
             let played = played.await.unwrap_or_else(|_| {
@@ -313,7 +362,7 @@ impl Run<'_> {
                 }
                 // It could not be created during a fault.
                 Err(error) if error.is::<jeton_client::Error>() => {}
-                Err(error) => report.violations.push(format!("{error:#}")),
+                Err(error) => report.violations.push(format!("at {}: {error:#}", Tick::now())),
             }
         }
     }
@@ -353,7 +402,13 @@ impl Run<'_> {
             };
             last = Some(fault);
             let healed = async {
+                self.timeline.lock().push(format!("{}  {fault} begins", Tick::now()));
                 let done = injector.inject(fault, cluster).await?;
+                let names: Vec<&str> = done.nodes.iter().map(|node| cluster.name(*node)).collect();
+                let (now, names) = (Tick::now(), names.join(", "));
+                self.timeline
+                    .lock()
+                    .push(format!("{now}  {fault} has ended: {names}: {}", done.proof));
                 if injector.old.is_empty() && !self.is_new.load(Relaxed) {
                     wait_for_level(cluster).await?;
                     self.is_new.store(true, Relaxed);
@@ -364,7 +419,7 @@ impl Run<'_> {
                 Ok(healed) => healed,
                 Err(error) if error.is::<ToolFailed>() => return Err(error),
                 Err(error) => {
-                    let violation = format!("{fault}: {error:#}");
+                    let violation = format!("at {}: {fault}: {error:#}", Tick::now());
                     self.report.lock().violations.push(violation);
                     return Err(error);
                 }

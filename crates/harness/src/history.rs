@@ -1,12 +1,14 @@
 //! What callers saw: every operation with the time of its call, the time of its answer, and the
 //! answer.
 //!
-//! A time is a tick of one counter that all callers share. If one call returned before another one
+//! A time is a tick of one clock that all callers share. If one call returned before another one
 //! started, its tick is smaller. Answers contain positions, which show the cluster's order.
 
 mod codes;
 mod locks;
+mod text;
 mod views;
+pub mod web;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,6 +17,7 @@ use jeton_core::ids::{
 };
 use jeton_core::reply::RevocationCause;
 
+pub use crate::tick::Tick;
 pub use codes::{CodeHistory, Redeemed, Redeemer, Redemption};
 pub use locks::{Guarded, GuardedWrite, Hold};
 pub use views::ViewDelay;
@@ -28,10 +31,6 @@ pub struct FamilyKey {
     pub family: FamilyId,
 }
 
-/// A moment in the order of events that callers saw.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Tick(pub u64);
-
 /// The start and end of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Call {
@@ -39,6 +38,13 @@ pub struct Call {
     pub invoked: Tick,
     /// After the answer, or after giving up.
     pub returned: Tick,
+}
+
+impl Call {
+    /// A call that began at `invoked`, and ends now.
+    pub fn since(invoked: Tick) -> Self {
+        Self { invoked, returned: Tick::now() }
+    }
 }
 
 /// A caller that presents a token.

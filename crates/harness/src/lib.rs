@@ -20,6 +20,7 @@ pub mod pki;
 pub mod ports;
 pub mod process;
 pub mod scratch;
+pub mod tick;
 
 // What callers saw and whether it was correct.
 pub mod check;
@@ -33,6 +34,8 @@ pub mod survey;
 // What callers do.
 pub mod plays;
 pub mod redis_apps;
+mod redis_caller;
+pub mod web_apps;
 pub mod workload;
 
 pub mod chaos;

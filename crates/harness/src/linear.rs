@@ -23,10 +23,11 @@ pub mod watch;
 use std::collections::HashSet;
 use std::fmt;
 use std::hash::Hash;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::Serialize;
+
+use crate::tick::Tick;
 
 /// Highest number of operations on one object.
 pub const OPERATIONS_MAX: usize = 512;
@@ -46,7 +47,7 @@ pub trait Operation: Clone + fmt::Display + Serialize {
     fn unanswered(&self) -> Option<Self>;
 }
 
-/// An operation as its caller saw it. All ticks come from one counter.
+/// An operation as its caller saw it. Its times are [`Tick`]s.
 #[derive(Debug, Clone, Serialize)]
 pub struct Call<O> {
     /// Number of the caller.
@@ -78,8 +79,8 @@ impl<O: Operation> fmt::Display for History<O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "no order explains these answers:")?;
         for Call { caller, invoked, returned, operation } in &self.0 {
-            let returned = returned.map_or_else(|| "?".to_owned(), |tick| tick.to_string());
-            writeln!(f, "  caller {caller:>2}  {invoked:>6} to {returned:<6}  {operation}")?;
+            let returned = returned.map_or_else(|| "?".to_owned(), |tick| Tick(tick).to_string());
+            writeln!(f, "  {} to {returned:<15}  caller {caller:>2}  {operation}", Tick(*invoked))?;
         }
         Ok(())
     }
@@ -88,20 +89,19 @@ impl<O: Operation> fmt::Display for History<O> {
 /// Records the operations that callers make on one object.
 #[derive(Debug)]
 pub struct Recording<O> {
-    tick: AtomicU64,
     calls: Mutex<Vec<Call<O>>>,
 }
 
 impl<O> Default for Recording<O> {
     fn default() -> Self {
-        Self { tick: AtomicU64::new(0), calls: Mutex::default() }
+        Self { calls: Mutex::default() }
     }
 }
 
 impl<O: Operation> Recording<O> {
     /// Must be called before a call is made.
     pub fn invoke(&self) -> u64 {
-        self.tick.fetch_add(1, Ordering::SeqCst)
+        Tick::now().0
     }
 
     /// Records an operation that was answered.

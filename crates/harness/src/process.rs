@@ -128,6 +128,19 @@ impl Process {
         self.signal(Signal::STOP).context("can't send SIGSTOP")
     }
 
+    /// Whether a thread has not stopped yet after [`Process::freeze`]: it waits for a processor, or
+    /// for a disk.
+    pub fn is_freezing(&self) -> bool {
+        let Some(pid) = self.pid() else { return false };
+        let threads =
+            std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        let mut states =
+            threads.filter_map(|it| std::fs::read_to_string(it.path().join("status")).ok());
+        states.any(|status| {
+            ["R", "S", "D"].iter().any(|it| status.contains(&format!("State:\t{it}")))
+        })
+    }
+
     /// Sends SIGCONT: a stopped process continues as if no time had passed.
     pub fn thaw(&self) -> Result<()> {
         self.signal(Signal::CONT).context("can't send SIGCONT")

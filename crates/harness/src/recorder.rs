@@ -4,7 +4,6 @@
 //! second, and keeps the order of events reliable.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -22,7 +21,6 @@ pub struct Recorder(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    tick: AtomicU64,
     history: Mutex<History>,
     totals: Mutex<Totals>,
     gap: Mutex<Gap>,
@@ -88,7 +86,7 @@ pub struct Invoked(Tick);
 impl Recorder {
     /// Must be called before the first attempt of an operation.
     pub fn invoke(&self) -> Invoked {
-        Invoked(self.tick())
+        Invoked(Tick::now())
     }
 
     /// Records that a family was created.
@@ -204,6 +202,11 @@ impl Recorder {
         std::mem::take(&mut *self.0.history.lock())
     }
 
+    /// Returns the history after [`Recorder::take`], so that it can be taken again.
+    pub fn give_back(&self, history: History) {
+        *self.0.history.lock() = history;
+    }
+
     fn succeeded(&self) {
         let mut gap = self.0.gap.lock();
         if let Some(since) = gap.since {
@@ -215,11 +218,7 @@ impl Recorder {
 
     fn returned(&self, invoked: Invoked) -> Call {
         self.0.totals.lock().calls += 1;
-        Call { invoked: invoked.0, returned: self.tick() }
-    }
-
-    fn tick(&self) -> Tick {
-        Tick(self.0.tick.fetch_add(1, Ordering::SeqCst))
+        Call::since(invoked.0)
     }
 }
 

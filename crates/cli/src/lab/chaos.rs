@@ -27,8 +27,8 @@ const NETWORK: &str = "/proc/self/ns/net";
 const PRINTED_MAX: usize = 20;
 
 const HELP: &str = "\
-While callers rotate tokens, redeem codes, hold locks, log users out, and use the Redis protocol,
-one fault follows another. Each proves that it took effect, or the run fails:
+While callers rotate tokens, redeem codes, hold locks, save sessions, log users out, erase them, and
+use the Redis protocol, one fault follows another. Each proves its effect, or the run fails:
 
   kill       SIGKILL to the leader, another node, or all at once
   pause      nodes stand still, and go on as if no time had passed
@@ -42,7 +42,8 @@ one fault follows another. Each proves that it took effect, or the run fails:
   power      one node loses power, or all at once, and what was not synced; needs root
 
 Then every node is asked for each login, and the nodes' states are compared. All traffic stays on
-this machine. Everything that this command makes is removed when it ends.
+this machine. Everything that this command makes is removed when it ends. Only if a promise was
+broken, or the run failed, the history and the nodes' logs stay, and it prints where they are.
 
 Exit codes: 0 every promise was kept, 1 one was broken, 3 the run itself failed.";
 
@@ -74,8 +75,8 @@ pub struct ChaosArgs {
     /// Begin with nodes of this older `jeton` program, and upgrade them under attack.
     #[arg(long, value_name = "FILE")]
     pub from: Option<PathBuf>,
-    /// Keep the nodes' data and logs, and print where they are. As root, the data is in the file
-    /// systems `disk-N.image`.
+    /// Keep the history and the nodes' data and logs, and print where they are. As root, the data
+    /// is in the file systems `disk-N.image`.
     #[arg(long)]
     pub keep: bool,
     /// The network that this process had before it got one, and mounts, of its own.
@@ -170,10 +171,11 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
             .json("longest_gap_ms", gap)
             .json("longest_gap_after", after.name());
     }
+    let kept = if plan.keep { "data and logs" } else { "history and logs" };
     printout
         .fact("violations", violations.len())
         .json_if("kept", report.kept.as_ref().map(|dir| dir.display().to_string()))
-        .notes(report.kept.as_ref().map(|dir| format!("data and logs: {}", dir.display())))
+        .notes(report.kept.as_ref().map(|dir| format!("{kept}: {}", dir.display())))
         .json("ok", report.ok())
         .note(match report.ok() {
             true => "ok: every promise was kept",

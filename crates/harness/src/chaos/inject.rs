@@ -93,6 +93,11 @@ impl Injector<'_> {
         for node in &nodes {
             cluster.process(*node).freeze()?;
         }
+        let deadline = Instant::now() + HEALED_WITHIN;
+        while nodes.iter().any(|node| cluster.process(*node).is_freezing()) {
+            ensure!(Instant::now() < deadline, ToolFailed::new("a process does not stop"));
+            sleep(POLL).await;
+        }
         sleep(STOPPED_AFTER).await;
         let before = cluster.cpu_times(&nodes);
         let still = self.hold(200..3_000).await;

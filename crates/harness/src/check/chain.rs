@@ -12,7 +12,7 @@ use crate::history::{RotationSeen, Successor};
 pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
     let mut made: BTreeMap<Generation, Successor> = BTreeMap::new();
     let mut winners: BTreeMap<Generation, u32> = BTreeMap::new();
-    let mut add = |rule, detail| report.violations.push(story.violation(rule, detail));
+    let mut add = |at, rule, detail| report.violations.push(story.violation_at(at, rule, detail));
     for rotation in &story.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
         if matches!(rotation.seen, RotationSeen::Rotated(_)) {
@@ -23,7 +23,7 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
         if successor.generation != rotation.presented.next() {
             let detail =
                 format!("generation {presented} was answered with generation {generation}");
-            add(Rule::WrongAnswer, detail);
+            add(rotation.presented, Rule::WrongAnswer, detail);
         }
         let first = *made.entry(successor.generation).or_insert(*successor);
         if first.digest != successor.digest || first.position != successor.position {
@@ -31,20 +31,20 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
                 "two tokens of generation {generation}, made at {} and {at}",
                 first.position
             );
-            add(Rule::DoubleSuccessor, detail);
+            add(rotation.presented, Rule::DoubleSuccessor, detail);
         }
     }
     for (Generation(generation), winners) in winners.into_iter().filter(|(_, count)| *count > 1) {
         let detail =
             format!("{winners} callers got the answer that they rotated generation {generation}");
-        add(Rule::DoubleSuccessor, detail);
+        add(Generation(generation), Rule::DoubleSuccessor, detail);
     }
     let mut before: Position = story.creation.position;
     for (Generation(generation), Successor { position, .. }) in made {
         if position <= before {
             let detail =
                 format!("generation {generation} was made at {position}, not after {before}");
-            add(Rule::WrongAnswer, detail);
+            add(Generation(generation), Rule::WrongAnswer, detail);
         }
         before = position;
     }

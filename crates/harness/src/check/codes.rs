@@ -63,7 +63,8 @@ pub(super) fn check_family(story: &Story<'_>, report: &mut CheckReport) {
 }
 
 fn violation(rule: Rule, code: &CodeHistory, detail: String) -> Violation {
-    Violation { rule, family: code.families().next().cloned(), detail }
+    let operations = code.redemptions.iter().map(ToString::to_string).collect();
+    Violation { rule, family: code.families().next().cloned(), detail, operations }
 }
 
 #[cfg(test)]

@@ -11,7 +11,11 @@ use crate::history::NodeView;
 /// have been reported by all nodes.
 pub(super) fn check(nodes: &[NodeView], report: &mut CheckReport) {
     if common_position(nodes).is_none() {
-        report.add(Rule::Undecided, "the nodes reported no digest at a common position".into());
+        report.add(
+            Rule::Undecided,
+            "the nodes reported no digest at a common position".into(),
+            &[],
+        );
     }
     let mut first: BTreeMap<Position, (&str, &str)> = BTreeMap::new();
     for node in nodes {
@@ -20,7 +24,7 @@ pub(super) fn check(nodes: &[NodeView], report: &mut CheckReport) {
             if *seen != digest {
                 let node = &node.node;
                 let detail = format!("at {position}: {seen} on {other}, {digest} on {node}");
-                report.add(Rule::DigestsDiffer, detail);
+                report.add(Rule::DigestsDiffer, detail, &[]);
             }
         }
     }

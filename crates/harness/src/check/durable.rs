@@ -73,6 +73,6 @@ fn check_answers(story: &Story<'_>, newest: Generation, report: &mut CheckReport
             }
             _ => continue,
         };
-        report.violations.push(story.violation(Rule::WrongAnswer, detail));
+        report.violations.push(story.violation_at(rotation.presented, Rule::WrongAnswer, detail));
     }
 }

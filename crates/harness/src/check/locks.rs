@@ -6,22 +6,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use jeton_core::ids::{Fence, LockName};
 
 use super::{CheckReport, Rule};
-use crate::history::{Guarded, History, Hold};
+use crate::history::{Guarded, GuardedWrite, History, Hold};
 
 /// Checks that the holds of each lock, ordered by fence, never overlap.
 pub(super) fn check(history: &History, report: &mut CheckReport) {
     let mut locks: BTreeMap<&LockName, BTreeMap<Fence, &Hold>> = BTreeMap::new();
     for hold in &history.holds {
-        if locks.entry(&hold.lock).or_default().insert(hold.fence, hold).is_some() {
+        if let Some(other) = locks.entry(&hold.lock).or_default().insert(hold.fence, hold) {
             let detail = format!("{}: fence {} was granted twice", hold.lock, hold.fence.0);
-            report.add(Rule::LockOverlap, detail);
+            report.add(Rule::LockOverlap, detail, &[other, hold]);
         }
     }
     for (lock, holds) in &locks {
-        for (earlier, later) in holds.values().zip(holds.values().skip(1)) {
-            if later.from < earlier.until {
+        let used = || holds.values().filter_map(|hold| Some((hold, hold.held?)));
+        for ((earlier, first), (later, second)) in used().zip(used().skip(1)) {
+            if second.invoked < first.returned {
                 let (one, two) = (earlier.fence.0, later.fence.0);
-                report.add(Rule::LockOverlap, format!("{lock}: {two} was held while {one} was"));
+                let detail = format!("{lock}: {two} was held while {one} was");
+                report.add(Rule::LockOverlap, detail, &[earlier, later]);
             }
         }
     }
@@ -35,30 +37,29 @@ fn check_guarded(history: &History, report: &mut CheckReport) {
     for hold in &history.holds {
         fences.entry(&hold.lock).or_default().insert(hold.fence.0);
     }
-    let mut records: BTreeMap<&LockName, BTreeMap<u64, (Fence, Guarded)>> = BTreeMap::new();
+    let mut records: BTreeMap<&LockName, BTreeMap<u64, (&GuardedWrite, Guarded)>> = BTreeMap::new();
     for write in &history.guarded {
-        let (lock, fence) = (&write.lock, write.fence);
-        let Some(made) = write.made else { continue };
-        let granted = fences.entry(lock).or_default();
-        granted.insert(fence.0);
-        if records.entry(lock).or_default().insert(made.version, (fence, made)).is_some() {
-            report
-                .add(Rule::StaleWrite, format!("{lock}: version {} was made twice", made.version));
+        let (lock, Some(made)) = (&write.lock, write.made) else { continue };
+        fences.entry(lock).or_default().insert(write.fence.0);
+        let versions = records.entry(lock).or_default();
+        if let Some((other, _)) = versions.insert(made.version, (write, made)) {
+            let detail = format!("{lock}: version {} was made twice", made.version);
+            report.add(Rule::StaleWrite, detail, &[other, write]);
         }
     }
     for (lock, versions) in &records {
         for ((one, earlier), (two, later)) in versions.values().zip(versions.values().skip(1)) {
-            if two < one || later.position <= earlier.position {
-                report
-                    .add(Rule::StaleWrite, format!("{lock}: {} was written over {}", two.0, one.0));
+            if two.fence < one.fence || later.position <= earlier.position {
+                let detail = format!("{lock}: {} was written over {}", two.fence.0, one.fence.0);
+                report.add(Rule::StaleWrite, detail, &[one, two]);
             }
         }
-        for (fence, made) in versions.values() {
-            let at = made.position.0;
-            let newer = fences[lock].range(fence.0 + 1..at.max(fence.0 + 1)).next();
-            if at <= fence.0 || newer.is_some() {
-                let detail = format!("{lock}: {} wrote at {at}, after {newer:?}", fence.0);
-                report.add(Rule::StaleWrite, detail);
+        for (write, made) in versions.values() {
+            let (fence, at) = (write.fence.0, made.position.0);
+            let newer = fences[lock].range(fence + 1..at.max(fence + 1)).next();
+            if at <= fence || newer.is_some() {
+                let detail = format!("{lock}: {fence} wrote at {at}, after {newer:?}");
+                report.add(Rule::StaleWrite, detail, &[write]);
             }
         }
     }
@@ -66,23 +67,17 @@ fn check_guarded(history: &History, report: &mut CheckReport) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use jeton_core::ids::Position;
-    use tokio::time::Instant;
 
     use super::*;
-    use crate::history::GuardedWrite;
+    use crate::history::{Call, Tick};
 
     fn overlaps(holds: &[(u64, u64, u64)]) -> usize {
-        let began = Instant::now();
-        let at = |ms| began + Duration::from_millis(ms);
         let lock = LockName::new("upstream").unwrap();
         let holds = holds.iter().map(|(fence, from, until)| Hold {
             lock: lock.clone(),
             fence: Fence(*fence),
-            from: at(*from),
-            until: at(*until),
+            held: Some(Call { invoked: Tick(*from), returned: Tick(*until) }),
         });
         let history = History { holds: holds.collect(), ..History::default() };
         let mut report = CheckReport::default();
@@ -105,11 +100,12 @@ mod tests {
     /// Counts violations in a history where the fences 10 and 20 were granted.
     fn stale_writes(writes: &[Wrote]) -> usize {
         let lock = LockName::new("upstream").unwrap();
-        let from = Instant::now();
-        let hold = |fence| Hold { lock: lock.clone(), fence: Fence(fence), from, until: from };
+        let call = Call::since(Tick::now());
+        let hold = |fence| Hold { lock: lock.clone(), fence: Fence(fence), held: None };
         let guarded = writes.iter().map(|(fence, made)| GuardedWrite {
             lock: lock.clone(),
             fence: Fence(*fence),
+            call,
             made: made.map(|(version, at)| Guarded { version, position: Position(at) }),
         });
         let guarded = guarded.collect();

@@ -17,18 +17,25 @@ mod stolen;
 #[cfg(test)]
 mod tests;
 mod views;
+mod web;
 
 pub use digests::common_position;
+pub use web::check_login;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
-use jeton_core::ids::{SubjectId, TenantId};
+use jeton_core::ids::{Generation, SubjectId, TenantId};
 
 use crate::history::{
-    CodeHistory, Creation, FamilyHistory, FamilyKey, FamilySeen, History, NodeView, Revocation,
-    Target,
+    Caller, CodeHistory, Creation, FamilyHistory, FamilyKey, FamilySeen, History, NodeView,
+    Revocation, Target,
 };
+
+/// Generations before the one of a violation whose rotations are printed with it.
+const GENERATIONS_PRINTED: u64 = 8;
+/// Most rotations that are printed with a violation.
+const ROTATIONS_PRINTED: usize = 24;
 
 /// The promise that was broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,9 +44,9 @@ pub enum Rule {
     Lost,
     /// A token got two successors, or two callers received the answer that they rotated it.
     DoubleSuccessor,
-    /// A family was revoked without a cause.
+    /// A login was ended without a cause.
     FalseRevocation,
-    /// An operation succeeded although its family had been revoked before.
+    /// An operation succeeded although its login had been ended before.
     SucceededWhenDead,
     /// A stolen token was accepted, or its family is still active.
     MissedTheft,
@@ -69,6 +76,8 @@ pub struct Violation {
     pub family: Option<FamilyKey>,
     /// What was seen.
     pub detail: String,
+    /// The operations involved, each with its times.
+    pub operations: Vec<String>,
 }
 
 impl fmt::Display for Violation {
@@ -78,7 +87,8 @@ impl fmt::Display for Violation {
                 write!(f, "{:?}: {} {}: {}", self.rule, key.tenant, key.family, self.detail)
             }
             None => write!(f, "{:?}: {}", self.rule, self.detail),
-        }
+        }?;
+        self.operations.iter().try_for_each(|operation| write!(f, "\n  {operation}"))
     }
 }
 
@@ -101,8 +111,9 @@ impl CheckReport {
     }
 
     /// Adds a violation that concerns no family.
-    fn add(&mut self, rule: Rule, detail: String) {
-        self.violations.push(Violation { rule, family: None, detail });
+    fn add(&mut self, rule: Rule, detail: String, involved: &[&dyn fmt::Display]) {
+        let operations = involved.iter().map(ToString::to_string).collect();
+        self.violations.push(Violation { rule, family: None, detail, operations });
     }
 
     /// Whether all replicas reported the same digest at a common position.
@@ -210,7 +221,27 @@ impl Story<'_> {
         self.aimed.iter().copied().filter(move |r| r.acknowledged.is_some_and(|at| at > born))
     }
 
+    /// A violation that concerns the end of its chain.
     fn violation(&self, rule: Rule, detail: String) -> Violation {
-        Violation { rule, family: Some(self.key.clone()), detail }
+        let last = self.family.rotations.iter().map(|it| it.presented).max();
+        self.violation_at(last.unwrap_or(Generation(0)), rule, detail)
+    }
+
+    /// A violation with the rotations up to this generation, and with all that may have ended the
+    /// family.
+    fn violation_at(&self, at: Generation, rule: Rule, detail: String) -> Violation {
+        let near = at.0.saturating_sub(GENERATIONS_PRINTED)..=at.0;
+        let rotations = self.family.rotations.iter().rev();
+        let (thefts, own): (Vec<_>, Vec<_>) = rotations.partition(|it| it.caller == Caller::Thief);
+        let own = own.into_iter().filter(|it| near.contains(&it.presented.0));
+        let rotations = own.take(ROTATIONS_PRINTED).chain(thefts);
+        let redemptions = self.code.into_iter().flat_map(|code| &code.redemptions);
+        let mut lines = vec![(self.creation.call.invoked, self.creation.to_string())];
+        lines.extend(rotations.map(|it| (it.call.invoked, it.to_string())));
+        lines.extend(redemptions.map(|it| (it.call.invoked, it.to_string())));
+        lines.extend(self.aimed.iter().map(|it| (it.call.invoked, it.to_string())));
+        lines.sort();
+        let operations = lines.into_iter().map(|(_, line)| line).collect();
+        Violation { rule, family: Some(self.key.clone()), detail, operations }
     }
 }

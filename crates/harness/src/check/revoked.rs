@@ -52,7 +52,11 @@ fn check_successes(story: &Story<'_>, report: &mut CheckReport) {
                 "revoked at {at}, yet generation {} got a successor made at {}",
                 rotation.presented.0, successor.position
             );
-            report.violations.push(story.violation(Rule::SucceededWhenDead, detail));
+            report.violations.push(story.violation_at(
+                rotation.presented,
+                Rule::SucceededWhenDead,
+                detail,
+            ));
         }
     }
 }

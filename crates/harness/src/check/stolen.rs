@@ -32,7 +32,11 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
             story.family.rotations.iter().filter(|r| r.call.invoked > theft.call.returned);
         if let Some(served) = later.find(|r| r.seen.successor().is_some()) {
             let detail = format!("generation {} succeeded after a theft", served.presented.0);
-            report.violations.push(story.violation(Rule::SucceededWhenDead, detail));
+            report.violations.push(story.violation_at(
+                served.presented,
+                Rule::SucceededWhenDead,
+                detail,
+            ));
         }
     }
 }

@@ -336,3 +336,21 @@ fn a_node_that_was_not_asked_leaves_the_case_undecided() {
     tale.nodes[0].families.clear();
     assert_eq!(tale.rules(), [Rule::Undecided]);
 }
+
+/// What a late copy of the owner's own request leaves behind, if the store treats it as a theft.
+#[test]
+fn a_reuse_without_a_thief_is_printed_with_the_last_rotations() {
+    let mut tale = Tale::new();
+    for generation in 0..20 {
+        tale.rotated(generation);
+    }
+    let at = tale.place();
+    tale.everywhere(&dead(20, RevocationCause::Reuse, at));
+    let report = check_history(&tale.history, &tale.nodes);
+    let printed = report.violations[0].to_string();
+    assert!(
+        printed.starts_with("FalseRevocation") && printed.contains("by Reuse at 22: by nobody")
+    );
+    let last = "00:00:00.000042 to 00:00:00.000043  Owner presents generation 19: rotated at 21";
+    assert!(printed.ends_with(last) && !printed.contains("generation 10:"), "{printed}");
+}

@@ -11,18 +11,18 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
         if delay.denied_after.is_none() {
             let detail =
                 format!("a view of {tenant} never received the revocation of {subject} at {at}");
-            report.add(Rule::Lost, detail);
+            report.add(Rule::Lost, detail, &[delay]);
         }
         if delay.let_in > 0 {
             let detail = format!(
                 "a view of {tenant} let {subject} in {} times, cut at {at}, which it knew",
                 delay.let_in
             );
-            report.add(Rule::StaleView, detail);
+            report.add(Rule::StaleView, detail, &[delay]);
         }
         if delay.wrongly_denied {
             let detail = format!("a view of {tenant} denied a subject that nobody revoked");
-            report.add(Rule::FalseRevocation, detail);
+            report.add(Rule::FalseRevocation, detail, &[delay]);
         }
     }
 }
@@ -34,13 +34,14 @@ mod tests {
     use jeton_core::ids::{Position, SubjectId, TenantId};
 
     use super::*;
-    use crate::history::ViewDelay;
+    use crate::history::{Tick, ViewDelay};
 
     fn rules(change: impl FnOnce(&mut ViewDelay)) -> Vec<Rule> {
         let mut delay = ViewDelay {
             tenant: TenantId::new("acme").unwrap(),
             subject: SubjectId::new("alice").unwrap(),
             position: Position(7),
+            acknowledged: Tick(1),
             denied_after: Some(Duration::from_millis(2)),
             let_in: 0,
             wrongly_denied: false,

@@ -1,21 +1,20 @@
 //! What holders saw of locks: when each hold started and ended, by the clock of this process, and
 //! the writes to the record that a lock guards.
 
-use tokio::time::Instant;
-
 use jeton_core::ids::{Fence, LockName, Position};
 
-/// One hold of a lock.
+use super::Call;
+
+/// One grant of a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hold {
     /// The lock that was held.
     pub lock: LockName,
     /// The fence of the hold.
     pub fence: Fence,
-    /// When the holder started its work.
-    pub from: Instant,
-    /// The last moment when the holder was known to have the lock.
-    pub until: Instant,
+    /// The first and the last moment when the holder was known to have the lock. `None`: the lease
+    /// was lost before the holder began its work.
+    pub held: Option<Call>,
 }
 
 /// A write to the record that a lock guards. The store must accept it only while the lock is held
@@ -26,6 +25,8 @@ pub struct GuardedWrite {
     pub lock: LockName,
     /// The fence of the write.
     pub fence: Fence,
+    /// When it was called and answered.
+    pub call: Call,
     /// The version that it created; `None`: it was refused.
     pub made: Option<Guarded>,
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use jeton_core::ids::{Position, SubjectId, TenantId};
 
+use super::Tick;
+
 /// How one acknowledged revocation reached a local view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewDelay {
@@ -13,6 +15,8 @@ pub struct ViewDelay {
     pub subject: SubjectId,
     /// Position of the revocation.
     pub position: Position,
+    /// When the revocation was acknowledged.
+    pub acknowledged: Tick,
     /// Time from the acknowledgement until the view denied access; `None` if it never did.
     pub denied_after: Option<Duration>,
     /// How often the view allowed access although it claimed to be newer than the acknowledgement.

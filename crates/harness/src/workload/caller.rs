@@ -159,12 +159,12 @@ impl Caller {
         let fate = match theft.0 {
             // The outcome is unknown; the next rotation will show it.
             RotationSeen::Unknown => served.unwrap_or(Fate::Lives),
-            _ => Fate::Dead,
+            // The owner notices, and logs in again.
+            _ => {
+                self.present(&held).await;
+                Fate::Dead
+            }
         };
-        // The owner notices, and logs in again.
-        if matches!(fate, Fate::Dead) {
-            self.present(&held).await;
-        }
         self.settle(held, fate).await;
     }
 
@@ -216,6 +216,8 @@ fn after(held: &mut Held, seen: RotationSeen, token: Option<RefreshToken>) -> Fa
         RotationSeen::Reused { .. } | RotationSeen::Revoked { .. } | RotationSeen::Refused(_) => {
             return Fate::Dead;
         }
+        // The token may be spent. Under a new request id, the owner would be a thief.
+        RotationSeen::Unknown => return Fate::Dead,
         _ => {}
     }
     if let Some(token) = token {

@@ -104,8 +104,10 @@ impl Drill {
         let totals = recorder.totals();
         let history = recorder.take();
         notify(Moment::Surveying { families: history.families.len() });
-        let nodes = survey::survey(cluster, &history, &newest).await?;
-        let verdict = check_history(&history, &nodes);
+        let nodes = survey::survey(cluster, &history, &newest).await;
+        let judged = nodes.map(|nodes| (check_history(&history, &nodes), nodes));
+        recorder.give_back(history);
+        let (verdict, nodes) = judged?;
         let digests_equal = verdict.digests_equal(&nodes);
         Ok(Self { totals, leader_kills, unavailable, digests_equal, verdict })
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use jeton_client::{
-    Acquisition, Lease, NewLease, NewRecord, Performed, Step, Tenant, Transacted, When, digest,
+    Acquisition, NewLease, NewRecord, Performed, Step, Tenant, Transacted, When, digest,
 };
 use jeton_core::ids::{Fence, LockName};
 use rand::rngs::StdRng;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Workload;
 use super::plan::PATIENCE;
-use crate::history::{Guarded, GuardedWrite, Hold};
+use crate::history::{Call, Guarded, GuardedWrite, Hold, Tick};
 
 const CONTENDERS: usize = 6;
 const LOCKS: usize = 2;
@@ -63,7 +63,8 @@ async fn contend(workload: &Workload, number: usize) {
         } else {
             Duration::from_millis(rng.random_range(1..HOLD_MS_MAX))
         };
-        workload.recorder.hold(hold(&lock, &lease, work).await);
+        let held = hold(|| lease.is_held(), work).await;
+        workload.recorder.hold(Hold { lock: lock.clone(), fence: lease.fence(), held });
         // One in three is only dropped, not released.
         if !rng.random_ratio(1, 3) {
             // A failure is harmless, because the lease expires by itself.
@@ -76,9 +77,11 @@ async fn contend(workload: &Workload, number: usize) {
 async fn write(workload: &Workload, tenant: &Tenant, lock: &LockName, fence: Fence) {
     let record = NewRecord::new(KIND, digest(lock.as_str())).value(fence.0.to_string());
     let asked = tenant.transact().when(When::lock_held(lock, fence));
+    let invoked = Tick::now();
     // After an error, the outcome is unknown.
     let Ok(done) = asked.then(Step::put_record(record)).send(PATIENCE).await else { return };
-    workload.recorder.guarded(GuardedWrite { lock: lock.clone(), fence, made: made(&done) });
+    let (call, made) = (Call::since(invoked), made(&done));
+    workload.recorder.guarded(GuardedWrite { lock: lock.clone(), fence, call, made });
 }
 
 fn made(done: &Transacted) -> Option<Guarded> {
@@ -90,18 +93,44 @@ fn made(done: &Transacted) -> Option<Guarded> {
     }
 }
 
-/// Works for that long, or as long as the lock is held.
-async fn hold(lock: &LockName, lease: &Lease, work: Duration) -> Hold {
-    let from = Instant::now();
-    let mut until = from;
-    while until < from + work {
+/// Works for that long, or as long as the lock is held. Returns when it was known to be held.
+async fn hold(is_held: impl Fn() -> bool, work: Duration) -> Option<Call> {
+    let (end, mut held) = (Instant::now() + work, None::<Call>);
+    loop {
         // Read the time first: if the lock is held afterwards, it was held then.
-        let now = Instant::now();
-        if !lease.is_held() {
-            break;
+        let now = Tick::now();
+        if !is_held() {
+            return held;
         }
-        until = now;
+        held = Some(Call { invoked: held.map_or(now, |held| held.invoked), returned: now });
+        if Instant::now() >= end {
+            return held;
+        }
         sleep(LOOK).await;
     }
-    Hold { lock: lock.clone(), fence: lease.fence(), from, until }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::{Rule, check_history};
+    use crate::history::History;
+
+    /// The first holder waits for its guarded write until its lease is lost, and the second holder
+    /// has come and gone. Only then does the first begin its work.
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_that_was_lost_before_the_first_look_overlaps_nothing() {
+        let second = hold(|| true, LOOK * 3).await;
+        assert!(second.is_some_and(|held| held.invoked < held.returned));
+        let overlaps = |first| {
+            let lock = LockName::new("upstream-0").unwrap();
+            let hold = |fence, held| Hold { lock: lock.clone(), fence: Fence(fence), held };
+            let holds = vec![hold(2, second), hold(1, first)];
+            check_history(&History { holds, ..History::default() }, &[]).count(Rule::LockOverlap)
+        };
+        assert_eq!(overlaps(hold(|| false, LOOK).await), 0);
+        let now = Tick::now();
+        let without_length = Some(Call { invoked: now, returned: now });
+        assert_eq!(overlaps(without_length), 1, "even a hold of no length is a claim");
+    }
 }

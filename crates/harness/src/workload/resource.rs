@@ -10,12 +10,13 @@ use jeton_core::ids::{Position, SubjectId};
 use tokio::time::{Instant, sleep};
 
 use super::{TENANTS, Workload};
-use crate::history::ViewDelay;
+use crate::history::{Tick, ViewDelay};
 
 /// Time between two checks.
 const LOOK: Duration = Duration::from_millis(1);
-/// Time limit for a revocation to reach the view, while nodes are killed.
-const RECEIVED_WITHIN: Duration = Duration::from_secs(20);
+/// Time limit for a revocation to reach the view, while nodes are killed. It is longer than the
+/// time that a cluster has to heal.
+const RECEIVED_WITHIN: Duration = Duration::from_secs(80);
 /// A user who is never revoked.
 const BYSTANDER: &str = "bystander";
 
@@ -42,7 +43,7 @@ impl Resource {
         subject: SubjectId,
         position: Position,
     ) -> ViewDelay {
-        let acknowledged = Instant::now();
+        let (acknowledged, tick) = (Instant::now(), Tick::now());
         let view = &self.views[tenant];
         let before = Position(position.0.saturating_sub(1));
         let claims = |subject| Claims { subject, position: Some(before), ..Claims::default() };
@@ -64,6 +65,14 @@ impl Resource {
         };
         let wrongly_denied = matches!(view.check(&bystander), Verdict::Denied(_));
         let tenant = workload.tenants[tenant].clone();
-        ViewDelay { tenant, subject, position, denied_after, let_in, wrongly_denied }
+        ViewDelay {
+            tenant,
+            subject,
+            position,
+            acknowledged: tick,
+            denied_after,
+            let_in,
+            wrongly_denied,
+        }
     }
 }

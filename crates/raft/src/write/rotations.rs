@@ -91,7 +91,7 @@ impl Writes {
         }
     }
 
-    /// Queues a rotation that looks like reuse, if it also does at the highest age that it may have.
+    /// Queues a rotation that looks like reuse, if it also does at its highest possible age.
     fn settle_reuse(&self, waiting: PendingCommand, uncounted: DurationMs, now: UnixMs) {
         let mut oldest = Command::clone(&waiting.command);
         oldest.grow_older(uncounted);

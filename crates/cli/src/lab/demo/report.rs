@@ -108,7 +108,12 @@ mod tests {
         for rule in [Rule::Lost, Rule::MissedTheft, Rule::Undecided] {
             let mut drill = good();
             let detail = String::new();
-            drill.verdict.violations.push(Violation { rule, family: None, detail });
+            drill.verdict.violations.push(Violation {
+                rule,
+                family: None,
+                detail,
+                operations: Vec::new(),
+            });
             assert!(!is_ok(&drill), "{rule:?}");
         }
     }

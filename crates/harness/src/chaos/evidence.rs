@@ -1,0 +1,84 @@
+//! What a run leaves behind if a promise was broken, or if it is asked to.
+//!
+//! ```text
+//! violations.txt   each broken promise, with its operations
+//! faults.txt       when each fault began and had ended
+//! history.txt      all operations on families, codes and locks
+//! node-1/log, …    the output of each node, over all its restarts
+//! ```
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufWriter, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+
+use crate::history::History;
+use crate::scratch::Scratch;
+
+/// What happened in a run.
+pub(super) struct Evidence<'e> {
+    pub violations: &'e [String],
+    pub faults: &'e [String],
+    pub history: &'e History,
+}
+
+impl Evidence<'_> {
+    /// Writes it into the directory of the run, beside the nodes' logs.
+    pub fn write(&self, dir: &Path) -> Result<()> {
+        let write = |name: &str, text: &dyn Fn(&mut BufWriter<File>) -> io::Result<()>| {
+            let path = dir.join(name);
+            let file = OpenOptions::new().create_new(true).write(true).open(&path);
+            let written =
+                file.map(BufWriter::new).and_then(|mut to| text(&mut to).and_then(|()| to.flush()));
+            written.with_context(|| format!("can't write {}", path.display()))
+        };
+        for (name, lines) in [("violations.txt", self.violations), ("faults.txt", self.faults)] {
+            write(name, &|to| lines.iter().try_for_each(|line| writeln!(to, "{line}")))?;
+        }
+        write("history.txt", &|to| self.history.write(to))
+    }
+
+    /// Writes it into `kept`, which then stays, with copies of the logs in the directory of the
+    /// run. The nodes' disks may have gigabytes, so they are not copied.
+    pub fn keep_in(&self, kept: Scratch, run: &Path, nodes: &[&str]) -> Result<PathBuf> {
+        self.write(kept.path())?;
+        for node in nodes {
+            let (from, to) = (run.join(node), kept.path().join(node));
+            let copied = std::fs::create_dir(&to)
+                .and_then(|()| std::fs::copy(from.join("log"), to.join("log")));
+            copied.with_context(|| format!("can't copy the log of {node}"))?;
+        }
+        kept.keep()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_core::ids::{Fence, LockName};
+
+    use super::*;
+    use crate::history::{Call, Hold, Tick};
+
+    #[test]
+    #[allow(clippy::disallowed_methods)] // the files belong to the test alone
+    fn history_and_logs_outlive_the_run() {
+        let parent = tempfile::tempdir().unwrap();
+        let run = Scratch::within(parent.path()).unwrap();
+        std::fs::create_dir(run.path().join("node-1")).unwrap();
+        std::fs::write(run.path().join("node-1/log"), "a warning").unwrap();
+        let held = Some(Call { invoked: Tick(1), returned: Tick(2) });
+        let hold = Hold { lock: LockName::new("upstream").unwrap(), fence: Fence(7), held };
+        let history = History { holds: vec![hold], ..History::default() };
+        let evidence = Evidence { violations: &["lost".into()], faults: &[], history: &history };
+        let kept = Scratch::within(parent.path()).unwrap();
+        let kept = evidence.keep_in(kept, run.path(), &["node-1"]).unwrap();
+        drop((run, Scratch::within(parent.path()).unwrap()));
+
+        let read = |name| std::fs::read_to_string(kept.join(name)).unwrap();
+        assert_eq!(read("violations.txt"), "lost\n");
+        assert_eq!(read("node-1/log"), "a warning");
+        let line = "00:00:00.000001 to 00:00:00.000002  upstream is held with fence 7";
+        assert!(read("history.txt").contains(line));
+    }
+}

@@ -1,0 +1,123 @@
+//! Checks that an ended login stays ended, whatever is saved later, and that others stay active.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use super::{CheckReport, Rule};
+use crate::history::web::{Access, LoginHistory, LoginKind, LoginSeen, LoginUse};
+use crate::history::{Call, Tick};
+
+/// For this long after a revocation, `SET` can't bring a Redis session back: the promised 10 s,
+/// without what the cluster's clock may differ.
+const LATE_SET_REFUSED: Duration = Duration::from_secs(8);
+
+/// Checks one login. An access that overlaps its end may have either answer, until one has seen
+/// the end.
+pub fn check_login(login: &LoginHistory) -> CheckReport {
+    let is_ended = |it: &&LoginUse| it.seen == LoginSeen::Ended;
+    let begun = login.ended.map(|(_, call)| call.invoked);
+    let too_early = |it: &&LoginUse| begun.is_none_or(|begun| it.call.returned < begun);
+    let found = match (login.uses.iter().filter(is_ended).find(too_early), login.ended) {
+        (Some(_), _) => Some((Rule::FalseRevocation, "was ended by nobody")),
+        (None, Some((_, end))) => {
+            let seen = login.uses.iter().filter(is_ended).map(|it| it.call.returned);
+            let over = seen.fold(end.returned, Tick::min);
+            let mut later = login.uses.iter().filter(|it| it.call.invoked > over);
+            later
+                .any(|it| it.seen == LoginSeen::Active && !may_be_new(login, end, it))
+                .then_some((Rule::SucceededWhenDead, "is active after its end"))
+        }
+        (None, None) => None,
+    };
+    let mut report = CheckReport::default();
+    if let Some((rule, what)) = found {
+        let end = login.ended.map(|(ending, call)| format!("{call}  {ending:?}"));
+        let uses = login.uses.iter().map(|it| it as &dyn Display);
+        let involved: Vec<_> = end.iter().map(|it| it as &dyn Display).chain(uses).collect();
+        report.add(rule, format!("{:?} {} {what}", login.kind, login.name), &involved);
+    }
+    report
+}
+
+/// Whether `read` may have seen a `SET` that came so late that it counts as a new login.
+fn may_be_new(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
+    let is_late = |save: &LoginUse| {
+        let latest = match save.seen {
+            LoginSeen::Unknown => read.call.returned,
+            _ => save.call.returned.min(read.call.returned),
+        };
+        save.call.invoked < read.call.returned && latest.since(end.invoked) > LATE_SET_REFUSED
+    };
+    login.kind == LoginKind::RedisSession
+        && login.uses.iter().any(|it| it.access == Access::Save && is_late(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::web::Access::{Read, Save};
+    use crate::history::web::Ending;
+    use crate::history::web::LoginKind::{Family, RedisSession, WebSession};
+    use crate::history::web::LoginSeen::{Accepted, Active, Ended, Unknown};
+
+    /// An access from one second to another.
+    type Use = (u64, u64, Access, LoginSeen);
+
+    /// If the login is ended, that takes from second 10 to 15.
+    fn judge(kind: LoginKind, is_ended: bool, uses: &[Use]) -> CheckReport {
+        let call = |from: u64, to: u64| Call {
+            invoked: Tick(from * 1_000_000),
+            returned: Tick(to * 1_000_000),
+        };
+        let used =
+            |&(from, to, access, seen): &Use| LoginUse { call: call(from, to), access, seen };
+        let ended = is_ended.then(|| (Ending::Erasure, call(10, 15)));
+        let uses = uses.iter().map(used).collect();
+        check_login(&LoginHistory { name: "cookie".into(), kind, ended, uses })
+    }
+
+    fn rule(kind: LoginKind, is_ended: bool, uses: &[Use]) -> Option<Rule> {
+        judge(kind, is_ended, uses).violations.first().map(|it| it.rule)
+    }
+
+    #[test]
+    fn a_login_that_returns_is_found() {
+        let back = Some(Rule::SucceededWhenDead);
+        for kind in [WebSession, RedisSession, Family] {
+            let good = [(1, 2, Read, Active), (11, 12, Read, Ended), (11, 17, Read, Active)];
+            assert_eq!(rule(kind, true, &good), None);
+            assert_eq!(rule(kind, true, &[(16, 17, Read, Active)]), back);
+            assert_eq!(rule(kind, true, &[(11, 12, Read, Ended), (13, 14, Read, Active)]), back);
+        }
+        assert_eq!(rule(WebSession, true, &[(16, 17, Save, Active)]), back);
+    }
+
+    #[test]
+    fn only_a_set_that_may_be_very_late_excuses_a_redis_session() {
+        let back = Some(Rule::SucceededWhenDead);
+        let after = |kind, save| rule(kind, true, &[save, (30, 31, Read, Active)]);
+        assert_eq!(after(RedisSession, (16, 17, Save, Accepted)), back);
+        assert_eq!(after(RedisSession, (32, 33, Save, Accepted)), back);
+        assert_eq!(after(RedisSession, (16, 25, Save, Accepted)), None);
+        assert_eq!(after(RedisSession, (16, 17, Save, Unknown)), None);
+        assert_eq!(after(WebSession, (16, 25, Save, Unknown)), back);
+    }
+
+    #[test]
+    fn a_bystander_who_is_logged_out_is_found() {
+        let out = Some(Rule::FalseRevocation);
+        assert_eq!(rule(WebSession, false, &[(1, 2, Save, Unknown), (20, 21, Read, Active)]), None);
+        assert_eq!(rule(RedisSession, false, &[(20, 21, Read, Ended)]), out);
+        assert_eq!(rule(WebSession, true, &[(1, 2, Save, Ended)]), out, "before its end began");
+    }
+
+    #[test]
+    fn a_violation_prints_its_operations_with_their_times() {
+        assert_eq!(
+            judge(Family, true, &[(61, 62, Read, Active)]).violations[0].to_string(),
+            "SucceededWhenDead: Family cookie is active after its end\n  \
+             00:00:10.000000 to 00:00:15.000000  Erasure\n  \
+             00:01:01.000000 to 00:01:02.000000  Read: Active"
+        );
+    }
+}

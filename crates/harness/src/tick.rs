@@ -1,0 +1,41 @@
+//! The one clock of all callers. It orders what they saw, and matches the times in the nodes' logs.
+
+use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+/// A moment in microseconds since 1970. No two are equal, and a later one is always larger.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Tick(pub u64);
+
+impl Tick {
+    /// The present moment.
+    #[allow(clippy::disallowed_types)] // the order of ticks doesn't depend on the wall clock
+    pub fn now() -> Self {
+        static LAST: AtomicU64 = AtomicU64::new(0);
+        let wall = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        let wall = wall.unwrap_or_default().as_micros() as u64;
+        LAST.fetch_max(wall, SeqCst);
+        Self(LAST.fetch_add(1, SeqCst))
+    }
+
+    /// The time since an earlier moment; zero if it is later.
+    pub fn since(self, earlier: Self) -> Duration {
+        Duration::from_micros(self.0.saturating_sub(earlier.0))
+    }
+}
+
+/// The time of the day in UTC.
+impl fmt::Display for Tick {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (seconds, micros) = (self.0 / 1_000_000 % 86_400, self.0 % 1_000_000);
+        write!(f, "{:02}:{:02}:{:02}.{micros:06}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
+    }
+}
+
+impl fmt::Debug for Tick {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

@@ -1,0 +1,262 @@
+//! A web application with two users. Its requests read their sessions and save them later, while
+//! one user logs out, is logged out everywhere, or is erased.
+//!
+//! ```text
+//!  each login:  read ─ work ─ save, again and again ── the late save ── a read at each node
+//!  meanwhile:                  the end ───────────────┘
+//! ```
+//!
+//! Web sessions are saved as the adapters in `packages/` do it, Redis sessions by a plain `SET`.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use futures::future::{try_join, try_join_all};
+use jeton_client::{
+    Client, Consistency, Cut, Error, NewFamily, NewRecord, RecordUpdate, Refusal, Tenant, digest,
+};
+use jeton_core::ids::FamilyId;
+use jeton_core::reply::RedisAnswer;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::check::check_login;
+use crate::history::web::{Access, Ending, LoginHistory, LoginKind, LoginSeen, LoginUse};
+use crate::history::{Call, Tick};
+use crate::redis_caller::{Journal, RedisCaller};
+
+/// The field in which Redis sessions name their user: the nodes' setting `redis_subjects`.
+pub const USER_FIELD: &str = "userId";
+/// The kind of the records that store web sessions.
+const KIND: &str = "web/session";
+/// How long one call may take, over elections too.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Longer than the test, so that nothing ends by itself.
+const LIFETIME: Duration = Duration::from_secs(3_600);
+/// Longest work of a request between its read and its save, in milliseconds.
+const WORK_MS_MAX: u64 = 60;
+/// Requests of a login before it waits with its last save for the end.
+const REQUESTS: usize = 3;
+
+/// Where the application runs.
+#[derive(Clone, Copy)]
+pub struct WebApp<'a> {
+    /// A client for each node, and any others.
+    pub clients: &'a [Client],
+    /// The addresses of the nodes; `None` if they don't read [`USER_FIELD`].
+    pub redis_nodes: Option<&'a [String]>,
+    /// The tenant of the users.
+    pub tenant: &'a str,
+}
+
+impl WebApp<'_> {
+    /// Plays with two new users, whose names contain `object`. Returns the number of calls.
+    ///
+    /// # Errors
+    /// If an ended login is active again, or another one has ended.
+    pub async fn run(self, object: u64) -> Result<usize> {
+        let mut rng = StdRng::seed_from_u64(object);
+        let ending = [Ending::Logout, Ending::Revocation, Ending::Erasure][rng.random_range(0..3)];
+        let (user, journal) = (format!("visitor-{object}"), Journal::default());
+        let neighbour = format!("{user}-neighbour");
+        let mut kinds = vec![LoginKind::WebSession, LoginKind::WebSession, LoginKind::Family];
+        kinds.extend(self.redis_nodes.map(|_| LoginKind::RedisSession));
+        let wanted = [&user, &neighbour].into_iter();
+        let wanted = wanted.flat_map(|user| kinds.iter().map(move |kind| (user, *kind)));
+        let logins = wanted.enumerate().map(|(number, (user, kind))| {
+            Login::create(self, &journal, user, kind, number, rng.random())
+        });
+        let mut logins = try_join_all(logins).await?;
+
+        let (first, (ended, is_over)) = (logins[0].history.name.clone(), watch::channel(false));
+        let end = async {
+            sleep(Duration::from_millis(rng.random_range(0..WORK_MS_MAX * 2))).await;
+            let call =
+                self.end(ending, &user, &first, rng.random_range(0..self.clients.len())).await;
+            ended.send_replace(true);
+            call
+        };
+        let requests = try_join_all(logins.iter_mut().map(|login| login.serve(is_over.clone())));
+        let (call, _) = try_join(end, requests).await?;
+
+        let (mut calls, mut violations) = (1, Vec::new());
+        for Login { user: owner, mut history, .. } in logins {
+            let is_ended = owner == user && (ending != Ending::Logout || history.name == first);
+            history.ended = is_ended.then_some((ending, call));
+            calls += 1 + history.uses.len();
+            violations.extend(check_login(&history).violations.iter().map(ToString::to_string));
+        }
+        ensure!(violations.is_empty(), "{}", violations.join("\n"));
+        Ok(calls)
+    }
+
+    /// The tenant by way of one of the clients.
+    fn tenant(&self, client: usize) -> Result<Tenant, Error> {
+        self.clients[client % self.clients.len()].tenant(self.tenant)
+    }
+
+    /// Ends the web session `name`, or all logins of `user`. Tries until that is acknowledged.
+    async fn end(&self, ending: Ending, user: &str, name: &str, mut client: usize) -> Result<Call> {
+        let invoked = Tick::now();
+        loop {
+            let tenant = self.tenant(client)?;
+            let done = match ending {
+                Ending::Logout => {
+                    tenant.delete_record(KIND, digest(name), None, PATIENCE).await.map(drop)
+                }
+                Ending::Revocation => {
+                    tenant.revoke_where(Cut::of_subject(user), PATIENCE).await.map(drop)
+                }
+                Ending::Erasure => {
+                    let admin = self.clients[client % self.clients.len()].admin();
+                    admin.erase_subject(self.tenant, user, PATIENCE).await.map(drop)
+                }
+            };
+            match done {
+                Ok(()) => return Ok(Call::since(invoked)),
+                Err(Error::Refused(refusal)) => {
+                    bail!("{ending:?} of {user} is refused: {refusal:?}")
+                }
+                Err(_) => client += 1,
+            }
+            sleep(Duration::from_millis(WORK_MS_MAX)).await;
+        }
+    }
+}
+
+/// A login, and the requests that use it one after the other.
+struct Login<'a> {
+    app: WebApp<'a>,
+    user: &'a str,
+    history: LoginHistory,
+    rng: StdRng,
+    redis: RedisCaller<'a>,
+    /// Its id, if it is a family.
+    family: FamilyId,
+    /// The version that was read last, if it is a web session.
+    version: u64,
+}
+
+impl<'a> Login<'a> {
+    async fn create(
+        app: WebApp<'a>,
+        journal: &'a Journal,
+        user: &'a str,
+        kind: LoginKind,
+        number: usize,
+        seed: u64,
+    ) -> Result<Self> {
+        let name = format!("sess:{user}:{number}");
+        let history = LoginHistory { name, kind, ended: None, uses: Vec::new() };
+        let nodes = app.redis_nodes.unwrap_or_default();
+        let mut rng = StdRng::seed_from_u64(seed);
+        let first = rng.random_range(0..app.clients.len());
+        let redis = RedisCaller::new(nodes, app.tenant, journal, first);
+        let family = FamilyId([0; 16]);
+        let mut login = Self { app, user, history, rng, redis, family, version: 0 };
+        let tenant = app.tenant(first)?;
+        match kind {
+            LoginKind::WebSession => {
+                login.version =
+                    tenant.put_record(login.record().create_only(), PATIENCE).await?.version;
+            }
+            LoginKind::Family => {
+                login.family =
+                    tenant.create_family(NewFamily::new(user, "web"), PATIENCE).await?.family;
+            }
+            // An attempt with an unknown outcome could arrive later, so its name is given up.
+            LoginKind::RedisSession => {
+                while login.set().await? == LoginSeen::Unknown {
+                    login.history.name.push('+');
+                }
+            }
+        }
+        Ok(login)
+    }
+
+    async fn serve(&mut self, mut is_over: watch::Receiver<bool>) -> Result<()> {
+        let clients = self.app.clients.len();
+        for request in 1..=REQUESTS {
+            let client = self.rng.random_range(0..clients);
+            if self.access(Access::Read, client).await? != LoginSeen::Active {
+                break;
+            }
+            sleep(Duration::from_millis(self.rng.random_range(0..WORK_MS_MAX))).await;
+            if request == REQUESTS || self.rng.random_bool(0.5) {
+                is_over.wait_for(|is_over| *is_over).await?;
+            }
+            if self.history.kind != LoginKind::Family {
+                self.access(Access::Save, client + 1).await?;
+            }
+        }
+        is_over.wait_for(|is_over| *is_over).await?;
+        for client in 0..clients {
+            while self.access(Access::Read, client).await? == LoginSeen::Unknown {
+                sleep(Duration::from_millis(WORK_MS_MAX)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes one call, and records it.
+    async fn access(&mut self, access: Access, client: usize) -> Result<LoginSeen> {
+        let (tenant, key) = (self.app.tenant(client)?, digest(&self.history.name));
+        let (invoked, fresh) = (Tick::now(), Consistency::Linearizable);
+        let seen = match (self.history.kind, access) {
+            (LoginKind::WebSession, Access::Read) => {
+                let read = tenant.get_record(KIND, key, fresh, PATIENCE).await;
+                seen(read.map(|read| self.version = read.value.version))?
+            }
+            (LoginKind::WebSession, Access::Save) if self.rng.random_bool(0.5) => {
+                let update = RecordUpdate::new(KIND, key).value("changed").lifetime(LIFETIME);
+                seen(tenant.update_record(update, PATIENCE).await.map(drop))?
+            }
+            (LoginKind::WebSession, Access::Save) => {
+                let put = self.record().at_version(self.version);
+                seen(tenant.put_record(put, PATIENCE).await.map(drop))?
+            }
+            (LoginKind::Family, _) => {
+                let read = tenant.get_family(self.family, fresh, PATIENCE).await;
+                seen(read.and_then(|read| {
+                    read.value.dead.map_or(Ok(()), |why| Err(Error::Refused(why)))
+                }))?
+            }
+            (LoginKind::RedisSession, Access::Read) => {
+                match self.redis.read(&self.history.name).await? {
+                    Some(_) => LoginSeen::Active,
+                    None => LoginSeen::Ended,
+                }
+            }
+            (LoginKind::RedisSession, Access::Save) => self.set().await?,
+        };
+        self.history.uses.push(LoginUse { call: Call::since(invoked), access, seen });
+        Ok(seen)
+    }
+
+    fn record(&self) -> NewRecord {
+        let new = NewRecord::new(KIND, digest(&self.history.name));
+        new.value("cart").subject(self.user).lifetime(LIFETIME)
+    }
+
+    async fn set(&mut self) -> Result<LoginSeen> {
+        let value = format!(r#"{{"{USER_FIELD}":"{}"}}"#, self.user);
+        let lifetime = LIFETIME.as_secs().to_string();
+        match self.redis.ask(&["SET", &self.history.name, &value, "EX", &lifetime]).await? {
+            Some(RedisAnswer::Ok) => Ok(LoginSeen::Accepted),
+            Some(other) => bail!("SET {} was answered {other:?}", self.history.name),
+            None => Ok(LoginSeen::Unknown),
+        }
+    }
+}
+
+/// What an answer shows of a login.
+fn seen(answer: Result<(), Error>) -> Result<LoginSeen> {
+    Ok(match answer {
+        Ok(()) | Err(Error::Refused(Refusal::VersionMismatch { .. })) => LoginSeen::Active,
+        Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => LoginSeen::Ended,
+        Err(Error::Refused(refusal)) => bail!("a healthy cluster doesn't refuse so: {refusal:?}"),
+        Err(_) => LoginSeen::Unknown,
+    })
+}
