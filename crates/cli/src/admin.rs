@@ -8,5 +8,6 @@ pub mod issuer;
 pub mod key_options;
 pub mod oauth_client;
 pub mod pki;
+mod released_streams;
 pub mod stream;
 pub mod tenant;

@@ -131,6 +131,10 @@ pub fn erase_all(state: &mut State, name: &str, rows_max: u32) {
     }
 }
 
+pub fn resume(state: &mut State, name: &str) {
+    state.ask(Operation::Resume(Resume { what: Suspendable::Subject(subject(name)) })).unwrap();
+}
+
 fn exported(state: &State, name: &str) -> usize {
     let (mut place, mut count) = (None, 0);
     loop {
@@ -158,8 +162,9 @@ fn nothing_of_an_erased_subject_is_left_but_what_the_manual_names() {
         let rows = exported(&state, "alice");
         assert!(rows >= 10, "two families, a session, three records and more: {rows}");
 
+        resume(&mut state, "alice");
         let mut place = erase(&mut state, "alice", None, rows_max);
-        // She comes back as soon as she is not suspended, before it is through.
+        // She comes back before it is through.
         let again = || family(|new| new.family = FamilyId(number(50)));
         let mut back = state.ask(again()).is_ok();
         while place.is_some() {
@@ -186,6 +191,27 @@ fn nothing_of_an_erased_subject_is_left_but_what_the_manual_names() {
         wait(&mut state, 25 * 3_600);
         assert_eq!(traces(&state, "alice"), BTreeMap::new());
         assert!(traces(&state, "bobby").contains_key("family"));
+    }
+}
+
+#[test]
+fn a_suspension_outlives_an_erasure_without_its_reason() {
+    for rows_max in [1, 1_000] {
+        let mut state = State::new();
+        state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+        let (what, reason) = (Suspendable::Subject(subject("alice")), Some("fraud".into()));
+        state.ask(Operation::Suspend(Suspend { what, reason })).unwrap();
+        for _ in 0..2 {
+            erase_all(&mut state, "alice", rows_max);
+            wait(&mut state, 25 * 3_600);
+            assert!(matches!(state.ask(family(|_| {})), Err(Refusal::Suspended(_))));
+            assert_eq!(traces(&state, "alice"), BTreeMap::from([("suspension", 1)]));
+            assert_eq!(traces(&state, "fraud"), BTreeMap::new());
+        }
+        resume(&mut state, "alice");
+        wait(&mut state, 25 * 3_600);
+        assert_eq!(traces(&state, "alice"), BTreeMap::new());
+        state.ask(family(|_| {})).unwrap();
     }
 }
 
@@ -252,6 +278,7 @@ fn who_signs_in_again_is_nobody_that_the_sweep_stumbles_over() {
         let mut state = State::new();
         state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         life(&mut state, "alice", 1);
+        resume(&mut state, "alice");
         let mut place = erase(&mut state, "alice", None, rows_max);
         let mut number = 500;
         while place.is_some() {

@@ -719,6 +719,7 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
         reason: "none".into(),
         pairwise: false,
         opaque_subjects: false,
+        redirected: false,
     };
     let id = StreamId::new("s").unwrap();
     let acknowledged = Acknowledged {

@@ -449,6 +449,7 @@ fn issuers_and_streams_have_limits() {
             reason: nothing(),
             pairwise: false,
             opaque_subjects: false,
+            redirected: false,
         };
         let (tenant, id) = (acme(), StreamId::new(&id.to_string()).unwrap());
         Operation::SetStream(Box::new(SetStream { tenant, id, stream: Some(stream), version: 0 }))

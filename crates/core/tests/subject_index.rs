@@ -19,7 +19,7 @@ use jeton_core::text::hex;
 use jeton_core::{codec, inspect};
 use proptest::prelude::*;
 
-use crate::erasure::{erase, erase_all, life, record, subject, traces, wait};
+use crate::erasure::{erase, erase_all, life, record, resume, subject, traces, wait};
 use crate::fixture::{self, State, T0, acme, family, number};
 use crate::golden::golden;
 use crate::story::redis::parse;
@@ -476,6 +476,8 @@ proptest! {
             happen(&mut state, event);
         }
         complete_index(&mut state);
+        // Release 0.2.0 would erase a suspension, too.
+        resume(&mut state, "alice");
         let mut searched = without_index(&state);
         let exported = counted_export(&mut state, rows_max as usize).0;
         prop_assert_eq!(exported, counted_export(&mut searched, 1_000).0);

@@ -151,6 +151,7 @@ transcripts! {
     an_answer_is_repeated: "an answer is repeated.txt",
     a_subject_is_erased: "a subject is erased.txt",
     an_oauth_client_is_kept: "an oauth client is kept.txt",
+    an_erased_subject_stays_suspended: "an erased subject stays suspended.txt",
     access_tokens_have_places_in_a_list: "access tokens have places in a list.txt",
     receivers_get_events: "receivers get events.txt",
     an_audit_log_is_lost: "an audit log is lost.txt",

@@ -6,7 +6,10 @@ const KEY = "jeton-key";
 /** @typedef {Record<string, any>} Message */
 
 /** The call needs another key. */
-export class NotAllowed extends Error {}
+export class NotAllowed extends Error {
+  /** The node refuses this caller or this page, and doesn't just ask for a key. */
+  isForbidden = false;
+}
 
 /** @param {string} key */
 export function useKey(key) {
@@ -42,7 +45,9 @@ export async function call(method, message = {}) {
     throw new Error("This node does not answer. Try another one.");
   }
   const answer = await response.json().catch(() => ({}));
-  if (response.status === 401 || response.status === 403) throw new NotAllowed(answer.detail);
+  if (response.status === 401 || response.status === 403) {
+    throw Object.assign(new NotAllowed(answer.detail), { isForbidden: response.status === 403 });
+  }
   if (!response.ok) throw new Error(answer.detail ?? `The node answered ${response.status}.`);
   if (answer.refusal) throw new Error(answer.refusal.message);
   return answer;

@@ -126,7 +126,7 @@ async function show() {
     if (error instanceof NotAllowed) {
       nav.replaceChildren();
       shown.replaceChildren();
-      main.replaceChildren(signIn(hasKey() ? words : ""));
+      main.replaceChildren(signIn(hasKey() || error.isForbidden ? words : ""));
     } else {
       main.replaceChildren(h("p.bad", { role: "alert" }, words));
     }

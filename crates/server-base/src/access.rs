@@ -23,6 +23,7 @@ pub mod leader;
 pub(crate) mod login_throttle;
 mod oauth_client;
 mod permissions;
+pub mod stream_owners;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -176,7 +177,8 @@ fn key(text: &[u8]) -> Option<&[u8]> {
 
 /// Identifies callers, and checks their permissions.
 pub struct Access {
-    directory: Option<Directory>,
+    directory: Directory,
+    is_on: bool,
     /// Where calls and refusals are logged.
     pub audit: Arc<Audit>,
     throttle: LoginThrottle,
@@ -191,26 +193,28 @@ impl Access {
         clock: Arc<dyn Clock>,
         audit: Arc<Audit>,
     ) -> Arc<Self> {
-        let directory = operators.map(|operators| Directory::new(operators, clock));
-        Arc::new(Self { directory, audit, throttle: LoginThrottle::default() })
+        let is_on = operators.is_some();
+        let directory = Directory::new(operators.unwrap_or_default(), clock);
+        Arc::new(Self { directory, is_on, audit, throttle: LoginThrottle::default() })
     }
 
     /// Uses the state of the started node from now on to identify callers.
     pub fn open(&self, node: Node) {
-        if let Some(directory) = &self.directory {
-            directory.open(node);
-        }
+        self.directory.open(node);
     }
 
     /// Replaces the names in certificates that make their holders operators.
     pub fn name_operators(&self, operators: &[String]) {
-        if let Some(directory) = &self.directory {
-            directory.name_operators(operators);
-        }
+        self.directory.name_operators(operators);
     }
 
     pub fn is_on(&self) -> bool {
-        self.directory.is_some()
+        self.is_on
+    }
+
+    /// The identities, if callers need one.
+    fn directory(&self) -> Option<&Directory> {
+        self.is_on.then_some(&self.directory)
     }
 
     /// The caller as the audit log names it.
@@ -279,23 +283,40 @@ impl Access {
         tenant: Option<&TenantId>,
     ) -> Result<(), Failure> {
         let needs = match permissions::of(path) {
-            _ if self.directory.is_none() || caller.is_checked() => return Ok(()),
+            _ if !self.is_on || caller.is_checked() => return Ok(()),
             Some(Permission::Nobody) => return Ok(()),
             Some(needs) => needs,
             None => return Err(denied(&format!("{path} is not available to any client"))),
         };
         let Some(known) = self.who(caller)? else { return Ok(()) };
-        if needs.met_by(&known.grants, tenant) {
-            return Ok(());
+        check_grants(&known, needs, path, tenant)
+    }
+
+    /// Checks an API key and its permission although access control is off, for the paths that
+    /// authenticate their callers in any case. Returns the name of its identity.
+    pub async fn require_key(
+        &self,
+        path: &str,
+        caller: &Caller,
+        key: &str,
+        tenant: &TenantId,
+    ) -> Result<Arc<str>, Failure> {
+        let key = Some(KeyHash(Sha256::digest(key).into()));
+        let proof = Proof { certificate: None, key, open_key: false };
+        let needs = permissions::of(path).unwrap_or(Permission::Everywhere(&[]));
+        let judge = || {
+            let known = self.directory.find(&proof, None)?;
+            check_grants(&known, needs, path, Some(tenant)).map(|()| known.name)
+        };
+        let caught_up = match self.directory.node() {
+            Some(node) => catch_up(node, Instant::now() + CATCH_UP).await.map(drop),
+            None => Ok(()),
+        };
+        let judged = judge().map_err(|failure| self.refused(path, caller, Some(tenant), failure));
+        if judged.as_ref().is_err_and(|failure| failure.code == Code::Unauthenticated) {
+            self.slow_down(caller).await;
         }
-        let method = path.rsplit('/').next().unwrap_or_default();
-        let place = tenant.map_or_else(String::new, |tenant| format!(" in the tenant {tenant}"));
-        Err(denied(&format!(
-            "{} may not call {method}{place}: that needs {}; an operator grants it with `jeton \
-             access grant`",
-            known.name,
-            needs.in_words()
-        )))
+        caught_up.and(judged)
     }
 
     /// Like [`Access::check`], but conclusive: waits for this node to catch up if necessary.
@@ -338,7 +359,7 @@ impl Access {
     }
 
     fn node(&self) -> Option<&Node> {
-        self.directory.as_ref().and_then(Directory::node)
+        self.directory().and_then(Directory::node)
     }
 
     /// Whether this node can identify a caller without the leader.
@@ -349,7 +370,7 @@ impl Access {
     /// Waits until this node can identify a caller from all acknowledged changes. A node that has
     /// not started only knows the operators in its settings.
     pub(crate) async fn identify(&self, caller: &Caller, until: Instant) -> Result<(), Failure> {
-        let Some(directory) = &self.directory else { return Ok(()) };
+        let Some(directory) = self.directory() else { return Ok(()) };
         let Some(node) = directory.node() else { return Ok(()) };
         let mut from_leader = None;
         if node.lags() {
@@ -377,7 +398,7 @@ impl Access {
         proof: &Proof<'_>,
         until: Instant,
     ) -> Result<Option<CallerIdentity>, Failure> {
-        let Some(directory) = &self.directory else { return Ok(None) };
+        let Some(directory) = self.directory() else { return Ok(None) };
         if let Some(node) = directory.node() {
             catch_up(node, until).await?;
         }
@@ -387,7 +408,7 @@ impl Access {
     /// The identity of a caller; `None`: access control is off. The connection of a known caller
     /// ends its probation here.
     pub fn who(&self, caller: &Caller) -> Result<Option<CallerIdentity>, Failure> {
-        let Some(directory) = &self.directory else { return Ok(None) };
+        let Some(directory) = self.directory() else { return Ok(None) };
         let (from_leader, forgotten) = {
             let identity = caller.identity.lock();
             if let Some(known) = &identity.known {
@@ -452,6 +473,26 @@ impl Caller {
             key => Proof { certificate, key: None, open_key: key == PresentedKey::Open },
         }
     }
+}
+
+/// Fails unless the identity has the permission that a method needs.
+fn check_grants(
+    known: &CallerIdentity,
+    needs: Permission,
+    path: &str,
+    tenant: Option<&TenantId>,
+) -> Result<(), Failure> {
+    if needs.met_by(&known.grants, tenant) {
+        return Ok(());
+    }
+    let method = path.rsplit('/').next().unwrap_or_default();
+    let place = tenant.map_or_else(String::new, |tenant| format!(" in the tenant {tenant}"));
+    Err(denied(&format!(
+        "{} may not call {method}{place}: that needs {}; an operator grants it with `jeton access \
+         grant`",
+        known.name,
+        needs.in_words()
+    )))
 }
 
 fn denied(words: &str) -> Failure {

@@ -26,6 +26,10 @@ use tonic::codegen::Service as _;
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 /// Bytes of an error response that are read.
 const WHY_BYTES_MAX: usize = 2_048;
+/// A word of this length in an error is treated as a part of a token.
+const TOKEN_PART_BYTES: usize = 32;
+/// A word of this length is hidden if the receiver's credential contains it.
+const SECRET_PART_BYTES: usize = 6;
 
 /// Sends requests to allowed hosts.
 pub struct HttpClient {
@@ -165,7 +169,9 @@ impl HttpClient {
         let after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
         let after = after.and_then(|text| text.parse().ok()).map(Duration::from_secs);
         let why = if status.is_success() { String::new() } else { why(response).await };
-        Ok(HttpResponse { status, why, after })
+        let shown = message.authorization.as_ref().map(|it| String::from_utf8_lossy(&it.0));
+        let secret = shown.as_deref().and_then(|shown| shown.rsplit(' ').next());
+        Ok(HttpResponse { status, why: without_tokens(&why, secret), after })
     }
 }
 
@@ -197,6 +203,25 @@ pub async fn why(response: Response<Body>) -> String {
         said.extend_from_slice(&part[..part.len().min(WHY_BYTES_MAX - said.len())]);
     }
     String::from_utf8_lossy(&said).replace(char::is_control, " ")
+}
+
+/// A receiver's error without the tokens that it echoes, since errors are logged. `secret` is the
+/// credential that the receiver was sent. Parts are hidden, too: an error may be cut off anywhere.
+pub fn without_tokens(text: &str, secret: Option<&str>) -> String {
+    let secret = secret.filter(|secret| !secret.is_empty());
+    let text = secret.map_or_else(|| text.to_owned(), |secret| text.replace(secret, "…"));
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
+    let mut shown = String::new();
+    for part in text.split_inclusive(is_separator) {
+        let word = part.trim_end_matches(is_separator);
+        // A JSON object in base64 begins with `eyJ`.
+        let is_hidden = word.len() >= TOKEN_PART_BYTES
+            || word.contains("eyJ")
+            || (word.len() >= SECRET_PART_BYTES && secret.is_some_and(|it| it.contains(word)));
+        shown.push_str(if is_hidden { "…" } else { word });
+        shown.push_str(&part[word.len()..]);
+    }
+    shown
 }
 
 /// Whether a secret that is sent to this URL could be read on the way.

@@ -15,6 +15,7 @@ mod clients;
 mod error;
 mod global_revocation;
 mod introspect;
+mod providers;
 mod reference_tokens;
 mod revoke;
 pub mod settings;
@@ -55,7 +56,7 @@ use tonic::codegen::http::request::Parts;
 
 pub use self::clients::Clients;
 use self::error::OAuthError;
-use self::settings::GatewayClient;
+use self::settings::{GatewayClient, SubjectIssuer};
 use crate::jwt::verify::TokenVerifier;
 
 /// The content type of forms.
@@ -80,6 +81,8 @@ pub struct Endpoints {
     pub clients: Clients,
     /// Keys that verify signed access tokens.
     pub token_keys: TokenVerifier,
+    /// The identity providers whose names of users are the subjects of tenants.
+    pub subject_issuers: Vec<SubjectIssuer>,
 }
 
 /// A request whose client has yet to prove who it is.
@@ -197,7 +200,7 @@ async fn authenticate(sent: Unproved<'_>, form: &Form) -> Authenticated {
         if has_other {
             return Err(OAuthError::two_methods());
         }
-        let client = assertion::client(sent, signed).await?;
+        let client = assertion::verify(sent, signed, assertion::Use::InForm).await?.client;
         // RFC 7521 §4.2.
         let other = form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
         return if other { Err(OAuthError::two_methods()) } else { Ok(client) };

@@ -19,6 +19,7 @@ mod layers;
 mod limits;
 pub(crate) mod missing_protections;
 mod setting;
+mod subject_issuers;
 mod timing;
 mod token_keys;
 
@@ -31,7 +32,7 @@ pub(crate) use check::cluster_id;
 pub use explain::{Explained, Source};
 pub use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 pub use jeton_server_api::grpc::admin::address::address_problem;
-pub use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash};
+pub use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash, SubjectIssuer};
 pub use jeton_server_oauth::jwt::verify::TokenKeys;
 use jeton_tls::{Mode, Oldest};
 pub use layers::{ConfigError, Layers};
@@ -314,6 +315,17 @@ settings! {
     /// Default []. The file contains the JWK set that the authorization server publishes. It is
     /// reread every 30 s, and at SIGHUP. issuer: the tokens' iss; any if left out.
     access_token_keys: Vec<TokenKeys> = Vec::new();
+
+    /// Identity providers whose `sub` of a user is that user's subject in a tenant: { tenant =
+    /// "acme", issuer = "https://acme.okta.com" }. Global Token Revocation logs out no user of
+    /// other issuers, except the tenant's own. Default []: a tenant's only provider counts. See
+    /// docs/reference/signals.md.
+    subject_issuers: Vec<SubjectIssuer> = Vec::new();
+
+    /// Further origins whose web pages may call this node while access_control is off, such as
+    /// "https://jeton.example" for a console behind a proxy. Default []: only the node's own pages,
+    /// at localhost, an IP address or client_advertise. See docs/reference/http.md.
+    web_origins: Vec<String> = Vec::new();
 
     /// Load balancers and proxies in front of this node, as addresses or networks ("10.0.0.0/8").
     /// Default []. The node trusts the callers' addresses that they report by the PROXY protocol,

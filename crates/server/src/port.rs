@@ -9,6 +9,7 @@
 pub(crate) mod gate;
 pub(crate) mod http_server;
 pub(crate) mod relayed_calls;
+pub(crate) mod web_pages;
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -117,6 +117,8 @@ impl StreamChange {
         let new = || Stream { audience: asked.id.as_str().into(), ..Stream::default() };
         let before = before.unwrap_or_else(new);
         let text = |said: String, had| if said.is_empty() { had } else { Arc::from(said) };
+        // An operator who names the address takes the stream over.
+        let redirected = before.redirected && delivery.is_none();
         let mut delivery = match (delivery, before.delivery) {
             (None, _) if is_new => {
                 let problem = "is missing: set a delivery method for a new stream";
@@ -152,6 +154,7 @@ impl StreamChange {
             reason: "".into(),
             pairwise: asked.pairwise.unwrap_or(before.pairwise),
             opaque_subjects: asked.opaque_subjects.unwrap_or(before.opaque_subjects),
+            redirected,
         })
     }
 }

@@ -7,6 +7,7 @@ use jeton_client::admin::{Admin, Identity};
 use jeton_client::{ApiKey, Grant, OsEntropy, Role, TenantId};
 
 use crate::admin::key_options::{self, KeyOptions, store_then_register};
+use crate::admin::released_streams;
 use crate::input::connect;
 use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
@@ -65,7 +66,7 @@ pub enum AccessCommand {
         #[arg(long, value_name = "TENANT")]
         tenant: Option<String>,
     },
-    /// Remove an identity with its roles, certificates and keys.
+    /// Remove an identity with its roles, certificates and keys, and disable its own streams.
     Remove {
         /// The identity's name.
         #[arg(value_name = "NAME")]
@@ -139,9 +140,9 @@ pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Resu
                     identity.certificates.push(certificate);
                 }
             }
-            let set = admin.set_identity(&identity, None, timeout).await?;
+            let (set, streams) = admin.set_identity_with_streams(&identity, None, timeout).await?;
             let provable = !set.certificates.is_empty() || !set.keys.is_empty();
-            format.print(&printout(set))?;
+            format.print(&printout(set).and(released_streams::printout(streams)))?;
             if !provable {
                 say(&format!(
                     "{name} can't authenticate yet: set its --certificate, or create a key with \
@@ -157,12 +158,14 @@ pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Resu
                 return Err(Usage::error(format!("{name} has no such role; it has: {has}")));
             }
             identity.grants.retain(|known| *known != grant);
-            format.print(&printout(admin.set_identity(&identity, None, timeout).await?))?;
+            let (set, streams) = admin.set_identity_with_streams(&identity, None, timeout).await?;
+            format.print(&printout(set).and(released_streams::printout(streams)))?;
         }
         AccessCommand::Remove { name } => {
             let identity = get_identity(&admin, &name, timeout).await?;
-            admin.remove_identity(&identity, timeout).await?;
-            format.print(&Printout::result("REMOVED").fact("name", name))?;
+            let streams = admin.remove_identity_with_streams(&identity, timeout).await?;
+            let removed = Printout::result("REMOVED").fact("name", name);
+            format.print(&removed.and(released_streams::printout(streams)))?;
         }
         AccessCommand::Key { command } => return key(&admin, command, timeout, format).await,
     }
@@ -181,11 +184,13 @@ async fn key(
             let is_new = identity.version == 0;
             let ends_at = options.make_room(&mut identity.keys);
             let key = ApiKey::random(&OsEntropy)?;
-            let set = admin.set_identity(&identity, Some((&key, ends_at)), timeout);
-            let set = store_then_register(options.to.as_deref(), key.reveal(), set).await?;
+            let set = admin.set_identity_with_streams(&identity, Some((&key, ends_at)), timeout);
+            let (set, streams) =
+                store_then_register(options.to.as_deref(), key.reveal(), set).await?;
             let (owner, file) = (Printout::default().fact("name", &*name), options.to.as_deref());
             let shown = file.is_none().then(|| key.reveal());
-            format.print(&key_options::add_new_key(owner, &set.keys, "key", shown, file))?;
+            let added = key_options::add_new_key(owner, &set.keys, "key", shown, file);
+            format.print(&added.and(released_streams::printout(streams)))?;
             if is_new {
                 say(&format!(
                     "{name} is a new identity: without a role, it can only read the cluster's \

@@ -9,6 +9,7 @@ use jeton_client::{KeyHash, OauthKind, OauthReach, OauthSecret, OsEntropy};
 use jeton_core::text::hex;
 
 use crate::admin::key_options::{self, KeyOptions, store_then_register};
+use crate::admin::released_streams;
 use crate::input::connect;
 use crate::input::flags::OfCluster;
 use crate::output::exit::{Exit, Usage};
@@ -176,9 +177,10 @@ pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> Result<
         }
         OauthClientCommand::Remove { named } => {
             let client = get_client(&admin, &named, timeout).await?;
-            admin.remove_oauth_client(&client, timeout).await?;
+            let streams = admin.remove_oauth_client_with_streams(&client, timeout).await?;
             let removed = Printout::result("REMOVED").fact("client", named.id);
-            format.print(&removed.fact("tenant", named.tenant))?;
+            let removed = removed.fact("tenant", named.tenant);
+            format.print(&removed.and(released_streams::printout(streams)))?;
         }
         OauthClientCommand::Secret { command } => secret(&admin, command, timeout, format).await?,
     }

@@ -29,6 +29,7 @@ pub enum SubjectCommand {
         named: SubjectArgs,
     },
     /// Revoke everything that a user has, and delete the personal data. This can't be undone.
+    /// A suspended user stays suspended.
     Erase {
         /// The user.
         #[command(flatten)]
@@ -77,17 +78,24 @@ pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Res
             let erased = admin.erase_subject(&tenant, &subject, timeout).await?;
             let gone_at = erased.gone_at.0;
             let hours = gone_at.saturating_sub(time::now().0).div_ceil(3_600_000);
+            let suspension = erased.still_suspended.then(|| {
+                format!(
+                    "{subject} stays suspended, and the store keeps the name for that. To lift the \
+                     suspension: jeton resume --subject {subject} --tenant {tenant}"
+                )
+            });
             let printout = Printout::result("ERASED")
                 .fact("subject", subject)
                 .fact("tenant", tenant)
                 .fact("rows", erased.rows)
                 .json("gone_at_unix_ms", gone_at)
+                .json("still_suspended", erased.still_suspended)
                 .note(format!(
                     "\nThe revocation itself is kept for another {}, so that access tokens issued \
                      before it are refused.",
                     duration::show(hours * 3_600_000)
                 ));
-            format.print(&printout)?;
+            format.print(&printout.notes(suspension))?;
         }
     }
     Ok(Exit::Ok)

@@ -41,3 +41,20 @@ async fn an_identity_for_monitoring_needs_no_role() {
     let roleless = jeton("access grant monitor --tenant acme", &at).await;
     assert_eq!(code(&roleless), 2, "a tenant belongs to a role: {}", errors(&roleless));
 }
+
+#[tokio::test]
+async fn the_removal_of_an_identity_names_its_streams() {
+    let cluster = cluster(1).await;
+    let at = cluster.endpoints().join(",");
+    for words in [
+        "tenant create acme",
+        "issuer set https://id.example --tenant acme --algorithm ES256",
+        "access grant mail",
+        "stream set mails --tenant acme --poll --owner mail",
+    ] {
+        assert_eq!(json(words, &at).await.1, 0, "{words}");
+    }
+    let (removed, _) = json("access remove mail", &at).await;
+    let named = serde_json::json!([{ "tenant": "acme", "stream": "mails", "disabled": false }]);
+    assert_eq!(removed["streams"], named, "{removed}");
+}

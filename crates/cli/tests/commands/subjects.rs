@@ -123,3 +123,18 @@ async fn no_file_keeps_an_erased_subject_after_a_requested_base() {
         assert!(!has(kind, "phone-of-alice", &data.display().to_string()).await, "{kind}");
     }
 }
+
+#[tokio::test]
+async fn an_erasure_says_that_a_suspension_stays() {
+    let cluster = cluster(1).await;
+    let at = cluster.endpoints().join(",");
+    json("tenant create acme", &at).await;
+    json("suspend --subject alice --tenant acme --reason fraud", &at).await;
+    let erased = jeton("subject erase alice --tenant acme", &at).await;
+    let text = String::from_utf8_lossy(&erased.stdout);
+    let (_, advice) = text.split_once("lift the suspension: jeton ").expect("advice");
+    let login = "token create --tenant acme --subject alice --client web";
+    assert_ne!(json(login, &at).await.1, 0);
+    assert_eq!(json(advice.trim(), &at).await.1, 0, "{advice}");
+    assert_eq!(json(login, &at).await.1, 0);
+}

@@ -38,6 +38,24 @@ pub struct HeldKey {
     pub ends_at: Option<UnixMs>,
 }
 
+/// A stream of Shared Signals that has lost its owner.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReleasedStream {
+    /// The stream's tenant.
+    pub tenant: String,
+    /// The stream's id.
+    pub id: String,
+    /// Whether it was disabled, because the owner had created or redirected it.
+    pub disabled: bool,
+}
+
+/// Decodes released streams from the cluster's answer.
+pub(super) fn released(streams: Vec<pb::ReleasedStream>) -> Vec<ReleasedStream> {
+    let of = |pb::ReleasedStream { tenant, id, disabled }| ReleasedStream { tenant, id, disabled };
+    streams.into_iter().map(of).collect()
+}
+
 /// The identity as which a node recognises this client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -137,9 +155,22 @@ impl Admin {
         new_key: Option<(&ApiKey, Option<UnixMs>)>,
         deadline: impl Into<Deadline>,
     ) -> Result<Identity, Error> {
+        Ok(self.set_identity_with_streams(identity, new_key, deadline).await?.0)
+    }
+
+    /// Like [`Admin::set_identity`], and returns the streams that the identity has lost.
+    ///
+    /// # Errors
+    /// As [`Admin::set_identity`].
+    pub async fn set_identity_with_streams(
+        &self,
+        identity: &Identity,
+        new_key: Option<(&ApiKey, Option<UnixMs>)>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<(Identity, Vec<ReleasedStream>), Error> {
         let asked = pb::SetIdentityRequest { identity: Some(identity.to_pb(new_key)) };
         let set = self.call(Repeat::Never, deadline, asked).await?;
-        Identity::of(set.identity.unwrap_or_default())
+        Ok((Identity::of(set.identity.unwrap_or_default())?, released(set.streams)))
     }
 
     /// Removes an identity, if the cluster's copy is still at the same version. From then on its
@@ -152,9 +183,21 @@ impl Admin {
         identity: &Identity,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
+        self.remove_identity_with_streams(identity, deadline).await.map(drop)
+    }
+
+    /// Like [`Admin::remove_identity`], and returns the streams that the identity owned.
+    ///
+    /// # Errors
+    /// As [`Admin::set_identity`].
+    pub async fn remove_identity_with_streams(
+        &self,
+        identity: &Identity,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Vec<ReleasedStream>, Error> {
         let (name, version) = (identity.name.clone(), identity.version);
         let asked = pb::RemoveIdentityRequest { name, version };
-        self.call(Repeat::Never, deadline, asked).await.map(|_| ())
+        Ok(released(self.call(Repeat::Never, deadline, asked).await?.streams))
     }
 
     /// Returns the identity as which the answering node recognises this client.

@@ -37,7 +37,7 @@ use tonic::{Code, Streaming};
 
 pub use audit::{AuditChain, AuditLine, AuditLogStream};
 pub use backup::BackupStream;
-pub use identities::{Caller, HeldKey, Identity};
+pub use identities::{Caller, HeldKey, Identity, ReleasedStream};
 pub use logins::{LoginHistory, MemberHistory, WhoseLogins};
 pub use oauth_clients::OauthClient;
 pub use settings::SettingsChange;

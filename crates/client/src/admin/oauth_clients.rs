@@ -7,7 +7,7 @@ use jeton_wire::oauth_client;
 use jeton_wire::pb::admin_v1 as pb;
 
 use super::Admin;
-use super::identities::{HeldKey, held, to_pb};
+use super::identities::{HeldKey, ReleasedStream, held, released, to_pb};
 use crate::client::Deadline;
 use crate::error::Error;
 use crate::transport::retry::Repeat;
@@ -121,8 +121,20 @@ impl Admin {
         client: &OauthClient,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
+        self.remove_oauth_client_with_streams(client, deadline).await.map(drop)
+    }
+
+    /// Like [`Admin::remove_oauth_client`], and returns the streams that the client owned.
+    ///
+    /// # Errors
+    /// As [`Admin::set_oauth_client`].
+    pub async fn remove_oauth_client_with_streams(
+        &self,
+        client: &OauthClient,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Vec<ReleasedStream>, Error> {
         let OauthClient { tenant, id, version, .. } = client.clone();
         let asked = pb::RemoveOauthClientRequest { tenant, id, version };
-        self.call(Repeat::Never, deadline, asked).await.map(|_| ())
+        Ok(released(self.call(Repeat::Never, deadline, asked).await?.streams))
     }
 }

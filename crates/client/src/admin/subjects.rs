@@ -43,6 +43,8 @@ pub struct Erased {
     pub rows: u64,
     /// Until then the store still knows that the subject was revoked.
     pub gone_at: UnixMs,
+    /// The subject was suspended, and still is. The store keeps its name until it is resumed.
+    pub still_suspended: bool,
 }
 
 impl Admin {
@@ -89,7 +91,8 @@ impl Admin {
             rows += step.erased;
             page_token = step.next_page_token;
             if page_token.is_empty() {
-                return Ok(Erased { rows, gone_at: UnixMs(step.gone_at_unix_ms) });
+                let gone_at = UnixMs(step.gone_at_unix_ms);
+                return Ok(Erased { rows, gone_at, still_suspended: step.still_suspended });
             }
         }
     }

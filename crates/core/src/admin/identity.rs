@@ -43,6 +43,17 @@ pub fn identities<T: ReadTables>(
     read_rows(tables, keys::all_identities(), limits::IDENTITIES_MAX, keys::identity_of)
 }
 
+/// Returns the identity with this name.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn of<T: ReadTables>(
+    tables: &T,
+    name: &IdentityName,
+) -> Result<Option<KeptIdentity>, TablesError> {
+    read_row(tables, &keys::identity(name))
+}
+
 /// Returns how often identities were changed.
 ///
 /// # Errors

@@ -13,7 +13,8 @@
 //! command of limited work. A crash leaves it either undone or done, and it can be repeated.
 //!
 //! The cutoff must remain for access tokens that contain only the subject. So it is kept as long as
-//! the feed contains it. Then it is removed together with a mark of its own.
+//! the feed contains it. Then it is removed together with a mark of its own. A suspension remains,
+//! too, until `Resume`: asking to be erased must not unblock a user.
 
 pub(crate) mod backfill;
 pub(crate) mod rows;
@@ -96,7 +97,7 @@ pub(crate) fn erase<T: Tables>(ctx: &mut Context<'_, T>, command: &EraseSubject)
         ctx.erases = true;
         let matching = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
         revocation::cut_at_once(ctx, &tenant, matching)?;
-        resume(ctx, &tenant, subject)?;
+        restate_suspension(ctx, &tenant, subject)?;
         ctx.erases = false;
         let until = tenant.tokens_end(ctx.now);
         let until = feed::kept_until(ctx.now, until);
@@ -139,8 +140,9 @@ fn erase_indexed<T: Tables>(
     Ok((erased, walk.into_place()))
 }
 
-/// Watchers may know a suspension that is about to be removed, so this raises an event for its end.
-fn resume<T: Tables>(
+/// Keeps the subject's suspension, if there is one. The erasure removes the subject's older entries
+/// from the feed, which watchers may not have read yet. So an event repeats the present state.
+fn restate_suspension<T: Tables>(
     ctx: &mut Context<'_, T>,
     tenant: &Tenant,
     subject: &SubjectId,
@@ -148,10 +150,28 @@ fn resume<T: Tables>(
     if tenant.suspensions & suspension::SUBJECT == 0 {
         return Ok(());
     }
-    ctx.remove(&keys::suspension(&tenant.id, suspension::SUBJECT, subject.as_str()))?;
     let what = Suspendable::Subject(subject.clone());
-    ctx.event(&tenant.id, None, EventKind::Resumed { what });
+    if ctx.level >= Level::OF_BUDGETS && suspension::has_row(ctx.tables, &tenant.id, &what)? {
+        suspension::renew(ctx, &tenant.id, &what)?;
+        ctx.event(&tenant.id, None, EventKind::Suspended { what });
+    } else {
+        // Members with release 0.2.0 lift the suspension.
+        ctx.remove(&keys::suspension(&tenant.id, suspension::SUBJECT, subject.as_str()))?;
+        ctx.event(&tenant.id, None, EventKind::Resumed { what });
+    }
     Ok(())
+}
+
+/// Whether a subject is suspended. From [`Level::OF_BUDGETS`] on, it stays so when it is erased.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn is_suspended<T: ReadTables>(
+    tables: &T,
+    id: &TenantId,
+    subject: &SubjectId,
+) -> Result<bool, TablesError> {
+    suspension::has_row(tables, id, &Suspendable::Subject(subject.clone()))
 }
 
 /// A row that may contain data about a subject.

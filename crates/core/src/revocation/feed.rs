@@ -164,7 +164,8 @@ impl Change {
     }
 
     /// The subject that the change names.
-    pub(crate) fn subject(&self) -> Option<&SubjectId> {
+    #[must_use]
+    pub fn subject(&self) -> Option<&SubjectId> {
         match self {
             Self::Cutoff { subject, .. } => subject.as_ref(),
             Self::Signal(signal) => signal.subject.as_ref(),

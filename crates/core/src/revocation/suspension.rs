@@ -109,6 +109,26 @@ pub(crate) fn resume<T: Tables>(
     Ok(Done::Resumed { already: false })
 }
 
+/// Whether a subject, a client or the tenant has a suspension of its own.
+pub(crate) fn has_row(
+    tables: &impl ReadTables,
+    id: &TenantId,
+    what: &Suspendable,
+) -> RowsResult<bool> {
+    Ok(tables.get(&named(id, what).1)?.is_some())
+}
+
+/// Replaces the suspension of a subject by one that begins now and has no reason. It is newer than
+/// the cutoff of an erasure at this position, so the erasure leaves it.
+pub(crate) fn renew<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    what: &Suspendable,
+) -> RowsResult<()> {
+    let suspended = Suspended { position: ctx.position, at: ctx.now, reason: None };
+    ctx.write(named(id, what).1, &suspended)
+}
+
 /// The kind and key of a root whose suspension has a row of its own.
 fn named(id: &TenantId, what: &Suspendable) -> (u8, Vec<u8>) {
     let (kind, name) = match what {

@@ -13,11 +13,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode, read_row, read_rows};
+use crate::command::Suspendable;
 use crate::context::Context;
 use crate::error::{Error, Outcome};
-use crate::ids::{StreamId, TenantId, UnixMs};
+use crate::ids::{ClientId, StreamId, TenantId, UnixMs};
 use crate::limits;
 use crate::reply::{Done, Refusal};
+use crate::revocation::suspension;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, Tables, TablesError};
 
@@ -63,6 +65,37 @@ pub fn of_tenant<T: ReadTables>(
 ) -> Result<Vec<(StreamId, KeptStream)>, TablesError> {
     let all = keys::all_of_tenant(kind::STREAM, tenant);
     read_rows(tables, all, limits::STREAMS_MAX, keys::stream_of)
+}
+
+/// A stream with its tenant and id.
+pub type NamedStream = ((TenantId, StreamId), KeptStream);
+
+/// Returns up to `rows_max` streams of all tenants, after `after`.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn page<T: ReadTables>(
+    tables: &T,
+    after: Option<&(TenantId, StreamId)>,
+    rows_max: usize,
+) -> Result<Vec<NamedStream>, TablesError> {
+    let (first, to) = keys::all(kind::STREAM);
+    let from = after.map_or(first, |(tenant, id)| keys::behind(&keys::stream(tenant, id)));
+    let name = |key: &[u8]| keys::tenant_of(key).zip(keys::stream_of(key));
+    read_rows(tables, (from, to), rows_max, name)
+}
+
+/// Whether the OAuth client that owns a stream is suspended.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn is_client_suspended<T: ReadTables>(
+    tables: &T,
+    tenant: &TenantId,
+    client: &str,
+) -> Result<bool, TablesError> {
+    let Ok(client) = ClientId::new(client) else { return Ok(false) };
+    suspension::has_row(tables, tenant, &Suspendable::Client(client))
 }
 
 pub(crate) fn set<T: Tables>(ctx: &mut Context<'_, T>, command: &SetStream) -> Outcome {

@@ -95,6 +95,7 @@ fn stream(words: &Words) -> Stream {
         reason: "".into(),
         pairwise: false,
         opaque_subjects: false,
+        redirected: false,
     }
 }
 

@@ -5,4 +5,5 @@ pub mod address;
 pub mod audit;
 pub mod backup;
 pub mod cluster;
+pub mod owned_streams;
 pub mod tenants;

@@ -8,14 +8,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_core::command::{EraseSubject, Operation};
 use jeton_core::ids::{SubjectId, TenantId};
+use jeton_core::level::Level;
 use jeton_core::limits::SWEEP_ROWS_MAX;
 use jeton_core::personal_data::{self, SubjectCursor};
 use jeton_core::reply::{Done, Refusal};
 use jeton_core::{codec, inspect, read};
+use jeton_server_base::calls::failures::unexecuted;
 use jeton_server_base::calls::local_state::read_state;
+use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::{Failure, Violation, check, refusal, reply};
 use tokio::time::Instant;
+use tonic::Code;
 
 use super::login_history;
 use super::method_table::{Call, MethodResult, MethodTable};
@@ -91,6 +95,15 @@ async fn erase_subject(
 ) -> MethodResult<v1::EraseSubjectResponse> {
     let v1::EraseSubjectRequest { tenant, subject, page_token } = &call.asked;
     let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
+    let suspension = call.read_rows(|rows, _| {
+        Ok((personal_data::is_suspended(rows, &tenant, &subject)?, Level::in_force(rows)?))
+    });
+    let (still_suspended, level) = suspension.await?;
+    if still_suspended && level < Level::OF_BUDGETS && place.is_none() {
+        let words = "the subject is suspended, and older members would lift the suspension: \
+                     upgrade all of them first, or resume the subject";
+        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
+    }
     let (begun, mut all) = (Instant::now(), 0);
     loop {
         let (tenant, subject) = (tenant.clone(), subject.clone());
@@ -107,6 +120,7 @@ async fn erase_subject(
                 erased: all,
                 next_page_token: token(place.as_ref()),
                 gone_at_unix_ms: gone_at.0,
+                still_suspended,
             });
         }
     }

@@ -43,7 +43,8 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
             (CONTENT_TYPE, kind),
             (CONTENT_SECURITY_POLICY, POLICY),
             (CACHE_CONTROL, "no-cache"),
-            (REFERRER_POLICY, "no-referrer"),
+            // With `no-referrer`, some browsers would call this node with `Origin: null`.
+            (REFERRER_POLICY, "same-origin"),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         ];
         router.route(path, get(async move || (headers, text).into_response()))

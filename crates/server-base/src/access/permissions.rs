@@ -32,7 +32,7 @@ const FIND: Permission = InTenant(&[AuthServer, Auditor, Support]);
 /// Ends logins of a user.
 const END: Permission = InTenant(&[AuthServer, Support]);
 /// Checks whether access tokens may be used.
-const CHECK: Permission = InTenant(&[AuthServer, ResourceServer]);
+pub(super) const CHECK: Permission = InTenant(&[AuthServer, ResourceServer]);
 /// Reads the settings of a tenant.
 const SETTINGS: Permission = InTenant(&[AuthServer, Auditor, Operator]);
 const OPERATE: Permission = Everywhere(&[Operator]);

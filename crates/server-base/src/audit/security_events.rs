@@ -44,6 +44,9 @@ impl EventLog {
             EventKind::Resumed { .. } if event.erases => {
                 line!(info, event, "resumed", erases = true)
             }
+            EventKind::Suspended { .. } if event.erases => {
+                line!(info, event, "suspended", erases = true)
+            }
             _ if event.erases => line!(info, event, "other", erases = true),
             EventKind::Reuse(reuse) => line!(
                 warn,

@@ -6,6 +6,7 @@ use jeton_core::oauth_client::{self, Client, KeptOauthClient, OauthClient, PAGE}
 use jeton_core::reply::Refusal;
 use jeton_raft::Node;
 use jeton_server_api::grpc::admin::access::merged;
+use jeton_server_api::grpc::admin::owned_streams::release_of_client;
 use jeton_server_api::grpc::method_table::{Call, MethodResult, MethodTable};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_wire::oauth_client::RequestedClient;
@@ -41,9 +42,17 @@ async fn remove_oauth_client(
     call: Call<pb::RemoveOauthClientRequest>,
 ) -> MethodResult<pb::RemoveOauthClientResponse> {
     let (tenant, id) = wire::named(&call.asked.tenant, &call.asked.id, "")?;
-    let set = SetOauthClient { tenant, id, client: None, version: call.asked.version };
+    let version = call.asked.version;
+    let kept = call.read_rows(|rows, _| oauth_client::of(rows, &tenant, &id)).await?;
+    // The streams go first. Receivers need not be registered as clients, so after a crash nothing
+    // would show that this one was removed.
+    let streams = match kept.is_some_and(|kept| kept.version == version) {
+        true => release_of_client(&call, &tenant, &id).await?,
+        false => Vec::new(),
+    };
+    let set = SetOauthClient { tenant, id, client: None, version };
     call.change(Operation::SetOauthClient(Box::new(set))).await?;
-    Ok(pb::RemoveOauthClientResponse {})
+    Ok(pb::RemoveOauthClientResponse { streams })
 }
 
 async fn list_oauth_clients(

@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
 use super::revoke::fresh_name;
-use super::{Authenticated, Endpoints, OAuthError, Unproved, client_caller};
+use super::{Endpoints, OAuthError, Unproved, client_caller};
 use crate::endpoints::settings::GatewayClient;
 use crate::jwt::claims::Claims;
 use crate::jwt::verify::Verified;
@@ -28,48 +28,98 @@ const SKEW_S: f64 = 60.0;
 /// How long an assertion may be valid, in seconds.
 const LIFE_S_MAX: f64 = 3_600.0;
 
-/// The client that signed an assertion for this path. One that changes something is accepted once.
-pub(super) async fn client(sent: Unproved<'_>, assertion: &str) -> Authenticated {
-    let Unproved { endpoints, tenant, request, revokes, deadline } = sent;
+/// Where an assertion was presented.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Use {
+    /// As `client_assertion`: its `iss` is the client (OpenID Connect Core §9).
+    InForm,
+    /// As the bearer token of Global Token Revocation: its `iss` may be the URL of a provider.
+    AsBearer,
+}
+
+/// An assertion that was accepted.
+pub(super) struct Assertion {
+    pub(super) client: Arc<GatewayClient>,
+    /// Its `iss`, if that is the URL of an identity provider.
+    pub(super) provider: Option<String>,
+}
+
+/// Checks an assertion for this path. It is accepted once, at whichever endpoint.
+pub(super) async fn verify(
+    sent: Unproved<'_>,
+    assertion: &str,
+    used: Use,
+) -> Result<Assertion, OAuthError> {
+    let Unproved { endpoints, tenant, request, .. } = sent;
     // Not verified yet: it only says whose keys to take.
     let named = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
     let named = named.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
     let named = named.as_ref().and_then(|claims| claims.get("sub")?.as_str()).unwrap_or_default();
     let verified = endpoints.clients.with_keys(tenant, named).find_map(|client| {
         match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
-            Verified::Signed { claims, .. } => Some((Arc::clone(client), Claims(claims))),
+            Verified::Signed { kind, claims } => Some((Arc::clone(client), kind, Claims(claims))),
             _ => None,
         }
     });
-    let Some((client, claims)) = verified else { return Err(OAuthError::invalid_client()) };
-    let now = endpoints.clients.now().0 as f64 / 1_000.0;
-    let time = |name| claims.seconds(name).ok().flatten();
-    let ends = time("exp").filter(|ends| (now - SKEW_S..now + LIFE_S_MAX).contains(ends));
-    let begins = time("nbf").or(time("iat")).unwrap_or(now);
-    let (Some(ends), true) = (ends, begins < now + SKEW_S) else {
+    let Some((client, kind, claims)) = verified else { return Err(OAuthError::invalid_client()) };
+    if !is_of_assertion(kind.as_deref(), used) {
+        return Err(OAuthError::assertion("has the typ of another kind of token: send JWT"));
+    }
+    let provider = match claims.text("iss") {
+        Some(issuer) if issuer == client.id => None,
+        Some(issuer) if used == Use::AsBearer && issuer.contains("://") => Some(issuer.to_owned()),
+        _ => return Err(OAuthError::assertion("must have the client's id as iss")),
+    };
+    let Some(ends) = end_if_current(&claims, endpoints.clients.now().0 as f64 / 1_000.0) else {
         return Err(OAuthError::assertion("has expired, is not valid yet, or is for over an hour"));
     };
     if !is_for_here(endpoints, &client, &claims, request.uri.path())? {
         let words = "names another server in aud: it must be the tenant's issuer, or this URL";
         return Err(OAuthError::assertion(words));
     }
-    if revokes {
-        let jti = claims.text("jti").ok_or_else(|| OAuthError::assertion("has no jti"))?;
-        let seen = v1::SeenOnceRequest {
-            tenant: client.tenant.clone(),
-            request: Some(fresh_name()?),
-            kind: "client_assertion".to_owned(),
-            issuer: client.id.clone(),
-            key: Bytes::copy_from_slice(&Sha256::digest(jti)[..16]),
-            expires_at_unix_ms: ((ends + SKEW_S) * 1_000.0) as u64,
-        };
-        let caller = client_caller(&client, request, true);
-        let answered = unary::ask(&endpoints.dispatcher, &caller, deadline, seen).await?;
-        if answered.refusal.is_some() {
-            return Err(OAuthError::assertion("was used before: sign a new one for each request"));
-        }
+    let jti = claims.text("jti").ok_or_else(|| OAuthError::assertion("has no jti"))?;
+    use_up(sent, &client, jti, ends).await?;
+    Ok(Assertion { client, provider })
+}
+
+/// Whether a header's `typ` is that of an assertion. The same key may sign other tokens (RFC 8725
+/// §3.11).
+fn is_of_assertion(kind: Option<&str>, used: Use) -> bool {
+    match kind.unwrap_or_default().to_ascii_lowercase().trim_start_matches("application/") {
+        "" | "jwt" | "client-authentication+jwt" => true,
+        "global-token-revocation+jwt" => used == Use::AsBearer,
+        _ => false,
     }
-    Ok(client)
+}
+
+/// The assertion's `exp`, if it is valid now by a clock that differs by up to [`SKEW_S`].
+fn end_if_current(claims: &Claims, now: f64) -> Option<f64> {
+    let (ends, begins) = (claims.seconds("exp").ok()??, claims.seconds("nbf").ok()?);
+    let begins = begins.or(claims.seconds("iat").ok()?).unwrap_or(now);
+    let is_current = (now - SKEW_S..=now + LIFE_S_MAX + SKEW_S).contains(&ends);
+    (is_current && begins <= now + SKEW_S).then_some(ends)
+}
+
+/// Fails if the client has used this `jti` before, at any node.
+async fn use_up(
+    Unproved { endpoints, request, revokes, deadline, .. }: Unproved<'_>,
+    client: &GatewayClient,
+    jti: &str,
+    ends: f64,
+) -> Result<(), OAuthError> {
+    let seen = v1::SeenOnceRequest {
+        tenant: client.tenant.clone(),
+        request: Some(fresh_name()?),
+        kind: "client_assertion".to_owned(),
+        issuer: client.id.clone(),
+        key: Bytes::copy_from_slice(&Sha256::digest(jti)[..16]),
+        expires_at_unix_ms: ((ends + SKEW_S) * 1_000.0) as u64,
+    };
+    let caller = client_caller(client, request, revokes);
+    match unary::ask(&endpoints.dispatcher, &caller, deadline, seen).await?.refusal {
+        Some(_) => Err(OAuthError::assertion("was used before: sign a new one for each request")),
+        None => Ok(()),
+    }
 }
 
 /// Whether the assertion names this server. The header `Host` doesn't count: a caller that got an

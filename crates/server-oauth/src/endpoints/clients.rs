@@ -98,6 +98,14 @@ impl Clients {
         self.clock.wall()
     }
 
+    /// The clients of a tenant in this node's settings.
+    pub(super) fn of_tenant<'c>(
+        &'c self,
+        tenant: &'c TenantId,
+    ) -> impl Iterator<Item = &'c Arc<GatewayClient>> {
+        self.configured.iter().filter(|client| client.tenant == tenant.as_str())
+    }
+
     /// The clients with this id that sign who they are.
     pub(super) fn with_keys<'c>(
         &'c self,

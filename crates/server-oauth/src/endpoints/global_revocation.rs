@@ -7,9 +7,12 @@
 //! | no or wrong authentication | 401 |
 //! | the caller may not revoke other clients' tokens | 403 |
 //! | the body names no user | 400 |
-//! | nothing is known of the user | 404 |
+//! | the user is another provider's, or there is no such tenant | 404 |
 //! | everything that is older has ended, on every node | 204 |
 //! | no quorum | 503, `Retry-After` |
+//!
+//! The store has no list of users, and a user without rows may still have signed access tokens. So
+//! it revokes for any name, and 404 always means that nobody was logged out.
 
 use std::sync::Arc;
 
@@ -21,22 +24,22 @@ use jeton_server_api::http::body::{self, BodyError};
 use jeton_server_api::http::form::Form;
 use jeton_server_api::http::json;
 use jeton_server_api::http::problem::Problem;
-use jeton_server_base::access::{self, Caller, ClientRight};
+use jeton_server_base::access::{self, AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::Action;
-use jeton_server_base::calls::failures::unexecuted;
+use jeton_server_base::calls::failures::{nothing, unexecuted};
 use jeton_server_base::operations::unary;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::rpc::client::Asks as _;
-use jeton_wire::{Failure, Violation, check};
+use jeton_wire::{Violation, check};
 use serde::Deserialize;
 use tokio::time::Instant;
 use tonic::Code;
 
+use super::assertion::{self, Use};
+use super::providers::Provider;
 use super::revoke::fresh_name;
-use super::{
-    Endpoints, OAuthError, Unproved, assertion, authenticate, check_authentication, client_caller,
-};
+use super::{Endpoints, OAuthError, Unproved, authenticate, check_authentication, client_caller};
 
 /// Largest body, in bytes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
@@ -53,7 +56,7 @@ struct GlobalRevocation {
 enum Subject {
     Opaque { id: String },
     Email { email: String },
-    IssSub { sub: String },
+    IssSub { iss: String, sub: String },
 }
 
 /// `POST /t/{tenant}/oauth2/global-token-revocation`.
@@ -71,7 +74,7 @@ pub(super) async fn answer(
     }
     let (endpoints, named) = (&*endpoints, Some(tenant.as_str()));
     let sent = Unproved { endpoints, tenant: named, request: &parts, revokes: true, deadline };
-    let caller = identify(sent).await?;
+    let (caller, provider) = identify(sent, &tenant).await?;
     // Its operations are admitted one by one, and count then.
     let action =
         Action::method(v1::RevokeWhereRequest::PATH).for_clients_with(ClientRight::RevokeAny);
@@ -86,10 +89,16 @@ pub(super) async fn answer(
                        email and iss_sub (RFC 9493)";
         Violation::new("sub_id", problem)
     })?;
-    let (Subject::Opaque { id: subject }
-    | Subject::Email { email: subject }
-    | Subject::IssSub { sub: subject }) = asked.sub_id;
-    let is_known = is_known(endpoints, &tenant, &subject, &caller, deadline).await?;
+    let subject = match asked.sub_id {
+        Subject::Opaque { id: subject } | Subject::Email { email: subject } => subject,
+        Subject::IssSub { iss, sub } => {
+            provider.check_issuer(endpoints, &tenant, &iss)?;
+            sub
+        }
+    };
+    if subject.is_empty() {
+        return Err(Violation::new("sub_id", "must name a user: the name is empty").into());
+    }
     let revocation = v1::RevokeWhereRequest {
         tenant: tenant.to_string(),
         request: Some(fresh_name().map_err(OAuthError::into_failure)?),
@@ -98,67 +107,52 @@ pub(super) async fn answer(
         ..v1::RevokeWhereRequest::default()
     };
     let answered = unary::ask(&endpoints.dispatcher, &caller, deadline, revocation).await?;
-    if answered.refusal.is_some() || !is_known {
-        let words = "this tenant has no session and no token of such a user: sub_id must have the \
-                     name that the authorization server gives it";
-        return Err(unexecuted(Code::NotFound, reason::NOT_FOUND, words).into());
+    match answered.refusal {
+        None => Ok(StatusCode::NO_CONTENT),
+        Some(it) if it.code() == v1::refusal::Code::TenantUnknown => {
+            Err(nothing("nobody was logged out: there is no such tenant").into())
+        }
+        Some(it) => Err(unexecuted(Code::Unavailable, reason::NOT_PROPOSED, it.message).into()),
     }
-    Ok(StatusCode::NO_CONTENT)
 }
 
 /// The caller: an identity with its API key, or an OAuth client.
-async fn identify(sent: Unproved<'_>) -> Result<Arc<Caller>, Problem> {
+async fn identify(
+    sent: Unproved<'_>,
+    tenant: &TenantId,
+) -> Result<(Arc<Caller>, Provider), Problem> {
     let header = sent.request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let (scheme, proof) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
     let proof = proof.trim();
     let is_bearer = scheme.eq_ignore_ascii_case("bearer");
     if is_bearer && !proof.contains('.') {
-        return Ok(access::caller(&sent.request.extensions).at_endpoint(None, true));
+        return Ok((holder_of_key(sent, tenant, proof).await?, Provider::default()));
     }
+    let mut issuer = None;
     let client = match is_bearer {
-        true => assertion::client(sent, proof).await,
+        true => assertion::verify(sent, proof, Use::AsBearer).await.map(|assertion| {
+            issuer = assertion.provider;
+            assertion.client
+        }),
         false => authenticate(sent, &Form::default()).await,
     };
     let client = check_authentication(sent, client).await;
     let client = client.map_err(OAuthError::into_failure)?;
-    Ok(client_caller(&client, sent.request, true))
+    Ok((client_caller(&client, sent.request, true), Provider { client: Some(client), issuer }))
 }
 
-/// Whether the user has, or had lately, a session or a token.
-async fn is_known(
-    endpoints: &Endpoints,
+/// The caller with an API key. The admission checks the key only if access control is on.
+async fn holder_of_key(
+    sent: Unproved<'_>,
     tenant: &TenantId,
-    subject: &str,
-    caller: &Arc<Caller>,
-    until: Instant,
-) -> Result<bool, Failure> {
-    let (tenant, subject) = (tenant.to_string(), subject.to_owned());
-    let filter = v1::FamilyFilter { subject: subject.clone(), ..v1::FamilyFilter::default() };
-    let families = v1::ListFamiliesRequest {
-        tenant: tenant.clone(),
-        filter: Some(filter),
-        page_size: 1,
-        ..v1::ListFamiliesRequest::default()
-    };
-    let families = unary::ask(&endpoints.dispatcher, caller, until, families).await?;
-    use v1::{list_families_response as of_families, list_sessions_response as of_sessions};
-    if let Some(of_families::Outcome::Page(page)) = families.outcome
-        && !(page.families.is_empty() && page.next_page_token.is_empty())
-    {
-        return Ok(true);
+    key: &str,
+) -> Result<Arc<Caller>, Problem> {
+    let access = &sent.endpoints.dispatcher.services().access;
+    let caller = access::caller(&sent.request.extensions);
+    if access.is_on() {
+        return Ok(caller.at_endpoint(None, true));
     }
-    let sessions = v1::ListSessionsRequest {
-        tenant,
-        subject,
-        include_ended: true,
-        page_size: 1,
-        ..v1::ListSessionsRequest::default()
-    };
-    let sessions = unary::ask(&endpoints.dispatcher, caller, until, sessions).await?;
-    Ok(match sessions.outcome {
-        Some(of_sessions::Outcome::Page(page)) => {
-            !(page.sessions.is_empty() && page.next_page_token.is_empty())
-        }
-        _ => false,
-    })
+    let name = access.require_key(v1::RevokeWhereRequest::PATH, &caller, key, tenant).await?;
+    let holder = AuthenticatedClient { name, rights: vec![ClientRight::RevokeAny] };
+    Ok(caller.at_endpoint(Some(holder), true))
 }

@@ -44,6 +44,15 @@ impl GatewayClient {
     }
 }
 
+/// An identity provider whose `sub` of a user is that user's subject in a tenant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SubjectIssuer {
+    /// The tenant.
+    pub tenant: String,
+    /// The provider's `iss`.
+    pub issuer: String,
+}
+
 /// SHA-256 of a client's secret. Can't be printed by accident, compared in constant time.
 #[derive(Clone)]
 pub struct SecretHash(pub [u8; 32]);

@@ -12,6 +12,7 @@ use jeton_core::stream::{self, Delivery, Stream};
 use jeton_core::{identity, read, release};
 use jeton_raft::Node;
 use jeton_server_api::grpc::method_table::{Call, MethodResult, MethodTable};
+use jeton_server_base::access::stream_owners::is_cut_off;
 use jeton_server_base::calls::failures::{nothing, unexecuted, unreadable};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::http_client::is_open;
@@ -23,7 +24,6 @@ use jsonwebtoken::Algorithm;
 use tonic::Code;
 
 use super::Transmitter;
-use super::receiver_auth::OF_CLIENT;
 use crate::jwt::sign;
 use crate::signals::events::{self, UPDATED};
 use crate::signals::outbox::{Outbox, ReadLimit};
@@ -203,7 +203,7 @@ fn check_stream(
         return wrong("stream.owner", problem);
     }
     let is_new_owner = before.is_none_or(|before| before.owner != stream.owner);
-    if is_new_owner && !stream.owner.is_empty() && !stream.owner.starts_with(OF_CLIENT) {
+    if is_new_owner && !stream.owner.is_empty() && !stream.owner.starts_with(Stream::OF_CLIENT) {
         let known = read_state(&services.node, |rows, _| identity::identities(rows))?;
         if known.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
             return wrong("stream.owner", "is no identity: `jeton access list` shows them");
@@ -237,7 +237,15 @@ async fn show(node: &Node, tenant: &TenantId, id: &StreamId) -> Result<pb::Strea
     let (kept, acknowledged) = found.ok_or_else(|| nothing("there is no such stream"))?;
     let outbox = Outbox::read(node, tenant, id, SHOWN, None).await;
     let behind = outbox.map_err(|error| unreadable(&error))?.and_then(|it| it.behind_since());
-    let problem = problem_of(&node.status(), tenant, id);
+    let cut_off = read_state(node, |rows, meta| {
+        Ok(is_cut_off(rows, tenant, id, &kept.stream)?.then(|| pb::DeliveryProblem {
+            all_wait: true,
+            reason: "its owner is removed or suspended, or has no role that may receive".to_owned(),
+            at_unix_ms: meta.clock.0,
+            ..pb::DeliveryProblem::default()
+        }))
+    })?;
+    let problem = cut_off.or_else(|| problem_of(&node.status(), tenant, id));
     Ok(wire::stream_to_pb(tenant, id, &kept, &acknowledged, behind, problem))
 }
 

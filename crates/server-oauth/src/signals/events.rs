@@ -186,7 +186,14 @@ impl<T: ReadTables> EventConverter<'_, T> {
             }
             _ => false,
         };
-        for change in news(entry, false).filter(|change| !is_named(change)) {
+        // An erasure reports to watchers that its subject is not suspended. It enables no account.
+        let is_of_erasure = |change: &Change| {
+            let cuts = |it: &Change| {
+                matches!(it, Change::Cutoff { .. }) && it.subject() == change.subject()
+            };
+            matches!(change, Change::Resumed { .. }) && entry.changes.iter().any(cuts)
+        };
+        for change in news(entry, false).filter(|it| !is_named(it) && !is_of_erasure(it)) {
             for (of, said) in self.change(entry.at, change)? {
                 all.push(SecurityEvent { part: part(change, &of), ..said });
             }

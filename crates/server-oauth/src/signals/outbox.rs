@@ -14,6 +14,7 @@ use jeton_core::limits::{ACKNOWLEDGED_AHEAD_MAX, FEED_KEPT};
 use jeton_core::stream::{self, Acknowledged, Delivery, EventPosition, KeptStream, Status};
 use jeton_core::tables::{ReadTables, TablesError};
 use jeton_raft::Node;
+use jeton_server_base::access::stream_owners::is_cut_off;
 use jeton_server_base::admission::Permit;
 use jeton_wire::Failure;
 use serde_json::{Value, json};
@@ -127,7 +128,8 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     /// Reads the next events for a stream. `before` is what an earlier look has found. Returns
-    /// `None` if there is no such stream, or if the tenant has no issuer.
+    /// `None` if there is no such stream, or if the tenant has no issuer. A stream whose owner may
+    /// not receive events counts as paused.
     pub(crate) async fn read(
         node: &Node,
         tenant: &TenantId,
@@ -136,7 +138,13 @@ impl Outbox {
         before: Option<OutboxRead>,
     ) -> Result<Option<Self>, TablesError> {
         let found = node.view(|rows, meta| {
-            Ok((stream::of(rows, tenant, id)?, issuer::of(rows, tenant)?, meta.clock))
+            let mut found = stream::of(rows, tenant, id)?;
+            if let Some((KeptStream { stream, .. }, _)) = &mut found
+                && is_cut_off(rows, tenant, id, stream)?
+            {
+                stream.status = Status::Paused;
+            }
+            Ok((found, issuer::of(rows, tenant)?, meta.clock))
         })?;
         let (Some((kept, acknowledged)), Some(issuer), now) = found else { return Ok(None) };
         // Events that are acknowledged out of order are stored one by one: send no more than fit.
@@ -467,6 +475,7 @@ mod tests {
             reason: nothing(),
             pairwise: false,
             opaque_subjects: false,
+            redirected: false,
         };
         let item = |(position, hours): &(EventPosition, u64)| Item {
             position: *position,

@@ -20,6 +20,7 @@ use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_core::issuer;
 use jeton_core::stream::{self, Delivery, EventPosition, Status};
 use jeton_core::tables::TablesError;
+use jeton_server_base::access::stream_owners::is_cut_off;
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::http_client::{HttpResponse, Message};
@@ -410,7 +411,18 @@ impl PushDelivery {
             && health.slow.values().all(|(other, _)| *other != user)
     }
 
-    /// Calls the receiver with one event. `None`: the call takes long, and continues beside others.
+    /// Whether the stream and its owner's permission are unchanged. A round of calls, and the wait
+    /// for a turn, may take many seconds.
+    fn is_current(&self, outbox: &Outbox) -> Result<bool, TablesError> {
+        let Outbox { tenant, id, kept, .. } = outbox;
+        self.transmitter.services.node.view(|rows, _| {
+            let version = stream::of(rows, tenant, id)?.map(|(now, _)| now.version);
+            Ok(version == Some(kept.version) && !is_cut_off(rows, tenant, id, &kept.stream)?)
+        })
+    }
+
+    /// Calls the receiver with one event. `None`: the call takes long, and continues beside others,
+    /// or the event must no longer be sent.
     async fn call(
         &self,
         outbox: &Outbox,
@@ -424,6 +436,9 @@ impl PushDelivery {
         // take a general permit from others.
         let own = at_host.turn(health.is_failing()).await;
         let turn = self.turns.everywhere.turn(health.is_failing()).await;
+        if !self.is_current(outbox).map_err(|error| error.to_string())? {
+            return Ok(None);
+        }
         let token = outbox.token(item, now).map_err(|error| error.to_string())?;
         let message = match &outbox.kept.stream.delivery {
             Delivery::Logout { .. } => {

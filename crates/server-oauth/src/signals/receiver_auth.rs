@@ -9,7 +9,8 @@ use std::sync::Arc;
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use jeton_core::ids::TenantId;
-use jeton_core::{issuer, stream};
+use jeton_core::issuer;
+use jeton_core::stream::{self, Stream};
 use jeton_server_base::access::{AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::{Action, Counting, Permit};
 use jeton_server_base::calls::failures::unexecuted;
@@ -25,9 +26,6 @@ use tonic::Code;
 use crate::jwt::claims::Claims;
 use crate::jwt::verify::Verified;
 use crate::signals::Transmitter;
-
-/// What the owner of a stream begins with if it is an OAuth client, and no identity.
-pub(crate) const OF_CLIENT: &str = "client:";
 
 /// The row in the table of permissions for receivers.
 const METHOD: &str = "/ssf";
@@ -53,7 +51,7 @@ impl KnownReceiver {
     /// callers own all streams.
     pub(super) fn owner(&self, services: &Services) -> Result<Arc<str>, Failure> {
         Ok(match &self.client {
-            Some(client) => format!("{OF_CLIENT}{client}").into(),
+            Some(client) => format!("{}{client}", Stream::OF_CLIENT).into(),
             None => services.access.who(&self.caller)?.map(|known| known.name).unwrap_or_default(),
         })
     }

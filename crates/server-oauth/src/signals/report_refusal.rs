@@ -3,6 +3,7 @@
 use jeton_core::ids::UnixMs;
 use jeton_core::limits::ACKNOWLEDGED_AHEAD_MAX;
 use jeton_server_base::audit::{Actor, AuditEvent, Outcome};
+use jeton_server_base::http_client::without_tokens;
 use serde_json::{Value, json};
 use tracing::warn;
 
@@ -34,7 +35,7 @@ impl RefusalCause {
         let field = |name| error.get(name).and_then(Value::as_str).unwrap_or_default();
         let code = CODES.into_iter().find(|code| *code == field("err")).unwrap_or("other");
         let words = format!("{} {}", field("err"), field("description"));
-        let words = words.trim().replace(char::is_control, " ");
+        let words = without_tokens(&words.trim().replace(char::is_control, " "), None);
         Self { code: code.to_owned(), words, is_refused: true }
     }
 }

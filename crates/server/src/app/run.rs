@@ -40,6 +40,7 @@ use crate::port::Port;
 use crate::port::gate::Gate;
 use crate::port::http_server::serve;
 use crate::port::relayed_calls::RelayedCalls;
+use crate::port::web_pages::WebPages;
 use crate::process::open_files;
 use crate::start_error::StartError;
 
@@ -68,6 +69,7 @@ impl App {
             progress: starting.progress(),
             access: Arc::clone(access),
             proxies: Proxies::new(&config.trusted_proxies),
+            pages: Arc::new(WebPages::new(&config.client_advertise, &config.web_origins)),
             open: Arc::default(),
         };
         let open = Arc::clone(&gate.open);
@@ -205,7 +207,8 @@ impl Parts {
         }));
         let (configured, keys) = (config.gateway_clients.clone(), self.client_keys.clone());
         let clients = Clients::new(configured, keys, Arc::clone(&self.clock));
-        let endpoints = Endpoints { dispatcher, clients, token_keys };
+        let subject_issuers = config.subject_issuers.clone();
+        let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers };
         // Set only here.
         let _ = port.set(routes::open(config, endpoints, &transmitter, health));
         transmitter

@@ -14,6 +14,7 @@ use jeton_tls::Mode;
 
 use super::features::advertised;
 use super::{Config, ConfigError, MIB};
+use crate::port::web_pages;
 
 /// A setting that is out of bounds.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +65,7 @@ impl Config {
         faults.all("gateway_clients", super::gateway::problems(&self.gateway_clients));
         faults.all("limits", super::limits::problems(&self.limits));
         faults.all("access_token_keys", super::token_keys::problems(&self.access_token_keys));
+        faults.all("web_origins", self.web_origins.iter().filter_map(|it| web_pages::problem(it)));
         for range in &self.trusted_proxies {
             if let Err(problem) = range.trim().parse::<IpRange>() {
                 faults.add("trusted_proxies", format!("names \"{range}\", which is {problem}"));

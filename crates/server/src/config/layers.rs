@@ -219,7 +219,7 @@ impl Layers {
 fn damage_of(key: &str, text: &str) -> Option<&'static str> {
     match key {
         // TOML, over several lines if one likes.
-        "gateway_clients" | "access_token_keys" => None,
+        "gateway_clients" | "access_token_keys" | "subject_issuers" => None,
         // Blanks between its entries don't matter.
         "join" => damage(text.trim()),
         _ => damage(text),

@@ -6,13 +6,15 @@
 //! 2. **Connections**: a caller that identifies itself gets a place for its connection
 //!    ([`newcomer`]). If none is free, only a few calls are answered at once. The others wait until
 //!    another connection closes.
-//! 3. **Start**: a node that has not started reports its status, accepts the request to form a
+//! 3. **Web pages**: without access control, requests of foreign web pages are refused
+//!    ([`WebPages`]).
+//! 4. **Start**: a node that has not started reports its status, accepts the request to form a
 //!    cluster, and refuses everything else.
-//! 4. **Deadline**: a call whose deadline has passed is refused ([`deadline`]).
-//! 5. **Access**: a caller that may call the method in no tenant is refused before its message is
+//! 5. **Deadline**: a call whose deadline has passed is refused ([`deadline`]).
+//! 6. **Access**: a caller that may call the method in no tenant is refused before its message is
 //!    read.
-//! 6. **Room for the answer**: callers that don't read their answers get no more pages.
-//! 7. **The answer**: its protocol decodes the message, and has each operation admitted.
+//! 7. **Room for the answer**: callers that don't read their answers get no more pages.
+//! 8. **The answer**: its protocol decodes the message, and has each operation admitted.
 //!
 //! Each step refuses with a [`Failure`]. [`port::refuse`] converts it into the format of the
 //! request.
@@ -35,6 +37,7 @@ use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 
+use crate::port::web_pages::WebPages;
 use crate::port::{self, Port};
 
 /// Prefix of the health service's paths.
@@ -52,6 +55,7 @@ pub(crate) struct Gate {
     pub(crate) access: Arc<Access>,
     /// The proxies that may report their callers' addresses.
     pub(crate) proxies: Proxies,
+    pub(crate) pages: Arc<WebPages>,
     /// Set when the node has started. From then on it answers.
     pub(crate) open: Arc<OnceLock<Port>>,
 }
@@ -77,6 +81,11 @@ impl Gate {
 
     /// The steps after that of the connections.
     fn answer_within_limit(&self, request: Request<Body>) -> ResponseFuture {
+        if !self.access.is_on()
+            && let Err(failure) = self.pages.check(&request)
+        {
+            return refuse(&request, failure);
+        }
         let Some(port) = self.open.get() else { return self.answer_before_start(request) };
         if port::is_grpc(&request) && deadline::is_passed(request.headers()) {
             return refuse(&request, deadline::expired());

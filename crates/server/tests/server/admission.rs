@@ -177,9 +177,7 @@ async fn knock(rig: &Rig, door: Door, caller: &Caller, login: &Login, redis: &mu
     let post = async |path: &str, proof: &str, kind: &str, body: String| {
         let headers = [("authorization", proof), ("content-type", kind)];
         let answer = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
-        // Global Token Revocation answers 404 for a user who is logged out already.
-        let is_admitted = answer.status < 300 || answer.body.contains("no token of such a user");
-        if is_admitted { Seen::Admitted } else { Seen::of_error(&answer.body) }
+        if answer.status < 300 { Seen::Admitted } else { Seen::of_error(&answer.body) }
     };
     let api = async |path: &str, body: Value| post(path, &by_key, JSON, body.to_string()).await;
     let global = "/t/acme/oauth2/global-token-revocation";

@@ -31,7 +31,7 @@ use crate::signed::{Signer, published};
 use crate::web::{Answer, call, get, request, written};
 
 const SESSION_REVOKED: &str = "https://schemas.openid.net/secevent/caep/event-type/session-revoked";
-const GLOBAL: &str = "/t/acme/oauth2/global-token-revocation";
+pub const GLOBAL: &str = "/t/acme/oauth2/global-token-revocation";
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
 /// A call with JSON that shows this.
@@ -234,6 +234,7 @@ async fn a_receivers_token_or_key_opens_streams_and_nothing_else() {
     let body = json!({ "stream_id": "mails", "status": "disabled" }).to_string();
     let answer = request(rig.addr, "POST", "/t/acme/ssf/status", &headers, body.as_bytes()).await;
     assert_eq!(answer.status, 415, "{answer:?}");
+    assert_eq!(request(rig.addr, "POST", STREAM, &headers, b"").await.status, 415, "or none");
 
     let waits = json!({ "returnImmediately": false });
     let (polled, ()) =
@@ -264,18 +265,22 @@ async fn start_with_signer(signer: &Signer) -> (Rig, TempDir) {
 
 fn with_signing_client(dir: &Path, keys: &Path) -> Config {
     let mut config = with_clients(config(dir));
-    config.gateway_clients.push(GatewayClient {
-        id: "okta".to_owned(),
+    config.gateway_clients.push(signing_client("okta", keys));
+    config
+}
+
+pub fn signing_client(id: &str, keys: &Path) -> GatewayClient {
+    GatewayClient {
+        id: id.to_owned(),
         tenant: "acme".to_owned(),
         kind: ClientKind::Confidential,
         secret_sha256: None,
         revoke: Reach::Any,
-        introspect: Reach::None,
+        introspect: Reach::Any,
         access_token_kind: None,
         keys: Some(keys.to_owned()),
         certificate: None,
-    });
-    config
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -310,7 +315,7 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
         ("", &bob, 401, ""),
         (WEB, &bob, 403, "may not revoke the tokens of others"),
         (OPS, &json!({ "sub_id": { "format": "phone_number" } }), 400, "must name a user"),
-        (OPS, &json!({ "sub_id": { "format": "opaque", "id": "carol" } }), 404, "no session"),
+        (OPS, &json!({ "sub_id": { "format": "opaque", "id": "" } }), 400, "must name a user"),
     ] {
         let answer = show(&rig, proof, "POST", GLOBAL, body).await;
         assert!(answer.status == status && answer.body.contains(words), "{words}: {answer:?}");
@@ -347,6 +352,72 @@ async fn clients_sign_who_they_are_and_browsers_may_call() {
     let preflight = request(rig.addr, "OPTIONS", REVOKE, &[], b"").await;
     let allowed = preflight.header("access-control-allow-headers").unwrap_or_default();
     assert!(preflight.status == 204 && allowed.contains("Authorization"), "{preflight:?}");
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_assertion_is_the_clients_own_and_good_once_at_whichever_endpoint() {
+    let signer = Signer::new("1", Algorithm::ES256);
+    let (rig, _beside) = start_with_signer(&signer).await;
+    let post = async |path: &str, signed: &str| {
+        let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+        let form = format!("token=abc&client_assertion_type={kind}&client_assertion={signed}");
+        let content = ("Content-Type", "application/x-www-form-urlencoded");
+        request(rig.addr, "POST", path, &[content], form.as_bytes()).await
+    };
+    let now = jsonwebtoken::get_current_timestamp();
+    let cases = [
+        ("JWT", json!({ "iss": null }), 401, "as iss"),
+        ("JWT", json!({ "iss": "https://other.example" }), 401, "as iss"),
+        ("at+jwt", json!({}), 401, "typ"),
+        ("global-token-revocation+jwt", json!({}), 401, "typ"),
+        ("JWT", json!({ "jti": null }), 401, "no jti"),
+        ("JWT", json!({ "nbf": "soon" }), 401, "not valid yet"),
+        ("JWT", json!({ "exp": now + 3_900 }), 401, "over an hour"),
+        ("JWT", json!({ "iat": now + 50, "exp": now + 3_650 }), 200, ""),
+        ("client-authentication+jwt", json!({}), 200, ""),
+    ];
+    let own = |jti: &str| json!({ "iss": "okta", "sub": "okta", "aud": ISSUER, "jti": jti });
+    for (nth, (kind, changes, status, words)) in cases.into_iter().enumerate() {
+        let mut claims = own(&nth.to_string());
+        claims.as_object_mut().expect("one").extend(changes.as_object().expect("one").clone());
+        let answer = post(INTROSPECT, &signer.sign_as(kind, claims)).await;
+        assert!(answer.status == status && answer.body.contains(words), "{changes}: {answer:?}");
+    }
+    let signed = signer.sign(own("once"));
+    assert_eq!(post(INTROSPECT, &signed).await.status, 200);
+    assert_eq!(post(INTROSPECT, &signed).await.status, 401);
+    assert_eq!(post(REVOKE, &signed).await.status, 401);
+    let alice = json!({ "sub_id": { "format": "opaque", "id": "alice" } });
+    assert_eq!(show(&rig, &format!("Bearer {signed}"), "POST", GLOBAL, &alice).await.status, 401);
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_receiver_echoes_of_its_token_and_credential_is_not_reported() {
+    let rig = start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("http://{}/events", listener.local_addr().expect("an address"));
+    let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url,
+                           "authorization_header": "Bearer hunter2-hunter2" });
+    assert_eq!(ask(&rig, "POST", STREAM, &json!({ "delivery": delivery })).await.status, 201);
+    end(&rig, "alice", "one").await;
+    let (stream, _) = timeout(PATIENCE, listener.accept()).await.expect("a call").expect("one");
+    let call = Call::take(stream).await.expect("it is HTTP").expect("a call");
+    let echo = format!("can't read {} of Bearer hunter2-hunter2, or hunter", call.body);
+    call.answer(400, &echo).await.expect("the node waits for it");
+    let reported = async {
+        loop {
+            let tenant = json!({ "tenant": "acme" });
+            let all = done(&rig, "/admin/v1/SignalService/ListStreams", tenant).await;
+            if let Some(reason) = all["streams"][0]["problem"]["reason"].as_str() {
+                return reason.to_owned();
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let reason = timeout(PATIENCE, reported).await.expect("a problem");
+    assert_eq!(reason, "400 Bad Request can't read ….….… of Bearer …, or …");
     rig.stop().await;
 }
 

@@ -864,6 +864,22 @@ async fn an_erased_subject_is_named_no_more_and_its_event_keeps_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_enables_no_account() {
+    let rig = start().await;
+    let id = stream(&rig, json!({})).await;
+    let suspend = json!({ "tenant": "acme", "what": { "subject": "alice" } });
+    done(&rig, "/v1/RevocationService/Suspend", suspend).await;
+    for (subject, is_suspended) in [("alice", true), ("bob", false)] {
+        let erase = json!({ "tenant": "acme", "subject": subject });
+        let erased = done(&rig, "/v1/SubjectService/EraseSubject", erase).await;
+        assert_eq!(erased["stillSuspended"] == true, is_suspended, "{erased}");
+    }
+    let events = format!("{:?}", poll(&rig, &id, json!({})).await.0);
+    assert!(events.contains("account-disabled") && !events.contains("account-enabled"), "{events}");
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_status_list_contains_revocations_and_can_be_cached() {
     let rig = start().await;
     let track = |jti: &str| {

@@ -38,6 +38,11 @@ impl Signer {
 
     /// A token with these claims, and the others that RFC 9068 requires.
     pub fn sign(&self, claims: Value) -> String {
+        self.sign_as("JWT", claims)
+    }
+
+    /// The same with this `typ`.
+    pub fn sign_as(&self, kind: &str, claims: Value) -> String {
         let now = jsonwebtoken::get_current_timestamp();
         let mut all = json!({
             "iss": "https://auth", "aud": ["https://photos"], "sub": "alice", "client_id": "web",
@@ -48,7 +53,7 @@ impl Signer {
         }
         all.as_object_mut().expect("an object").retain(|_, value| !value.is_null());
         let mut header = Header::new(self.algorithm);
-        header.kid = Some(self.id.to_owned());
+        (header.kid, header.typ) = (Some(self.id.to_owned()), Some(kind.to_owned()));
         jsonwebtoken::encode(&header, &all, &self.key).expect("signed")
     }
 }

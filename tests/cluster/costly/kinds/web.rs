@@ -143,10 +143,11 @@ pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
 /// A JWT with many claims. Its signature is right if the algorithm is `EdDSA`.
 fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Result<String> {
     let now = clock_gettime(ClockId::Realtime).tv_sec;
-    let claims = json!({"iss": ISSUER, "aud": ISSUER, "sub": subject, "client_id": "web",
+    let (issuer, kind) = if subject == "signer" { (subject, "JWT") } else { (ISSUER, "at+jwt") };
+    let claims = json!({"iss": issuer, "aud": ISSUER, "sub": subject, "client_id": "web",
         "jti": setup.dice.text(ID_BYTES_MAX), "iat": now, "exp": now + 600,
         "numbers": vec![0; bytes * 3 / 8]});
-    let header = json!({"alg": algorithm, "kid": algorithm, "typ": "at+jwt"});
+    let header = json!({"alg": algorithm, "kid": algorithm, "typ": kind});
     let signed = [header, claims].map(|it: Value| URL_SAFE_NO_PAD.encode(it.to_string())).join(".");
     let signature = match algorithm {
         "EdDSA" => signing_key()?.sign(signed.as_bytes()).as_ref().to_vec(),
@@ -171,7 +172,7 @@ pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.into())
 }
 
-/// Global Token Revocation first searches the user's logins, which are large and have ended.
+/// Global Token Revocation of a user whose logins are large and have ended.
 pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 500).await?;
     let body = json!({"sub_id": {"format": "opaque", "id": setup.subject()}}).to_string();

@@ -8,6 +8,7 @@ use super::issuer::{Hidden, check_address};
 use crate::command::Violation;
 use crate::ids::{Position, StreamId, TenantId, UnixMs};
 use crate::limits;
+use crate::text::hex;
 
 /// How a receiver gets its events.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -91,6 +92,23 @@ pub struct Stream {
     pub pairwise: bool,
     /// Events name users and tokens only as `opaque`.
     pub opaque_subjects: bool,
+    /// An operator created the stream, but its owner has chosen the present address for pushes.
+    pub redirected: bool,
+}
+
+impl Stream {
+    /// What an owner begins with if it is an OAuth client, and no identity.
+    pub const OF_CLIENT: &'static str = "client:";
+    /// A stream that a receiver creates has an id of so many random bytes, in hexadecimal.
+    pub const RANDOM_ID_BYTES: usize = 16;
+
+    /// Whether it exists by its owner's permission, and not by an operator's decision: its owner
+    /// has created or redirected it.
+    #[must_use]
+    pub fn depends_on_owner(&self, id: &StreamId) -> bool {
+        let is_random = hex::decode_array::<{ Self::RANDOM_ID_BYTES }>(id.as_str()).is_some();
+        !self.owner.is_empty() && (is_random || self.redirected)
+    }
 }
 
 /// How far the receiver has acknowledged the events of a stream.

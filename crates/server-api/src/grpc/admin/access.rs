@@ -10,6 +10,7 @@ use jeton_wire::identity::RequestedKey;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, Violation, identity as wire, refusal};
 
+use super::owned_streams::release_of_identity;
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
 pub fn methods(table: MethodTable) -> MethodTable {
@@ -18,13 +19,12 @@ pub fn methods(table: MethodTable) -> MethodTable {
 
 async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::SetIdentityResponse> {
     let asked = wire::asked(call.asked.identity.as_ref())?;
-    let all = call.read_rows(|rows, _| identity::identities(rows)).await?;
-    let before = all.into_iter().find(|(name, _)| *name == asked.name);
-    let before = before.map(|(_, kept)| kept);
+    let before = call.read_rows(|rows, _| identity::of(rows, &asked.name)).await?;
     let version = before.as_ref().map_or(0, |kept| kept.version);
     if version != asked.version {
         return Err(refusal::failure(Refusal::VersionMismatch { version }));
     }
+    let changes_roles = before.as_ref().is_none_or(|kept| kept.identity.grants != asked.grants);
     let keys = before.map(|kept| kept.identity.keys).unwrap_or_default();
     let identity = Identity {
         keys: merged(&call.services.node, "identity.keys", &keys, &asked.keys)?,
@@ -33,18 +33,26 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
     };
     let set = SetIdentity { name: asked.name.clone(), identity: Some(identity.clone()), version };
     let set = Operation::SetIdentity(Box::new(set));
+    let mut streams = Vec::new();
+    if changes_roles {
+        // First those that the change would bring back.
+        streams = release_of_identity(&call, &asked.name).await?;
+    }
     let version = call.change(set).await?;
+    if changes_roles {
+        streams.extend(release_of_identity(&call, &asked.name).await?);
+    }
     let identity = wire::to_pb(&asked.name, &KeptIdentity { identity, version });
-    Ok(pb::SetIdentityResponse { identity: Some(identity) })
+    Ok(pb::SetIdentityResponse { identity: Some(identity), streams })
 }
 
 async fn remove_identity(
     call: Call<pb::RemoveIdentityRequest>,
 ) -> MethodResult<pb::RemoveIdentityResponse> {
     let name = wire::name("name", &call.asked.name)?;
-    let set = SetIdentity { name, identity: None, version: call.asked.version };
+    let set = SetIdentity { name: name.clone(), identity: None, version: call.asked.version };
     call.change(Operation::SetIdentity(Box::new(set))).await?;
-    Ok(pb::RemoveIdentityResponse {})
+    Ok(pb::RemoveIdentityResponse { streams: release_of_identity(&call, &name).await? })
 }
 
 async fn list_identities(

@@ -80,8 +80,10 @@ impl Receiver {
             BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
             BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
         })?;
-        // Any web page can have a browser send a body without a type here, but none with this one.
-        let is_of_page = credentials.headers.contains_key(ORIGIN) && !body.is_empty();
+        // Any web page can have a browser post here without a type, and with the user's
+        // certificate, but not with this type.
+        let is_of_page = credentials.headers.contains_key(ORIGIN)
+            && (parts.method == Method::POST || !body.is_empty());
         let needs_type = credentials.headers.contains_key(CONTENT_TYPE) || is_of_page;
         if needs_type && !body::is_of_type(&credentials.headers, "application/json") {
             return Err(Problem::unsupported_media_type("application/json"));

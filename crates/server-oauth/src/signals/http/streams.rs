@@ -8,6 +8,7 @@ use jeton_core::command::{Operation, SetStream};
 use jeton_core::identity;
 use jeton_core::ids::{StreamId, TenantId};
 use jeton_core::issuer::{Hidden, Issuer, escaped};
+use jeton_core::level::Level;
 use jeton_core::limits::STREAM_ABANDONED_AFTER;
 use jeton_core::stream::{self, Delivery, KeptStream, Status, Stream};
 use jeton_core::text::hex;
@@ -22,7 +23,6 @@ use serde_json::{Map, Value, json};
 
 use super::receiver::{HttpResult, Receiver, json_response, parsed};
 use crate::signals::events::{self, VERIFICATION};
-use crate::signals::receiver_auth::OF_CLIENT;
 
 pub(super) const PUSH: &str = "urn:ietf:rfc:8935";
 pub(super) const POLL: &str = "urn:ietf:rfc:8936";
@@ -195,12 +195,13 @@ fn requested(events: Vec<String>) -> Result<Vec<Arc<str>>, Violation> {
 /// `POST …/ssf/stream`.
 pub(super) async fn create(receiver: Receiver) -> HttpResult {
     let asked: StreamRequest = parsed(&receiver.body)?;
-    let id = StreamId::new(&hex::encode(&random::<16>()?)).map_err(|error| not_created(&error))?;
+    let id = hex::encode(&random::<{ Stream::RANDOM_ID_BYTES }>()?);
+    let id = StreamId::new(&id).map_err(|error| not_created(&error))?;
     let events = requested(asked.events_requested.unwrap_or_default())?;
     let audience = match (&asked.aud, &*receiver.name) {
         (Some(wanted), _) => receiver.audience(wanted)?,
         (None, "") => Arc::from(id.as_str()),
-        (None, name) => Arc::from(name.strip_prefix(OF_CLIENT).unwrap_or(name)),
+        (None, name) => Arc::from(name.strip_prefix(Stream::OF_CLIENT).unwrap_or(name)),
     };
     let method = asked.delivery.as_ref().and_then(|wanted| wanted.method.clone());
     let stream = Stream {
@@ -213,6 +214,7 @@ pub(super) async fn create(receiver: Receiver) -> HttpResult {
         reason: "".into(),
         pairwise: false,
         opaque_subjects: false,
+        redirected: false,
     };
     receiver.set(&id, Some(stream.clone()), 0).await?;
     let mut response = json_response(&receiver.answered(&id, &stream, method));
@@ -248,7 +250,16 @@ pub(super) async fn change(receiver: Receiver, whole: bool) -> HttpResult {
     }
     let method = asked.delivery.as_ref().and_then(|wanted| wanted.method.clone());
     if whole || asked.delivery.is_some() {
-        stream.delivery = receiver.delivery(asked.delivery, Some(&stream.delivery))?;
+        let delivery = receiver.delivery(asked.delivery, Some(&stream.delivery))?;
+        if delivery.url().is_some_and(|url| Some(url) != stream.delivery.url())
+            && !receiver.name.is_empty()
+        {
+            // Older members can't store this.
+            let node = &receiver.transmitter.services.node;
+            let level = read_state(node, |rows, _| Level::in_force(rows))?;
+            stream.redirected = level >= Level::OF_BUDGETS;
+        }
+        stream.delivery = delivery;
     }
     if whole || asked.events_requested.is_some() {
         stream.events = requested(asked.events_requested.unwrap_or_default())?;

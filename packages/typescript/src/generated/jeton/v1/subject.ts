@@ -57,6 +57,8 @@ export interface EraseSubjectResponse {
   nextPageToken: Uint8Array;
   /** Until this time, the store still remembers that the subject was revoked. */
   goneAtUnixMs: bigint;
+  /** The subject was suspended, and still is. The store keeps its name for that, until `Resume`. */
+  stillSuspended: boolean;
 }
 
 /** See SubjectService.GetLoginHistory. */
@@ -392,7 +394,7 @@ export const EraseSubjectRequest: MessageFns<EraseSubjectRequest> = {
 };
 
 function createBaseEraseSubjectResponse(): EraseSubjectResponse {
-  return { erased: 0n, nextPageToken: new Uint8Array(0), goneAtUnixMs: 0n };
+  return { erased: 0n, nextPageToken: new Uint8Array(0), goneAtUnixMs: 0n, stillSuspended: false };
 }
 
 export const EraseSubjectResponse: MessageFns<EraseSubjectResponse> = {
@@ -411,6 +413,9 @@ export const EraseSubjectResponse: MessageFns<EraseSubjectResponse> = {
         throw new globalThis.Error("value provided for field message.goneAtUnixMs of type uint64 too large");
       }
       writer.uint32(24).uint64(message.goneAtUnixMs);
+    }
+    if (message.stillSuspended !== false) {
+      writer.uint32(32).bool(message.stillSuspended);
     }
     return writer;
   },
@@ -450,6 +455,14 @@ export const EraseSubjectResponse: MessageFns<EraseSubjectResponse> = {
             }
 
             message.goneAtUnixMs = reader.uint64() as bigint;
+            continue;
+          }
+          case 4: {
+            if (tag !== 32) {
+              break;
+            }
+
+            message.stillSuspended = reader.bool();
             continue;
           }
         }

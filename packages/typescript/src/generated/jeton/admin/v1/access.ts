@@ -85,7 +85,27 @@ export interface SetIdentityRequest {
 /** See AccessService.SetIdentity. */
 export interface SetIdentityResponse {
   /** The identity, with its new version. */
-  identity: Identity | undefined;
+  identity:
+    | Identity
+    | undefined;
+  /**
+   * The streams that it no longer owns, because it has lost the permission, or because an earlier
+   * identity of this name had them.
+   */
+  streams: ReleasedStream[];
+}
+
+/** A stream of Shared Signals that has lost its owner. */
+export interface ReleasedStream {
+  /** Its tenant. */
+  tenant: string;
+  /** Its id. */
+  id: string;
+  /**
+   * Whether it was disabled, because the owner had created or redirected it. A stream that an
+   * operator created keeps its status.
+   */
+  disabled: boolean;
 }
 
 /** See AccessService.RemoveIdentity. */
@@ -98,6 +118,8 @@ export interface RemoveIdentityRequest {
 
 /** See AccessService.RemoveIdentity. */
 export interface RemoveIdentityResponse {
+  /** The streams that it owned. */
+  streams: ReleasedStream[];
 }
 
 /** See AccessService.ListIdentities. */
@@ -407,13 +429,16 @@ export const SetIdentityRequest: MessageFns<SetIdentityRequest> = {
 };
 
 function createBaseSetIdentityResponse(): SetIdentityResponse {
-  return { identity: undefined };
+  return { identity: undefined, streams: [] };
 }
 
 export const SetIdentityResponse: MessageFns<SetIdentityResponse> = {
   encode(message: SetIdentityResponse, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
     if (message.identity !== undefined) {
       Identity.encode(message.identity, writer.uint32(10).fork()).join();
+    }
+    for (const v of message.streams) {
+      ReleasedStream.encode(v!, writer.uint32(18).fork()).join();
     }
     return writer;
   },
@@ -437,6 +462,82 @@ export const SetIdentityResponse: MessageFns<SetIdentityResponse> = {
             }
 
             message.identity = Identity.decode(reader, reader.uint32());
+            continue;
+          }
+          case 2: {
+            if (tag !== 18) {
+              break;
+            }
+
+            message.streams.push(ReleasedStream.decode(reader, reader.uint32()));
+            continue;
+          }
+        }
+        if ((tag & 7) === 4 || tag === 0) {
+          break;
+        }
+        reader.skip(tag & 7);
+      }
+      return message;
+    } finally {
+      (reader as any).__tsProtoDecodeDepth = previousRecursionDepth;
+    }
+  },
+};
+
+function createBaseReleasedStream(): ReleasedStream {
+  return { tenant: "", id: "", disabled: false };
+}
+
+export const ReleasedStream: MessageFns<ReleasedStream> = {
+  encode(message: ReleasedStream, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    if (message.tenant !== "") {
+      writer.uint32(10).string(message.tenant);
+    }
+    if (message.id !== "") {
+      writer.uint32(18).string(message.id);
+    }
+    if (message.disabled !== false) {
+      writer.uint32(24).bool(message.disabled);
+    }
+    return writer;
+  },
+
+  decode(input: BinaryReader | Uint8Array, length?: number): ReleasedStream {
+    const reader = input instanceof BinaryReader ? input : new BinaryReader(input);
+    const previousRecursionDepth = (reader as any).__tsProtoDecodeDepth ?? 0;
+    if (previousRecursionDepth >= 100) {
+      throw new globalThis.Error("protobuf decode recursion limit exceeded");
+    }
+    (reader as any).__tsProtoDecodeDepth = previousRecursionDepth + 1;
+    try {
+      const end = length === undefined ? reader.len : reader.pos + length;
+      const message = createBaseReleasedStream();
+      while (reader.pos < end) {
+        const tag = reader.uint32();
+        switch (tag >>> 3) {
+          case 1: {
+            if (tag !== 10) {
+              break;
+            }
+
+            message.tenant = reader.string();
+            continue;
+          }
+          case 2: {
+            if (tag !== 18) {
+              break;
+            }
+
+            message.id = reader.string();
+            continue;
+          }
+          case 3: {
+            if (tag !== 24) {
+              break;
+            }
+
+            message.disabled = reader.bool();
             continue;
           }
         }
@@ -513,11 +614,14 @@ export const RemoveIdentityRequest: MessageFns<RemoveIdentityRequest> = {
 };
 
 function createBaseRemoveIdentityResponse(): RemoveIdentityResponse {
-  return {};
+  return { streams: [] };
 }
 
 export const RemoveIdentityResponse: MessageFns<RemoveIdentityResponse> = {
-  encode(_: RemoveIdentityResponse, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+  encode(message: RemoveIdentityResponse, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    for (const v of message.streams) {
+      ReleasedStream.encode(v!, writer.uint32(10).fork()).join();
+    }
     return writer;
   },
 
@@ -534,6 +638,14 @@ export const RemoveIdentityResponse: MessageFns<RemoveIdentityResponse> = {
       while (reader.pos < end) {
         const tag = reader.uint32();
         switch (tag >>> 3) {
+          case 1: {
+            if (tag !== 10) {
+              break;
+            }
+
+            message.streams.push(ReleasedStream.decode(reader, reader.uint32()));
+            continue;
+          }
         }
         if ((tag & 7) === 4 || tag === 0) {
           break;

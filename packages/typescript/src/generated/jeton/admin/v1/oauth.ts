@@ -6,7 +6,7 @@
 
 /* eslint-disable */
 import { BinaryReader, BinaryWriter } from "@bufbuild/protobuf/wire";
-import { ApiKey } from "./access.js";
+import { ApiKey, ReleasedStream } from "./access.js";
 
 export const protobufPackage = "jeton.admin.v1";
 
@@ -86,6 +86,8 @@ export interface RemoveOauthClientRequest {
 
 /** See OauthClientService.RemoveOauthClient. */
 export interface RemoveOauthClientResponse {
+  /** The streams that it owned. */
+  streams: ReleasedStream[];
 }
 
 /** See OauthClientService.ListOauthClients. */
@@ -409,11 +411,14 @@ export const RemoveOauthClientRequest: MessageFns<RemoveOauthClientRequest> = {
 };
 
 function createBaseRemoveOauthClientResponse(): RemoveOauthClientResponse {
-  return {};
+  return { streams: [] };
 }
 
 export const RemoveOauthClientResponse: MessageFns<RemoveOauthClientResponse> = {
-  encode(_: RemoveOauthClientResponse, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+  encode(message: RemoveOauthClientResponse, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    for (const v of message.streams) {
+      ReleasedStream.encode(v!, writer.uint32(10).fork()).join();
+    }
     return writer;
   },
 
@@ -430,6 +435,14 @@ export const RemoveOauthClientResponse: MessageFns<RemoveOauthClientResponse> = 
       while (reader.pos < end) {
         const tag = reader.uint32();
         switch (tag >>> 3) {
+          case 1: {
+            if (tag !== 10) {
+              break;
+            }
+
+            message.streams.push(ReleasedStream.decode(reader, reader.uint32()));
+            continue;
+          }
         }
         if ((tag & 7) === 4 || tag === 0) {
           break;

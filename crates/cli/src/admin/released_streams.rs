@@ -1,0 +1,24 @@
+//! Shows the streams that a command has taken away from their owner.
+
+use jeton_client::admin::ReleasedStream;
+
+use crate::output::Printout;
+
+/// The part of a command's output that names these streams. It is empty if there are none.
+pub(super) fn printout(streams: Vec<ReleasedStream>) -> Printout {
+    if streams.is_empty() {
+        return Printout::default();
+    }
+    let one = |ReleasedStream { tenant, id, disabled, .. }| {
+        let fate = if disabled { "disabled" } else { "stays, since an operator created it" };
+        Printout::default()
+            .row("stream", format!("{id} in {tenant}: {fate}"))
+            .json("tenant", tenant)
+            .json("stream", id)
+            .json("disabled", disabled)
+    };
+    Printout::default().parts("streams", streams.into_iter().map(one)).note(
+        "\nThese streams have no owner now. Delete one with `jeton stream remove`, or hand it over \
+         with `jeton stream set STREAM --owner NAME --status enabled`.",
+    )
+}

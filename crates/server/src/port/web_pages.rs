@@ -1,0 +1,130 @@
+//! Keeps foreign web pages away from a node without access control. Such a node trusts whoever
+//! reaches it, and any page can make a browser on the same machine or network reach it.
+//!
+//! | request | accepted if |
+//! |---|---|
+//! | with `Origin` | the page is this node's own, or the settings name its origin |
+//! | of a browser, without `Origin` | `Host` is a name of this node, or of such an origin |
+//! | of any other program | always, whatever its `Host` |
+//!
+//! An `Origin` that equals `Host` proves nothing: the page's owner can let its name resolve to this
+//! node (DNS rebinding). Addresses, `localhost` and the advertised name can't be used for that.
+
+use std::net::IpAddr;
+
+use jeton_server_base::calls::failures::unexecuted;
+use jeton_wire::Failure;
+use jeton_wire::failure::reason;
+use tonic::Code;
+use tonic::codegen::http::header::{ACCEPT_LANGUAGE, HOST, ORIGIN, REFERER, USER_AGENT};
+use tonic::codegen::http::uri::Authority;
+use tonic::codegen::http::{HeaderMap, Request};
+
+/// How a browser says where a request comes from. `Sec-Fetch-Mode` doesn't show a browser: Node.js
+/// sends it, too.
+const FETCH_SITE: &str = "sec-fetch-site";
+/// So much of a page's name is repeated in a refusal.
+const SHOWN_CHARS_MAX: usize = 128;
+
+/// The web pages that may call this node.
+pub(crate) struct WebPages {
+    /// Where clients reach this node, if a setting names that.
+    advertised: Option<Authority>,
+    origins: Vec<String>,
+}
+
+impl WebPages {
+    pub(crate) fn new(advertised: &str, origins: &[String]) -> Self {
+        let origins = origins.iter().map(|origin| normalized(origin)).collect();
+        Self { advertised: advertised.parse().ok(), origins }
+    }
+
+    /// Fails if a foreign page may have sent this request.
+    pub(crate) fn check<B>(&self, request: &Request<B>) -> Result<(), Failure> {
+        let headers = request.headers();
+        let origin = headers.get(ORIGIN).map(|it| String::from_utf8_lossy(it.as_bytes()));
+        if (origin.is_none() && !is_of_browser(headers)) || is_for_all(request.uri().path()) {
+            return Ok(());
+        }
+        let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let host = host.as_ref().or(request.uri().authority());
+        let page = match origin {
+            Some(origin) if self.accepts_origin(&origin, host, headers) => return Ok(()),
+            Some(origin) => origin.into_owned(),
+            None if host.is_some_and(|host| self.accepts_host(host)) => return Ok(()),
+            None => format!("http://{}", host.map_or("", Authority::as_str)),
+        };
+        let page: String = page.chars().take(SHOWN_CHARS_MAX).collect();
+        let words = format!(
+            "web pages of {page} may not call this node, because it has no access control: add \
+             the origin to the setting web_origins, or set access_control"
+        );
+        Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, words))
+    }
+
+    fn accepts_origin(&self, origin: &str, host: Option<&Authority>, headers: &HeaderMap) -> bool {
+        // A proxy may have replaced `Host`.
+        let is_same_origin = headers.get(FETCH_SITE).is_some_and(|site| site == "same-origin");
+        let is_own_page = |page: Authority| {
+            self.is_own_name(page.host())
+                && (is_same_origin || [host, self.advertised.as_ref()].contains(&Some(&page)))
+        };
+        self.origins.contains(&normalized(origin)) || authority(origin).is_some_and(is_own_page)
+    }
+
+    fn accepts_host(&self, host: &Authority) -> bool {
+        let mut listed = self.origins.iter().filter_map(|origin| authority(origin));
+        self.is_own_name(host.host())
+            || listed.any(|it| it.host().eq_ignore_ascii_case(host.host()))
+    }
+
+    /// Whether no stranger's DNS server decides where this name leads.
+    fn is_own_name(&self, name: &str) -> bool {
+        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || name.eq_ignore_ascii_case("localhost")
+            || self.advertised.as_ref().is_some_and(|it| it.host().eq_ignore_ascii_case(name))
+    }
+}
+
+/// What is wrong with an origin in the settings.
+pub(crate) fn problem(origin: &str) -> Option<String> {
+    let is_origin = authority(&normalized(origin))
+        .is_some_and(|it| !it.host().is_empty() && !it.as_str().contains(['@', '*']));
+    (!is_origin).then(|| {
+        format!("names \"{origin}\", which is no origin: write https://HOST or http://HOST:PORT")
+    })
+}
+
+/// An origin as browsers write it.
+fn normalized(origin: &str) -> String {
+    let origin = origin.trim().trim_end_matches('/').to_ascii_lowercase();
+    let usual_port = if origin.starts_with("https:") { ":443" } else { ":80" };
+    origin.strip_suffix(usual_port).unwrap_or(&origin).to_owned()
+}
+
+/// The host and port of an origin. `null`, the origin of sandboxes and local files, has none.
+fn authority(origin: &str) -> Option<Authority> {
+    origin.strip_prefix("http://").or(origin.strip_prefix("https://"))?.parse().ok()
+}
+
+/// Whether a browser has sent a request without `Origin`, as it does for a `GET` to the page's own
+/// origin. It sends `Sec-Fetch-Site` only by TLS or to `localhost`, and a page can turn `Referer`
+/// off. PowerShell and some monitors call themselves Mozilla, too, but name no language.
+fn is_of_browser(headers: &HeaderMap) -> bool {
+    let is_mozilla = |agent: &[u8]| agent.starts_with(b"Mozilla/");
+    headers.contains_key(FETCH_SITE)
+        || headers.contains_key(REFERER)
+        || (headers.contains_key(ACCEPT_LANGUAGE)
+            && headers.get(USER_AGENT).is_some_and(|agent| is_mozilla(agent.as_bytes())))
+}
+
+/// Whether a path is public, or authenticates its callers itself.
+fn is_for_all(path: &str) -> bool {
+    let parts: Vec<&str> = path.split('/').skip(1).take(4).collect();
+    matches!(
+        parts[..],
+        ["livez" | "readyz" | "openapi.json"]
+            | ["oauth2" | ".well-known", ..]
+            | ["t", _, "oauth2" | "jwks.json" | "status-lists", ..]
+    )
+}
