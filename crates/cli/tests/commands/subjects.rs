@@ -134,7 +134,7 @@ async fn an_erasure_says_that_a_suspension_stays() {
     let text = String::from_utf8_lossy(&erased.stdout);
     let (_, advice) = text.split_once("lift the suspension: jeton ").expect("advice");
     let login = "token create --tenant acme --subject alice --client web";
-    assert_ne!(json(login, &at).await.1, 0);
+    assert_ne!(code(&jeton(login, &at).await), 0);
     assert_eq!(json(advice.trim(), &at).await.1, 0, "{advice}");
     assert_eq!(json(login, &at).await.1, 0);
 }

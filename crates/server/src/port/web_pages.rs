@@ -1,5 +1,5 @@
-//! Keeps foreign web pages away from a node without access control. Such a node trusts whoever
-//! reaches it, and any page can make a browser on the same machine or network reach it.
+//! Keeps foreign web pages away from a node without access control. Such a node trusts every
+//! caller, and any page can make a browser on the same machine or network reach it.
 //!
 //! | request | accepted if |
 //! |---|---|

@@ -2,7 +2,7 @@
 //! or client of the same name doesn't inherit them.
 //!
 //! Each stream is changed by a command of its own, so a crash may leave some with their owner.
-//! Those deliver nothing ([`is_cut_off`]), and are released before the name gets a permission again.
+//! Those deliver nothing ([`is_cut_off`]), and are released before the name gets a role again.
 
 use futures::future::try_join_all;
 use jeton_core::command::{Operation, SetStream};
