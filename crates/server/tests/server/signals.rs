@@ -739,7 +739,10 @@ async fn events_come_in_order_until_they_are_acknowledged() {
     let (again, more) = poll(&rig, &id, json!({ "ack": [names[1]] })).await;
     let sessions: Vec<_> = again.values().map(|it| &it["sub_id"]["session"]["id"]).collect();
     assert!(sessions == ["one", "three"] && !more, "{again:?}");
-    assert_eq!(again[&names[0]], first[&names[0]], "one name, one event");
+    // It is signed anew, perhaps in the next second.
+    let mut resent = again[&names[0]].clone();
+    resent["iat"] = first[&names[0]]["iat"].clone();
+    assert_eq!(resent, first[&names[0]], "one name, one event");
     let errors = json!({ &names[0]: { "err": "invalid_key", "description": "odd" } });
     let ack: Vec<_> = again.keys().skip(1).collect();
     let (rest, _) = poll(&rig, &id, json!({ "ack": ack, "setErrs": errors })).await;
