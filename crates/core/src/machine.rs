@@ -237,6 +237,9 @@ fn mutate<T: Tables>(ctx: &mut Context<'_, T>, command: &Command) -> RowsResult<
     match (operation, &tenant) {
         // The family's own row remembers rotations and touches.
         (Operation::Rotate(command), Some(tenant)) => {
+            if request::is_rotation_before_jump(ctx, tenant, name, command)? {
+                return Ok(ctx.reply(Err(Refusal::StaleRequest)));
+            }
             return rotate::rotate(ctx, tenant, name, command);
         }
         (Operation::Touch(command), Some(tenant)) => {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use crate::codec::{read_row, read_rows};
 use crate::command::{Binding, Presented, RecordKindSettings, RequestName, Rotate};
+use crate::context::clock;
 use crate::error::Error;
 use crate::family::rotate::{self, Presentation, RotationDecision};
 use crate::family::{self, ChainPlace, opaque};
@@ -224,7 +225,8 @@ pub fn record<T: ReadTables>(
     Ok(view::one(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
 
-/// Returns a record that can be deleted, although a suspension may hide it.
+/// Returns a record that can be deleted, although a suspension or a doubted jump of the clock may
+/// hide it.
 ///
 /// # Errors
 /// As for [`record`].
@@ -236,7 +238,7 @@ pub fn record_to_delete<T: ReadTables>(
     key: &KeyDigest,
 ) -> Result<RecordView, Error> {
     let known = open_kind(tables, tenant, kind)?;
-    let rows = known.rows(tables, now);
+    let rows = known.rows(tables, clock::surely(tables, now)?);
     Ok(view::to_delete(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
 

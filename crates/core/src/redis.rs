@@ -33,7 +33,7 @@ mod set;
 mod sorted_set;
 mod string;
 
-pub(crate) use apply::{remove, run, visit};
+pub(crate) use apply::{VISIT_EVERY, remove, run, visit};
 pub use draft::{Draft, KeySource};
 pub(crate) use head::KeyHead;
 pub use read::{KeyPage, answer, find, guard, holds, page};

@@ -2,7 +2,9 @@
 //!
 //! The reply is saved in a row under (tenant, request id), with a digest of the request. It is kept
 //! for twice [`limits::REQUEST_TTL`], so it is still there for every request that is young enough
-//! to be accepted. Refusals are remembered, too: a late copy of a refused request must not succeed.
+//! to be accepted. If the clock jumps, that time begins again, since the ages of requests don't
+//! jump. Refusals are remembered, too: a late copy of a refused request must not succeed.
+//!
 //! The reply's row, its entry in the expiry index and the command's changes are written together. A
 //! crash leaves either all of them or none.
 //!
@@ -19,8 +21,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, encode, read_row};
-use crate::command::{Operation, Part, RequestName};
-use crate::context::{Context, expiry};
+use crate::command::{Operation, Part, RequestName, Rotate};
+use crate::context::Context;
+use crate::context::clock::Jump;
+use crate::context::expiry::{self, VisitResult};
+use crate::context::level::Level;
+use crate::family::rotate::{self, Presentation, RotationDecision};
 use crate::ids::{
     DurationMs, FamilyId, KeyDigest, RecordKind, RequestId, SessionId, TenantId, UnixMs,
 };
@@ -29,7 +35,7 @@ use crate::reply::{Done, Refusal, Reply, RevokedBy, TransactionRun};
 use crate::rows::keys;
 use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult, Tables};
-use crate::tenant::TenantRows;
+use crate::tenant::{Tenant, TenantRows};
 use crate::{family, limits, record, session};
 
 /// How long a reply is remembered.
@@ -40,12 +46,15 @@ const KEYS_REMEMBERED: DurationMs = DurationMs(limits::KEYS_TTL.0 + 60_000);
 
 /// A remembered reply.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(rename = "Remembered")]
 pub(crate) struct Remembered {
     /// Digest of the request.
     request: u128,
     /// What a successful reply reported as active.
     alive: Vec<Alive>,
     pub(crate) reply: Reply,
+    /// Until when it is kept because of a jump of the clock that was undone.
+    pub(crate) kept_until: UnixMs,
 }
 
 /// Something that a successful reply may have reported as active.
@@ -95,12 +104,33 @@ impl Alive {
 }
 
 impl Remembered {
+    /// When it is forgotten, unless the clock jumps.
     pub(crate) fn forgotten_at(&self) -> UnixMs {
-        self.reply.at.plus(match self.reply.outcome {
+        let span = match self.reply.outcome {
             Ok(Done::KeysRan(_)) => KEYS_REMEMBERED,
             _ => REMEMBERED,
-        })
+        };
+        self.reply.at.plus(span).max(self.kept_until)
     }
+
+    /// The same, but later if only a jump of the clock has reached that time.
+    fn ends_at<T: Tables>(&self, ctx: &Context<'_, T>) -> RowsResult<UnixMs> {
+        let end = self.forgotten_at();
+        if ctx.now < end || ctx.level < Level::OF_BUDGETS {
+            return Ok(end);
+        }
+        let kept = Jump::last(ctx.tables)?.and_then(|jump| jump.keeps_reply(self.reply.at));
+        Ok(kept.map_or(end, |kept| kept.max(end)))
+    }
+}
+
+/// Called by the sweep for a reply.
+pub(crate) fn visit<T: Tables>(
+    ctx: &Context<'_, T>,
+    _: &[u8],
+    bytes: &Bytes,
+) -> RowsResult<VisitResult> {
+    Ok(VisitResult::at(decode_row::<Remembered>(bytes)?.ends_at(ctx)?, ctx.now))
 }
 
 /// Digest of a request, without its age and without random values that the node adds.
@@ -135,7 +165,7 @@ pub(crate) fn recall<T: Tables>(
         return Ok(RecallOutcome::Nothing(None));
     };
     let remembered: Remembered = decode_row(&row)?;
-    if ctx.now >= remembered.forgotten_at() || Fault::ForgottenReply.is_planted() {
+    if ctx.now >= remembered.ends_at(ctx)? || Fault::ForgottenReply.is_planted() {
         return Ok(RecallOutcome::Nothing(Some(row)));
     }
     if remembered.request != request {
@@ -151,6 +181,25 @@ pub(crate) fn recall<T: Tables>(
     Ok(RecallOutcome::Reply(remembered.reply))
 }
 
+/// Whether a rotation looks like theft, but may be a retry that its family has forgotten because
+/// the clock has jumped since the first attempt.
+pub(crate) fn is_rotation_before_jump<T: Tables>(
+    ctx: &Context<'_, T>,
+    tenant: &Tenant,
+    request: RequestName,
+    command: &Rotate,
+) -> RowsResult<bool> {
+    if ctx.level < Level::OF_BUDGETS || request.age == DurationMs(0) {
+        return Ok(false);
+    }
+    let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() >= limits::REQUEST_TTL);
+    if jump.and_then(|jump| jump.keeps_reply(ctx.now.minus(request.age))).is_none() {
+        return Ok(false);
+    }
+    let shown = Presentation { command, request, now: ctx.now };
+    Ok(matches!(rotate::decide(ctx.rows_of(tenant), &shown)?.1, RotationDecision::Reuse(_)))
+}
+
 /// Saves the reply to this request. `old` is the row that [`recall`] found.
 pub(crate) fn remember<T: Tables>(
     ctx: &mut Context<'_, T>,
@@ -162,7 +211,7 @@ pub(crate) fn remember<T: Tables>(
     old: Option<&Bytes>,
 ) -> RowsResult<()> {
     let alive = reported_alive(ctx, id, operation, reply)?;
-    let remembered = Remembered { request, alive, reply: reply.clone() };
+    let remembered = Remembered { request, alive, reply: reply.clone(), kept_until: UnixMs(0) };
     let key = keys::reply(id, name.id);
     expiry::put(ctx, key, old, &remembered, remembered.forgotten_at())
 }

@@ -11,6 +11,9 @@
 //! A [`grant`] has a cutoff of its own. A revocation by other criteria is a [`predicate`]. Both
 //! kinds can spare some families and sessions ([`spared`]).
 //!
+//! A cutoff replaces the older one with its key. That one is kept apart ([`replaced`]), so that
+//! answers still name the revocation that came first.
+//!
 //! A tenant's row contains the masks that were ever used. A check looks up only those, in memory.
 
 pub mod access;
@@ -19,7 +22,9 @@ mod ended;
 pub mod feed;
 pub(crate) mod grant;
 pub(crate) mod liveness;
+pub(crate) mod outliving;
 pub(crate) mod predicate;
+pub(crate) mod replaced;
 pub(crate) mod roots;
 mod spared;
 pub(crate) mod suspension;
@@ -28,11 +33,14 @@ pub(crate) mod view;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Except, RequireReauthentication, RevokeWhere};
-use crate::context::{Context, expiry};
+use crate::context::Context;
+use crate::context::expiry::{self, VisitResult};
+use crate::context::level::Level;
 use crate::error::Outcome;
 use crate::ids::{self, DurationMs, Position, UnixMs};
 use crate::limits;
@@ -56,17 +64,39 @@ pub(crate) const IN_FORCE: DurationMs =
 
 /// The newest cutoff with its key.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(rename = "CutoffRow")]
 pub(crate) struct Cutoff {
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
     reason: Option<Arc<str>>,
     spared: Spared,
+    /// If it has replaced others: the position of the first of them.
+    series: Option<Position>,
 }
 
 impl Cutoff {
     pub(crate) fn ends_at(&self) -> UnixMs {
         self.at.plus(IN_FORCE)
     }
+
+    /// Keys of the Redis protocol may never end. The sweep removes the revoked ones before their
+    /// cutoff, but it may be behind the clock. So a cutoff is in force as long as its row exists.
+    fn is_in_force(&self, rows: TenantRows<'_, impl ReadTables>) -> RowsResult<bool> {
+        Ok(rows.now < self.ends_at() || Level::in_force(rows.tables)? >= Level::OF_BUDGETS)
+    }
+}
+
+/// Called by the sweep for a cutoff. That of a whole tenant stays, because it also revokes records
+/// without roots, which may never end.
+pub(crate) fn visit<T: Tables>(
+    ctx: &Context<'_, T>,
+    key: &[u8],
+    bytes: &Bytes,
+) -> RowsResult<VisitResult> {
+    if ctx.level >= Level::OF_BUDGETS && keys::cut_names(key) == Some([None; 4]) {
+        return Ok(VisitResult::Later(ctx.now.plus(IN_FORCE), None));
+    }
+    Ok(VisitResult::at(decode_row::<Cutoff>(bytes)?.ends_at(), ctx.now))
 }
 
 pub(crate) const SUBJECT: u8 = 1;
@@ -93,13 +123,16 @@ pub(crate) fn masked(names: [Option<&str>; 4], mask: u8) -> Option<[Option<&str>
 /// Writes a cutoff under `key` and replaces the older one.
 fn put<T: Tables>(
     ctx: &mut Context<'_, T>,
+    tenant: &Tenant,
     key: Vec<u8>,
     reason: Option<&Arc<str>>,
     spared: Spared,
 ) -> RowsResult<()> {
     let old: Option<Cutoff> = read_row(ctx.tables, &key)?;
-    assert!(old.is_none_or(|old| old.position < ctx.position), "cutoffs only move forward");
-    let cutoff = Cutoff { position: ctx.position, at: ctx.now, reason: reason.cloned(), spared };
+    let (position, at, reason) = (ctx.position, ctx.now, reason.cloned());
+    assert!(old.as_ref().is_none_or(|old| old.position < position), "cutoffs only move forward");
+    let series = old.map_or(Ok(None), |old| replaced::save(ctx, tenant, old))?;
+    let cutoff = Cutoff { position, at, reason, spared, series };
     expiry::write(ctx, key, &cutoff, cutoff.ends_at())
 }
 
@@ -113,7 +146,7 @@ pub(crate) fn mark(
 ) -> RowsResult<Option<Mark>> {
     let Some(cutoff) = read_row::<Cutoff>(rows.tables, key)? else { return Ok(None) };
     let mark = Mark { cause, position: cutoff.position, at: cutoff.at };
-    let hits = rows.now < cutoff.ends_at() && !cutoff.spared.spares_claims(claims);
+    let hits = cutoff.is_in_force(rows)? && !cutoff.spared.spares_claims(claims);
     Ok(hits.then_some(mark))
 }
 
@@ -130,8 +163,8 @@ pub(crate) fn names(
     let names = ids::names(roots.subject, None, roots.device, roots.session);
     for mask in (0..MASKS).filter(|mask| mask & (SUBJECT | SESSION) != 0) {
         let Some(names) = masked(names, mask) else { continue };
-        if let Some(row) = rows.tables.get(&keys::cutoff(rows.id(), mask, names))?
-            && decode_row::<Cutoff>(&row)?.position == killed.position
+        if let Some(newest) = read_row(rows.tables, &keys::cutoff(rows.id(), mask, names))?
+            && replaced::at(rows.tables, rows.id(), newest, killed.position)?.is_some()
         {
             return Ok(true);
         }
@@ -145,7 +178,7 @@ pub(crate) fn cut_by(
     rows: TenantRows<'_, impl ReadTables>,
     roots: &Roots<'_>,
 ) -> RowsResult<Option<RevokedBy>> {
-    let TenantRows { tables, tenant, now } = rows;
+    let TenantRows { tables, tenant, .. } = rows;
     let id = &tenant.id;
     let mut first: Option<(RevocationCause, Cutoff)> = None;
     let mut look = |key: &[u8], compared: Position, cause| {
@@ -155,9 +188,13 @@ pub(crate) fn cut_by(
             false => 0,
         };
         let kills = compared.0 + spared < cutoff.position.0
-            && now < cutoff.ends_at()
+            && cutoff.is_in_force(rows)?
             && !cutoff.spared.spares(roots);
-        if kills && first.as_ref().is_none_or(|(_, first)| cutoff.position < first.position) {
+        if !kills {
+            return Ok(());
+        }
+        let cutoff = replaced::first_to_revoke(tables, id, cutoff, compared, roots)?;
+        if first.as_ref().is_none_or(|(_, first)| cutoff.position < first.position) {
             first = Some((cause, cutoff));
         }
         Ok::<_, TablesError>(())
@@ -248,7 +285,7 @@ fn cut<T: Tables>(
     let mask = mask_of(names);
     let spares = except != Except::default();
     let ended = ended::before(ctx, tenant, &command.matching, spares)?;
-    put(ctx, keys::cutoff(id, mask, names), command.reason.as_ref(), spared)?;
+    put(ctx, tenant, keys::cutoff(id, mask, names), command.reason.as_ref(), spared)?;
     if tenant.cutoff_masks & (1 << mask) == 0 {
         let cutoff_masks = tenant.cutoff_masks | (1 << mask);
         tenant::store(ctx, id, &TenantRow { cutoff_masks, ..tenant.row.clone() })?;
@@ -269,7 +306,7 @@ pub(crate) fn require_reauthentication<T: Tables>(
     let key = keys::reauthentication(id, command.subject.as_str());
     let matching = Criteria { subject: Some(command.subject.clone()), ..Criteria::default() };
     let ended = ended::before(ctx, tenant, &matching, false)?;
-    put(ctx, key, command.reason.as_ref(), Spared::default())?;
+    put(ctx, tenant, key, command.reason.as_ref(), Spared::default())?;
     if !tenant.reauthentications {
         tenant::store(ctx, id, &TenantRow { reauthentications: true, ..tenant.row.clone() })?;
     }

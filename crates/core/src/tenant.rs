@@ -247,6 +247,8 @@ pub(crate) fn set<T: Tables>(
     // If it is not needed, the field stays empty, as in earlier releases.
     changed.older_tokens_until = match outlives && ctx.level >= Level::OF_SIGNALS {
         true => last,
+        // Logins that ended before the setting was lowered may still have such tokens.
+        false if ctx.level >= Level::OF_BUDGETS => tenant.older_tokens_until,
         false => UnixMs::default(),
     };
     store(ctx, &tenant.id, &changed)?;

@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use jeton_core::inspect;
+use jeton_core::ids::{KeyDigest, Position, RecordKind, TenantId};
+use jeton_core::redis::{self, Draft, FoundKey, KeySource};
+use jeton_core::tables::TablesError;
+use jeton_core::tables::digest::row_digest;
+use jeton_core::{inspect, read};
 
-use crate::story::Story;
 use crate::story::store::{Memory, Store as _};
+use crate::story::{self, Story};
 
 const BEFORE: &str = "
 tenant acme
@@ -52,10 +56,39 @@ stream rp
 clock +10s
 rotate old.2";
 
+/// What is only corrected from level 13 on: before the jump, and while the clock is wrong.
+const EXACT: [&str; 2] = [
+    "
+level 13
+put k/value lifetime=90d
+put k/absolute lifetime=90d
+put k/capped idle=60d lifetime=76d
+put k/changed idle=30d lifetime=90d
+put k/extended idle=30d lifetime=90d
+create root lifetime=90d",
+    "
+change k/value value=y
+change k/absolute ends=+80d
+change k/capped value=y
+change k/changed value=y
+change k/extended lifetime=1h
+put k/dated ends=+70d
+put k/dated-idle ends=+70d idle=1h
+put k/twice lifetime=1h
+change k/twice value=y
+create child parent=root
+create grandchild parent=child
+redis owner=a:alice SET a 1
+redis SET b 1 EX 100
+cut subject=frank
+cut subject=frank",
+];
+
 /// The rows after all that, without those that only record the past, such as replies.
-fn rows(jump: &str, end: &str) -> BTreeMap<Bytes, Bytes> {
+fn rows([before, meanwhile]: [&str; 2], jump: &str, end: &str) -> BTreeMap<Bytes, Bytes> {
     let mut story = Story::over(Memory::default());
-    for line in BEFORE.lines().chain([jump]).chain(MEANWHILE.lines()).chain([end]) {
+    let parts = [BEFORE, before, jump, MEANWHILE, meanwhile, end];
+    for line in parts.into_iter().flat_map(str::lines) {
         if !line.is_empty() {
             story.execute(line);
         }
@@ -66,9 +99,14 @@ fn rows(jump: &str, end: &str) -> BTreeMap<Bytes, Bytes> {
 
 #[test]
 fn after_it_was_set_back_the_state_is_as_if_the_clock_had_been_right() {
-    let right = rows("clock +0s", "digest");
+    compare(["", ""]);
+    compare(EXACT);
+}
+
+fn compare(more: [&str; 2]) {
+    let right = rows(more, "clock +0s", "digest");
     for jump in ["clock +2h", "clock +2d", "clock +20d"] {
-        let wrong = rows(jump, "back +0s");
+        let wrong = rows(more, jump, "back +0s");
         for (key, value) in &right {
             let line = inspect::json(key, value);
             let other = wrong.get(key).map(|value| inspect::json(key, value));
@@ -76,4 +114,32 @@ fn after_it_was_set_back_the_state_is_as_if_the_clock_had_been_right() {
         }
         assert_eq!(right.len(), wrong.len(), "after {jump}");
     }
+}
+
+/// The keys of a story, as a script on a node reads them.
+struct KeysOf<'a>(&'a Memory, &'a TenantId);
+
+impl KeySource for KeysOf<'_> {
+    fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError> {
+        Ok(redis::find(self.0, self.0.meta().clock, self.1, 0, name).unwrap())
+    }
+}
+
+/// Nodes read first, and propose no deletion if they find nothing to delete.
+#[test]
+fn nodes_see_something_to_delete_in_what_a_jump_has_expired() {
+    let mut story = Story::over(Memory::default());
+    let before = ["tenant acme", "level 13", "put at/t lifetime=1h", "redis SET s 1 EX 100"];
+    for line in before.into_iter().chain(["clock +40d", "digest"]) {
+        story.execute(line);
+    }
+    let (rows, now) = (story.store(), story.store().meta().clock);
+    let (tenant, kind) = (TenantId::new("acme").unwrap(), RecordKind::new("at").unwrap());
+    let key = KeyDigest(row_digest(b"story", b"t").to_be_bytes());
+    assert!(read::record(rows, now, &tenant, &kind, &key).is_err());
+    assert!(!read::record_to_delete(rows, now, &tenant, &kind, &key).unwrap().expired);
+
+    let mut script = Draft::new(KeysOf(rows, &tenant), now, Position::default());
+    script.run(&story::redis::parse("DEL s", 0).0.unwrap()).unwrap();
+    assert!(!script.is_unchanged());
 }

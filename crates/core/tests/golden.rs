@@ -849,6 +849,29 @@ fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
     assert!(left[0].1.starts_with("01"), "the family's row has its first form again");
 }
 
+#[test]
+fn a_repeated_cutoff_keeps_its_bytes() {
+    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let revoke = |reason: &str| {
+        let subject = Some(SubjectId::new("bob").unwrap());
+        let matching = Criteria { subject, ..Criteria::default() };
+        let revoke = RevokeWhere { matching, reason: Some(reason.into()), ..Default::default() };
+        Operation::RevokeWhere(Box::new(revoke))
+    };
+    let raise = Operation::RaiseLevel(Level::OF_BUDGETS);
+    let asked = [Operation::CreateTenant(tenant), raise, revoke("first"), revoke("second")];
+    let mut replies = Ignored(Vec::new());
+    for (at, operation) in asked.into_iter().enumerate() {
+        let index = LogIndex(at as u64 + 1);
+        machine.apply(&mut tables, index, &entry(at, operation), &mut replies).unwrap();
+    }
+    let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key).ends_with("cutoff"));
+    let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
+    assert_eq!(lines.len(), 2);
+    golden("repeated-cutoff-1.txt", &lines);
+}
+
 /// Tokens contain the indices. So the same tokens must always be shown at the same ones.
 #[test]
 fn indices_in_status_lists_are_spread_and_stay() {

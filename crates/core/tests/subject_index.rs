@@ -267,7 +267,10 @@ fn rotations_new_families_and_rewritten_sessions_cost_the_same_as_without_the_in
         let rotation = counted(&mut state, Operation::Rotate(Box::new(rotate))).1;
         [creation, rotation, counted(&mut state, session()).1].map(|it| (it.reads, it.writes))
     };
-    assert_eq!(work(Level::KNOWN), work(UNINDEXED));
+    let mut expected = work(UNINDEXED);
+    // Not for the index: a creation looks whether a replayed code has denied the family.
+    expected[0].0 += 1;
+    assert_eq!(work(Level::KNOWN), expected);
 }
 
 #[test]

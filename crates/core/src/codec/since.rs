@@ -35,7 +35,12 @@ since! {
     "DeleteRecord" { created: OF_CREATED }
     "RecordVersion" { created: OF_CREATED }
     "RecordRoots" { grant: OF_GRANTS }
-    "RecordRow" { value_kept: OF_GRANTS, idle: OF_GRANTS, last: OF_GRANTS }
+    "RecordRow" {
+        value_kept: OF_GRANTS, idle: OF_GRANTS, last: OF_GRANTS,
+        end_set: OF_BUDGETS, is_end_absolute: OF_BUDGETS, renewed_at: OF_BUDGETS,
+    }
+    "CutoffRow" { series: OF_BUDGETS }
+    "Remembered" { kept_until: OF_BUDGETS }
     "RecordView" { idle: OF_GRANTS }
     "Links" { trail: OF_BUDGETS }
     "SessionRow" { proof: OF_GRANTS }

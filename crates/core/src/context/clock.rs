@@ -5,7 +5,9 @@
 //! machine can't know which. So its clock follows the stamp, and a row records the jump:
 //!
 //! - for [`DOUBTED`], sweeps remove nothing;
-//! - until the next jump, the clock can be set back, but not further than without the jump.
+//! - until the next jump, the clock can be set back, but not further than without the jump. So
+//!   revocations and deletions also reach what has only expired because of the jump;
+//! - replies from before the jump are remembered as if they were new.
 //!
 //! Rows that were written since the jump contain wrong instants. They are corrected together with
 //! the clock ([`crate::maintenance::clock_correction`]). So existing data stays active, and a
@@ -68,12 +70,34 @@ impl Jump {
     pub fn is_doubted(&self, now: UnixMs) -> bool {
         self.span() > DurationMs(0) && now < self.doubted_until
     }
+
+    /// Until when a reply from `at` must be remembered because of the jump, or of a smaller one
+    /// after it. A request's age doesn't jump, so the time for retries begins again.
+    pub(crate) fn keeps_reply(&self, at: UnixMs) -> Option<UnixMs> {
+        let jumped_to = self.doubted_until.minus(DOUBTED);
+        (at < jumped_to).then(|| jumped_to.plus(limits::REQUEST_TTL).plus(limits::REQUEST_TTL))
+    }
 }
 
 /// The time that has certainly been reached, even if the last jump is undone.
 pub(crate) fn surely(tables: &impl ReadTables, now: UnixMs) -> RowsResult<UnixMs> {
     let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now));
     Ok(jump.map_or(now, |jump| jump.without(now)))
+}
+
+/// Whether something that refuses until `end` is in force. A doubted jump does not end it.
+pub(crate) fn lasts(tables: &impl ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
+    Ok(now < end || Level::in_force(tables)? >= Level::OF_BUDGETS && surely(tables, now)? < end)
+}
+
+/// The earliest time to which the clock can be set back. What had not expired by then may become
+/// active again, so revocations and deletions must still reach it.
+pub(crate) fn earliest<T: Tables>(ctx: &Context<'_, T>) -> RowsResult<UnixMs> {
+    if ctx.level < Level::OF_BUDGETS {
+        return Ok(ctx.now);
+    }
+    let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() > DurationMs(0));
+    Ok(jump.map_or(ctx.now, |jump| jump.without(ctx.now)))
 }
 
 /// Advances the clock to an entry's stamp. `ctx` must belong to the entry.

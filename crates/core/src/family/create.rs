@@ -7,17 +7,20 @@
 //! If the family's token was exchanged for another family's token (RFC 8693), that family is its
 //! *parent*. Like a session, the parent ends the family when it ends, and so on down the chain.
 
+use bytes::Bytes;
+
 use super::reclaim::next_visit;
 use super::{FamilyRow, cap, index, opaque, row};
 use crate::command::CreateFamily;
+use crate::context::level::Level;
 use crate::context::{Context, expiry};
 use crate::error::{Error, Outcome};
 use crate::ids::{FamilyId, UnixMs};
 use crate::record::consume;
 use crate::reply::{Done, FamilyCreated, LoginEventKind, Refusal};
 use crate::request::admission;
-use crate::revocation::roots;
-use crate::rows::keys;
+use crate::revocation::{denial, outliving, roots};
+use crate::rows::keys::{self, Root};
 use crate::tables::{ReadTables, Tables};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
@@ -73,11 +76,7 @@ pub(crate) fn create<T: Tables>(
     let key = keys::family(id, command.family);
     // A forgotten row may still exist if the sweep has not removed it yet.
     let old = ctx.tables.get(&key)?;
-    if let Some(old) = &old
-        && ctx.now < super::read(tenant, command.family, old)?.forgotten_at()
-    {
-        return Err(Refusal::AlreadyExists.into());
-    }
+    check_id(ctx, tenant, command, old.as_ref())?;
     if command.opaque && opaque::find(ctx.rows_of(tenant), command.digest)?.is_some() {
         return Err(Refusal::DigestInUse.into());
     }
@@ -104,6 +103,30 @@ pub(crate) fn create<T: Tables>(
     let over_soft_quota = index::count_new(ctx, id, &tenant.settings)?;
     let first = row.head_reply(command.family);
     Ok(Done::FamilyCreated(FamilyCreated { first, evicted, over_soft_quota }))
+}
+
+/// Checks that the id is free. `old` is the row with this id.
+fn check_id<T: Tables>(
+    ctx: &Context<'_, T>,
+    tenant: &Tenant,
+    CreateFamily { family, code, .. }: &CreateFamily,
+    old: Option<&Bytes>,
+) -> Result<(), Error> {
+    let old = old.map(|old| super::read(tenant, *family, old)).transpose()?;
+    let ended_at = old.as_ref().map(|old| old.ends_at());
+    if old.is_some_and(|old| ctx.now < old.forgotten_at())
+        || outliving::is_taken(ctx, tenant, Root::Family(*family), ended_at)?
+    {
+        return Err(Refusal::AlreadyExists.into());
+    }
+    // If an earlier command has consumed the code, it may have been presented again since.
+    if ctx.level >= Level::OF_BUDGETS
+        && code.is_none()
+        && let Some(by) = denial::of_replay(ctx.rows_of(tenant), *family)?
+    {
+        return Err(Refusal::Revoked(by).into());
+    }
+    Ok(())
 }
 
 /// Returns when the parent family expires. Its revocation is checked with all other roots.

@@ -31,6 +31,7 @@ use crate::context::Context;
 use crate::context::expiry::{self, VisitResult};
 use crate::ids::{DurationMs, FamilyId, Generation, Kid, Position, SecretDigest, TenantId, UnixMs};
 use crate::limits;
+use crate::revocation::outliving;
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::TenantRows;
@@ -202,7 +203,7 @@ fn forget<T: Tables>(
 }
 
 /// Called by the sweep for a chain; may visit up to `rows_max` more rows. Digests are not needed
-/// once the family has ended and the retention has passed.
+/// once the family has ended, the retention has passed, and its access tokens have expired.
 pub(crate) fn visit<T: Tables>(
     ctx: &mut Context<'_, T>,
     key: &[u8],
@@ -211,7 +212,8 @@ pub(crate) fn visit<T: Tables>(
     let (id, family, created) = keys::chain_of(key).expect("only chains of their kind are due");
     if let Some(row) = ctx.tables.get(&keys::family(&id, family))? {
         let row = FamilyRow::decode(&row)?;
-        let ends_at = row.ends_at().plus(limits::RETENTION);
+        let kept = outliving::kept_until(ctx, &id, row.dead.is_some(), row.ends_at())?;
+        let ends_at = kept.unwrap_or(row.ends_at().plus(limits::RETENTION));
         if row.created == created && ends_at > ctx.now {
             return Ok(VisitResult::Later(ends_at, None));
         }

@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::context::expiry::VisitResult;
 use crate::ids::UnixMs;
 use crate::limits;
-use crate::revocation::denial;
+use crate::revocation::outliving;
 use crate::rows::keys::{self, Root};
 use crate::tables::{RowsResult, Tables};
 
@@ -18,9 +18,13 @@ pub(crate) fn visit<T: Tables>(
 ) -> RowsResult<VisitResult> {
     let mut row = FamilyRow::decode(bytes)?;
     let (id, family) = keys::family_of(key).expect("only keys of families are of their kind");
+    if let Some(until) = outliving::kept_until(ctx, &id, row.dead.is_some(), row.ends_at())? {
+        let changed = row.head.seal.take().map(|_| row.encode());
+        return Ok(VisitResult::Later(until, changed));
+    }
     if ctx.now >= row.forgotten_at() {
         index::remove(ctx, &id, family, &row)?;
-        denial::outlive(ctx, &id, Root::Family(family), row.idle_expires_at)?;
+        outliving::leave_denial(ctx, &id, Root::Family(family), row.idle_expires_at)?;
         index::count_gone(ctx, &id)?;
         return Ok(VisitResult::Remove);
     }

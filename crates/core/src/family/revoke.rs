@@ -1,17 +1,16 @@
 //! `RevokeFamily`, and `RevokeToken` (RFC 7009): revoke one family.
 
-use std::sync::Arc;
-
 use super::{ChainPlace, LoadedFamily, opaque};
 use crate::command::{RevokeFamily, RevokeToken};
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::Outcome;
-use crate::ids::{FamilyId, TenantId};
+use crate::ids::{FamilyId, TenantId, UnixMs};
 use crate::reply::{Done, EventKind, LoginEventKind, Refusal, RevocationCause, RevokedBy};
 use crate::revocation::liveness::Liveness;
-use crate::tables::{RowsResult, Tables};
-use crate::tenant::Tenant;
+use crate::revocation::outliving;
+use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tenant::{Tenant, TenantRows};
 
 /// Marks a family as revoked. It must not be revoked already.
 pub(crate) fn kill<T: Tables>(
@@ -36,10 +35,13 @@ pub(crate) fn revoke_family<T: Tables>(
     command: &RevokeFamily,
 ) -> Outcome {
     command.check()?;
-    let loaded = super::load(ctx.rows_of(tenant), command.family)?;
-    let Some(loaded) = loaded else { return Ok(Done::NothingToRevoke) };
-    let reason = command.reason.clone();
-    end(ctx, tenant, command.family, loaded, RevocationCause::Family, reason)
+    let rows = outliving::revocable(ctx, tenant)?;
+    let (loaded, then) = (super::load(rows, command.family)?, rows.now);
+    let Some(loaded) = loaded.filter(|loaded| loaded.liveness(then, then) != Liveness::Gone) else {
+        return Ok(Done::NothingToRevoke);
+    };
+    let by = ctx.kills(RevocationCause::Family, command.reason.clone());
+    end(ctx, tenant, then, command.family, loaded, by)
 }
 
 /// Any authenticated ancestor revokes the family just like the head. Another client's token is
@@ -49,10 +51,11 @@ pub(crate) fn revoke_token<T: Tables>(
     tenant: &Tenant,
     command: &RevokeToken,
 ) -> Outcome {
-    let found = opaque::resolve(ctx.rows_of(tenant), &command.token)?;
+    let rows = outliving::revocable(ctx, tenant)?;
+    let (found, then) = (opaque::resolve(rows, &command.token)?, rows.now);
     let Some((token, loaded)) = found else { return Ok(Done::NothingToRevoke) };
     let family = token.family;
-    if loaded.liveness(ctx.now, ctx.now) == Liveness::Gone {
+    if loaded.liveness(then, then) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);
     }
     if command.client != loaded.row.client {
@@ -74,23 +77,21 @@ pub(crate) fn revoke_token<T: Tables>(
             ctx.event(&tenant.id, Some(family), EventKind::Integrity { presented, head });
         }
     }
-    end(ctx, tenant, family, loaded, RevocationCause::Token, None)
+    let by = ctx.kills(RevocationCause::Token, None);
+    end(ctx, tenant, then, family, loaded, by)
 }
 
+/// Revokes a family that was read as of `then`: see [`outliving::revocable`].
 fn end<T: Tables>(
     ctx: &mut Context<'_, T>,
     tenant: &Tenant,
+    then: UnixMs,
     family: FamilyId,
     mut loaded: LoadedFamily,
-    cause: RevocationCause,
-    reason: Option<Arc<str>>,
+    by: RevokedBy,
 ) -> Outcome {
-    if loaded.liveness(ctx.now, ctx.now) == Liveness::Gone {
-        return Ok(Done::NothingToRevoke);
-    }
-    let already = !is_left(ctx, tenant, family, &loaded)?;
+    let already = !is_left(tenant.rows(ctx.tables, then), ctx.level, family, &loaded)?;
     if !already {
-        let by = ctx.kills(cause, reason);
         kill(ctx, &tenant.id, family, &mut loaded, by);
     }
     Ok(Done::Revoked { already })
@@ -99,18 +100,18 @@ fn end<T: Tables>(
 /// Whether there is something left to revoke. A suspension can end, a revocation can't. An expired
 /// family must also be revoked, because a request that began before the expiry may still use it,
 /// and its access tokens may live longer. The same if its session or its parent has expired.
-pub(crate) fn is_left<T: Tables>(
-    ctx: &Context<'_, T>,
-    tenant: &Tenant,
+pub(crate) fn is_left(
+    rows: TenantRows<'_, impl ReadTables>,
+    level: Level,
     family: FamilyId,
     loaded: &LoadedFamily,
 ) -> RowsResult<bool> {
-    Ok(match loaded.liveness(ctx.now, ctx.now) {
+    Ok(match loaded.liveness(rows.now, rows.now) {
         Liveness::Gone => false,
         Liveness::Revoked(by) => {
-            let lasting = ctx.level >= Level::OF_LASTING_REVOCATIONS;
+            let lasting = level >= Level::OF_LASTING_REVOCATIONS;
             // The expiry may hide a later revocation.
-            lasting && by.is_by_clock() && super::killed(ctx.rows_of(tenant), family)?.is_none()
+            lasting && by.is_by_clock() && super::killed(rows, family)?.is_none()
         }
         Liveness::Alive | Liveness::Suspended(_) | Liveness::Expired { .. } => true,
     })

@@ -3,8 +3,9 @@
 //!
 //! In rows that were created since the jump, all instants are corrected. In older rows, only the
 //! instants of later events, and those derived from them, are corrected; the row's own expiry
-//! stays. Instants from an authorization server (`exp` claims) also stay, because that server has
-//! its own clock.
+//! stays. Instants from a caller (`exp` claims, absolute ends of records and keys) also stay,
+//! because the caller has its own clock. But what was written and has ended since the jump stays
+//! ended.
 //!
 //! Entries of the expiry index are corrected together with the rows that they were created with.
 
@@ -17,6 +18,7 @@ use serde::de::DeserializeOwned;
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::SetClockBack;
 use crate::context::clock::Jump;
+use crate::context::level::Level;
 use crate::context::{Context, expiry};
 use crate::error::Outcome;
 use crate::family::FamilyRow;
@@ -25,8 +27,9 @@ use crate::ids::{DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::maintenance::dispatch;
 use crate::record::{self, RecordPath, RecordRow};
-use crate::redis::StoredKey;
+use crate::redis::{self, StoredKey};
 use crate::reply::{Done, Refusal};
+use crate::request::Remembered;
 use crate::revocation::predicate::Predicate;
 use crate::rows::keys::{self, kind};
 use crate::session::SessionRow;
@@ -43,13 +46,11 @@ type CorrectedRow = RowsResult<Option<Vec<u8>>>;
 /// How far the clock is set back, and since when it was wrong.
 #[derive(Clone, Copy)]
 pub(crate) struct ClockCorrection {
-    /// The first wrong instant.
-    from: UnixMs,
-    /// Position of the first entry with a wrong clock.
-    since: Position,
+    jump: Jump,
     by: DurationMs,
     /// The correct time now.
     to: UnixMs,
+    level: Level,
 }
 
 /// Sets the clock back, and corrects everything that was written since it jumped.
@@ -67,7 +68,7 @@ pub(crate) fn set_clock_back<T: Tables>(
         return Err(Refusal::invalid("clock", problem).into());
     }
     let by = ctx.now.since(to);
-    ClockCorrection { from: jump.to, since: jump.since, by, to }.move_rows(ctx)?;
+    ClockCorrection { jump, by, to, level: ctx.level }.move_rows(ctx)?;
     ctx.remove(&keys::clock_jump())?;
     ctx.now = to;
     Ok(Done::ClockSetBack(by))
@@ -91,7 +92,7 @@ impl ClockCorrection {
                 Ok(())
             })?;
         }
-        let due = (keys::expiry_from(self.from), vec![kind::EXPIRY + 1]);
+        let due = (keys::expiry_from(self.jump.to), vec![kind::EXPIRY + 1]);
         each(ctx, due, |ctx, entry, mark| {
             if let Some((mut due, target)) =
                 keys::due_target(entry).map(|(at, key)| (UnixMs(at), key))
@@ -109,7 +110,7 @@ impl ClockCorrection {
 
     /// Corrects an instant if it is wrong. Returns whether it was.
     pub(crate) fn instant(&self, at: &mut UnixMs) -> bool {
-        let never_was = *at >= self.from;
+        let never_was = *at >= self.jump.to;
         if never_was {
             *at = at.minus(self.by);
         }
@@ -120,9 +121,14 @@ impl ClockCorrection {
         at.is_some_and(|at| self.instant(at))
     }
 
+    /// Corrects an end that was set since the jump. An absolute one stays, unless it has passed.
+    fn end(&self, at: &mut UnixMs, is_absolute: bool) -> bool {
+        (!is_absolute || *at <= self.to.plus(self.by)) && self.instant(at)
+    }
+
     /// Whether something was created since the jump.
     pub(crate) fn made(&self, at: Position) -> bool {
-        at >= self.since
+        at >= self.jump.since
     }
 
     /// Whether a row without instants, but with an entry in the expiry index, was created since the
@@ -180,13 +186,29 @@ impl ClockCorrection {
         whole: &mut bool,
     ) -> CorrectedRow {
         change(bytes, |row: &mut StoredKey| {
-            let end = row.end.as_mut().filter(|end| self.made(end.set));
-            *whole = self.perhaps(end.map(|end| &mut end.at));
+            let is_exact = self.level >= Level::OF_BUDGETS;
+            *whole = row.end.as_mut().is_some_and(|end| {
+                let is_absolute = is_exact && end.set == Position::default();
+                let set = if is_absolute { row.changed } else { end.set };
+                self.made(set) && self.end(&mut end.at, is_absolute)
+            });
+            // The sweep must visit a key with an owner before a cutoff of that owner is removed.
+            let is_late = row.due.is_some_and(|due| due > self.to.plus(redis::VISIT_EVERY));
+            *whole |= is_exact && is_late && row.owner.is_some();
             if *whole {
                 self.perhaps(row.due.as_mut());
             }
             *whole
         })
+    }
+
+    /// The row of the jump is removed, so a reply from before it notes how long it must be kept.
+    pub(crate) fn reply(&self, row: &mut Remembered) -> bool {
+        let kept = self.jump.keeps_reply(row.reply.at).filter(|_| self.level >= Level::OF_BUDGETS);
+        let moved = self.instant(&mut row.reply.at);
+        let kept = kept.map(|until| until.minus(self.by)).filter(|it| *it > row.forgotten_at());
+        row.kept_until = kept.unwrap_or(row.kept_until);
+        moved || kept.is_some()
     }
 
     pub(crate) fn tenant(&self, row: &mut TenantRow) -> bool {
@@ -224,7 +246,14 @@ impl ClockCorrection {
             && let Some(parent) = tables.get(&keys::family(&id, parent))?
         {
             let parent = FamilyRow::decode(&parent)?;
-            if !self.made(parent.created) && parent.expires_at == row.expires_at {
+            // A newer parent may have the end from an older root of its own.
+            let has_it_from_older = |parent: &FamilyRow| -> RowsResult<bool> {
+                let looks = self.level >= Level::OF_BUDGETS && parent.created < row.created;
+                Ok(looks && self.ends_with_older_root(tables, key, parent)?)
+            };
+            if parent.expires_at == row.expires_at
+                && (!self.made(parent.created) || has_it_from_older(&parent)?)
+            {
                 return Ok(true);
             }
         }
@@ -277,17 +306,39 @@ impl ClockCorrection {
         let Some((id, kind, name)) = keys::record::record_of(key) else { return Ok(()) };
         let old: RecordRow = decode_row(bytes)?;
         let mut new = old.clone();
-        let mut moved = self.instant(&mut new.created_at);
-        moved |= self.perhaps(new.consumed_at.as_mut());
-        // Every write restarts the record's lifetime.
-        if self.made(new.rooted) {
-            moved |= self.perhaps(new.expires_at.as_mut()) | self.perhaps(new.last.as_mut());
+        self.instant(&mut new.created_at);
+        self.perhaps(new.consumed_at.as_mut());
+        if self.level >= Level::OF_BUDGETS {
+            self.ends_of_record(&mut new);
+        } else if self.made(new.rooted) {
+            self.perhaps(new.expires_at.as_mut());
+            self.perhaps(new.last.as_mut());
         }
-        if moved {
+        if new != old {
             let place = RecordPath { id: &id, kind: &kind, key: &name };
             record::write(ctx, place, Some((bytes, &old)), Some(&new))?;
         }
         Ok(())
+    }
+
+    /// Corrects the end that a caller gave and the last use separately. Either may be older than
+    /// the jump.
+    fn ends_of_record(&self, row: &mut RecordRow) {
+        let mut renewal = row.last_renewal();
+        self.perhaps(renewal.as_mut());
+        let end = if row.idle.is_some() { &mut row.last } else { &mut row.expires_at };
+        if let Some(end) = end
+            && self.made(row.end_set.unwrap_or(row.rooted))
+        {
+            self.end(end, row.is_end_absolute);
+            // No record may last longer than the cutoffs that revoke it.
+            *end = self.to.plus(limits::RECORD_LIFETIME_MAX).min(*end);
+        }
+        match renewal {
+            Some(at) => row.renew(at, self.level),
+            None if row.idle.is_some() => row.expires_at = row.last,
+            None => {}
+        }
     }
 }
 

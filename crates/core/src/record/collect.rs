@@ -3,7 +3,8 @@
 use super::{RecordPath, RecordRow};
 use crate::codec::decode_row;
 use crate::command::CollectExpired;
-use crate::context::Context;
+use crate::context::level::Level;
+use crate::context::{Context, clock};
 use crate::error::Outcome;
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
@@ -20,7 +21,12 @@ pub(crate) fn collect<T: Tables>(
 ) -> Outcome {
     let id = &tenant.id;
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
-    let before = command.before.min(ctx.now.plus(DurationMs(1)));
+    // Like the sweep, this leaves what has only expired because of a doubted jump of the clock.
+    let now = match ctx.level >= Level::OF_BUDGETS {
+        true => clock::surely(ctx.tables, ctx.now)?,
+        false => ctx.now,
+    };
+    let before = command.before.min(now.plus(DurationMs(1)));
     let kind = &command.kind;
     let from = keys::record::kept_from(id, kind, UnixMs(0));
     let to = keys::record::kept_from(id, kind, before);

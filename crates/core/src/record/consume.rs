@@ -34,7 +34,7 @@ use crate::planted::Fault;
 use crate::reply::{
     CodeRefusal, ConsumedRecord, Done, EventKind, Refusal, RevocationCause, RevokedBy,
 };
-use crate::revocation::{denial, grant};
+use crate::revocation::{denial, grant, outliving};
 use crate::tables::{RowsResult, Tables};
 use crate::tenant::Tenant;
 
@@ -98,13 +98,14 @@ fn revoke<T: Tables>(
     tenant: &Tenant,
     family: FamilyId,
 ) -> RowsResult<()> {
-    let Some(mut loaded) = family::load(ctx.rows_of(tenant), family)? else {
+    let rows = outliving::revocable(ctx, tenant)?;
+    let Some(mut loaded) = family::load(rows, family)? else {
         // Earlier releases do nothing here.
         let known = ctx.level >= Level::OF_GRANTS;
         return if known { denial::deny_family(ctx, tenant, family) } else { Ok(()) };
     };
     let dead = loaded.revoked.as_ref().is_some_and(RevokedBy::is_for_ever);
-    let is_left = !dead || family::revoke::is_left(ctx, tenant, family, &loaded)?;
+    let is_left = !dead || family::revoke::is_left(rows, ctx.level, family, &loaded)?;
     if loaded.row.dead.is_none() && is_left {
         let by = ctx.kills(RevocationCause::CodeReplay, None);
         family::revoke::kill(ctx, &tenant.id, family, &mut loaded, by);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{IndexKey, RecordPath, RecordRow};
 use crate::codec::{decode_row, read_row};
 use crate::command::{DeleteRecord, DeleteRecords};
-use crate::context::{Context, expiry};
+use crate::context::{Context, clock, expiry};
 use crate::error::Outcome;
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId};
 use crate::reply::{Done, Refusal};
@@ -52,6 +52,9 @@ pub(crate) fn delete<T: Tables>(
     let named = loaded.as_ref().filter(|loaded| loaded.is_named(command.created));
     let there = named.and_then(|loaded| loaded.there(ctx.now));
     let (Some(loaded), Some(row)) = (named, there) else {
+        if named.is_some() {
+            delete_if_it_may_return(ctx, tenant, command)?;
+        }
         return match (command.version, command.created) {
             (None, None) => Ok(Done::RecordDeleted { existed: false }),
             _ => Err(Refusal::NotFound.into()),
@@ -61,6 +64,24 @@ pub(crate) fn delete<T: Tables>(
     let place = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
     super::write(ctx, place, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
     Ok(Done::RecordDeleted { existed: true })
+}
+
+/// Deletes a record that is only hidden because the clock has jumped. The reply doesn't show it.
+fn delete_if_it_may_return<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    tenant: &Tenant,
+    DeleteRecord { kind, key, version, .. }: &DeleteRecord,
+) -> RowsResult<()> {
+    let earliest = clock::earliest(ctx)?;
+    if earliest < ctx.now
+        && let Some(loaded) = super::load(tenant.rows(ctx.tables, earliest), kind, key)?
+        && let Some(row) = loaded.there(earliest)
+        && version.is_none_or(|version| version == row.version)
+    {
+        let place = RecordPath { id: &tenant.id, kind, key };
+        super::write(ctx, place, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
+    }
+    Ok(())
 }
 
 /// What remains of a deleted record: nothing, or the fact that it was consumed.

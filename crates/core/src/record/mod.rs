@@ -29,7 +29,7 @@ pub(crate) mod view;
 use bytes::Bytes;
 
 use crate::codec::{FORMAT, decode_row, encode, read_row};
-use crate::context::{Context, subject_index};
+use crate::context::{Context, clock, subject_index};
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId, UnixMs};
 use crate::planted::Fault;
 use crate::reply::RevokedBy;
@@ -110,7 +110,10 @@ pub(crate) fn load(
     let Some(bytes) = tables.get(&keys::record(id, kind, key))? else { return Ok(None) };
     let row: RecordRow = decode_row(&bytes)?;
     row.check();
-    let forgotten = row.forgotten_at().is_some_and(|at| now >= at);
+    let forgotten = match row.forgotten_at() {
+        Some(at) if row.consumed_at.is_some() => !clock::lasts(tables, now, at)?,
+        at => at.is_some_and(|at| now >= at),
+    };
     let by = roots::dead_by(rows, &row.roots())?;
     let dead = by.as_ref().is_some_and(RevokedBy::is_for_ever);
     let uncertain = |position| tenant.restored.as_ref().is_some_and(|it| it.cuts(position));
@@ -163,7 +166,7 @@ pub(crate) fn write<T: Tables>(
         }
     }
     let row_key = keys::record(id, kind, key);
-    if old.map(|(_, row)| &row.roots) != new.map(|row| &row.roots) {
+    if old.map(|(_, row)| (&row.roots, row.family)) != new.map(|row| (&row.roots, row.family)) {
         let before = old.map_or_else(Vec::new, |(_, row)| row.names());
         let after = new.map_or_else(Vec::new, RecordRow::names);
         subject_index::update(ctx, &row_key, &before, &after)?;

@@ -3,6 +3,7 @@
 use super::{IndexKey, LoadedRecord, RecordPath, RecordRow, kind};
 use crate::command::{OnExpiry, PutRecord, PutWhen, RecordKey};
 use crate::context::Context;
+use crate::context::level::Level;
 use crate::error::{Error, Outcome};
 use crate::ids::{DurationMs, KeyDigest, Position, UnixMs};
 use crate::planted::Fault;
@@ -160,7 +161,10 @@ fn new_row<T>(
         value_kept: false,
         idle: command.idle,
         last: ends_at.filter(|_| command.idle.is_some()),
+        end_set: None,
+        is_end_absolute: command.ends_at.is_some() && ctx.level >= Level::OF_BUDGETS,
+        renewed_at: None,
     };
-    row.renew(ctx.now);
+    row.renew(ctx.now, ctx.level);
     row
 }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Precondition, RecordRoots};
+use crate::context::level::Level;
 use crate::context::subject_index::NameDigest;
 use crate::ids::{DurationMs, FamilyId, KeyDigest, Position, RecordKind, TenantId, UnixMs};
 use crate::limits;
@@ -56,6 +57,14 @@ pub(crate) struct RecordRow {
     pub(crate) idle: Option<DurationMs>,
     /// When it expires even if it is used. Only set with an idle lifetime.
     pub(crate) last: Option<UnixMs>,
+    /// Position of the command that gave its end, if that was before `rooted`. This and the next
+    /// two fields are only needed when the clock is set back.
+    pub(crate) end_set: Option<Position>,
+    /// Whether the caller gave the end as a time by its own clock, not as a lifetime.
+    pub(crate) is_end_absolute: bool,
+    /// When its idle lifetime was restarted, if `last` has cut that short. Otherwise the time
+    /// follows from `expires_at`.
+    pub(crate) renewed_at: Option<UnixMs>,
 }
 
 /// An additional key for finding a record.
@@ -113,13 +122,25 @@ impl RecordRow {
         }
     }
 
-    /// Restarts the idle lifetime, if there is one. It adds a quarter, so that not every use needs
-    /// a write.
-    pub(crate) fn renew(&mut self, now: UnixMs) {
-        if let Some(idle) = self.idle {
-            let idle_end = now.plus(DurationMs(idle.0 + idle.0 / 4));
+    /// The idle lifetime and a quarter more, so that not every use needs a write.
+    fn idle_span(&self) -> Option<DurationMs> {
+        self.idle.map(|idle| DurationMs(idle.0 + idle.0 / 4))
+    }
+
+    /// Restarts the idle lifetime, if there is one.
+    pub(crate) fn renew(&mut self, now: UnixMs, level: Level) {
+        if let Some(span) = self.idle_span() {
+            let idle_end = now.plus(span);
             self.expires_at = Some(self.last.map_or(idle_end, |last| idle_end.min(last)));
+            let is_cut_short = self.expires_at == self.last;
+            self.renewed_at = (is_cut_short && level >= Level::OF_BUDGETS).then_some(now);
         }
+    }
+
+    /// When the idle lifetime was restarted, if there is one and the row shows it.
+    pub(crate) fn last_renewal(&self) -> Option<UnixMs> {
+        let idle_end = self.expires_at.filter(|_| self.expires_at != self.last);
+        self.renewed_at.or(idle_end.zip(self.idle_span()).map(|(end, span)| end.minus(span)))
     }
 
     /// Whether a use at `now` must be written: otherwise the record might expire before its idle
@@ -133,13 +154,20 @@ impl RecordRow {
         self.expires_at.is_some_and(|at| now >= at)
     }
 
+    /// The family to whose subject it belongs: its root or, if no root leads to a subject, the
+    /// family that it is about.
+    pub(crate) fn owning_family(&self) -> Option<FamilyId> {
+        let RecordRoots { subject, session, family, .. } = &self.roots;
+        family.or(self.family.filter(|_| subject.is_none() && session.is_none()))
+    }
+
     /// The names under which the index by subject lists it.
     pub(crate) fn names(&self) -> Vec<NameDigest> {
-        let RecordRoots { subject, session, family, .. } = &self.roots;
+        let RecordRoots { subject, session, .. } = &self.roots;
         let names = [
             subject.as_ref().map(NameDigest::of_subject),
             session.as_ref().map(NameDigest::of_session),
-            family.map(NameDigest::of_family),
+            self.owning_family().map(NameDigest::of_family),
         ];
         names.into_iter().flatten().collect()
     }

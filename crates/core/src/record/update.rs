@@ -9,6 +9,7 @@ use super::put::{ends_at, index_keys};
 use super::{LoadedRecord, RecordPath};
 use crate::command::UpdateRecord;
 use crate::context::Context;
+use crate::context::level::Level;
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal};
 use crate::tables::Tables;
@@ -59,7 +60,14 @@ pub(crate) fn update<T: Tables>(
         row.expires_at = end;
         row.last = end.filter(|_| row.idle.is_some());
     }
-    row.renew(ctx.now);
+    if ctx.level >= Level::OF_BUDGETS {
+        if end.is_some() {
+            (row.end_set, row.is_end_absolute) = (None, command.ends_at.is_some());
+        } else if command.changes() && old.expires_at.is_some() {
+            row.end_set = old.end_set.or(Some(old.rooted));
+        }
+    }
+    row.renew(ctx.now, ctx.level);
     let place = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
     super::write(ctx, place, Some((&loaded.bytes, old)), Some(&row))?;
     Ok(Done::RecordPut { version: row.version })

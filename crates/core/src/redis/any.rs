@@ -40,6 +40,7 @@ impl AnyCommand {
                 time(keys, name, |end| if *in_seconds { (end.0 + 500) / 1_000 } else { end.0 })?
             }
             Self::SetEnd { name, end, when } => {
+                keys.delete_ended_by(name, EndChange::Set(*end))?;
                 let Some(key) = keys.get(name)? else { return Ok(false.into()) };
                 let (old, change) = (key.end.map(|end| end.at), EndChange::Set(*end));
                 let new = keys.end(change, None).map_or(UnixMs(0), |end| end.at);

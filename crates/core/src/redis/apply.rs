@@ -29,7 +29,7 @@ use crate::tenant::Tenant;
 const SLACK: DurationMs = DurationMs::from_secs(60);
 /// How often the sweep visits a key that belongs to a subject. A revocation is in force for much
 /// longer, but perhaps not until the key ends.
-const VISIT_EVERY: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
+pub(crate) const VISIT_EVERY: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
 /// When the sweep visits a key that has lost its end.
 const NEVER: UnixMs = UnixMs(u64::MAX);
 
@@ -60,7 +60,8 @@ pub(crate) fn run<T: Tables>(
         (true, true) => (Work::COMMAND, Work::COMMAND),
         (true, false) => (Work::COMMAND, Work::STEP),
     };
-    let mut draft = Draft::new(rows, ctx.now, ctx.position).within(max);
+    let new_draft = || Draft::new(rows, ctx.now, ctx.position).within(max).at_level(ctx.level);
+    let mut draft = new_draft();
     let Run { answers, went_too_far } = draft.run_all(&command.steps, enough)?;
     let work = draft.budget().spent();
     if went_too_far && (command.whole || answers.is_empty()) {
@@ -72,7 +73,7 @@ pub(crate) fn run<T: Tables>(
         };
     }
     if went_too_far {
-        draft = Draft::new(rows, ctx.now, ctx.position).within(max);
+        draft = new_draft();
         draft.run_all(&command.steps[..answers.len()], enough)?;
     }
     draft.own(&command.owners);

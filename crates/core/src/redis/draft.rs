@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::row::{FoundKey, KeyEnd, KeyOwner, KeyState, KeyValue, StoredKey, Typed};
 use crate::budget::{Budget, Work};
 use crate::command::{EndChange, NewEnd, RedisCommand, RedisError, RedisKeyGuard};
+use crate::context::level::Level;
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
 use crate::reply::RedisAnswer;
@@ -53,6 +54,8 @@ struct Touched {
     seen: Option<Position>,
     /// Whether `seen` comes from a row. After a flush, no rows are read.
     was_read: bool,
+    /// Whether the key in the row has passed its end.
+    has_ended: bool,
     /// The owner in the row, and whether the key existed.
     owner: Option<(KeyOwner, KeyState)>,
     /// The value has at most this size. Changes in place don't measure it again.
@@ -90,6 +93,7 @@ pub struct Draft<S> {
     /// Bytes of the values that were read.
     read: usize,
     budget: Budget,
+    level: Level,
 }
 
 /// The answers to the first of some commands.
@@ -143,12 +147,17 @@ impl<S: KeySource> Draft<S> {
     pub fn new(source: S, now: UnixMs, position: Position) -> Self {
         let (touched, flushed) = (BTreeMap::new(), None);
         let budget = Budget::new(Work::COMMAND);
-        Self { source, now, position, touched, flushed, read: 0, budget }
+        Self { source, now, position, touched, flushed, read: 0, budget, level: Level::KNOWN }
     }
 
     /// The same draft with another budget than that of a command.
     pub(super) fn within(self, max: Work) -> Self {
         Self { budget: Budget::new(max), ..self }
+    }
+
+    /// The same draft with the rules of another level than the newest.
+    pub(super) fn at_level(self, level: Level) -> Self {
+        Self { level, ..self }
     }
 
     /// The budget of all its commands together.
@@ -227,8 +236,9 @@ impl<S: KeySource> Draft<S> {
     #[must_use]
     pub fn is_unchanged(&self) -> bool {
         let is_same = |touched: &Touched| {
-            // Deleting what isn't there changes nothing, unless its subject is only suspended.
-            let was_absent = touched.seen.is_none() && touched.owner.is_none();
+            // Deleting what isn't there changes nothing, unless it may return.
+            let may_return = touched.owner.is_some() || touched.has_ended;
+            let was_absent = touched.seen.is_none() && !may_return;
             !touched.is_changed || was_absent && touched.key.is_none()
         };
         self.flushed.is_none() && self.touched.values().all(is_same)
@@ -287,6 +297,7 @@ impl<S: KeySource> Draft<S> {
                 // An owner has cutoffs and suspensions.
                 let roots = Work::rows(if owner.is_some() { 2 } else { 0 });
                 self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
+                touched.has_ended = end.is_some_and(|end| end.at <= self.now);
                 touched.owner = owner.clone().map(|owner| (owner, state));
                 if state == KeyState::Exists {
                     self.read += bytes;
@@ -358,6 +369,9 @@ impl<S: KeySource> Draft<S> {
         growth: usize,
         edit: impl FnOnce(&mut V) -> Result<(A, bool), RedisError>,
     ) -> Result<A, Stop> {
+        if growth == 0 {
+            self.delete_ended(name)?;
+        }
         if self.get(name)?.is_none() || !self.has_room(name, growth)? {
             return self.edit_copy(name, edit);
         }
@@ -416,8 +430,27 @@ impl<S: KeySource> Draft<S> {
         Ok(deleted.is_some())
     }
 
+    /// For commands that remove a key or a part of it: deletes the row of a key that has ended. It
+    /// would return unchanged if the clock was set back.
+    pub(super) fn delete_ended(&mut self, name: &Bytes) -> Result<(), Stop> {
+        let touched = self.touch(name)?;
+        if touched.has_ended && touched.key.is_none() && self.level >= Level::OF_BUDGETS {
+            self.delete(name)?;
+        }
+        Ok(())
+    }
+
+    /// The same for commands that set an end, if that has passed.
+    pub(super) fn delete_ended_by(&mut self, name: &Bytes, change: EndChange) -> Result<(), Stop> {
+        match self.end(change, None) {
+            Some(end) if end.at <= self.now => self.delete_ended(name),
+            _ => Ok(()),
+        }
+    }
+
     /// Sets or removes the end of a key.
     pub(super) fn set_end(&mut self, name: &Bytes, change: EndChange) -> Result<bool, Stop> {
+        self.delete_ended_by(name, change)?;
         let Some(old) = self.get(name)?.map(|key| key.end) else { return Ok(false) };
         let end = self.end(change, old);
         if end == old {

@@ -95,6 +95,7 @@ fn take<S: KeySource>(
     name: &Bytes,
     choose: impl for<'a> FnOnce(&'a Sorted, &Budget) -> Members<'a>,
 ) -> Result<Vec<(Bytes, f64)>, Stop> {
+    keys.delete_ended(name)?;
     let (Some(sorted), budget) = keys.all_of(name, Work::visited)? else { return Ok(Vec::new()) };
     let taken = choose(sorted, budget).into_iter().map(|(member, score)| (member.clone(), score));
     let taken: Vec<_> = taken.collect();

@@ -43,6 +43,7 @@ impl TextCommand {
                 if *only_new { true.into() } else { RedisAnswer::Ok }
             }
             Self::GetDelete { name } => {
+                keys.delete_ended(name)?;
                 let text = RedisAnswer::text(keys.value(name)?);
                 if text != RedisAnswer::Nil {
                     keys.delete(name)?;

@@ -21,7 +21,7 @@
 use crate::ids::{FamilyId, Position, SessionId, UnixMs};
 use crate::reply::{RevocationCause, RevokedBy};
 use crate::revocation::suspension::{self, Suspended};
-use crate::revocation::{self, MASKS, denial};
+use crate::revocation::{self, MASKS, denial, outliving};
 use crate::rows::keys::{self, Root};
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRows;
@@ -249,15 +249,15 @@ impl<T: ReadTables> RevocationFacts for TenantRows<'_, T> {
             if let Some(denied) = denial::in_force(*self, &key)? {
                 return Ok(Some(denied.mark(RevocationCause::Family)));
             }
-            let denied = denial::in_force(*self, &keys::denied_family(self.id(), family))?;
-            return Ok(denied.map(|denial| denial.mark(RevocationCause::CodeReplay)));
+            return Ok(denial::of_replay(*self, family)?.as_ref().map(Mark::from));
         };
         let row = family::read(self.tenant, family, &row)?;
-        if self.now >= row.forgotten_at() {
-            let denied = denial::outliving(*self, Root::Family(family), row.idle_expires_at)?;
-            return Ok(denied.map(|denial| denial.mark(RevocationCause::Family)));
-        }
         let suspended = row.suspended.clone().map(Suspended::by);
+        if self.now >= row.forgotten_at() {
+            let denied = outliving::denial(*self, Root::Family(family), row.idle_expires_at)?;
+            let denied = denied.map(|denial| denial.mark(RevocationCause::Family));
+            return Ok(denied.or(suspended.as_ref().map(Mark::from)));
+        }
         Ok(row.dead.or(suspended).as_ref().map(Mark::from))
     }
 
@@ -275,7 +275,7 @@ impl<T: ReadTables> RevocationFacts for TenantRows<'_, T> {
         };
         let row = session::read(self.tenant, &session, &row)?;
         if self.now >= row.forgotten_at() {
-            let denied = denial::outliving(*self, Root::Session(&session), row.idle_expires_at)?;
+            let denied = outliving::denial(*self, Root::Session(&session), row.idle_expires_at)?;
             return Ok(denied.map(|denial| denial.mark(RevocationCause::Session)));
         }
         Ok(row.dead.as_ref().map(Mark::from))

@@ -7,16 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_row};
 use crate::command::RevokeAccessToken;
-use crate::context::level::Level;
 use crate::context::{Context, clock, expiry};
 use crate::error::Outcome;
-use crate::ids::{FamilyId, Position, TenantId, UnixMs};
+use crate::ids::{FamilyId, Position, UnixMs};
+use crate::limits;
 use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy};
 use crate::revocation::access::Mark;
-use crate::rows::keys::{self, Root};
+use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::{Tenant, TenantRows};
-use crate::{family, limits, session};
 
 /// A denied access token.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,8 +43,8 @@ pub(crate) fn in_force(
     rows: TenantRows<'_, impl ReadTables>,
     key: &[u8],
 ) -> RowsResult<Option<Denial>> {
-    let denial: Option<Denial> = read_row(rows.tables, key)?;
-    Ok(denial.filter(|denial| rows.now < denial.until))
+    let Some(denial) = read_row::<Denial>(rows.tables, key)? else { return Ok(None) };
+    Ok(clock::lasts(rows.tables, rows.now, denial.until)?.then_some(denial))
 }
 
 /// Denies all access tokens of a family that was never created in this store.
@@ -65,42 +64,13 @@ pub(crate) fn deny_family<T: Tables>(
     Ok(())
 }
 
-/// Access tokens may last longer than the row of their family or session, which expired at
-/// `ended_at`. If the family or session was revoked, this returns a denial until the last token has
-/// expired.
-pub(crate) fn outliving(
+/// Returns the replay of a code that has denied the access tokens of a family before its creation.
+pub(crate) fn of_replay(
     rows: TenantRows<'_, impl ReadTables>,
-    root: Root<'_>,
-    ended_at: UnixMs,
-) -> RowsResult<Option<Denial>> {
-    if rows.now >= rows.tenant.tokens_end(ended_at) {
-        return Ok(None);
-    }
-    let killed = match root {
-        Root::Family(family) => family::killed(rows, family)?,
-        Root::Session(session) => session::killed(rows, session, Position(u64::MAX))?,
-    };
-    let denial = killed.map(|by| {
-        let until = rows.tenant.tokens_end(by.at.min(ended_at));
-        Denial { position: by.position, at: by.at, until }
-    });
-    Ok(denial.filter(|denial| rows.now < denial.until))
-}
-
-/// Saves that denial before the row of a family or session is removed.
-pub(crate) fn outlive<T: Tables>(
-    ctx: &mut Context<'_, T>,
-    id: &TenantId,
-    root: Root<'_>,
-    ended_at: UnixMs,
-) -> RowsResult<()> {
-    let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
-    if ctx.level >= Level::OF_SIGNALS
-        && let Some(denial) = outliving(ctx.rows_of(&tenant), root, ended_at)?
-    {
-        expiry::write(ctx, keys::denied_root(id, root), &denial, denial.until)?;
-    }
-    Ok(())
+    family: FamilyId,
+) -> RowsResult<Option<RevokedBy>> {
+    let denial = in_force(rows, &keys::denied_family(rows.id(), family))?;
+    Ok(denial.map(|denial| denial.killed_by(RevocationCause::CodeReplay)))
 }
 
 /// Returns when an access token has expired on all clocks. No access token may expire after `last`.

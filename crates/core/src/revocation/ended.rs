@@ -1,8 +1,7 @@
 //! Lists what a cutoff ended, for the receivers of event streams (see [`crate::signals::stream`]).
 //!
-//! A cutoff writes no row for what it ends, and a later cutoff replaces it. So it would be
-//! impossible to find out afterwards which of them ended a session. If the tenant has streams, this
-//! list is therefore saved with the cutoff.
+//! A cutoff writes no row for what it ends, and receivers may ask when the ended rows are gone. If
+//! the tenant has streams, this list is therefore saved with the cutoff.
 
 use serde::{Deserialize, Serialize};
 

@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use super::Cutoff;
 use super::spared::Spared;
+use super::{Cutoff, outliving};
 use crate::codec::read_row;
 use crate::command::{Except, RevokeGrant};
 use crate::context::Context;
@@ -59,19 +59,21 @@ fn end<T: Tables>(
     cause: RevocationCause,
 ) -> RowsResult<()> {
     let index = keys::family_index(&tenant.id, keys::index::GRANT, &[grant.as_str()]);
+    let then = outliving::revocable(ctx, tenant)?.now;
     for found in index::scan(ctx.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
         if ctx.tables.is_spent() {
             ctx.event(&tenant.id, Some(found.family), EventKind::FamilyRevoked { cause });
             continue;
         }
-        let loaded = family::load(ctx.rows_of(tenant), found.family)?;
+        let rows = tenant.rows(ctx.tables, then);
+        let loaded = family::load(rows, found.family)?;
         let Some(mut loaded) = loaded.filter(|loaded| loaded.row.created == found.created) else {
             continue;
         };
-        if family::revoke::is_left(ctx, tenant, found.family, &loaded)? {
+        if family::revoke::is_left(rows, ctx.level, found.family, &loaded)? {
             let by = ctx.kills(cause, reason.cloned());
             family::revoke::kill(ctx, &tenant.id, found.family, &mut loaded, by);
         }
     }
-    super::put(ctx, keys::grant_cut(&tenant.id, grant), reason, Spared::default())
+    super::put(ctx, tenant, keys::grant_cut(&tenant.id, grant), reason, Spared::default())
 }

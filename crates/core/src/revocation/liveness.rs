@@ -1,8 +1,7 @@
 //! Decides whether a family or a session is active. All other rules about them come after this.
 //!
-//! A family or session ends with the first of its causes, and its retention starts then. The store
-//! keeps only the newest cutoff of a key. So if a cutoff is repeated, answers may again name a
-//! cause that they no longer contained. Nothing ever becomes active again.
+//! A family or session ends with the first of its causes, and its retention starts then. Nothing
+//! ever becomes active again.
 
 use crate::ids::UnixMs;
 use crate::limits;

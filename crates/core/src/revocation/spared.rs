@@ -32,7 +32,8 @@ fn earlier(
     let names = matching.keys();
     let found: Option<Cutoff> =
         read_row(rows.tables, &keys::cutoff(rows.id(), mask_of(names), names))?;
-    Ok(found.filter(|found| rows.now < found.ends_at()))
+    let Some(found) = found else { return Ok(None) };
+    Ok(found.is_in_force(rows)?.then_some(found))
 }
 
 /// Families and sessions, each with the position of its creation.
@@ -79,6 +80,15 @@ impl Spared {
             }
             let loaded = loaded.without_suspension();
             if loaded.liveness(now, now) != Liveness::Alive || spared.has_family(*family) {
+                continue;
+            }
+            // The earlier cutoff did not match this family, but may have revoked records that are
+            // bound to it. They would become active again.
+            if let Some(earlier) = &earlier
+                && loaded.row.origin < earlier.position
+                && !earlier.spared.spares(&loaded.row.roots(*family))
+                && Level::in_force(rows.tables)? >= Level::OF_BUDGETS
+            {
                 continue;
             }
             if let Some(bound) = &loaded.row.session

@@ -11,14 +11,14 @@
 
 use bytes::Bytes;
 
-use super::ended;
 use super::predicate::{self, Predicate, Stage};
+use super::{ended, outliving};
 use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, SweepRevocation};
 use crate::context::{Context, expiry, subject_index};
 use crate::error::Outcome;
 use crate::family::{self, FamilyRow};
-use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId};
+use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId, UnixMs};
 use crate::reply::{Done, EventKind};
 use crate::rows::keys::{self, SessionIndex, kind};
 use crate::session::{self, SessionRow};
@@ -252,6 +252,11 @@ fn sweep_rows<T: Tables>(
     Ok((looked, marked))
 }
 
+/// Whether nothing can depend on the mark of a login that answers forget at `at`.
+fn is_forgotten<T: Tables>(ctx: &Context<'_, T>, tenant: &Tenant, at: UnixMs) -> RowsResult<bool> {
+    Ok(ctx.now >= at && outliving::revocable(ctx, tenant)?.now >= at)
+}
+
 /// Marks a family's row as revoked if a predicate matches. Returns whether it did.
 fn mark_family<T: Tables>(
     ctx: &mut Context<'_, T>,
@@ -268,7 +273,7 @@ fn mark_family<T: Tables>(
     let mut row = FamilyRow::decode(&bytes)?;
     // A new family may have the same id since. It has its own entry in the index.
     let another = created.is_some_and(|created| created != row.created);
-    if another || row.dead.is_some() || ctx.now >= row.forgotten_at() {
+    if another || row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);
     }
     let hit = predicate::hit_by(tenant, &row.facts(), &row.roots(family));
@@ -304,7 +309,7 @@ fn mark_session<T: Tables>(
     let key = keys::session(id, &session);
     let Some(bytes) = source.row(ctx.tables, &key, found)? else { return Ok(false) };
     let mut row: SessionRow = decode_row(&bytes)?;
-    if row.dead.is_some() || ctx.now >= row.forgotten_at() {
+    if row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);
     }
     let hit = predicate::hit_by(tenant, &row.facts(&session), &row.roots(&session));

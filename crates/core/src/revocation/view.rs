@@ -3,7 +3,7 @@
 use super::predicate::Predicate;
 use super::spared::Spared;
 use super::sweep::{Candidates, hits_sessions};
-use super::{Cutoff, created, mask_of};
+use super::{created, mask_of, replaced};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
 use crate::error::Error;
@@ -66,8 +66,8 @@ fn cutoff(
         let Change::Cutoff { subject, client, device, session, except } = change else { continue };
         let matching = Criteria { subject, client, device, session, ..Criteria::default() };
         let names = matching.keys();
-        let row: Option<Cutoff> = read_row(tables, &keys::cutoff(id, mask_of(names), names))?;
-        let row = row.filter(|row| row.position == revocation);
+        let newest = read_row(tables, &keys::cutoff(id, mask_of(names), names))?;
+        let row = newest.map_or(Ok(None), |newest| replaced::at(tables, id, newest, revocation))?;
         return Ok(Some(RevocationView {
             revocation,
             at: entry.at,
@@ -121,8 +121,7 @@ pub enum MatchScope {
     /// is active or suspended.
     Would(Except),
     /// What the revocation at this position revoked: everything that matches itself and has this
-    /// revocation as its first cause. The result stays the same until the matched rows are removed
-    /// or a newer cutoff with the same keys is created.
+    /// revocation as its first cause. The result stays the same until the matched rows are removed.
     Has(Position),
 }
 

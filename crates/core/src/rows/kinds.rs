@@ -32,7 +32,7 @@ macro_rules! every_kind {
             /// A cutoff. Pinned.
             0x03 CUTOFF cutoff [tenant, cutoff] [crate::revocation::Cutoff]
                 clock [moves |by, row| by.instant(&mut row.at)]
-                person [named |row| row.position] backup [kept] due [ends |row| row.ends_at()]
+                person [named |row| row.position] backup [kept] due [by crate::revocation::visit]
             /// The suspension of a subject, client or tenant. Pinned.
             0x04 SUSPENSION suspension [tenant, suspension]
                 [crate::revocation::suspension::Suspended]
@@ -95,8 +95,8 @@ macro_rules! every_kind {
                 due [by crate::family::reclaim::visit]
             /// A remembered reply.
             0x41 REPLY reply [tenant, request] [crate::request::Remembered]
-                clock [moves |by, row| by.instant(&mut row.reply.at)]
-                person [nobody] backup [out] due [ends |row| row.forgotten_at()]
+                clock [moves |by, row| by.reply(row)]
+                person [nobody] backup [out] due [by crate::request::visit]
             /// An entry of the expiry index.
             0x42 EXPIRY expiry [no_tenant, millis due_unix_ms, target] [()]
                 clock [stays "moves with its target"]
@@ -192,6 +192,11 @@ macro_rules! every_kind {
                 [crate::maintenance::personal_data::backfill::Backfill]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::maintenance::personal_data::backfill::visit]
+            /// A cutoff that a newer one with the same key has replaced.
+            0x5c REPLACED_CUTOFF replaced_cutoff [tenant, number series, number position]
+                [crate::revocation::replaced::ReplacedCutoff]
+                clock [moves |by, row| by.instant(&mut row.cutoff.at) && by.instant(&mut row.until)]
+                person [nobody] backup [kept] due [ends |row| row.until]
             /// The requests of earlier rotations of a family.
             0x5e TRAIL_PAGE trail_page [tenant, family, number page]
                 [crate::family::trail::TrailPage]

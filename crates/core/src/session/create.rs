@@ -7,8 +7,8 @@ use crate::context::{Context, expiry};
 use crate::error::Outcome;
 use crate::reply::{Done, Refusal, SessionCreated};
 use crate::request::admission;
-use crate::revocation::{self, suspension};
-use crate::rows::keys;
+use crate::revocation::{self, outliving, suspension};
+use crate::rows::keys::{self, Root};
 use crate::tables::Tables;
 use crate::tenant::Tenant;
 
@@ -31,12 +31,17 @@ pub(crate) fn create<T: Tables>(
     if let Some(by) = revocation::cut_by(ctx.rows_of(tenant), &roots)? {
         return Err(Refusal::Revoked(by).into());
     }
-    if super::load(ctx.rows_of(tenant), &command.session)?.is_some() {
-        return Err(Refusal::AlreadyExists.into());
-    }
     // A forgotten row may still exist if the sweep has not removed it yet.
     let key = keys::session(&tenant.id, &command.session);
-    expiry::write(ctx, key, &row, next_visit(&row, ctx.now))?;
+    let bytes = ctx.tables.get(&key)?;
+    let old = bytes.as_ref().map(|old| super::read(tenant, &command.session, old)).transpose()?;
+    let ended_at = old.as_ref().map(SessionRow::ends_at);
+    if old.is_some_and(|old| ctx.now < old.forgotten_at())
+        || outliving::is_taken(ctx, tenant, Root::Session(&command.session), ended_at)?
+    {
+        return Err(Refusal::AlreadyExists.into());
+    }
+    expiry::put(ctx, key, bytes.as_ref(), &row, next_visit(&row, ctx.now))?;
     index::enter(ctx, index::of_subject(&tenant.id, &command.subject, &command.session), &row)?;
     Ok(Done::SessionCreated(SessionCreated {
         expires_at: row.expires_at,

@@ -10,6 +10,7 @@ use crate::error::Outcome;
 use crate::limits;
 use crate::reply::{Done, EventKind, RevocationCause, SessionEnded};
 use crate::revocation::liveness::Liveness;
+use crate::revocation::outliving;
 use crate::tables::Tables;
 use crate::tenant::Tenant;
 
@@ -20,9 +21,10 @@ pub(crate) fn end<T: Tables>(
 ) -> Outcome {
     let id = &tenant.id;
     command.check()?;
-    let loaded = super::load(ctx.rows_of(tenant), &command.session)?;
+    let rows = outliving::revocable(ctx, tenant)?;
+    let loaded = super::load(rows, &command.session)?;
     let Some(mut loaded) = loaded else { return Ok(Done::NothingToRevoke) };
-    if loaded.liveness(ctx.now) == Liveness::Gone {
+    if loaded.liveness(rows.now) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);
     }
     let most = limits::NOTIFIED_CLIENTS_MAX;

@@ -57,6 +57,20 @@ pub(super) fn enter<T: Tables>(
     Ok(true)
 }
 
+/// Keeps an index entry at least until `until`, because the sweep keeps its session that long.
+pub(super) fn keep<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    key: Vec<u8>,
+    until: UnixMs,
+) -> RowsResult<()> {
+    match read_row::<IndexRow>(ctx.tables, &key)? {
+        Some(entry) if entry.forgotten_at < until => {
+            ctx.write(key, &IndexRow { forgotten_at: until, ..entry })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Adds `client` to a session, because one of the client's families is bound to it.
 ///
 /// Refused if the session has too many clients. Then nothing is changed.

@@ -27,7 +27,7 @@ use crate::ids::{Position, SessionId, SubjectId, UnixMs};
 use crate::limits;
 use crate::reply::{Refusal, RevocationCause, RevokedBy};
 use crate::revocation::liveness::Liveness;
-use crate::revocation::{self, denial, predicate, roots, suspension};
+use crate::revocation::{self, denial, outliving, predicate, roots, suspension};
 use crate::rows::keys::{self, Root};
 use crate::tables::{ReadTables, RowsResult, Tables};
 use crate::tenant::{Tenant, TenantRows};
@@ -121,12 +121,14 @@ pub(crate) fn visit<T: Tables>(
     bytes: &Bytes,
 ) -> RowsResult<VisitResult> {
     let mut row: SessionRow = decode_row(bytes)?;
+    let names = keys::tenant_of(key).zip(keys::session_of(key));
+    let (id, session) = names.expect("only keys of sessions are of their kind");
+    if let Some(until) = outliving::kept_until(ctx, &id, row.dead.is_some(), row.ends_at())? {
+        index::keep(ctx, index::of_subject(&id, &row.subject, &session), until)?;
+        return Ok(VisitResult::Later(until, None));
+    }
     if ctx.now >= row.forgotten_at() {
-        if let Some((id, _)) = keys::split_tenant(key)
-            && let Some(session) = keys::session_of(key)
-        {
-            denial::outlive(ctx, &id, Root::Session(&session), row.idle_expires_at)?;
-        }
+        outliving::leave_denial(ctx, &id, Root::Session(&session), row.idle_expires_at)?;
         return Ok(VisitResult::Remove);
     }
     let changed = tidy(&mut row, ctx.now).then(|| encode(&row));

@@ -95,7 +95,7 @@ impl SessionRow {
     }
 
     /// When it ended or will expire. Cutoffs are not considered, because they can move.
-    fn ends_at(&self) -> UnixMs {
+    pub(super) fn ends_at(&self) -> UnixMs {
         self.dead.as_ref().map_or(self.idle_expires_at, |by| by.at.min(self.idle_expires_at))
     }
 

@@ -232,6 +232,7 @@ impl<S: Store> Story<S> {
             0x11 => "flushes",
             0x56 => "redis keys",
             0x57 => "by subject",
+            0x5c => "replaced cutoffs",
             _ => "others",
         };
         let counts = counts.iter().map(|(byte, count)| format!("{}={count}", kind(byte)));

@@ -130,13 +130,18 @@ pub(super) fn first_root(
     tables: &impl ReadTables,
     row: Candidate<'_>,
 ) -> RowsResult<Option<NameDigest>> {
-    let (roots, Candidate { id, subject, .. }) = (decode_row::<RecordRow>(row.bytes)?.roots, row);
+    let (record, Candidate { id, subject, .. }) = (decode_row::<RecordRow>(row.bytes)?, row);
+    let (roots, mut family) = (&record.roots, record.owning_family());
+    // Earlier releases only know a record's roots.
+    if family != roots.family && Level::in_force(tables)? < Level::OF_BUDGETS {
+        family = None;
+    }
     Ok(if roots.subject.as_ref() == Some(subject) {
         Some(NameDigest::of_subject(subject))
     } else if has_session(tables, id, subject, roots.session.as_ref())? {
         roots.session.as_ref().map(NameDigest::of_session)
-    } else if has_family(tables, id, subject, roots.family)? {
-        roots.family.map(NameDigest::of_family)
+    } else if has_family(tables, id, subject, family)? {
+        family.map(NameDigest::of_family)
     } else {
         None
     })

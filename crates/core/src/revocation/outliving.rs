@@ -1,0 +1,116 @@
+//! Logins that are over for answers, but must still be revocable, and stay revoked.
+//!
+//! Answers forget a family or session one [retention](limits::RETENTION) after its end. Its access
+//! tokens may last longer, and the login itself is active again if a jump of the clock is undone.
+//!
+//! | while its access tokens last | see |
+//! |---|---|
+//! | the sweep keeps its indexes and attributes, unless it is marked as revoked | [`kept_until`] |
+//! | revocations still find it | [`revocable`] |
+//! | a denial takes the place of its row if it was revoked | [`leave_denial`] |
+//! | no new login gets its id | [`is_taken`] |
+
+use crate::context::level::Level;
+use crate::context::{Context, clock, expiry};
+use crate::ids::{Position, TenantId, UnixMs};
+use crate::revocation::denial::{self, Denial};
+use crate::rows::keys::{self, Root};
+use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tenant::{Tenant, TenantRows};
+use crate::{family, limits, session};
+
+/// When the last access token of a login is issued. A request that waited may still rotate a family
+/// after its expiry.
+fn last_issue(ended_at: UnixMs) -> UnixMs {
+    ended_at.plus(limits::REQUEST_TTL)
+}
+
+/// Until when the sweep must leave an unmarked login as it is, if its retention has passed.
+pub(crate) fn kept_until<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    is_marked: bool,
+    ended_at: UnixMs,
+) -> RowsResult<Option<UnixMs>> {
+    if ctx.level < Level::OF_BUDGETS || is_marked || !ended_at.passed(limits::RETENTION, ctx.now) {
+        return Ok(None);
+    }
+    let until = ctx.tenant(id)?.map(|tenant| tenant.tokens_end(last_issue(ended_at)));
+    Ok(until.filter(|until| ctx.now < *until))
+}
+
+/// The rows as a revocation sees them: at a time so early that no login is forgotten that may still
+/// be used. That is the present, unless access tokens last long or the clock has jumped.
+pub(crate) fn revocable<'a, T: Tables>(
+    ctx: &'a Context<'_, T>,
+    tenant: &'a Tenant,
+) -> RowsResult<TenantRows<'a, T>> {
+    if ctx.level < Level::OF_BUDGETS {
+        return Ok(ctx.rows_of(tenant));
+    }
+    let earliest = clock::earliest(ctx)?;
+    let ttl = match earliest < tenant.older_tokens_until.plus(limits::ACCESS_SKEW) {
+        true => limits::ACCESS_TTL_MAX,
+        false => tenant.settings.access_ttl_max,
+    };
+    let ended_at = earliest.minus(ttl).minus(limits::ACCESS_SKEW).minus(limits::REQUEST_TTL);
+    Ok(tenant.rows(ctx.tables, ended_at.plus(limits::RETENTION).min(ctx.now)))
+}
+
+/// Whether access tokens of a forgotten login with this id may still be in use. They would count as
+/// those of a new login. `ended_at` is from its row, if that still exists.
+pub(crate) fn is_taken<T: Tables>(
+    ctx: &Context<'_, T>,
+    tenant: &Tenant,
+    root: Root<'_>,
+    ended_at: Option<UnixMs>,
+) -> RowsResult<bool> {
+    if ctx.level < Level::OF_BUDGETS {
+        return Ok(false);
+    }
+    if let Some(ended_at) = ended_at {
+        return Ok(clock::earliest(ctx)? < tenant.tokens_end(last_issue(ended_at)));
+    }
+    // Most tenants have no access tokens that last longer than the retention, and need not look.
+    let may_be_denied = ctx.now < tenant.last_token(ctx.now.minus(limits::RETENTION));
+    Ok(may_be_denied
+        && denial::in_force(ctx.rows_of(tenant), &keys::denied_root(&tenant.id, root))?.is_some())
+}
+
+/// If a forgotten login, which expired at `ended_at`, was revoked: a denial until its last access
+/// token has expired.
+pub(crate) fn denial(
+    rows: TenantRows<'_, impl ReadTables>,
+    root: Root<'_>,
+    ended_at: UnixMs,
+) -> RowsResult<Option<Denial>> {
+    let counts_late_ones = Level::in_force(rows.tables)? >= Level::OF_BUDGETS;
+    let issued_at = if counts_late_ones { last_issue(ended_at) } else { ended_at };
+    if !clock::lasts(rows.tables, rows.now, rows.tenant.tokens_end(issued_at))? {
+        return Ok(None);
+    }
+    let killed = match root {
+        Root::Family(family) => family::killed(rows, family)?,
+        Root::Session(session) => session::killed(rows, session, Position(u64::MAX))?,
+    };
+    let Some(by) = killed else { return Ok(None) };
+    let until = rows.tenant.tokens_end(by.at.min(issued_at));
+    let denial = Denial { position: by.position, at: by.at, until };
+    Ok(clock::lasts(rows.tables, rows.now, until)?.then_some(denial))
+}
+
+/// Saves that denial before the row of a family or session is removed.
+pub(crate) fn leave_denial<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    root: Root<'_>,
+    ended_at: UnixMs,
+) -> RowsResult<()> {
+    let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
+    if ctx.level >= Level::OF_SIGNALS
+        && let Some(denial) = denial(ctx.rows_of(&tenant), root, ended_at)?
+    {
+        expiry::write(ctx, keys::denied_root(id, root), &denial, denial.until)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,90 @@
+//! Replaced cutoffs: they say which revocation ended a login first, and decide nothing else.
+//!
+//! ```text
+//!  REPLACED_CUTOFF ‖ tenant ‖ position of the key's first cutoff ‖ position  ──►  the cutoff
+//! ```
+//!
+//! The newest cutoff of a key revokes everything that the older ones did, so a check of an active
+//! login reads only that one. When a cutoff is replaced, it moves here until the logins that it
+//! ended are forgotten. These rows contain no names, and only the newest cutoff leads to them. So
+//! an erasure begins a new series, and the older rows no longer belong to anybody.
+
+use serde::{Deserialize, Serialize};
+
+use super::Cutoff;
+use crate::codec::{read_row, read_rows};
+use crate::context::level::Level;
+use crate::context::{Context, expiry};
+use crate::ids::{Position, TenantId, UnixMs};
+use crate::limits;
+use crate::revocation::roots::Roots;
+use crate::rows::keys;
+use crate::tables::{ReadTables, RowsResult, Tables};
+use crate::tenant::Tenant;
+
+/// A cutoff that a newer one with the same key has replaced.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReplacedCutoff {
+    pub(crate) cutoff: Cutoff,
+    /// When the families and sessions that it ended are forgotten.
+    pub(crate) until: UnixMs,
+}
+
+/// Saves a cutoff that is being replaced. Returns the series that the new cutoff continues.
+pub(super) fn save<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    tenant: &Tenant,
+    cutoff: Cutoff,
+) -> RowsResult<Option<Position>> {
+    let until = cutoff.at.plus(tenant.settings.family_lifetime_max).plus(limits::RETENTION);
+    if ctx.level < Level::OF_BUDGETS || ctx.erases || until <= ctx.now {
+        return Ok(None);
+    }
+    let series = cutoff.series.unwrap_or(cutoff.position);
+    let key = keys::replaced_cutoff(&tenant.id, series, cutoff.position);
+    expiry::put(ctx, key, None, &ReplacedCutoff { cutoff, until }, until)?;
+    Ok(Some(series))
+}
+
+/// Returns the cutoff at a position: `newest` itself, or one that it has replaced.
+pub(super) fn at(
+    tables: &impl ReadTables,
+    id: &TenantId,
+    newest: Cutoff,
+    position: Position,
+) -> RowsResult<Option<Cutoff>> {
+    if newest.position == position {
+        return Ok(Some(newest));
+    }
+    let Some(series) = newest.series else { return Ok(None) };
+    let key = keys::replaced_cutoff(id, series, position);
+    Ok(read_row::<ReplacedCutoff>(tables, &key)?.map(|row| row.cutoff))
+}
+
+/// Returns the first cutoff of a series that revoked something with these roots. `newest` revokes
+/// it, and `compared` is its position that cutoffs are compared with.
+///
+/// That is the next cutoff after `compared`, unless this one spared it. No cutoff spares what an
+/// earlier one has revoked, so a binary search finds the first one that did not.
+pub(super) fn first_to_revoke(
+    tables: &impl ReadTables,
+    id: &TenantId,
+    newest: Cutoff,
+    compared: Position,
+    roots: &Roots<'_>,
+) -> RowsResult<Cutoff> {
+    let Some(series) = newest.series else { return Ok(newest) };
+    let key = |position| keys::replaced_cutoff(id, series, Position(position));
+    let (mut low, mut high, mut first) = (compared.0 + 1, newest.position.0, newest);
+    let mut probe = low;
+    while low < high && !tables.is_spent() {
+        let mut found = read_rows(tables, (key(probe), key(high)), 1, |_| Some(()))?;
+        match found.pop().map(|((), row): ((), ReplacedCutoff)| row.cutoff) {
+            Some(cutoff) if cutoff.spared.spares(roots) => low = cutoff.position.0 + 1,
+            Some(cutoff) => (first, high) = (cutoff, probe),
+            None => high = probe,
+        }
+        probe = low.midpoint(high);
+    }
+    Ok(first)
+}
