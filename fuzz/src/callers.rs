@@ -1,8 +1,9 @@
-//! What callers and operators send: tokens, requests, settings, files to import.
+//! What callers and operators send: tokens, requests, settings, files to import, sessions.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use jeton_core::redis::owner::{PlaceContent, read_place};
 use jeton_core::token::NativeToken;
 use jeton_server::config::Layers;
 use jeton_server::{fuzzing, text};
@@ -49,6 +50,14 @@ pub fn settings(input: &[u8]) -> bool {
     let Ok(text) = text::decode(input) else { return false };
     let file = Some(("jeton.toml".into(), text.into_owned()));
     Layers { file, ..Layers::default() }.load().is_ok()
+}
+
+/// A place, a blank, and the value of a Redis key in any format.
+pub fn session(input: &[u8]) -> bool {
+    let Some(blank) = input.iter().position(|byte| *byte == b' ') else { return false };
+    let place = String::from_utf8_lossy(&input[..blank]);
+    let content = read_place(&input[blank + 1..], &place.split('.').collect::<Vec<_>>());
+    matches!(content, PlaceContent::Subject(_))
 }
 
 pub fn import(input: &[u8]) -> bool {

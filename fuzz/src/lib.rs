@@ -41,6 +41,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "proxy", seeds: seeds::proxies, decode: jeton_server::fuzzing::proxy },
     Target { name: "settings", seeds: seeds::settings, decode: callers::settings },
     Target { name: "import", seeds: seeds::imports, decode: callers::import },
+    Target { name: "session", seeds: seeds::sessions, decode: callers::session },
     Target { name: "peer", seeds: seeds::peers, decode: jeton_raft::fuzzing::peer_message },
     Target { name: "entry", seeds: seeds::entries, decode: state_machine::entry },
     Target { name: "row", seeds: seeds::rows, decode: state_machine::row },

@@ -48,6 +48,14 @@ pub fn tokens() -> Vec<Vec<u8>> {
     tokens.map(|token| token.as_bytes().to_vec()).collect()
 }
 
+pub fn sessions() -> Vec<Vec<u8>> {
+    let seed = |line: &str| {
+        let [_, place, _, value] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+        Some([place.as_bytes(), b" ", &hex::decode(value)?].concat())
+    };
+    text("core/tests/sessions/values.txt").lines().filter_map(seed).collect()
+}
+
 pub fn entries() -> Vec<Vec<u8>> {
     let files = ["entries-1.txt", "entries-2.txt"];
     files.into_iter().flat_map(golden).map(|(_, entry)| entry).collect()

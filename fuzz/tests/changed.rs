@@ -79,7 +79,7 @@ macro_rules! targets {
         }
     };
 }
-targets!(token request json form proxy settings import peer entry row log state backup);
+targets!(token request json form proxy settings import session peer entry row log state backup);
 
 #[test]
 fn an_entry_of_a_million_empty_commands_is_refused_before_they_take_memory() {

@@ -150,6 +150,10 @@ type MatchCount struct {
 	Sessions int
 	// Exact: otherwise Families is an estimate and Sessions a minimum, or there was no time to count.
 	Exact bool
+	// Records and RedisKeys are minimums, unless OthersExact is set.
+	Records     int
+	RedisKeys   int
+	OthersExact bool
 	// KeptFamilies and KeptSessions are the exceptions that stay active.
 	KeptFamilies []FamilyID
 	KeptSessions []string
@@ -184,6 +188,9 @@ func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criter
 		Families:     int(it.GetMatched().GetFamilies()),
 		Sessions:     int(it.GetMatched().GetSessions()),
 		Exact:        it.GetMatched().GetExact(),
+		Records:      int(it.GetMatched().GetRecords()),
+		RedisKeys:    int(it.GetMatched().GetRedisKeys()),
+		OthersExact:  it.GetMatched().GetOthersExact(),
 		KeptFamilies: familiesOf(it.GetKeptFamilyIds()),
 		KeptSessions: it.GetKeptSessions(),
 	}, err

@@ -68,9 +68,9 @@ pub use record::{
     SeenOnce, SetRecordKind, UpdateRecord,
 };
 pub use redis::{
-    AnyCommand, Combination, EndChange, EndWhen, HashCommand, ListCommand, NewEnd, RedisCommand,
-    RedisCommandSpec, RedisError, RedisKeyGuard, RunKeys, ScoreWhen, SetAnswer, SetCommand,
-    SetText, SetWhen, SortedCommand, SortedRange, SortedSpan, TextCommand,
+    AnyCommand, Combination, EndChange, EndWhen, HashCommand, ListCommand, NewEnd, OwnerRule,
+    OwnerRuleError, RedisCommand, RedisCommandSpec, RedisError, RedisKeyGuard, RunKeys, ScoreWhen,
+    SetAnswer, SetCommand, SetText, SetWhen, SortedCommand, SortedRange, SortedSpan, TextCommand,
 };
 pub(crate) use redis::{float, integer};
 pub use revocation::{Criteria, Except, RevokeGrant, RevokeWhere, SweepRevocation};

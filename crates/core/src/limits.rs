@@ -189,6 +189,11 @@ pub const KEY_ANSWER_BYTES_MAX: usize = 384 * 1024;
 pub const KEY_READ_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A `RunKeys` older than this is refused. Its reply is remembered twice as long.
 pub const KEYS_TTL: DurationMs = DurationMs::from_secs(10);
+/// How long a key that has ended with its user can't be saved again, if a later login may use its
+/// name.
+pub const KEY_ENDED_REUSED: DurationMs = DurationMs::from_secs(10);
+/// The same if each login gets a new name.
+pub const KEY_ENDED_UNIQUE: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
 /// Random elements that one command may ask for if it accepts the same ones several times.
 pub const KEY_CHOICES_MAX: usize = 10_000;
 /// Rows that one visit of the sweep may read to remove flushed keys.

@@ -5,6 +5,7 @@
 //! report an expiry earlier than apply does, by at most the clocks' bound, but never later.
 
 pub mod login_counter;
+mod match_walk;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,12 +37,11 @@ pub use crate::family::FamilyView;
 pub use crate::family::list::{FamilyCursor, FamilyQuery, FamilySlice, families};
 pub use crate::lock::expire::next_lease_due;
 pub use crate::lock::view::{flight, lock, settled};
-pub use crate::revocation::view::{
-    DueSweep, MatchScope, MatchWalk, next_revocation_sweep, revocation,
-};
+pub use crate::revocation::view::{DueSweep, MatchScope, next_revocation_sweep, revocation};
 pub use crate::session::list::{session, session_clients, sessions, signed_in};
 pub use crate::tenant::tenant_keys;
 pub use crate::token::mac::TenantKeys;
+pub use match_walk::MatchWalk;
 
 /// The result of evaluating a rotation as a read.
 #[derive(Debug, Clone, PartialEq)]

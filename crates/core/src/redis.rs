@@ -16,7 +16,7 @@
 //! A key has one row, which contains its whole value. `changed` is the position of its last change.
 //! No two changes have the same, so a guard can't confuse a key with a later one of the same name.
 //!
-//! A key may belong to a subject. Then it is gone when the subject is revoked, like its families.
+//! A key may belong to a subject, its [`owner`]. Then it is gone when the subject is revoked.
 
 mod any;
 mod apply;
@@ -26,6 +26,7 @@ mod hash;
 mod head;
 mod list;
 mod number;
+pub mod owner;
 pub mod pattern;
 mod read;
 mod row;

@@ -75,7 +75,7 @@ fn steps(count: usize, line: impl Fn(usize) -> String) -> Vec<RedisCommand> {
 }
 
 fn transaction(steps: Vec<RedisCommand>) -> Operation {
-    let run = RunKeys { db: 0, guards: Vec::new(), steps, whole: true, owners: Vec::new() };
+    let run = RunKeys { db: 0, guards: Vec::new(), steps, whole: true, ..RunKeys::default() };
     Operation::RunKeys(Box::new(run))
 }
 
@@ -395,7 +395,7 @@ fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     let guard = redis::guard(&rows, state.now, &acme(), 0, b"list").unwrap();
     assert!(budget.spent() < Work::built(28_000));
     let guards = vec![guard; 1_000];
-    let run = RunKeys { db: 0, guards, steps: Vec::new(), whole: true, owners: Vec::new() };
+    let run = RunKeys { db: 0, guards, steps: Vec::new(), whole: true, ..RunKeys::default() };
     assert_eq!(within_budget(&mut state, Operation::RunKeys(Box::new(run))), too_costly());
 
     succeeds(&mut state, steps(1, |_| "FLUSHDB".to_owned()));

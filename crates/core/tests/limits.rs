@@ -549,8 +549,7 @@ fn keys_of_the_redis_protocol_have_limits() {
     state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     let mut run = |db, age, line: &str| {
         let steps = vec![parse(line, 0).0.unwrap()];
-        let (guards, owners) = (Vec::new(), Vec::new());
-        let run = RunKeys { db, guards, steps, whole: false, owners };
+        let run = RunKeys { db, steps, ..RunKeys::default() };
         match state.ask_as("acme", Operation::RunKeys(Box::new(run)), age) {
             Ok(Done::KeysRan(ran)) => format!("{:?}", ran.answers.unwrap()[0]),
             other => format!("{other:?}"),
@@ -578,8 +577,7 @@ fn a_command_whose_answer_does_not_fit_changes_nothing() {
     state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     let mut run = |lines: &[&str]| {
         let steps = lines.iter().map(|line| parse(line, 0).0.unwrap()).collect();
-        let (guards, owners) = (Vec::new(), Vec::new());
-        let run = RunKeys { db: 0, guards, steps, whole: false, owners };
+        let run = RunKeys { steps, ..RunKeys::default() };
         match state.ask_as("acme", Operation::RunKeys(Box::new(run)), DurationMs(0)) {
             Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
             other => panic!("{other:?}"),
@@ -594,6 +592,8 @@ fn a_command_whose_answer_does_not_fit_changes_nothing() {
 /// Tested where their stories are: `budgets.rs`, `predicates.rs`, `properties.rs`,
 /// `roster_limits.rs`, `session_pages.rs`, the transcripts, and the tests of the public API.
 const ELSEWHERE: &[&str] = &[
+    "KEY_ENDED_REUSED",
+    "KEY_ENDED_UNIQUE",
     "WORK_MAX",
     "STEP_WORK_MAX",
     "ENTRY_WORK_MAX",

@@ -146,8 +146,7 @@ const LINES: &[&str] = &[
 ];
 
 fn run(steps: Vec<RedisCommand>) -> Operation {
-    let (guards, owners) = (Vec::new(), Vec::new());
-    Operation::RunKeys(Box::new(RunKeys { db: 0, guards, steps, whole: false, owners }))
+    Operation::RunKeys(Box::new(RunKeys { steps, ..RunKeys::default() }))
 }
 
 #[test]
@@ -181,6 +180,7 @@ fn commands_and_keys_keep_their_bytes() {
         steps: keys.iter().map(|line| parse(line, 0).0.unwrap()).collect(),
         whole: true,
         owners: vec![owner],
+        owner_rules: Vec::new(),
     };
     let whole = entry(1, Operation::RunKeys(Box::new(whole)));
     lines.push(("run keys".to_owned(), hex::encode(&codec::encode_entry(&whole))));
@@ -310,7 +310,7 @@ fn the_keys_of_an_erased_subject_are_removed() {
     for name in ["alice", "bob"] {
         let steps = vec![parse(&format!("SET {name} v EX 1000"), 0).0.unwrap()];
         let owners = vec![(Bytes::from(name), SubjectId::new(name).unwrap())];
-        let run = RunKeys { db: 0, guards: Vec::new(), steps, whole: false, owners };
+        let run = RunKeys { steps, owners, ..RunKeys::default() };
         state.ask(Operation::RunKeys(Box::new(run))).unwrap();
     }
     assert_eq!(of_keys(&state), 4, "two keys, and when they end");

@@ -47,7 +47,7 @@ fn redis(line: &str, name: &str, owner: Option<&str>) -> Operation {
     let steps = vec![parse(line, 0).0.unwrap()];
     let owners = owner.map(|owner| (Bytes::from(name.to_owned()), subject(owner)));
     let owners = owners.into_iter().collect();
-    let run = RunKeys { db: 0, guards: Vec::new(), steps, whole: false, owners };
+    let run = RunKeys { steps, owners, ..RunKeys::default() };
     Operation::RunKeys(Box::new(run))
 }
 
@@ -197,7 +197,8 @@ fn without_index(state: &State) -> State {
     let backfill: Vec<_> = backfill.filter(|key| inspect::tenant_of(key).is_none()).collect();
     for (key, value) in state.tables.rows().filter(|(key, _)| !backfill.contains(key)) {
         match inspect::kind_name(key) {
-            "subject_index" | "subject_backfill" => {}
+            "subject_index" | "subject_backfill" | "redis_ended" => {}
+            "expiry" if inspect::json(key, value).contains("redis_ended") => {}
             "level" => tables.put(key.to_vec(), codec::encode(&UNINDEXED)),
             _ => tables.put(key.to_vec(), value.to_vec()),
         }

@@ -122,6 +122,7 @@ macro_rules! transcripts {
 
 transcripts! {
     a_spent_token_comes_back: "a spent token comes back.txt",
+    values_name_their_user: "values name their user.txt",
     a_token_is_rotated: "a token is rotated.txt",
     what_was_over_is_not_reported_again: "what was over is not reported again.txt",
     access_tokens_outlive_their_family: "access tokens outlive their family.txt",

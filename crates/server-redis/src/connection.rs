@@ -5,7 +5,8 @@
 pub(crate) mod eval;
 pub(crate) mod handshake;
 pub(crate) mod key_commands;
-pub(crate) mod scan;
+pub(crate) mod key_owner;
+mod scan;
 pub(crate) mod sentinel_cluster;
 pub(crate) mod transaction;
 pub(crate) mod unsupported;
@@ -339,6 +340,7 @@ impl Session {
                     "scan" | "keys" | "dbsize" | "randomkey" => {
                         self.scan(&tenant, name, args).await
                     }
+                    "jeton.owner" => self.key_owner(&tenant, args).await,
                     "time" if args.is_empty() => self.time().await,
                     other => self.about_node(other, args),
                 },

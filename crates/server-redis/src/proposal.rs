@@ -5,13 +5,15 @@ use std::time::Duration;
 use jeton_core::command::{Command, Operation, RedisError, RequestName, RunKeys};
 use jeton_core::ids::{DurationMs, RequestId, TenantId};
 use jeton_core::reply::{Done, RedisAnswer, Reply};
-use jeton_raft::{Node, ProposeError};
+use jeton_raft::ProposeError;
 use jeton_server_base::admission::Permit;
 use jeton_server_base::calls::failures;
 use jeton_server_base::resources::random;
+use jeton_server_base::services::Services;
 use tokio::time::{Instant, sleep};
 
 use crate::errors::{by_state, error_of};
+use crate::session_subjects::SessionSubjects;
 
 /// How long a command may take.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
@@ -24,10 +26,13 @@ pub(crate) type GuardedResult = Result<Option<Vec<RedisAnswer>>, RedisError>;
 /// Proposes a command until it was answered. It takes effect at most once.
 pub(crate) async fn propose(
     permit: &Permit,
-    node: &Node,
+    services: &Services,
+    subjects: &SessionSubjects,
     tenant: &TenantId,
-    run: RunKeys,
+    mut run: RunKeys,
 ) -> GuardedResult {
+    let node = &services.node;
+    subjects.add_to(&mut run, node, tenant);
     let (begun, id) = (Instant::now(), random::random().map_err(error_of)?);
     let (until, operation) = (begun + PATIENCE, Operation::RunKeys(Box::new(run)));
     loop {
@@ -35,7 +40,7 @@ pub(crate) async fn propose(
         let (tenant_id, operation) = (Some(tenant.clone()), operation.clone());
         let command = Command { tenant: tenant_id, request, operation };
         let error = match permit.propose_since(node, command, begun, until).await {
-            Ok(reply) => return answers(tenant, reply),
+            Ok(reply) => return answers(services, tenant, reply),
             Err(error) => error,
         };
         // There is no leader for a moment, or a new cluster has not agreed on its level yet.
@@ -48,9 +53,12 @@ pub(crate) async fn propose(
     }
 }
 
-fn answers(tenant: &TenantId, reply: Reply) -> GuardedResult {
+fn answers(services: &Services, tenant: &TenantId, reply: Reply) -> GuardedResult {
     match reply.outcome {
-        Ok(Done::KeysRan(ran)) => Ok(ran.answers),
+        Ok(Done::KeysRan(ran)) => {
+            services.metrics.redis.count_sessions(tenant, &ran);
+            ran.refused.map_or(Ok(ran.answers), Err)
+        }
         Ok(other) => Err(RedisError::new(&format!("ERR the node answered {other:?}"))),
         Err(refusal) => Err(by_state(tenant, &refusal)),
     }

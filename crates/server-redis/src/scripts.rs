@@ -203,7 +203,7 @@ impl KeyWorker {
     /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
     /// runs them again. Returns the answers of the first jobs: the others wait for the next batch.
     async fn run_batch(&self, jobs: &Arc<[Arc<Job>]>) -> Result<Vec<GuardedResult>, RedisError> {
-        let (tenant, first) = (&self.turn.0, &jobs[0]);
+        let (tenant, first, mut jobs) = (&self.turn.0, &jobs[0], Arc::clone(jobs));
         loop {
             let now =
                 catch_up(&self.services.node, Instant::now() + PATIENCE).await.map_err(error_of)?;
@@ -213,7 +213,7 @@ impl KeyWorker {
             };
             let now = now.plus(DurationMs(asked.elapsed().as_millis() as u64));
             let Batch { answers, answer_bytes, guards, steps, swallowed, .. } =
-                self.on_thread(permit, now, Arc::clone(jobs)).await?;
+                self.on_thread(permit, now, Arc::clone(&jobs)).await?;
             let mut memory = self.scripts.pinned.claim(Some(tenant));
             let written = match memory.add(answer_bytes) {
                 Ok(()) => self.write(&first.permit, now, guards, steps).await,
@@ -229,6 +229,11 @@ impl KeyWorker {
                 Ok(false) => {
                     let words = "TRYAGAIN other clients keep changing the keys of this script";
                     return Ok(vec![Err(RedisError::new(words))]);
+                }
+                // Only the job that causes this gets it: those before it are tried without it.
+                Err(RedisError::OwnerSuspended | RedisError::OwnerRevoked) if answers.len() > 1 => {
+                    jobs = jobs[..answers.len() / 2].into();
+                    continue;
                 }
                 Err(error) => error,
             };
@@ -281,9 +286,9 @@ impl KeyWorker {
             let held = held.map_err(|error| error_of(unreadable(&error)))?;
             return held.map_err(|refusal| by_state(tenant, &refusal));
         }
-        let (count, owners) = (steps.len(), self.scripts.subjects.of(&steps));
-        let run = RunKeys { db: *db, guards, steps, whole: true, owners };
-        match propose(permit, node, tenant, run).await? {
+        let count = steps.len();
+        let run = RunKeys { db: *db, guards, steps, whole: true, ..RunKeys::default() };
+        match propose(permit, &self.services, &self.scripts.subjects, tenant, run).await? {
             Some(ran) if ran.len() < count => Err(RedisError::TooMuch),
             ran => Ok(ran.is_some()),
         }

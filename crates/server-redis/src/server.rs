@@ -38,7 +38,7 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// `subjects` are the places in a session's value that name its subject.
+    /// `subjects` are the entries of the setting `redis_subjects`.
     pub fn new(
         progress: Arc<StartProgress>,
         access: Arc<Access>,

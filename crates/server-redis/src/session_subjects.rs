@@ -1,64 +1,64 @@
-//! Finds out to whom a session belongs, if its value is JSON: by the places that the setting
-//! `redis_subjects` names, such as `passport.user`.
+//! The setting `redis_subjects`: gives each command the rules by which its keys get their owners.
 
 use bytes::Bytes;
-use jeton_core::command::{HashCommand, RedisCommand, TextCommand};
-use jeton_core::ids::SubjectId;
-use serde_json::Value;
+use jeton_core::budget::{Budget, Work};
+use jeton_core::command::{HashCommand, OwnerRule, RedisCommand, RunKeys, TextCommand};
+use jeton_core::ids::TenantId;
+use jeton_core::level::Level;
+use jeton_core::redis::KeyValue;
+use jeton_core::redis::owner::{KeyRules, OwnerFinding, PlaceContent};
+use jeton_raft::Node;
 
-/// The places in a value that may name the subject, as the names of nested fields.
-pub(crate) struct SessionSubjects(Vec<Vec<String>>);
+/// The rules, each for one tenant or for all.
+pub(crate) struct SessionSubjects(Vec<(Option<TenantId>, OwnerRule)>);
 
 impl SessionSubjects {
-    pub(crate) fn new(places: &[String]) -> Self {
-        let fields = |place: &String| place.split('.').map(str::to_owned).collect();
-        Self(places.iter().map(fields).collect())
+    /// The entries must have passed the check of the settings.
+    pub(crate) fn new(entries: &[String]) -> Self {
+        Self(entries.iter().filter_map(|entry| OwnerRule::parse(entry).ok()).collect())
     }
 
-    /// The subjects of the keys that these commands write.
-    pub(crate) fn of(&self, steps: &[RedisCommand]) -> Vec<(Bytes, SubjectId)> {
-        if self.0.is_empty() {
-            return Vec::new();
-        }
-        let mut owners = Vec::new();
-        for step in steps {
-            match step {
-                RedisCommand::Text(TextCommand::Set(set)) => {
-                    owners.extend(self.find(&set.value).map(|it| (set.name.clone(), it)));
-                }
-                RedisCommand::Hash(HashCommand::Set { name, pairs, .. }) => {
-                    let subject = pairs.iter().find_map(|(field, value)| {
-                        self.named(field, value).or_else(|| self.find(value))
-                    });
-                    owners.extend(subject.map(|it| (name.clone(), it)));
-                }
-                _ => {}
-            }
-        }
-        owners
+    pub(crate) fn rules_of(&self, tenant: &TenantId) -> Vec<OwnerRule> {
+        let rules = self.0.iter().filter(|(named, _)| named.as_ref().is_none_or(|it| it == tenant));
+        rules.map(|(_, rule)| rule.clone()).collect()
     }
 
-    /// The field of a hash that is the subject itself.
-    fn named(&self, field: &[u8], value: &[u8]) -> Option<SubjectId> {
-        let is_place = self.0.iter().any(|place| place.join(".").as_bytes() == field);
-        let text = std::str::from_utf8(value).ok().filter(|_| is_place)?;
-        SubjectId::new(text.trim_matches('"')).ok()
-    }
-
-    fn find(&self, value: &[u8]) -> Option<SubjectId> {
-        // Most other values don't begin like this.
-        if !value.starts_with(b"{") {
-            return None;
+    /// Adds the tenant's rules to a command, if the level allows that.
+    pub(crate) fn add_to(&self, run: &mut RunKeys, node: &Node, tenant: &TenantId) {
+        let rules = self.rules_of(tenant);
+        // If the level can't be read, rules are right: a lower level refuses them.
+        let is_older = || {
+            let level = node.ask(|rows, _| Ok(Level::in_force(rows)?));
+            matches!(level, Ok(Ok(level)) if level < Level::OF_BUDGETS)
+        };
+        if !rules.is_empty() && is_older() {
+            name_owners(run, &rules);
+        } else {
+            run.owner_rules = rules;
         }
-        let value: Value = serde_json::from_slice(value).ok()?;
-        self.0.iter().find_map(|place| {
-            let found = place.iter().try_fold(&value, |value, field| value.get(field))?;
-            match found {
-                Value::String(text) => SubjectId::new(text).ok(),
-                Value::Number(number) => SubjectId::new(&number.to_string()).ok(),
-                _ => None,
-            }
-        })
+    }
+}
+
+/// During an upgrade, older members can't read values. So this node names the owners of the values
+/// that the commands contain.
+fn name_owners(run: &mut RunKeys, rules: &[OwnerRule]) {
+    let budget = Budget::new(Work::UNLIMITED);
+    for (name, value) in run.steps.iter().flat_map(values) {
+        if let OwnerFinding::Read(PlaceContent::Subject(subject)) =
+            KeyRules::of(rules, name).find(&value, &budget)
+        {
+            run.owners.push((name.clone(), subject));
+        }
+    }
+}
+
+fn values(step: &RedisCommand) -> Vec<(&Bytes, KeyValue)> {
+    match step {
+        RedisCommand::Text(TextCommand::Set(set)) => vec![(&set.name, set.value.clone().into())],
+        RedisCommand::Hash(HashCommand::Set { name, pairs, .. }) => {
+            vec![(name, KeyValue::Hash(pairs.iter().cloned().collect()))]
+        }
+        _ => Vec::new(),
     }
 }
 
@@ -69,15 +69,16 @@ mod tests {
     use super::*;
 
     fn subjects(line: &[&str]) -> Vec<String> {
-        let places = SessionSubjects::new(&["passport.user".to_owned(), "userId".to_owned()]);
+        let setting = SessionSubjects::new(&["passport.user".to_owned(), "userId".to_owned()]);
         let words: Vec<_> = line.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
         let step = RedisCommandSpec::find(line[0]).expect("a command").parse(&words[1..], 0);
-        let found = places.of(&[step.expect("it is right")]);
-        found.into_iter().map(|(_, subject)| subject.to_string()).collect()
+        let mut run = RunKeys { steps: vec![step.expect("it is right")], ..RunKeys::default() };
+        name_owners(&mut run, &setting.rules_of(&TenantId::new("acme").expect("a good name")));
+        run.owners.into_iter().map(|(_, subject)| subject.to_string()).collect()
     }
 
     #[test]
-    fn a_session_names_its_subject_where_the_setting_says() {
+    fn during_an_upgrade_the_node_names_the_owners() {
         let session = r#"{"cookie":{"maxAge":null},"passport":{"user":"alice"}}"#;
         assert_eq!(subjects(&["set", "s", session]), ["alice"]);
         assert_eq!(subjects(&["set", "s", r#"{"userId":7}"#]), ["7"]);

@@ -342,9 +342,11 @@ settings! {
     /// receivers of events, and storage for backups. Default "": those that the system trusts.
     outgoing_tls_authorities: PathBuf = PathBuf::new();
 
-    /// Where sessions in Redis keys name their user, if their values are JSON: "passport.user" for
-    /// { "passport": { "user": "alice" } }. Default []. Revoking or erasing the user then ends
-    /// these sessions. See docs/reference/redis.md.
+    /// Where sessions in Redis keys name their user: "prefix=sess: passport.user" for keys that
+    /// begin with "sess:" and contain { "passport": { "user": "alice" } }, in JSON, pickle, msgpack
+    /// or PHP's formats. An entry may begin with "tenant=NAME". Without a prefix, it is for all
+    /// keys. Set the same on all nodes. Default []. Revoking or erasing the user then ends these
+    /// sessions. See docs/reference/redis.md.
     redis_subjects: Vec<String> = Vec::new();
 
     /// How long a status list of access tokens may be used after a node has sent it, in seconds,

@@ -200,16 +200,22 @@ fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
 }
 
 /// Formats how much matches.
-fn matched(MatchCount { families, sessions, exact }: MatchCount) -> Printout {
-    let in_words = match exact {
+fn matched(count: MatchCount) -> Printout {
+    let MatchCount { families, sessions, exact, records, redis_keys, others_exact } = count;
+    let logins = match exact {
         true => format!("{families} families, {sessions} sessions"),
         false => format!("about {families} families, at least {sessions} sessions"),
     };
+    let bound = if others_exact { "" } else { "at least " };
+    let in_words = format!("{logins}, {bound}{records} records, {bound}{redis_keys} Redis keys");
     let counts = Printout::default()
         .row("matched", in_words)
         .json("families", families)
         .json("sessions", sessions)
-        .json("exact", exact);
+        .json("exact", exact)
+        .json("records", records)
+        .json("redis_keys", redis_keys)
+        .json("others_exact", others_exact);
     Printout::default().part("matched", counts)
 }
 

@@ -1,4 +1,6 @@
-//! `jeton subject`: exports and erases the personal data of a user.
+//! `jeton subject`: exports and erases the personal data of a user, and finds a key's user.
+
+mod of_key;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +16,7 @@ const EXAMPLES: &str = "\
 Examples:
   jeton subject export alice --tenant acme > alice.jsonl
   jeton subject erase alice --tenant acme
+  jeton subject of-key sess:4f7a --tenant acme
 
 Payloads and values are in the field payload_base64, as the authorization server sent them.
 What remains after `erase`, and for how long: docs/reference/personal-data.md.";
@@ -35,6 +38,8 @@ pub enum SubjectCommand {
         #[command(flatten)]
         named: SubjectArgs,
     },
+    /// Show to which user a key of the Redis protocol belongs, or why it belongs to none.
+    OfKey(of_key::KeyArgs),
 }
 
 /// A user, named by tenant and subject.
@@ -53,6 +58,11 @@ pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Res
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     match args.command {
+        SubjectCommand::OfKey(key) => {
+            // The protocol would use the tenant "default" for an unknown one.
+            admin.get_tenant(&key.tenant, timeout).await?;
+            format.print(&of_key::ask(&args.connection, key).await?)?;
+        }
         SubjectCommand::Export { named: SubjectArgs { subject, tenant } } => {
             let (mut last, mut rows) = (None, 0);
             loop {

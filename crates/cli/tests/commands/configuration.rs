@@ -71,6 +71,8 @@ async fn a_server_says_what_an_env_file_left_in_a_value() {
 async fn a_node_for_development_takes_settings() {
     let wrong = command(&["dev", "--set", "redis_subject=userId"], &[]).output().await.unwrap();
     assert!(errors(&wrong).contains("redis_subject"), "{}", errors(&wrong));
+    let wrong = command(&["dev", "--set", "redis_subjects=prefix=s:"], &[]).output().await.unwrap();
+    assert!(errors(&wrong).contains("names no field"), "{}", errors(&wrong));
     let listen = jeton_harness::ports::free_address().unwrap().to_string();
     let words = ["dev", "--listen", &listen, "--set", "redis_subjects=userId"];
     let mut dev = command(&words, &[]).stderr(Stdio::piped()).spawn().unwrap();
@@ -86,8 +88,16 @@ async fn a_node_for_development_takes_settings() {
     };
     let set = "*3\r\n$3\r\nSET\r\n$1\r\ns\r\n$18\r\n{\"userId\":\"alice\"}\r\n";
     assert_eq!(ask(set).await, "+OK\r\n");
-    let revoked = jeton("revoke --subject alice", &listen).await;
-    assert_eq!(code(&revoked), 0, "{}", errors(&revoked));
+    for (line, expected) in [
+        ("subject of-key s --tenant default", "alice"),
+        ("subject of-key s --tenant default --db 1", "ABSENT"),
+        ("revoke --subject alice", "0 records, 1 Redis keys"),
+    ] {
+        let output = jeton(line, &listen).await;
+        assert_eq!(code(&output), 0, "{}", errors(&output));
+        let said = String::from_utf8_lossy(&output.stdout);
+        assert!(said.contains(expected), "{line}: {said}");
+    }
     assert_eq!(ask("*2\r\n$3\r\nGET\r\n$1\r\ns\r\n").await, "$-1\r\n");
     // The variable may have its new value already.
     let import = jeton(&format!("import redis redis://{listen} --once"), &listen).await;

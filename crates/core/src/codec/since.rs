@@ -48,6 +48,9 @@ since! {
     "Places" { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
     "Erased" { open: OF_LASTING_REVOCATIONS }
     "Place" { after_record: OF_BUDGETS }
+    "RunKeys" { owner_rules: OF_BUDGETS }
+    "KeysRan" { unreadable: OF_BUDGETS, late: OF_BUDGETS, refused: OF_BUDGETS }
+    "KeyOwner" { has_unique_name: OF_BUDGETS }
     "Stream" { pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS, redirected: OF_BUDGETS }
     #[cfg(test)] "Inner" { more: OF_CREATED }
     #[cfg(test)] "Outer" { older: OF_GRANTS, newer: OF_CREATED, list: OF_CREATED }

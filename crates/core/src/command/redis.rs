@@ -9,6 +9,7 @@ mod args;
 mod error;
 mod hash;
 mod list;
+mod owner_rule;
 mod set;
 mod sorted_set;
 mod string;
@@ -28,12 +29,14 @@ pub(crate) use args::{float, integer};
 pub use error::RedisError;
 pub use hash::HashCommand;
 pub use list::ListCommand;
+pub use owner_rule::{OwnerRule, OwnerRuleError};
 pub use set::{Combination, SetCommand};
 pub use sorted_set::{ScoreWhen, SortedCommand, SortedRange, SortedSpan};
 pub use string::{EndChange, SetAnswer, SetText, SetWhen, TextCommand};
 
 /// See [`super::Operation::RunKeys`].
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "RunKeys")]
 pub struct RunKeys {
     /// The database: below [`crate::limits::KEY_DATABASES`].
     pub db: u8,
@@ -43,8 +46,11 @@ pub struct RunKeys {
     pub steps: Vec<RedisCommand>,
     /// If there is no room for all answers: do nothing, instead of only the first steps.
     pub whole: bool,
-    /// The subjects to which keys belong after the steps.
+    /// The subjects to which keys belong after the steps. Nodes only name them while the level
+    /// doesn't allow rules.
     pub owners: Vec<(Bytes, SubjectId)>,
+    /// Where the values of the changed keys name their subjects.
+    pub owner_rules: Vec<OwnerRule>,
 }
 
 impl fmt::Debug for RunKeys {
@@ -95,6 +101,19 @@ impl RedisCommand {
     #[must_use]
     pub fn flushes(&self) -> bool {
         matches!(self, Self::Any(AnyCommand::Flush { .. }))
+    }
+
+    /// The keys that it only writes if they, or their field, don't exist.
+    pub(crate) fn created_if_absent(&self) -> Vec<&Bytes> {
+        match self {
+            Self::Text(TextCommand::Set(set)) if set.when == SetWhen::Absent => vec![&set.name],
+            Self::Text(TextCommand::SetMany { pairs, only_new: true }) => {
+                pairs.iter().map(|(name, _)| name).collect()
+            }
+            Self::Hash(HashCommand::SetNew { name, .. })
+            | Self::Any(AnyCommand::Rename { to: name, only_new: true, .. }) => vec![name],
+            _ => Vec::new(),
+        }
     }
 }
 

@@ -27,6 +27,7 @@ use crate::ids::{DurationMs, Position, UnixMs};
 use crate::limits;
 use crate::maintenance::dispatch;
 use crate::record::{self, RecordPath, RecordRow};
+use crate::redis::owner::EndedKey;
 use crate::redis::{self, StoredKey};
 use crate::reply::{Done, Refusal};
 use crate::request::Remembered;
@@ -200,6 +201,10 @@ impl ClockCorrection {
             }
             *whole
         })
+    }
+
+    pub(crate) fn ended_key(&self, row: &mut EndedKey) -> bool {
+        row.sessions.iter_mut().fold(false, |moved, it| self.instant(&mut it.at) | moved)
     }
 
     /// The row of the jump is removed, so a reply from before it notes how long it must be kept.

@@ -5,9 +5,10 @@
 
 use bytes::Bytes;
 
-use super::draft::{Draft, IN_PROGRESS_MS, Key, Run};
+use super::draft::{Draft, Key, Run, Stop};
 use super::flush;
 use super::head::KeyHead;
+use super::owner::{Assignment, OwnedChanges, mark_if_ended};
 use super::read::{DatabaseRows, pay_for_draft};
 use super::row::{KeyEnd, KeyOwner, KeyState, StoredKey};
 use crate::budget::Work;
@@ -19,7 +20,7 @@ use crate::context::{Context, subject_index};
 use crate::error::Outcome;
 use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
-use crate::reply::{Done, KeysRan, Refusal};
+use crate::reply::{Done, KeysRan, RedisAnswer, Refusal};
 use crate::rows::keys;
 use crate::rows::keys::redis::RedisKey;
 use crate::tables::{RowsResult, Tables};
@@ -49,45 +50,95 @@ pub(crate) fn run<T: Tables>(
     if name.age > limits::KEYS_TTL {
         return Err(Refusal::StaleRequest.into());
     }
-    let ran = |answers| Ok(Done::KeysRan(Box::new(KeysRan { answers })));
     let rows = DatabaseRows::open(ctx.rows_of(tenant), command.db)?;
     if !rows.hold(&command.guards)? {
-        return ran(None);
+        return Ok(Done::KeysRan(Box::default()));
     }
+    let mut work = Work::NONE;
+    let planned = plan(ctx, rows, command, &mut work);
+    if let Ok(Plan { flushed: Some(all), .. }) = planned {
+        match all {
+            true => flush::begin_all(ctx, &tenant.id)?,
+            false => flush::begin(ctx, &tenant.id, command.db)?,
+        }
+    }
+    let ran = match planned {
+        Ok(Plan { answers, changes: OwnedChanges { keys, unreadable, late }, .. }) => {
+            for (name, key) in keys {
+                write(ctx, &keys::redis::key(&tenant.id, command.db, &name), key)?;
+            }
+            KeysRan { answers: Some(answers), unreadable, late, refused: None }
+        }
+        Err(Stop::Refused(error)) if command.whole => {
+            KeysRan { answers: Some(Vec::new()), refused: Some(error), ..KeysRan::default() }
+        }
+        Err(Stop::Refused(error)) => {
+            KeysRan { answers: Some(vec![error.into()]), ..KeysRan::default() }
+        }
+        Err(Stop::Failed(error)) => return Err(error.into()),
+    };
+    pay_for_draft(ctx.tables, work);
+    match ran.refused {
+        Some(RedisError::TooCostly) => Err(Refusal::too_costly().into()),
+        _ => Ok(Done::KeysRan(Box::new(ran))),
+    }
+}
+
+/// What the first steps of a command answer and change.
+#[derive(Default)]
+struct Plan {
+    answers: Vec<RedisAnswer>,
+    /// `Some(true)`: all databases.
+    flushed: Option<bool>,
+    changes: OwnedChanges,
+}
+
+/// Runs as many steps as can be written together. A refusal is that of the first step, or of all
+/// steps if they are wanted whole. `work` becomes that of the longest attempt.
+fn plan<T: Tables>(
+    ctx: &Context<'_, T>,
+    rows: DatabaseRows<'_, T>,
+    command: &RunKeys,
+    work: &mut Work,
+) -> Result<Plan, Stop> {
     // A pipeline continues in another entry, so that others get their turn.
     let (max, enough) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
         (false, _) => (Work::UNLIMITED, Work::UNLIMITED),
         (true, true) => (Work::COMMAND, Work::COMMAND),
         (true, false) => (Work::COMMAND, Work::STEP),
     };
-    let new_draft = || Draft::new(rows, ctx.now, ctx.position).within(max).at_level(ctx.level);
-    let mut draft = new_draft();
-    let Run { answers, went_too_far } = draft.run_all(&command.steps, enough)?;
-    let work = draft.budget().spent();
-    if went_too_far && (command.whole || answers.is_empty()) {
-        pay_for_draft(ctx.tables, work);
-        return match (draft.budget().is_spent(), command.whole) {
-            (true, true) => Err(Refusal::too_costly().into()),
-            (true, false) => ran(Some(vec![RedisError::TooCostly.into()])),
-            (false, _) => ran(Some(Vec::new())),
+    let mut steps = &command.steps[..];
+    loop {
+        let mut draft = Draft::new(rows, ctx.now, ctx.position).within(max).at_level(ctx.level);
+        let Run { answers, went_too_far } = draft.run_all(steps, enough)?;
+        let budget = draft.budget().clone();
+        *work = budget.spent().max(*work);
+        steps = &steps[..answers.len()];
+        match (went_too_far, command.whole || steps.is_empty(), budget.is_spent()) {
+            (true, true, true) => return Err(RedisError::TooCostly.into()),
+            (true, true, false) => return Ok(Plan::default()),
+            (true, false, _) => continue,
+            (false, ..) => {}
+        }
+        if ctx.level < Level::OF_BUDGETS {
+            draft.own(&command.owners);
+            let (flushed, keys) = draft.into_changes();
+            let changes = OwnedChanges { keys, ..OwnedChanges::default() };
+            return Ok(Plan { answers, flushed, changes });
+        }
+        let (position, former) = (ctx.position, draft.former_owners());
+        let (flushed, keys) = draft.into_changes();
+        let assignment = Assignment { rows, command, steps, former, position, budget: &budget };
+        let assigned = assignment.run(keys);
+        *work = budget.spent().max(*work);
+        // Only the step that causes a refusal gets it: the steps before it are tried without it.
+        steps = match assigned {
+            Err(Stop::Refused(_)) if !command.whole && steps.len() > 1 => {
+                &steps[..if budget.is_spent() { 1 } else { steps.len() / 2 }]
+            }
+            assigned => return assigned.map(|changes| Plan { answers, flushed, changes }),
         };
     }
-    if went_too_far {
-        draft = new_draft();
-        draft.run_all(&command.steps[..answers.len()], enough)?;
-    }
-    draft.own(&command.owners);
-    let (flushed, changes) = draft.into_changes();
-    match flushed {
-        Some(true) => flush::begin_all(ctx, &tenant.id)?,
-        Some(false) => flush::begin(ctx, &tenant.id, command.db)?,
-        None => {}
-    }
-    for (name, key) in changes {
-        write(ctx, &keys::redis::key(&tenant.id, command.db, &name), key)?;
-    }
-    pay_for_draft(ctx.tables, work);
-    ran(Some(answers))
 }
 
 /// Writes a key, or removes its row.
@@ -96,6 +147,9 @@ fn write<T: Tables>(ctx: &mut Context<'_, T>, at: &[u8], key: Option<Key>) -> Ro
     match (key, old) {
         (Some(Key { value, end, owner }), old) => {
             let was = old.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
+            if let Some(was) = was.as_ref().filter(|was| was.owner != owner) {
+                mark_if_ended(ctx, at, was)?;
+            }
             let (due, old_owner) = was.map(|was| (was.due, was.owner)).unwrap_or_default();
             let due = schedule(ctx, at, due, visit_at(end, &owner, ctx.now))?;
             change_owner(ctx, at, old_owner.as_ref(), owner.as_ref())?;
@@ -151,11 +205,12 @@ pub(crate) fn remove<T: Tables>(
     key: &[u8],
     bytes: &Bytes,
 ) -> RowsResult<()> {
-    let KeyHead { due, owner, .. } = KeyHead::decode(ctx.tables, bytes)?;
-    if let Some(due) = due {
+    let head = KeyHead::decode(ctx.tables, bytes)?;
+    mark_if_ended(ctx, key, &head)?;
+    if let Some(due) = head.due {
         ctx.remove(&keys::expiry(due, key))?;
     }
-    change_owner(ctx, key, owner.as_ref(), None)?;
+    change_owner(ctx, key, head.owner.as_ref(), None)?;
     ctx.delete(key, bytes);
     Ok(())
 }
@@ -176,11 +231,17 @@ pub(crate) fn visit<T: Tables>(
         // A request in progress may write the key again: it must find that its owner is revoked.
         KeyState::Revoked(at)
             if ctx.level >= Level::OF_LASTING_REVOCATIONS
-                && ctx.now.since(at).0 < IN_PROGRESS_MS =>
+                && ctx.now.since(at) < limits::KEY_ENDED_REUSED =>
         {
-            at.plus(DurationMs(IN_PROGRESS_MS))
+            at.plus(limits::KEY_ENDED_REUSED)
         }
-        KeyState::Over | KeyState::Revoked(_) => return Ok(VisitResult::Remove),
+        KeyState::Over | KeyState::Revoked(_) => {
+            if row.owner.is_some() {
+                let head = KeyHead::decode(ctx.tables, bytes)?;
+                mark_if_ended(ctx, key, &head)?;
+            }
+            return Ok(VisitResult::Remove);
+        }
         KeyState::Exists | KeyState::Suspended => {
             visit_at(row.end, &row.owner, ctx.now).unwrap_or(NEVER)
         }

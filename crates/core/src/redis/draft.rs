@@ -77,10 +77,6 @@ impl Touched {
     }
 }
 
-/// A late write of a request that was in progress can't bring a key back whose subject was revoked
-/// less than this before.
-pub(super) const IN_PROGRESS_MS: u64 = 10_000;
-
 /// The keys that commands have read and changed, before any row is written.
 #[derive(Clone)]
 pub struct Draft<S> {
@@ -497,7 +493,17 @@ impl<S: KeySource> Draft<S> {
         (self.flushed, keys.collect())
     }
 
-    /// Notes the subjects to which changed keys belong.
+    /// The owners that the changed keys had before, if they existed and were read.
+    pub(super) fn former_owners(&self) -> BTreeMap<Bytes, KeyOwner> {
+        let changed = self.touched.iter().filter(|(_, touched)| touched.is_changed);
+        let owners = changed.filter_map(|(name, touched)| match &touched.owner {
+            Some((owner, KeyState::Exists)) => Some((name.clone(), owner.clone())),
+            _ => None,
+        });
+        owners.collect()
+    }
+
+    /// Notes the subjects to which changed keys belong, as levels without rules do.
     pub(super) fn own(&mut self, owners: &[(Bytes, SubjectId)]) {
         for (name, subject) in owners {
             let Some(touched) = self.touched.get_mut(name) else { continue };
@@ -505,13 +511,14 @@ impl<S: KeySource> Draft<S> {
             let since = touched.owner.as_ref().filter(|(owner, state)| {
                 let is_same = match state {
                     KeyState::Exists => true,
-                    KeyState::Revoked(at) => self.now.since(*at).0 < IN_PROGRESS_MS,
+                    KeyState::Revoked(at) => self.now.since(*at) < limits::KEY_ENDED_REUSED,
                     KeyState::Over | KeyState::Suspended => false,
                 };
                 is_same && owner.subject == *subject
             });
             let since = since.map_or(self.position, |(owner, _)| owner.since);
-            Arc::make_mut(key).owner = Some(KeyOwner { subject: subject.clone(), since });
+            let owner = KeyOwner { subject: subject.clone(), since, has_unique_name: false };
+            Arc::make_mut(key).owner = Some(owner);
         }
     }
 }

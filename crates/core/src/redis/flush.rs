@@ -33,6 +33,16 @@ pub(super) fn position(tables: &impl ReadTables, id: &TenantId, db: u8) -> RowsR
     Ok(flush.map_or(Position::default(), |flush| flush.position))
 }
 
+/// Whether the key with this row was flushed.
+pub(crate) fn has_removed(
+    tables: &impl ReadTables,
+    key: &[u8],
+    head: &KeyHead,
+) -> RowsResult<bool> {
+    let Some(key) = keys::redis::RedisKey::of(key) else { return Ok(false) };
+    Ok(head.changed < position(tables, &key.tenant, key.db)?)
+}
+
 /// Deletes all keys of a database that are older than this command.
 pub(super) fn begin<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId, db: u8) -> RowsResult<()> {
     let (from, to) = keys::range(keys::redis::database(id, db));

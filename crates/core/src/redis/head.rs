@@ -104,8 +104,8 @@ mod tests {
             KeyValue::Sorted([(one, 1.5), (two, -2.0)].into()),
         ] {
             let end = Some(KeyEnd { at: UnixMs(5), set: Position(6) });
-            let owner =
-                Some(KeyOwner { subject: SubjectId::new("alice").unwrap(), since: Position(3) });
+            let subject = SubjectId::new("alice").unwrap();
+            let owner = Some(KeyOwner { subject, since: Position(3), has_unique_name: true });
             let row = StoredKey { value, end, changed: Position(7), owner, due: Some(UnixMs(9)) };
             let head = KeyHead::decode(&MemTables::new(), &encode(&row)).unwrap();
             assert_eq!((head.kind(), head.elements()), (row.value.kind(), row.value.elements()));

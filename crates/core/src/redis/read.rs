@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::ids::{Position, TenantId, UnixMs};
 use crate::limits;
 use crate::reply::{RedisAnswer, Refusal};
-use crate::revocation::roots::{self, Roots, RootsOwner};
+use crate::revocation::roots;
 use crate::rows::keys;
 use crate::rows::keys::redis::RedisKey;
 use crate::tables::{ReadTables, RowsResult, TablesError};
@@ -21,8 +21,8 @@ use crate::tenant::{Tenant, TenantRows};
 
 /// The rows of a database at one moment.
 pub(super) struct DatabaseRows<'a, T> {
-    rows: TenantRows<'a, T>,
-    db: u8,
+    pub(super) rows: TenantRows<'a, T>,
+    pub(super) db: u8,
     /// Keys whose last change is older were deleted together.
     flushed: Position,
 }
@@ -45,11 +45,20 @@ impl<'a, T: ReadTables> DatabaseRows<'a, T> {
         self.state_of(key.changed, key.end, key.owner.as_ref())
     }
 
+    pub(super) fn state_of_head(&self, head: &KeyHead) -> RowsResult<KeyState> {
+        self.state_of(head.changed, head.end, head.owner.as_ref())
+    }
+
+    /// The head of a key's row, even if the key doesn't exist any more.
+    pub(super) fn head(&self, name: &[u8]) -> RowsResult<Option<KeyHead>> {
+        let row = self.rows.tables.get(&keys::redis::key(self.rows.id(), self.db, name))?;
+        row.map(|row| KeyHead::decode(self.rows.tables, &row)).transpose()
+    }
+
     /// The head of a row, if its key exists.
     fn existing(&self, row: &[u8]) -> RowsResult<Option<KeyHead>> {
         let head = KeyHead::decode(self.rows.tables, row)?;
-        let state = self.state_of(head.changed, head.end, head.owner.as_ref())?;
-        Ok((state == KeyState::Exists).then_some(head))
+        Ok((self.state_of_head(&head)? == KeyState::Exists).then_some(head))
     }
 
     fn state_of(
@@ -62,20 +71,7 @@ impl<'a, T: ReadTables> DatabaseRows<'a, T> {
             return Ok(KeyState::Over);
         }
         let Some(owner) = owner else { return Ok(KeyState::Exists) };
-        let roots = Roots {
-            itself: RootsOwner::Record,
-            subject: Some(&owner.subject),
-            client: None,
-            device: None,
-            session: None,
-            family: None,
-            grant: None,
-            origin: owner.since,
-            created: owner.since,
-            authenticated_at: Some(owner.since),
-            cut_by_restore: false,
-        };
-        Ok(match roots::dead_by(self.rows, &roots)? {
+        Ok(match roots::dead_by(self.rows, &owner.roots())? {
             None => KeyState::Exists,
             Some(by) if by.is_for_ever() => KeyState::Revoked(by.at),
             Some(_) => KeyState::Suspended,

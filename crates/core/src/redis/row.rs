@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::context::subject_index::NameDigest;
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits::KEY_ELEMENT_BYTES;
+use crate::revocation::roots::{Roots, RootsOwner};
 
 /// The fields of a hash.
 pub(super) type Hash = BTreeMap<Bytes, Bytes>;
@@ -182,17 +183,37 @@ pub struct KeyEnd {
 
 /// The subject of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "KeyOwner")]
 pub struct KeyOwner {
     /// The subject.
     pub subject: SubjectId,
     /// The position since which the key belongs to it. Cutoffs are compared with it.
     pub since: Position,
+    /// Whether no later login uses the key's name.
+    pub has_unique_name: bool,
 }
 
 impl KeyOwner {
     /// The name under which the index by subject lists the key.
     pub(crate) fn name(&self) -> NameDigest {
         NameDigest::of_subject(&self.subject)
+    }
+
+    /// What the key depends on.
+    pub(crate) fn roots(&self) -> Roots<'_> {
+        Roots {
+            itself: RootsOwner::Record,
+            subject: Some(&self.subject),
+            client: None,
+            device: None,
+            session: None,
+            family: None,
+            grant: None,
+            origin: self.since,
+            created: self.since,
+            authenticated_at: Some(self.since),
+            cut_by_restore: false,
+        }
     }
 }
 

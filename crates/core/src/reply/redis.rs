@@ -8,11 +8,18 @@ use serde::{Deserialize, Serialize};
 use crate::command::RedisError;
 
 /// The result of [`crate::command::Operation::RunKeys`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "KeysRan")]
 pub struct KeysRan {
     /// One answer for each step. The steps after the last answer were not run, because there was no
     /// room for their answers. `None`: a guard failed, and nothing was done.
     pub answers: Option<Vec<RedisAnswer>>,
+    /// How many of the written values may be sessions, and could not be read.
+    pub unreadable: u32,
+    /// How many writes were dropped, because they continued a session that has ended.
+    pub late: u32,
+    /// Why none of the steps of a `whole` command was run. `answers` is empty then.
+    pub refused: Option<RedisError>,
 }
 
 /// The answer to one command, which a node encodes for its client's version of the protocol.

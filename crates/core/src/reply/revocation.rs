@@ -52,15 +52,21 @@ pub struct SweepProgress {
     pub done_at: Option<UnixMs>,
 }
 
-/// How much a revocation matches, or would match. Families that end only because their session ends
-/// are not counted.
+/// How much a revocation matches, or would match. What ends only because its session or family ends
+/// is not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MatchCount {
     /// The number of families.
     pub families: u64,
     /// The number of sessions.
     pub sessions: u64,
-    /// Whether all rows were counted. Otherwise the number of families is an estimate, and the
-    /// number of sessions is a lower bound.
+    /// Whether all families and sessions were counted. Otherwise the number of families is an
+    /// estimate, and the number of sessions is a lower bound.
     pub exact: bool,
+    /// The number of records, such as web sessions and codes.
+    pub records: u64,
+    /// The number of keys of the Redis protocol.
+    pub redis_keys: u64,
+    /// Whether all records and keys were counted. Otherwise their numbers are lower bounds.
+    pub others_exact: bool,
 }

@@ -125,10 +125,10 @@ pub enum MatchScope {
     Has(Position),
 }
 
-/// A count in many short steps. It visits up to [`limits::COUNT_EXACT_MAX`] families and as many
-/// sessions.
+/// A count of families and sessions in many short steps. It visits up to
+/// [`limits::COUNT_EXACT_MAX`] of each.
 #[derive(Debug, Clone)]
-pub struct MatchWalk {
+pub(crate) struct LoginWalk {
     matching: Criteria,
     counted: MatchScope,
     spared: Option<Spared>,
@@ -140,10 +140,9 @@ pub struct MatchWalk {
     count: MatchCount,
 }
 
-impl MatchWalk {
+impl LoginWalk {
     /// A count that has not visited any row.
-    #[must_use]
-    pub fn new(matching: Criteria, counted: MatchScope) -> Self {
+    pub(crate) fn new(matching: Criteria, counted: MatchScope) -> Self {
         let count = MatchCount { exact: true, ..MatchCount::default() };
         let (spared, after) = (None, None);
         Self { matching, counted, spared, sessions: false, after, looked: 0, found: 0, count }
@@ -154,7 +153,7 @@ impl MatchWalk {
     /// # Errors
     /// Refused with [`Refusal::TenantUnknown`], or like the same
     /// [`crate::command::Operation::RevokeWhere`]. Failed if the rows can't be read.
-    pub fn count_more<T: ReadTables>(
+    pub(crate) fn count_more<T: ReadTables>(
         &mut self,
         tables: &T,
         now: UnixMs,
@@ -214,18 +213,28 @@ impl MatchWalk {
         Ok(())
     }
 
-    /// Counts a matching family or session if the revocation applies to it. `lives` is also true if
-    /// it is only suspended. `ends_at` is its expiry.
+    /// Counts a matching family or session if the revocation applies to it.
     fn add(&mut self, roots: &Roots<'_>, lives: bool, by: Option<&RevokedBy>, ends_at: UnixMs) {
-        let hit = match (&self.counted, &self.spared) {
+        self.found += u64::from(self.hits(roots, lives, by, ends_at));
+    }
+
+    /// Whether the revocation applies to something that matches. `lives` is also true if it is only
+    /// suspended. `ends_at` is its expiry.
+    pub(crate) fn hits(
+        &self,
+        roots: &Roots<'_>,
+        lives: bool,
+        by: Option<&RevokedBy>,
+        ends_at: UnixMs,
+    ) -> bool {
+        match (&self.counted, &self.spared) {
             (MatchScope::Would(_), spared) => {
                 lives && spared.as_ref().is_none_or(|spared| !spared.spares(roots))
             }
             (MatchScope::Has(revocation), _) => {
                 by.is_some_and(|by| by.position == *revocation && by.at < ends_at)
             }
-        };
-        self.found += u64::from(hit);
+        }
     }
 
     fn look_at_families(

@@ -192,6 +192,11 @@ macro_rules! every_kind {
                 [crate::maintenance::personal_data::backfill::Backfill]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::maintenance::personal_data::backfill::visit]
+            /// The Redis sessions that have ended with their users under one name.
+            0x59 REDIS_ENDED redis_ended [tenant, database, digest name]
+                [crate::redis::owner::EndedKey]
+                clock [moves |by, row| by.ended_key(row)]
+                person [nobody] backup [kept] due [ends |row| row.ends_at()]
             /// A cutoff that a newer one with the same key has replaced.
             0x5c REPLACED_CUTOFF replaced_cutoff [tenant, number series, number position]
                 [crate::revocation::replaced::ReplacedCutoff]

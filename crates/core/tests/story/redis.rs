@@ -6,6 +6,7 @@
 //! redis db=1 id=x age=5s whole=yes …     another database; a name and an age; all or nothing
 //! redis watch=a                          the next line with `guard=yes` needs it unchanged
 //! redis owner=a:alice SET a 1            the key belongs to a subject
+//! redis rule=id SET a {"id":"alice"}     values name their subject in this field
 //! redis scan=2                           all names, two rows at a time
 //! ```
 //!
@@ -29,6 +30,10 @@ fn text(word: &str) -> Bytes {
         return letter.repeat(times).into();
     }
     Bytes::from(if word == "\"\"" { String::new() } else { word.to_owned() })
+}
+
+fn rule(entry: &str) -> OwnerRule {
+    OwnerRule::parse(entry).unwrap().1
 }
 
 /// A command, and whether it may change something.
@@ -84,6 +89,7 @@ impl<S: Store> Story<S> {
             steps,
             whole: options.get("whole").is_some(),
             owners: owners.into_iter().collect(),
+            owner_rules: options.get("rule").map(rule).into_iter().collect(),
         };
         let request = self.request(&options);
         let (tenant, operation) = (Some(self.tenant.clone()), Operation::RunKeys(Box::new(run)));
@@ -112,6 +118,14 @@ impl<S: Store> Story<S> {
 
 /// What came of an entry.
 pub fn ran(out: &mut String, ran: &KeysRan) -> std::fmt::Result {
+    if let Some(error) = &ran.refused {
+        return writeln!(out, "refused whole: {error}");
+    }
+    for (count, what) in [(ran.unreadable, "unreadable"), (ran.late, "late")] {
+        if count > 0 {
+            write!(out, "({count} {what}) ")?;
+        }
+    }
     match &ran.answers {
         Some(answers) => show_all(out, answers),
         None => writeln!(out, "a guard failed").unwrap(),

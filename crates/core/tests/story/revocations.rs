@@ -70,9 +70,13 @@ impl<S: Store> Story<S> {
                 let count = count(store, now, tenant, matching, counted);
                 self.shown.read("RevokeWhere", "MatchCount", &count);
                 match count {
-                    Ok(MatchCount { families, sessions, exact }) => {
+                    Ok(MatchCount { families, sessions, exact, records, redis_keys, .. }) => {
                         let about = if exact { "" } else { "about " };
-                        writeln!(out, "{about}{families} families, {sessions} sessions").unwrap();
+                        write!(out, "{about}{families} families, {sessions} sessions").unwrap();
+                        if records + redis_keys > 0 {
+                            write!(out, ", {records} records, {redis_keys} keys").unwrap();
+                        }
+                        out.push('\n');
                     }
                     Err(refusal) => words::refusal(out, &refusal),
                 }

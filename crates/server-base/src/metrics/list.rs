@@ -131,6 +131,11 @@ metrics! {
     /// Commands of Redis that clients wanted and Jeton doesn't have, by the client's library. The
     /// node's log names them, too.
     Counter REDIS_REFUSED = "jeton_redis_refused_total", ["command", "library"], "commands";
+    /// Writes of Redis keys that may be sessions, and in whose value no user could be read. Such a
+    /// key keeps its user; without one, no logout ends it. `jeton subject of-key` shows the reason.
+    Counter REDIS_UNREADABLE = "jeton_redis_unreadable_sessions_total", ["tenant"], "writes";
+    /// Writes of Redis keys that were dropped, because the session had ended with its user.
+    Counter REDIS_LATE = "jeton_redis_late_saves_total", ["tenant"], "writes";
     /// Lines of the audit log: `written`, or `lost`, for which the node's own log has the reason.
     Counter AUDIT_LINES = "jeton_audit_lines_total", ["result"], "lines";
     /// Events that are missing in this node's history of logins, because it was too busy or could

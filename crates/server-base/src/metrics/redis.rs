@@ -1,8 +1,10 @@
-//! Commands of the Redis protocol. All names come from the program itself, so there are few.
+//! Commands of the Redis protocol. All names come from the program or are tenants, so they are few.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use jeton_core::ids::TenantId;
+use jeton_core::reply::KeysRan;
 use jeton_raft::Durations;
 use parking_lot::Mutex;
 
@@ -16,6 +18,8 @@ pub struct RedisCommands {
     /// By command and library.
     refused: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
     took: Durations,
+    /// Values whose user could not be read, and late saves.
+    sessions: Mutex<BTreeMap<TenantId, (u64, u64)>>,
 }
 
 impl RedisCommands {
@@ -30,6 +34,16 @@ impl RedisCommands {
         *self.refused.lock().entry((command, library)).or_default() += 1;
     }
 
+    /// Counts what an entry has found out about sessions.
+    pub fn count_sessions(&self, tenant: &TenantId, ran: &KeysRan) {
+        if ran.unreadable > 0 || ran.late > 0 {
+            let mut sessions = self.sessions.lock();
+            let (unreadable, late) = sessions.entry(tenant.clone()).or_default();
+            *unreadable += u64::from(ran.unreadable);
+            *late += u64::from(ran.late);
+        }
+    }
+
     pub(super) fn show(&self, page: &mut Page) {
         page.by(&list::REDIS_COMMANDS, self.answered.lock().iter());
         page.begin(&list::REDIS_TIME);
@@ -38,5 +52,8 @@ impl RedisCommands {
         for ((command, library), count) in &*self.refused.lock() {
             page.sample(&list::REDIS_REFUSED, &[command, library], count);
         }
+        let sessions = self.sessions.lock();
+        page.by(&list::REDIS_UNREADABLE, sessions.iter().map(|(id, it)| (id.as_str(), it.0)));
+        page.by(&list::REDIS_LATE, sessions.iter().map(|(id, it)| (id.as_str(), it.1)));
     }
 }

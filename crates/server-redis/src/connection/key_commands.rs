@@ -207,8 +207,7 @@ impl Session {
                 db: self.db,
                 guards: self.watched.absent(self.db),
                 steps: steps.to_vec(),
-                whole: false,
-                owners: self.server.subjects.of(steps),
+                ..RunKeys::default()
             };
             match self.run_keys(permit, tenant, run, writes).await? {
                 Some(ran) => return Ok(ran),
@@ -225,10 +224,10 @@ impl Session {
         run: RunKeys,
         writes: bool,
     ) -> GuardedResult {
-        let node = &self.server.services()?.node;
+        let services = self.server.services()?;
         // If this node lags, the state machine answers with newer rows than this node has.
-        if writes || node.lags() {
-            return propose(permit, node, tenant, run).await;
+        if writes || services.node.lags() {
+            return propose(permit, services, &self.server.subjects, tenant, run).await;
         }
         let (keys, db) = (self.key_reader(tenant, "redis").await?, run.db);
         let look = |rows: &MeteredRows<'_, '_>, now| {

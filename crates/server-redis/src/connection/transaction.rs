@@ -178,8 +178,8 @@ impl Session {
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
         let steps: Vec<_> = queue.items.iter().filter_map(Item::step).cloned().collect();
-        let (count, owners) = (steps.len(), self.server.subjects.of(&steps));
-        let run = RunKeys { db: self.db, guards, steps, whole: true, owners };
+        let count = steps.len();
+        let run = RunKeys { db: self.db, guards, steps, whole: true, ..RunKeys::default() };
         let writes = queue.items.iter().any(|it| matches!(it, Item::Step { writes: true, .. }));
         let Some(ran) = self.run_keys(permit, tenant, run, writes).await? else { return Ok(None) };
         if ran.len() < count {

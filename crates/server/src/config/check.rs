@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use jeton_core::command::OwnerRule;
 use jeton_core::ids::ClusterId;
 use jeton_core::ip::IpRange;
 use jeton_core::text::hex;
@@ -74,6 +75,11 @@ impl Config {
         for id in &self.skip_commands {
             if let Err(problem) = id.parse::<CommandId>() {
                 faults.add("skip_commands", format!("names \"{id}\", which {problem}"));
+            }
+        }
+        for entry in &self.redis_subjects {
+            if let Err(problem) = OwnerRule::parse(entry) {
+                faults.add("redis_subjects", format!("names \"{entry}\", which {problem}"));
             }
         }
         let hosts = self.receiver_hosts.iter().filter_map(|host| http_client::problem(host));

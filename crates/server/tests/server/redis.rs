@@ -1,19 +1,17 @@
 //! The Redis protocol on the client port, byte by byte as libraries speak it.
 
 mod costs;
+mod owners;
 mod scripts;
-
-use std::time::Duration;
 
 use jeton_client::{ApiKey, SeededEntropy};
 use jeton_wire::pb::admin_v1 as admin;
 use jeton_wire::pb::admin_v1::access_service_client::AccessServiceClient;
-use jeton_wire::pb::v1;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::rig::{PATIENCE, Rig, TENANT, config, name, soon};
+use crate::rig::{PATIENCE, Rig, TENANT, config, soon};
 
 /// A connection whose answers are shown as text: `[a b]` is an array, and `-ERR …` an error.
 pub struct Redis(BufReader<TcpStream>);
@@ -423,32 +421,5 @@ async fn with_access_control_the_password_is_an_api_key() {
         redis.talk(&[("SET a 1", "OK"), ("GET a", "1")]).await;
         redis.talk(&[("RESET", "RESET"), ("GET a", "-NOAUTH")]).await;
     }
-    rig.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn sessions_end_when_their_user_is_revoked() {
-    let dir = Rig::start().await.stop().await;
-    let mut config = config(dir.path());
-    config.redis_subjects = vec!["passport.user".to_owned()];
-    let rig = Rig::start_with(dir, config).await;
-    let mut redis = Redis::log_in(&rig).await;
-    redis
-        .talk(&[
-            (r#"SET sess:1 {"passport":{"user":"alice"}} EX 600"#, "OK"),
-            (r#"SET sess:2 {"passport":{"user":"bob"}} EX 600"#, "OK"),
-            ("DBSIZE", "2"),
-        ])
-        .await;
-    let revoke = v1::RevokeWhereRequest {
-        tenant: TENANT.to_owned(),
-        request: name(7),
-        subject: "alice".to_owned(),
-        ..Default::default()
-    };
-    rig.revocations().revoke_where(soon(revoke)).await.expect("revoked");
-    // The same session may be saved once more by a request that had begun.
-    sleep(Duration::from_millis(20)).await;
-    redis.talk(&[("GET sess:1", "nil"), ("EXISTS sess:2", "1")]).await;
     rig.stop().await;
 }

@@ -158,7 +158,16 @@ pub fn reply_dry_run(read: v1::ReadMark, matched: MatchCount) -> v1::RevokeWhere
     v1::RevokeWhereResponse { position, matched, ..v1::RevokeWhereResponse::default() }
 }
 
-message!(MatchCount = MatchCount { families: families, sessions: sessions, exact: exact });
+message!(
+    MatchCount = MatchCount {
+        families: families,
+        sessions: sessions,
+        exact: exact,
+        records: records,
+        redis_keys: redis_keys,
+        others_exact: others_exact,
+    }
+);
 
 /// Decodes the response to a revocation or a dry run.
 ///

@@ -51,7 +51,14 @@ fn what_became_of_a_revocation_arrives_as_it_was_seen() {
         let seen = get_revocation::answer(through_bytes(&response)).expect("well formed");
         assert_eq!((seen.position, seen.outcome), (Position(10), Ok(view)));
     }
-    let count = MatchCount { families: 12, sessions: 3, exact: false };
+    let count = MatchCount {
+        families: 12,
+        sessions: 3,
+        exact: false,
+        records: 4,
+        redis_keys: 5,
+        others_exact: true,
+    };
     let response = revoke_where::reply_dry_run(mark(Position(10), None), count);
     let answer = revoke_where::answer(through_bytes(&response)).expect("well formed");
     assert_eq!(answer.outcome.expect("no refusal").matched, Some(count));

@@ -544,16 +544,23 @@ func (x *RevokeWhereRequest) GetGrant() string {
 	return ""
 }
 
-// How much a revocation matches. What ends only because its session ends is not counted.
+// How much a revocation matches. What ends only because its session or family ends is not counted.
 type MatchCount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of families.
 	Families uint64 `protobuf:"varint,1,opt,name=families,proto3" json:"families,omitempty"`
 	// Number of sessions.
 	Sessions uint64 `protobuf:"varint,2,opt,name=sessions,proto3" json:"sessions,omitempty"`
-	// Whether everything was counted: up to 10,000 families and as many sessions. If not, `families`
+	// Whether all families and sessions were counted: up to 10,000 of each. If not, `families`
 	// is an estimate, and `sessions` a minimum.
-	Exact         bool `protobuf:"varint,3,opt,name=exact,proto3" json:"exact,omitempty"`
+	Exact bool `protobuf:"varint,3,opt,name=exact,proto3" json:"exact,omitempty"`
+	// Number of records, such as web sessions and codes.
+	Records uint64 `protobuf:"varint,4,opt,name=records,proto3" json:"records,omitempty"`
+	// Number of keys of the Redis protocol.
+	RedisKeys uint64 `protobuf:"varint,5,opt,name=redis_keys,json=redisKeys,proto3" json:"redis_keys,omitempty"`
+	// Whether all records and keys were counted. If not, their numbers are minimums. Releases before
+	// 0.3.0 count none.
+	OthersExact   bool `protobuf:"varint,6,opt,name=others_exact,json=othersExact,proto3" json:"others_exact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -605,6 +612,27 @@ func (x *MatchCount) GetSessions() uint64 {
 func (x *MatchCount) GetExact() bool {
 	if x != nil {
 		return x.Exact
+	}
+	return false
+}
+
+func (x *MatchCount) GetRecords() uint64 {
+	if x != nil {
+		return x.Records
+	}
+	return 0
+}
+
+func (x *MatchCount) GetRedisKeys() uint64 {
+	if x != nil {
+		return x.RedisKeys
+	}
+	return 0
+}
+
+func (x *MatchCount) GetOthersExact() bool {
+	if x != nil {
+		return x.OthersExact
 	}
 	return false
 }
@@ -1910,12 +1938,16 @@ const file_jeton_v1_revocation_proto_rawDesc = "" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x19\n" +
-	"\x17_created_before_unix_ms\"Z\n" +
+	"\x17_created_before_unix_ms\"\xb6\x01\n" +
 	"\n" +
 	"MatchCount\x12\x1a\n" +
 	"\bfamilies\x18\x01 \x01(\x04R\bfamilies\x12\x1a\n" +
 	"\bsessions\x18\x02 \x01(\x04R\bsessions\x12\x14\n" +
-	"\x05exact\x18\x03 \x01(\bR\x05exact\"\xf9\x01\n" +
+	"\x05exact\x18\x03 \x01(\bR\x05exact\x12\x18\n" +
+	"\arecords\x18\x04 \x01(\x04R\arecords\x12\x1d\n" +
+	"\n" +
+	"redis_keys\x18\x05 \x01(\x04R\tredisKeys\x12!\n" +
+	"\fothers_exact\x18\x06 \x01(\bR\vothersExact\"\xf9\x01\n" +
 	"\x13RevokeWhereResponse\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x12+\n" +
 	"\arefusal\x18\x02 \x01(\v2\x11.jeton.v1.RefusalR\arefusal\x12.\n" +

@@ -414,6 +414,10 @@ class Matched:
     sessions: int
     exact: bool
     """Else families are an estimate, and sessions at least so many."""
+    records: int = 0
+    redis_keys: int = 0
+    others_exact: bool = True
+    """Else records and keys of the Redis protocol are at least so many."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -70,6 +70,10 @@ export interface Matched {
   readonly sessions: number;
   /** Else families are an estimate, and sessions at least so many. */
   readonly exact: boolean;
+  readonly records: number;
+  readonly redisKeys: number;
+  /** Else records and keys of the Redis protocol are at least so many. */
+  readonly othersExact: boolean;
 }
 
 /** A revocation that is in force. */
@@ -295,8 +299,15 @@ export class Revocations {
   }
 }
 
-function matchedOf({ families, sessions, exact }: MatchCount): Matched {
-  return { families: Number(families), sessions: Number(sessions), exact };
+function matchedOf(count: MatchCount): Matched {
+  return {
+    families: Number(count.families),
+    sessions: Number(count.sessions),
+    exact: count.exact,
+    records: Number(count.records),
+    redisKeys: Number(count.redisKeys),
+    othersExact: count.othersExact,
+  };
 }
 
 /** Misspelt names: without what they narrow down, a revocation would hit others, too. */

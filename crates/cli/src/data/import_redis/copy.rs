@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use jeton_core::command::RedisError;
 use jeton_core::reply::RedisAnswer;
 use tokio::time::Instant;
 
@@ -131,13 +132,15 @@ impl Copier {
             return Ok(());
         }
         let mut written = None;
+        let ended = RedisAnswer::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
         for (purpose, answer) in purposes.into_iter().zip(self.target.ask(&commands).await?) {
             match (purpose, answer) {
                 (Purpose::Write(name), RedisAnswer::Ok) => {
                     counts.copied += 1;
                     written = Some(name);
                 }
-                (Purpose::Write(name), RedisAnswer::Nil) => {
+                // A session that has ended in the cluster must not be tried until it is accepted.
+                (Purpose::Write(name), answer) if answer == RedisAnswer::Nil || answer == ended => {
                     counts.there += 1;
                     self.copied.entry(name).and_modify(|copied| copied.foreign = true);
                 }

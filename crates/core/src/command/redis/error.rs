@@ -89,6 +89,18 @@ pub enum RedisError {
         /// The error, which begins with a code like `ERR`.
         words: Arc<str>,
     },
+    /// A key would belong to a suspended user, so nobody could read it.
+    #[error(
+        "ERR a value names a user who is suspended, or the tenant is, and nothing was changed: \
+         see `jeton resume`, or `redis_subjects` if the key is no session"
+    )]
+    OwnerSuspended,
+    /// A command that only creates keys would continue a session that has ended.
+    #[error(
+        "ERR this key has ended with its user, and can't be created again yet, so nothing was \
+         changed: use another name, or see `redis_subjects` if the key is no session"
+    )]
+    OwnerRevoked,
 }
 
 impl RedisError {

@@ -41,7 +41,7 @@ pub(crate) struct Backfill {
 }
 
 /// Whether the index lists all rows.
-pub(super) fn is_complete(tables: &impl ReadTables) -> RowsResult<bool> {
+pub(crate) fn is_complete(tables: &impl ReadTables) -> RowsResult<bool> {
     let has_index = Level::in_force(tables)? >= Level::OF_BUDGETS;
     Ok(has_index && tables.get(&keys::subject::backfill())?.is_none())
 }

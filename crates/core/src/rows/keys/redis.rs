@@ -1,11 +1,14 @@
 //! Keys of rows for keys of the Redis protocol.
 //!
 //! ```text
-//!  REDIS_KEY │ tenant │ database (1) │ place (6) │ name
+//!  REDIS_KEY   │ tenant │ database (1) │ place (6) │ name
+//!  REDIS_ENDED │ tenant │ database (1) │ digest of the name (16)
 //! ```
 //!
 //! The place is a hash of the name. `SCAN` follows it, and its cursor is the next place: a number
 //! that all clients can represent, and that every node understands.
+
+use sha2::{Digest as _, Sha256};
 
 use super::{kind, split_tenant, start};
 use crate::ids::TenantId;
@@ -53,6 +56,15 @@ impl<'a> RedisKey<'a> {
         let place = place.iter().fold(0, |place, byte| place << 8 | u64::from(*byte));
         Some(Self { tenant, db: *db, place, name })
     }
+}
+
+/// The key of the mark that sessions have ended under a name. It outlasts an erasure, so it must
+/// not contain the name.
+pub(crate) fn ended(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
+    let mut key = start(kind::REDIS_ENDED, tenant, 17);
+    key.push(db);
+    key.extend_from_slice(&Sha256::digest(name)[..16]);
+    key
 }
 
 /// The key of the row that deletes all keys of a database.

@@ -139,7 +139,14 @@ class Revocations(Asker):
             position=answer.position,
             matched=None
             if matched is None
-            else Matched(matched.families, matched.sessions, matched.exact),
+            else Matched(
+                matched.families,
+                matched.sessions,
+                matched.exact,
+                matched.records,
+                matched.redis_keys,
+                matched.others_exact,
+            ),
             predicate=answer.predicate,
             kept_families=tuple(answer.kept_family_ids),
             kept_sessions=tuple(answer.kept_sessions),

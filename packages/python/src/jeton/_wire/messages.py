@@ -2981,9 +2981,9 @@ class RevokeWhereRequest(Message):
 
 
 class MatchCount(Message):
-    """How much a revocation matches. What ends only because its session ends is not counted."""
+    """How much a revocation matches. What ends only because its session or family ends is not counted."""
 
-    __slots__ = ('families', 'sessions', 'exact', )
+    __slots__ = ('families', 'sessions', 'exact', 'records', 'redis_keys', 'others_exact', )
 
     def __init__(
         self,
@@ -2991,10 +2991,16 @@ class MatchCount(Message):
         families: int = 0,
         sessions: int = 0,
         exact: bool = False,
+        records: int = 0,
+        redis_keys: int = 0,
+        others_exact: bool = False,
     ) -> None:
         self.families = families
         self.sessions = sessions
         self.exact = exact
+        self.records = records
+        self.redis_keys = redis_keys
+        self.others_exact = others_exact
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -3004,6 +3010,12 @@ class MatchCount(Message):
             put_number(out, b"\x10", self.sessions)
         if self.exact:
             put_number(out, b"\x18", self.exact)
+        if self.records:
+            put_number(out, b"\x20", self.records)
+        if self.redis_keys:
+            put_number(out, b"\x28", self.redis_keys)
+        if self.others_exact:
+            put_number(out, b"\x30", self.others_exact)
         return bytes(out)
 
     @classmethod
@@ -3016,6 +3028,12 @@ class MatchCount(Message):
                 self.sessions = value
             elif key == 24:
                 self.exact = value != 0
+            elif key == 32:
+                self.records = value
+            elif key == 40:
+                self.redis_keys = value
+            elif key == 48:
+                self.others_exact = value != 0
         return self
 
 

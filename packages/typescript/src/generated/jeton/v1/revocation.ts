@@ -133,17 +133,26 @@ export interface RevokeWhereRequest_AttributesEntry {
   value: string;
 }
 
-/** How much a revocation matches. What ends only because its session ends is not counted. */
+/** How much a revocation matches. What ends only because its session or family ends is not counted. */
 export interface MatchCount {
   /** Number of families. */
   families: bigint;
   /** Number of sessions. */
   sessions: bigint;
   /**
-   * Whether everything was counted: up to 10,000 families and as many sessions. If not, `families`
+   * Whether all families and sessions were counted: up to 10,000 of each. If not, `families`
    * is an estimate, and `sessions` a minimum.
    */
   exact: boolean;
+  /** Number of records, such as web sessions and codes. */
+  records: bigint;
+  /** Number of keys of the Redis protocol. */
+  redisKeys: bigint;
+  /**
+   * Whether all records and keys were counted. If not, their numbers are minimums. Releases before
+   * 0.3.0 count none.
+   */
+  othersExact: boolean;
 }
 
 /** See RevocationService.RevokeWhere. */
@@ -981,7 +990,7 @@ export const RevokeWhereRequest_AttributesEntry: MessageFns<RevokeWhereRequest_A
 };
 
 function createBaseMatchCount(): MatchCount {
-  return { families: 0n, sessions: 0n, exact: false };
+  return { families: 0n, sessions: 0n, exact: false, records: 0n, redisKeys: 0n, othersExact: false };
 }
 
 export const MatchCount: MessageFns<MatchCount> = {
@@ -1000,6 +1009,21 @@ export const MatchCount: MessageFns<MatchCount> = {
     }
     if (message.exact !== false) {
       writer.uint32(24).bool(message.exact);
+    }
+    if (message.records !== 0n) {
+      if (BigInt.asUintN(64, message.records) !== message.records) {
+        throw new globalThis.Error("value provided for field message.records of type uint64 too large");
+      }
+      writer.uint32(32).uint64(message.records);
+    }
+    if (message.redisKeys !== 0n) {
+      if (BigInt.asUintN(64, message.redisKeys) !== message.redisKeys) {
+        throw new globalThis.Error("value provided for field message.redisKeys of type uint64 too large");
+      }
+      writer.uint32(40).uint64(message.redisKeys);
+    }
+    if (message.othersExact !== false) {
+      writer.uint32(48).bool(message.othersExact);
     }
     return writer;
   },
@@ -1039,6 +1063,30 @@ export const MatchCount: MessageFns<MatchCount> = {
             }
 
             message.exact = reader.bool();
+            continue;
+          }
+          case 4: {
+            if (tag !== 32) {
+              break;
+            }
+
+            message.records = reader.uint64() as bigint;
+            continue;
+          }
+          case 5: {
+            if (tag !== 40) {
+              break;
+            }
+
+            message.redisKeys = reader.uint64() as bigint;
+            continue;
+          }
+          case 6: {
+            if (tag !== 48) {
+              break;
+            }
+
+            message.othersExact = reader.bool();
             continue;
           }
         }

@@ -22,10 +22,28 @@ public record RevocationSummary(
    * How much matches.
    *
    * @param exact if not, families are an estimate, and sessions a minimum
+   * @param othersExact if not, records and keys of the Redis protocol are minimums
    */
-  public record Matched(long families, long sessions, boolean exact) {
+  public record Matched(
+      long families,
+      long sessions,
+      boolean exact,
+      long records,
+      long redisKeys,
+      boolean othersExact) {
+    /** A count without records and keys. */
+    public Matched(long families, long sessions, boolean exact) {
+      this(families, sessions, exact, 0, 0, true);
+    }
+
     static Matched of(JsonObject json) {
-      return new Matched(json.number("families"), json.number("sessions"), json.flag("exact"));
+      return new Matched(
+          json.number("families"),
+          json.number("sessions"),
+          json.flag("exact"),
+          json.number("records"),
+          json.number("redisKeys"),
+          json.flag("othersExact"));
     }
   }
 

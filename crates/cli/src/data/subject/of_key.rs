@@ -1,0 +1,51 @@
+//! `jeton subject of-key`: asks a node whose a key of the Redis protocol is.
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use jeton_client::{RedisConnection, TenantId};
+use jeton_core::reply::RedisAnswer;
+use tokio::time::timeout;
+
+use crate::input::connect;
+use crate::input::flags::Connection;
+use crate::output::Printout;
+
+const STATES: [&str; 5] = ["OWNED", "SUSPENDED", "NO_OWNER", "ENDED", "ABSENT"];
+
+/// A key of the Redis protocol.
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    /// The key's whole name, with its prefix.
+    #[arg(value_name = "KEY")]
+    name: String,
+    /// The key's tenant.
+    #[arg(long, value_name = "TENANT")]
+    pub(super) tenant: String,
+    /// The key's database.
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    db: u8,
+}
+
+pub(super) async fn ask(connection: &Connection, key: KeyArgs) -> anyhow::Result<Printout> {
+    let (config, tenant) = (connect::config(connection)?, TenantId::new(&key.tenant)?);
+    let commands =
+        [vec!["SELECT".to_owned(), key.db.to_string()], vec!["JETON.OWNER".into(), key.name]];
+    let asking = async { RedisConnection::log_in(&config, &tenant).await?.ask(&commands).await };
+    let answers = timeout(connection.timeout, asking).await.context("no answer in time")??;
+    let fields = match &answers[..] {
+        [RedisAnswer::Error(error), _] | [_, RedisAnswer::Error(error)] => bail!("{error}"),
+        [_, RedisAnswer::List(fields)] => fields,
+        other => bail!("the node answered {other:?}"),
+    };
+    let text = |name: &str| {
+        fields.chunks_exact(2).find_map(|pair| match pair {
+            [RedisAnswer::Text(field), RedisAnswer::Text(value)] if field == name => {
+                Some(String::from_utf8_lossy(value).into_owned())
+            }
+            _ => None,
+        })
+    };
+    let state = STATES.into_iter().find(|state| text("state").as_deref() == Some(*state));
+    let printout = Printout::result(state.unwrap_or("UNKNOWN"));
+    Ok(printout.fact_if("subject", text("subject")).fact_if("reason", text("reason")))
+}

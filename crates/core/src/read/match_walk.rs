@@ -1,0 +1,172 @@
+//! Counts what a revocation matches, in short steps: families and sessions, records, Redis keys.
+
+use crate::codec::decode_row;
+use crate::command::Criteria;
+use crate::context::subject_index::NameDigest;
+use crate::error::Error;
+use crate::ids::{self, TenantId, UnixMs};
+use crate::maintenance::personal_data::backfill;
+use crate::record::{RecordRow, delete};
+use crate::reply::MatchCount;
+use crate::revocation::roots::{self, Roots};
+use crate::revocation::view::{LoginWalk, MatchScope};
+use crate::rows::keys::{self, kind};
+use crate::tables::{ReadTables, RowsResult};
+use crate::tenant::{Tenant, TenantRows};
+use crate::{limits, redis};
+
+/// Rows that are read at once. They may be large.
+const PAGE_ROWS: usize = 8;
+/// Bytes of the rows of one kind that are read. A count that takes too long is lost altogether.
+const KIND_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// A count in many short steps. It visits up to [`limits::COUNT_EXACT_MAX`] rows of each kind.
+#[derive(Debug, Clone)]
+pub struct MatchWalk {
+    matching: Criteria,
+    logins: LoginWalk,
+    /// Set when families and sessions are counted.
+    count: Option<MatchCount>,
+    /// The kinds that are still to be counted, the current one last.
+    kinds: Vec<u8>,
+    progress: KindProgress,
+}
+
+#[derive(Debug, Clone, Default)]
+struct KindProgress {
+    /// The prefix of the index entries that lead to the rows. It never changes within a kind.
+    index: Option<Vec<u8>>,
+    after: Option<Vec<u8>>,
+    rows: u64,
+    bytes: usize,
+}
+
+impl MatchWalk {
+    /// A count that has not visited any row.
+    #[must_use]
+    pub fn new(matching: Criteria, counted: MatchScope) -> Self {
+        // Predicates match neither kind, and a key has no other root than its subject.
+        let kinds = match matching.keys() {
+            _ if !matching.is_exact() => Vec::new(),
+            [_, None, None, None] => vec![kind::REDIS_KEY, kind::RECORD],
+            _ => vec![kind::RECORD],
+        };
+        let logins = LoginWalk::new(matching.clone(), counted);
+        Self { matching, logins, count: None, kinds, progress: KindProgress::default() }
+    }
+
+    /// Visits up to `rows_max` more rows. Returns the count once it is complete.
+    ///
+    /// # Errors
+    /// Refused with [`crate::reply::Refusal::TenantUnknown`], or like the same
+    /// [`crate::command::Operation::RevokeWhere`]. Failed if the rows can't be read.
+    pub fn count_more<T: ReadTables>(
+        &mut self,
+        tables: &T,
+        now: UnixMs,
+        tenant: &TenantId,
+        rows_max: usize,
+    ) -> Result<Option<MatchCount>, Error> {
+        let Some(mut count) = self.count else {
+            let logins = self.logins.count_more(tables, now, tenant, rows_max)?;
+            self.count = logins.map(|logins| MatchCount { others_exact: true, ..logins });
+            return Ok(self.count.filter(|_| self.kinds.is_empty()));
+        };
+        let known = Tenant::known(tables, tenant)?;
+        for _ in 0..rows_max.div_ceil(PAGE_ROWS).max(1) {
+            let Some(&kind) = self.kinds.last() else { break };
+            let is_through = self.count_page(known.rows(tables, now), kind, &mut count)?;
+            let KindProgress { rows, bytes, .. } = self.progress;
+            if is_through || rows > limits::COUNT_EXACT_MAX || bytes > KIND_BYTES_MAX {
+                count.others_exact &= is_through;
+                self.kinds.pop();
+                self.progress = KindProgress::default();
+            }
+            if tables.is_spent() {
+                break;
+            }
+        }
+        self.count = Some(count);
+        Ok(self.count.filter(|_| self.kinds.is_empty()))
+    }
+
+    /// Counts the next rows of a kind. Returns whether they were the last.
+    fn count_page(
+        &mut self,
+        rows: TenantRows<'_, impl ReadTables>,
+        kind: u8,
+        count: &mut MatchCount,
+    ) -> RowsResult<bool> {
+        if self.progress.after.is_none() && backfill::is_complete(rows.tables)? {
+            let Criteria { subject, session, .. } = &self.matching;
+            let name = session.as_ref().map(NameDigest::of_session);
+            let name = name.or_else(|| subject.as_ref().map(NameDigest::of_subject));
+            self.progress.index = name.map(|name| keys::subject::entries(rows.id(), name, kind));
+        }
+        let (first, to) = match &self.progress.index {
+            Some(prefix) => keys::range(prefix.clone()),
+            None => keys::all_of_tenant(kind, rows.id()),
+        };
+        let from = self.progress.after.as_deref().map_or(first, keys::behind);
+        let found = rows.tables.scan(&from, &to, PAGE_ROWS)?;
+        for (at, value) in &found {
+            (self.progress.after, self.progress.rows) = (Some(at.to_vec()), self.progress.rows + 1);
+            let (key, row) = match &self.progress.index {
+                // The prefix ends with the first byte of the row's key.
+                Some(prefix) => {
+                    (&at[prefix.len() - 1..], rows.tables.get(&at[prefix.len() - 1..])?)
+                }
+                None => (&at[..], Some(value.clone())),
+            };
+            let Some(row) = row else { continue };
+            self.progress.bytes += row.len();
+            match kind {
+                kind::RECORD => count.records += u64::from(self.hits_record(rows, key, &row)?),
+                _ => count.redis_keys += u64::from(self.hits_key(rows, key, &row)?),
+            }
+        }
+        Ok(found.len() < PAGE_ROWS)
+    }
+
+    fn hits_record(
+        &self,
+        rows: TenantRows<'_, impl ReadTables>,
+        key: &[u8],
+        row: &[u8],
+    ) -> RowsResult<bool> {
+        let row: RecordRow = decode_row(row)?;
+        let Some((_, kind, _)) = keys::record::record_of(key) else { return Ok(false) };
+        Ok(row.consumed_at.is_none()
+            && self.hits(rows, &row.roots(), row.expires_at)?
+            && !delete::is_cut(rows.tables, rows.id(), &kind, &row.index)?)
+    }
+
+    fn hits_key(
+        &self,
+        rows: TenantRows<'_, impl ReadTables>,
+        key: &[u8],
+        row: &[u8],
+    ) -> RowsResult<bool> {
+        let head = redis::KeyHead::decode(rows.tables, row)?;
+        let Some(owner) = &head.owner else { return Ok(false) };
+        Ok(self.hits(rows, &owner.roots(), head.end.map(|end| end.at))?
+            && !redis::flush::has_removed(rows.tables, key, &head)?)
+    }
+
+    /// Whether the revocation names these roots, and is what ends them.
+    fn hits(
+        &self,
+        rows: TenantRows<'_, impl ReadTables>,
+        roots: &Roots<'_>,
+        expires_at: Option<UnixMs>,
+    ) -> RowsResult<bool> {
+        let names = ids::names(roots.subject, roots.client, roots.device, roots.session);
+        let mut pairs = self.matching.keys().into_iter().zip(names);
+        if pairs.any(|(named, name)| named.is_some() && named != name) {
+            return Ok(false);
+        }
+        let by = roots::dead_by(rows, roots)?.filter(|by| by.is_for_ever());
+        let ends_at = expires_at.unwrap_or(UnixMs(u64::MAX));
+        Ok(self.logins.hits(roots, by.is_none() && rows.now < ends_at, by.as_ref(), ends_at))
+    }
+}

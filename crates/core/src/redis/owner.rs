@@ -1,0 +1,20 @@
+//! The user of a key. A key that belongs to a subject is gone when the subject is revoked.
+//!
+//! ```text
+//!  final value ─▶ formats ─▶ finding ─▶ assign ─▶ the owner in the key's row
+//!                              ▲          ▲
+//!              the command's rules      ended: sessions that must not return
+//! ```
+
+mod assign;
+mod ended;
+mod finding;
+mod formats;
+mod report;
+
+pub(super) use assign::{Assignment, OwnedChanges};
+pub(crate) use ended::EndedKey;
+pub(super) use ended::mark_if_ended;
+pub use finding::{KeyRules, OwnerFinding};
+pub use formats::{PlaceContent, read_place};
+pub use report::{OwnerReport, report};

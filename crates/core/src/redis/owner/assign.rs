@@ -1,0 +1,149 @@
+//! Gives each changed key its owner, from the value that it has after all commands of an entry.
+//!
+//! | the value | the key |
+//! |---|---|
+//! | names a user | belongs to that user |
+//! | names nobody, or is no session | belongs to nobody |
+//! | can't be read | keeps its owner |
+//! | continues a session that has ended | stays as it is: the write is dropped |
+//! | the same, by a command that only creates keys | refused: the caller would rely on a lock |
+//! | belongs to a suspended user | refused: nobody could read it |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::ended::EndedKey;
+use super::finding::{KeyRules, OwnerFinding};
+use super::formats::PlaceContent;
+use crate::budget::{Budget, Work};
+use crate::command::{RedisCommand, RedisError, RunKeys};
+use crate::ids::{Position, SubjectId};
+use crate::redis::draft::{Key, Stop};
+use crate::redis::read::DatabaseRows;
+use crate::redis::row::{KeyOwner, KeyState, KeyValue};
+use crate::revocation::roots;
+use crate::tables::ReadTables;
+
+/// The changes of an entry, with their owners.
+#[derive(Default)]
+pub(in crate::redis) struct OwnedChanges {
+    pub(in crate::redis) keys: Vec<(Bytes, Option<Key>)>,
+    /// How many values may be sessions, and could not be read.
+    pub(in crate::redis) unreadable: u32,
+    /// How many writes were dropped.
+    pub(in crate::redis) late: u32,
+}
+
+/// What decides the owners in one entry.
+pub(in crate::redis) struct Assignment<'a, T> {
+    pub(in crate::redis) rows: DatabaseRows<'a, T>,
+    pub(in crate::redis) command: &'a RunKeys,
+    /// Those steps of the command that have run.
+    pub(in crate::redis) steps: &'a [RedisCommand],
+    /// The owners of the keys that existed before.
+    pub(in crate::redis) former: BTreeMap<Bytes, KeyOwner>,
+    pub(in crate::redis) position: Position,
+    pub(in crate::redis) budget: &'a Budget,
+}
+
+impl<T: ReadTables> Assignment<'_, T> {
+    /// Assigns the owners. If that is refused, none of the changes may be written.
+    pub(in crate::redis) fn run(
+        &self,
+        changes: Vec<(Bytes, Option<Key>)>,
+    ) -> Result<OwnedChanges, Stop> {
+        let RunKeys { owners, owner_rules, .. } = self.command;
+        let named: BTreeMap<_, _> = owners.iter().map(|(name, subject)| (name, subject)).collect();
+        let (mut owned, mut dropped) = (OwnedChanges::default(), BTreeSet::new());
+        for (name, mut key) in changes {
+            let named = named.get(&name).copied();
+            if let Some(key) = key.as_mut().filter(|_| named.is_some() || !owner_rules.is_empty())
+                && !self.assign(&name, key, named, &mut owned.unreadable)?
+            {
+                dropped.insert(name);
+                owned.late += 1;
+                continue;
+            }
+            owned.keys.push((name, key));
+        }
+        let mut created = self.steps.iter().flat_map(RedisCommand::created_if_absent);
+        if owned.late > 0 && created.any(|name| dropped.contains(name)) {
+            return Err(RedisError::OwnerRevoked.into());
+        }
+        Ok(owned)
+    }
+
+    /// Sets the owner of a key. Returns `false` if the key must not be written.
+    fn assign(
+        &self,
+        name: &[u8],
+        key: &mut Key,
+        named: Option<&SubjectId>,
+        unreadable: &mut u32,
+    ) -> Result<bool, Stop> {
+        let rules = KeyRules::of(&self.command.owner_rules, name);
+        let finding = match named {
+            Some(subject) => OwnerFinding::Read(PlaceContent::Subject(subject.clone())),
+            None => rules.find(&key.value, self.budget),
+        };
+        self.pay(Work::visited(name.len() + self.command.owner_rules.len()))?;
+        // Commands that keep or move a value have left its owner in the draft.
+        let carried = key.owner.take();
+        let is_hash = matches!(key.value, KeyValue::Hash(_));
+        let content = match finding {
+            OwnerFinding::Read(content) if is_hash || content != PlaceContent::Nothing => content,
+            _ => return Ok(true),
+        };
+        // Most writes save an active session again. They need no more rows.
+        if let (PlaceContent::Subject(subject), Some(former)) = (&content, self.former.get(name))
+            && former.subject == *subject
+        {
+            let has_unique_name = rules.has_unique_name(Some(subject));
+            key.owner = Some(KeyOwner { has_unique_name, ..former.clone() });
+            return Ok(true);
+        }
+        // The old row, the mark, a cutoff and a suspension.
+        self.pay(Work::rows(4))?;
+        let head = self.rows.head(name)?;
+        let state = head.as_ref().map(|head| self.rows.state_of_head(head)).transpose()?;
+        let stored = head.as_ref().and_then(|head| head.owner.clone());
+        let stored =
+            stored.filter(|_| matches!(state, Some(KeyState::Exists | KeyState::Suspended)));
+        let subject = match content {
+            PlaceContent::Subject(subject) => Some(subject),
+            PlaceContent::Nothing => None,
+            doubt => {
+                let kept = carried.or_else(|| stored.clone()).map(|owner| owner.subject);
+                // Without a prefix, most values of other formats are counters and the like.
+                let is_session = kept.is_some() || rules.has_prefix();
+                *unreadable += u32::from(is_session || doubt != PlaceContent::OtherFormat);
+                kept
+            }
+        };
+        let has_unique_name = rules.has_unique_name(subject.as_ref());
+        let stored = stored.filter(|owner| Some(&owner.subject) == subject.as_ref());
+        // A new key without a user may be what a late request has changed in a session.
+        let is_new =
+            if subject.is_some() { stored.is_none() } else { state != Some(KeyState::Exists) };
+        let DatabaseRows { rows, db, .. } = self.rows;
+        if is_new {
+            let ended = EndedKey::load(rows, db, name, head.as_ref())?;
+            if ended.is_late(name, subject.as_ref(), has_unique_name, rows.now) {
+                return Ok(false);
+            }
+        }
+        let Some(subject) = subject else { return Ok(true) };
+        let since = stored.map_or(self.position, |owner| owner.since);
+        let owner = key.owner.insert(KeyOwner { subject, since, has_unique_name });
+        match roots::suspended_by(rows, &owner.roots())? {
+            Some(_) => Err(RedisError::OwnerSuspended.into()),
+            None => Ok(true),
+        }
+    }
+
+    fn pay(&self, work: Work) -> Result<(), RedisError> {
+        self.budget.spend(work);
+        if self.budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(()) }
+    }
+}

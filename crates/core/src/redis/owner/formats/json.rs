@@ -1,0 +1,93 @@
+//! Reads a place in JSON. It skips by quotes and brackets alone, so it passes all that apps write
+//! although the standard forbids it, such as `NaN` or half of a surrogate pair.
+
+use std::borrow::Cow;
+
+use super::{Input, PlaceContent};
+
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+fn trimmed(value: &[u8]) -> &[u8] {
+    value.strip_prefix(BYTE_ORDER_MARK).unwrap_or(value).trim_ascii()
+}
+
+pub(super) fn begins(value: &[u8]) -> bool {
+    trimmed(value).starts_with(b"{")
+}
+
+pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
+    let mut value = trimmed(value);
+    for name in path {
+        let found = if value.starts_with(b"{") { field(value, name)? } else { None };
+        let Some(found) = found else { return Some(PlaceContent::Nothing) };
+        value = found;
+    }
+    Some(match value {
+        b"null" | b"false" => PlaceContent::Nothing,
+        [b'"', ..] => text(value).map_or(PlaceContent::NoId, |text| PlaceContent::of_text(&text)),
+        [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => PlaceContent::of_text(value),
+        _ => PlaceContent::NoId,
+    })
+}
+
+/// The value of the last field with this name. `object` must be exactly one object.
+fn field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
+    let mut input = Input(object.strip_prefix(b"{")?.strip_suffix(b"}")?.trim_ascii());
+    let mut found = None;
+    while !input.0.is_empty() {
+        let key = skip(&mut input).filter(|key| key.starts_with(b"\""))?;
+        input.expect(b":")?;
+        let value = skip(&mut input)?;
+        // An escaped character has at most six bytes.
+        if key.len() <= 6 * name.len() + 2 && text(key).is_some_and(|key| *key == *name.as_bytes())
+        {
+            found = Some(value);
+        }
+        if !input.0.is_empty() {
+            input.expect(b",")?;
+        }
+    }
+    Some(found)
+}
+
+/// Passes one value and the blanks around it, and returns the value.
+fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
+    input.0 = input.0.trim_ascii_start();
+    let (start, mut depth) = (*input, 0_usize);
+    loop {
+        match input.byte()? {
+            b'"' => skip_string(input)?,
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth = depth.checked_sub(1)?,
+            _ if depth > 0 => {}
+            _ => {
+                let is_in_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+                input.take(input.0.iter().take_while(is_in_word).count())?;
+            }
+        }
+        if depth == 0 {
+            let value = input.since(start);
+            input.0 = input.0.trim_ascii_start();
+            return Some(value);
+        }
+    }
+}
+
+/// Passes the rest of a string.
+fn skip_string(input: &mut Input<'_>) -> Option<()> {
+    loop {
+        match input.byte()? {
+            b'"' => return Some(()),
+            b'\\' => input.byte()?,
+            other => other,
+        };
+    }
+}
+
+/// The content of a string that was skipped; `None` if it has a wrong escape.
+fn text(string: &[u8]) -> Option<Cow<'_, [u8]>> {
+    if string.contains(&b'\\') {
+        return serde_json::from_slice(string).ok().map(|text: String| text.into_bytes().into());
+    }
+    string.get(1..string.len() - 1).map(Cow::Borrowed)
+}

@@ -1,0 +1,155 @@
+//! Reads a place in the text of PHP's `serialize`, and in its sessions: `name|value name|value`.
+//!
+//! A place may continue into a string that contains an array or object. Symfony stores its token
+//! like that.
+
+use super::{Input, PlaceContent};
+
+/// The beginning of a value, or the end of a collection.
+enum Token<'a> {
+    Nothing,
+    Text(&'a [u8]),
+    /// An integer, in digits.
+    Number(&'a [u8]),
+    /// Keys and values follow.
+    Array,
+    Object,
+    End,
+    /// An object that has serialized itself into these bytes.
+    Custom(&'a [u8]),
+    /// A float, `true`, a case of an enum, or a reference.
+    Other,
+}
+
+pub(super) fn begins(value: &[u8]) -> bool {
+    matches!(token(&mut Input(value)), Some(Token::Array | Token::Object))
+}
+
+/// The first name must look like one. Otherwise a value of another format could pass for a session
+/// because of a `|` that a user has typed.
+pub(super) fn begins_session(value: &[u8]) -> bool {
+    let mut input = Input(value);
+    let is_in_name = |it: char| !it.is_control() && !"\"{".contains(it);
+    let name = input.until(b'|').and_then(|name| str::from_utf8(name).ok());
+    name.is_some_and(|name| name.chars().all(is_in_name)) && token(&mut input).is_some()
+}
+
+/// The content of a value that is exactly one string.
+pub(super) fn string(value: &[u8]) -> Option<&[u8]> {
+    let mut input = Input(value);
+    let Token::Text(text) = token(&mut input)? else { return None };
+    input.0.is_empty().then_some(text)
+}
+
+pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
+    let ((name, path), mut input, mut found) = (path.split_first()?, Input(value), None);
+    while !input.0.is_empty() {
+        let (key, field) = (input.until(b'|')?, skip(&mut input)?);
+        if key == name.as_bytes() {
+            found = Some(field);
+        }
+    }
+    found.map_or(Some(PlaceContent::Nothing), |field| read(field, path))
+}
+
+pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PlaceContent> {
+    for name in path {
+        if let Token::Text(inner) | Token::Custom(inner) = token(&mut Input(value))?
+            && begins(inner)
+        {
+            value = inner;
+        }
+        let mut input = Input(value);
+        let found = match token(&mut input)? {
+            Token::Array => field(input, name, |key| key)?,
+            Token::Object => field(input, name, without_class)?,
+            Token::Custom(_) | Token::Other => return Some(PlaceContent::NoId),
+            _ => None,
+        };
+        let Some(found) = found else { return Some(PlaceContent::Nothing) };
+        value = found;
+    }
+    Some(match token(&mut Input(value))? {
+        Token::Nothing => PlaceContent::Nothing,
+        Token::Text(text) | Token::Number(text) => PlaceContent::of_text(text),
+        _ => PlaceContent::NoId,
+    })
+}
+
+/// The name of a private or protected property follows its class, between two zero bytes.
+fn without_class(property: &[u8]) -> &[u8] {
+    let mut input = Input(property);
+    input.expect(b"\0").and_then(|()| input.until(0)).map_or(property, |_| input.0)
+}
+
+/// The value of the last field with this name. `input` must be exactly the rest of a collection.
+fn field<'a>(
+    mut input: Input<'a>,
+    name: &str,
+    name_of: fn(&[u8]) -> &[u8],
+) -> Option<Option<&'a [u8]>> {
+    let mut found = None;
+    while input.0 != b"}" {
+        let (Token::Text(key) | Token::Number(key)) = token(&mut input)? else { return None };
+        let value = skip(&mut input)?;
+        if name_of(key) == name.as_bytes() {
+            found = Some(value);
+        }
+    }
+    Some(found)
+}
+
+/// Passes one value, and returns it.
+fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
+    let (start, mut depth) = (*input, 0_usize);
+    loop {
+        match token(input)? {
+            Token::Array | Token::Object => depth += 1,
+            Token::End => depth = depth.checked_sub(1)?,
+            _ => {}
+        }
+        if depth == 0 {
+            return Some(input.since(start));
+        }
+    }
+}
+
+fn token<'a>(input: &mut Input<'a>) -> Option<Token<'a>> {
+    let tag = input.byte()?;
+    match tag {
+        b'}' => return Some(Token::End),
+        b'N' => return input.expect(b";").map(|()| Token::Nothing),
+        _ => input.expect(b":")?,
+    }
+    Some(match tag {
+        b'i' => Token::Number(input.until(b';')?),
+        b'b' if input.expect(b"0;").is_some() => Token::Nothing,
+        b'b' | b'd' | b'r' | b'R' => input.until(b';').map(|_| Token::Other)?,
+        b's' => Token::Text(counted(input, b"\"", b"\";")?),
+        b'E' => counted(input, b"\"", b"\";").map(|_| Token::Other)?,
+        b'a' => open(input).map(|()| Token::Array)?,
+        b'O' => counted(input, b"\"", b"\":").and_then(|_| open(input)).map(|()| Token::Object)?,
+        b'C' => {
+            counted(input, b"\"", b"\":")?;
+            Token::Custom(counted(input, b"{", b"}")?)
+        }
+        _ => return None,
+    })
+}
+
+fn length(input: &mut Input<'_>) -> Option<usize> {
+    str::from_utf8(input.until(b':')?).ok()?.parse().ok()
+}
+
+/// Passes the number of a collection's fields, and its bracket.
+fn open(input: &mut Input<'_>) -> Option<()> {
+    length(input).and_then(|_| input.expect(b"{"))
+}
+
+/// Returns the bytes that follow their length, between two delimiters.
+fn counted<'a>(input: &mut Input<'a>, before: &[u8], after: &[u8]) -> Option<&'a [u8]> {
+    let bytes = length(input)?;
+    input.expect(before)?;
+    let content = input.take(bytes)?;
+    input.expect(after).map(|()| content)
+}

@@ -1,0 +1,175 @@
+//! Reads a place in Python's pickle, protocols 2 to 5, as Django writes it.
+//!
+//! A pickle is a program for a stack machine. This reader only follows which item is where: it
+//! calls nothing, and keeps only those entries of dictionaries whose keys occur in the path.
+
+use super::{Input, PlaceContent, integer};
+
+/// What is known of an item on the stack or in the memo.
+#[derive(Clone, Copy)]
+enum Item<'a> {
+    Nothing,
+    Text(&'a [u8]),
+    /// An integer: its bytes, the least significant first, and whether it is signed.
+    Number(&'a [u8], bool),
+    /// A dictionary, with a number that no other has.
+    Dict(usize),
+    /// An instance of a class, which may have entries like a dictionary.
+    Object(usize),
+    Other,
+}
+
+#[derive(Default)]
+struct Machine<'a> {
+    path: &'a [&'a str],
+    stack: Vec<Item<'a>>,
+    /// The heights of the stack at its marks.
+    marks: Vec<usize>,
+    memo: Vec<Item<'a>>,
+    /// Dictionary, key and value, in the order in which they were set.
+    entries: Vec<(usize, &'a [u8], Item<'a>)>,
+}
+
+const STOP: u8 = b'.';
+
+pub(super) fn begins(value: &[u8]) -> bool {
+    matches!(value, [0x80, 2..=5, ..])
+}
+
+pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
+    let (mut input, mut machine) = (Input(value), Machine { path, ..Machine::default() });
+    loop {
+        match input.byte()? {
+            STOP => return machine.content(),
+            opcode => machine.step(opcode, &mut input)?,
+        }
+    }
+}
+
+impl<'a> Machine<'a> {
+    /// What the finished item contains at the path.
+    fn content(&self) -> Option<PlaceContent> {
+        let mut item = *self.stack.last()?;
+        for name in self.path {
+            let entry = |dict| {
+                let mut entries = self.entries.iter().rev();
+                entries.find(|it| it.0 == dict && it.1 == name.as_bytes()).map(|it| it.2)
+            };
+            item = match item {
+                Item::Dict(dict) => entry(dict).unwrap_or(Item::Nothing),
+                Item::Object(object) => entry(object).unwrap_or(Item::Other),
+                Item::Other => Item::Other,
+                Item::Nothing | Item::Text(_) | Item::Number(..) => Item::Nothing,
+            };
+        }
+        Some(match item {
+            Item::Nothing => PlaceContent::Nothing,
+            Item::Text(text) => PlaceContent::of_text(text),
+            Item::Number(bytes, is_signed) => integer(bytes.iter().rev(), is_signed)
+                .map_or(PlaceContent::NoId, PlaceContent::of_number),
+            Item::Dict(_) | Item::Object(_) | Item::Other => PlaceContent::NoId,
+        })
+    }
+
+    /// Follows one instruction. The comments have the names of Python's `pickletools`.
+    fn step(&mut self, opcode: u8, input: &mut Input<'a>) -> Option<()> {
+        // No two instructions have as many bytes behind them.
+        let new = input.0.len();
+        let item = match opcode {
+            0x80 => return input.take(1).map(drop), // PROTO
+            0x95 => return input.take(8).map(drop), // FRAME
+            0x98 => return Some(()),                // READONLY_BUFFER
+            b'(' => {
+                self.marks.push(self.stack.len()); // MARK
+                return Some(());
+            }
+            b'0' | b'a' | b'b' => return self.pop(1), // POP, APPEND, BUILD
+            b'1' | b'e' | 0x90 => return self.pop_mark(), // POP_MARK, APPENDS, ADDITEMS
+            b's' => return self.set_items(self.stack.len().checked_sub(2)?), // SETITEM
+            b'u' => return self.marks.pop().and_then(|mark| self.set_items(mark)), // SETITEMS
+            b'q' => return self.remember(length(input, 1)?), // BINPUT
+            b'r' => return self.remember(length(input, 4)?), // LONG_BINPUT
+            0x94 => return self.remember(self.memo.len()), // MEMOIZE
+            b'h' => *self.memo.get(length(input, 1)?)?, // BINGET
+            b'j' => *self.memo.get(length(input, 4)?)?, // LONG_BINGET
+            b'2' => *self.stack.last()?,              // DUP
+            b'}' => Item::Dict(new),                  // EMPTY_DICT
+            b'R' | 0x81 => self.pop(2).map(|()| Item::Object(new))?, // REDUCE, NEWOBJ
+            0x92 => self.pop(3).map(|()| Item::Object(new))?, // NEWOBJ_EX
+            0x85 | b'Q' => self.pop(1).map(|()| Item::Other)?, // TUPLE1, BINPERSID
+            0x86 | 0x93 => self.pop(2).map(|()| Item::Other)?, // TUPLE2, STACK_GLOBAL
+            0x87 => self.pop(3).map(|()| Item::Other)?, // TUPLE3
+            b't' | b'l' | b'o' | 0x91 => self.pop_mark().map(|()| Item::Other)?, // TUPLE and others
+            _ => constant(opcode, input)?,
+        };
+        self.stack.push(item);
+        Some(())
+    }
+
+    fn pop(&mut self, items: usize) -> Option<()> {
+        self.stack.truncate(self.stack.len().checked_sub(items)?);
+        Some(())
+    }
+
+    fn pop_mark(&mut self) -> Option<()> {
+        self.stack.truncate(self.marks.pop()?);
+        Some(())
+    }
+
+    /// Moves the keys and values above this height into the item below them.
+    fn set_items(&mut self, height: usize) -> Option<()> {
+        let (below, pairs) = self.stack.split_at_checked(height)?;
+        if let Item::Dict(dict) | Item::Object(dict) = *below.last()? {
+            for pair in pairs.chunks_exact(2) {
+                if let Item::Text(key) = pair[0]
+                    && self.path.iter().any(|name| name.as_bytes() == key)
+                {
+                    self.entries.push((dict, key, pair[1]));
+                }
+            }
+        }
+        self.stack.truncate(height);
+        Some(())
+    }
+
+    /// Picklers number their memo without gaps, from 0 or 1.
+    fn remember(&mut self, index: usize) -> Option<()> {
+        if index > self.memo.len() + 1 {
+            return None;
+        }
+        self.memo.resize(self.memo.len().max(index + 1), Item::Other);
+        self.memo[index] = *self.stack.last()?;
+        Some(())
+    }
+}
+
+/// Follows an instruction that pushes an item, and uses no other.
+fn constant<'a>(opcode: u8, input: &mut Input<'a>) -> Option<Item<'a>> {
+    Some(match opcode {
+        b'N' | 0x89 => Item::Nothing,                         // NONE, NEWFALSE
+        0x88 | b']' | b')' | 0x8f | 0x97 => Item::Other,      // NEWTRUE, EMPTY_LIST … NEXT_BUFFER
+        0x8c | b'C' | b'U' => Item::Text(counted(input, 1)?), // SHORT_BINUNICODE and others
+        b'X' | b'B' | b'T' => Item::Text(counted(input, 4)?), // BINUNICODE, BINBYTES, BINSTRING
+        0x8d | 0x8e | 0x96 => Item::Text(counted(input, 8)?), // BINUNICODE8, BINBYTES8, BYTEARRAY8
+        b'K' => Item::Number(input.take(1)?, false),          // BININT1
+        b'M' => Item::Number(input.take(2)?, false),          // BININT2
+        b'J' => Item::Number(input.take(4)?, true),           // BININT
+        0x8a => Item::Number(counted(input, 1)?, true),       // LONG1
+        0x8b => Item::Number(counted(input, 4)?, true),       // LONG4
+        b'I' => Item::Text(input.until(b'\n')?),              // INT
+        b'G' => input.take(8).map(|_| Item::Other)?,          // BINFLOAT
+        0x82..=0x84 => input.take(1 << (opcode - 0x82)).map(|_| Item::Other)?, // EXT1, EXT2, EXT4
+        b'c' => input.until(b'\n').and(input.until(b'\n')).map(|_| Item::Other)?, // GLOBAL
+        _ => return None,
+    })
+}
+
+fn length(input: &mut Input<'_>, bytes: usize) -> Option<usize> {
+    usize::try_from(integer(input.take(bytes)?.iter().rev(), false)?).ok()
+}
+
+/// Returns the bytes that follow their length, which has so many bytes itself.
+fn counted<'a>(input: &mut Input<'a>, length_bytes: usize) -> Option<&'a [u8]> {
+    let bytes = length(input, length_bytes)?;
+    input.take(bytes)
+}

@@ -1,0 +1,66 @@
+//! Tells an operator whose a key is.
+
+use super::ended::EndedKey;
+use super::finding::{KeyRules, OwnerFinding};
+use crate::budget::{Budget, Work};
+use crate::command::OwnerRule;
+use crate::error::Error;
+use crate::ids::{SubjectId, TenantId, UnixMs};
+use crate::redis::draft::KeySource as _;
+use crate::redis::read::DatabaseRows;
+use crate::redis::row::{FoundKey, KeyState};
+use crate::reply::Refusal;
+use crate::tables::ReadTables;
+use crate::tenant::Tenant;
+
+/// Whose a key is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OwnerReport {
+    /// There is no such key.
+    Absent,
+    /// The key has ended with its user, and saving it again has no effect yet.
+    Ended,
+    /// The key exists.
+    Stored {
+        /// The user with whom it ends.
+        subject: Option<SubjectId>,
+        /// Whether it is hidden, because that user or the tenant is suspended.
+        is_suspended: bool,
+        /// What the rules find in it now. They may have changed since it was written.
+        finding: OwnerFinding,
+    },
+}
+
+/// Finds out whose a key is.
+///
+/// # Errors
+/// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::LimitReached`] for its cost. Failed
+/// if the rows can't be read.
+pub fn report<T: ReadTables>(
+    tables: &T,
+    now: UnixMs,
+    tenant: &TenantId,
+    db: u8,
+    name: &[u8],
+    rules: &[OwnerRule],
+) -> Result<OwnerReport, Error> {
+    let known = Tenant::known(tables, tenant)?;
+    let database = DatabaseRows::open(known.rows(tables, now), db)?;
+    let rules = KeyRules::of(rules, name);
+    if let Some(FoundKey { key, state: state @ (KeyState::Exists | KeyState::Suspended) }) =
+        database.find(name)?
+    {
+        let budget = Budget::new(Work::COMMAND);
+        let finding = rules.find(&key.value, &budget);
+        tables.spend(budget.spent());
+        if budget.is_spent() {
+            return Err(Refusal::too_costly().into());
+        }
+        let subject = key.owner.map(|owner| owner.subject);
+        let is_suspended = state == KeyState::Suspended;
+        return Ok(OwnerReport::Stored { subject, is_suspended, finding });
+    }
+    let ended = EndedKey::load(database.rows, db, name, database.head(name)?.as_ref())?;
+    let is_ended = ended.is_late(name, None, rules.has_unique_name(None), now);
+    Ok(if is_ended { OwnerReport::Ended } else { OwnerReport::Absent })
+}

@@ -1,0 +1,376 @@
+//! Whose a key of the Redis protocol is, and that it stays ended with its user.
+
+use jeton_core::backup::{self, Header, Plan, Survey};
+use jeton_core::command::*;
+use jeton_core::ids::*;
+use jeton_core::level::Level;
+use jeton_core::machine::Machine;
+use jeton_core::read::{MatchScope, MatchWalk};
+use jeton_core::redis::owner::{self, OwnerReport};
+use jeton_core::reply::*;
+use jeton_core::tables::{MemTables, Tables};
+use jeton_core::text::hex;
+use jeton_core::{codec, inspect, limits, redis};
+
+use crate::fixture::{State, acme};
+use crate::golden::golden;
+use crate::story::redis::{parse, show};
+
+const PLAIN: &[&str] = &["id"];
+const PREFIXED: &[&str] = &["prefix=s id"];
+const DAY: DurationMs = DurationMs::from_secs(24 * 60 * 60);
+
+fn alice() -> SubjectId {
+    SubjectId::new("alice").unwrap()
+}
+
+fn of_alice() -> Criteria {
+    Criteria { subject: Some(alice()), ..Criteria::default() }
+}
+
+/// An app whose nodes have these entries in `redis_subjects`.
+struct App {
+    state: State,
+    rules: Vec<OwnerRule>,
+}
+
+impl App {
+    fn new(entries: &[&str]) -> Self {
+        let mut app = Self { state: State::new(), rules: Vec::new() };
+        app.state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+        app.configure(entries);
+        app
+    }
+
+    fn configure(&mut self, entries: &[&str]) {
+        self.rules = entries.iter().map(|entry| OwnerRule::parse(entry).unwrap().1).collect();
+    }
+
+    /// `@alice` and `@bob` stand for their sessions.
+    fn command(&self, lines: &str, whole: bool) -> RunKeys {
+        let lines = lines.replace("@alice", r#"{"id":"alice"}"#).replace("@bob", r#"{"id":"bob"}"#);
+        let steps = lines.split(" ; ").map(|line| parse(line, 0).0.unwrap()).collect();
+        RunKeys { steps, whole, owner_rules: self.rules.clone(), ..RunKeys::default() }
+    }
+
+    fn try_run(&mut self, lines: &str, whole: bool) -> Result<KeysRan, Refusal> {
+        match self.state.ask(Operation::RunKeys(Box::new(self.command(lines, whole))))? {
+            Done::KeysRan(ran) => Ok(*ran),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn run(&mut self, lines: &str) -> KeysRan {
+        self.try_run(lines, false).unwrap()
+    }
+
+    fn answers(&mut self, lines: &str) -> Vec<String> {
+        self.run(lines).answers.unwrap().iter().map(show).collect()
+    }
+
+    /// The user of a key, `nobody`, or `gone`.
+    fn owner(&self, name: &str) -> String {
+        let found = redis::find(&self.state.tables, self.state.now, &acme(), 0, name.as_bytes());
+        match found.unwrap().as_ref().and_then(|found| found.key()) {
+            Some(key) => key.owner.as_ref().map_or("nobody".into(), |it| it.subject.to_string()),
+            None => "gone".into(),
+        }
+    }
+
+    fn revoke(&mut self) -> Position {
+        let revoke = RevokeWhere { matching: of_alice(), ..RevokeWhere::default() };
+        let command =
+            self.state.command("acme", Operation::RevokeWhere(Box::new(revoke)), DurationMs(0));
+        self.state.enter(vec![command])[0].position
+    }
+
+    fn erase(&mut self) {
+        let mut place = None;
+        loop {
+            let step = EraseSubject { tenant: acme(), subject: alice(), place, rows_max: 100 };
+            match self.state.ask(Operation::EraseSubject(Box::new(step))).unwrap() {
+                Done::SubjectErased { next: None, .. } => return,
+                Done::SubjectErased { next, .. } => place = next,
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    fn restore(&mut self) {
+        let State { machine, tables, index, now, .. } = &mut self.state;
+        let (mut survey, mut copy, now) = (Survey::default(), MemTables::new(), *now);
+        for (key, value) in tables.rows() {
+            if let Some(value) = backup::strip(key, value).unwrap() {
+                survey.add(key, &value).unwrap();
+                copy.put(key.to_vec(), value.to_vec());
+            }
+        }
+        let (cluster, meta, release) = (ClusterId([1; 16]), machine.meta().clone(), "test".into());
+        let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
+        let (base, keep) = (now.0 * 1_000, Default::default());
+        let plan = Plan { base, index: LogIndex(2), now, proofs_until: now, keep };
+        let meta = backup::restore(&mut copy, &header, &survey, &plan).unwrap();
+        (*machine, *tables, *index) = (Machine::restore(&meta), copy, 2);
+        // Requests from the instant of the restore may have been sent before it.
+        self.state.now = now.plus(DurationMs(100));
+    }
+
+    /// Lets time pass, and the sweep finish.
+    fn wait(&mut self, time: DurationMs) {
+        self.state.now = self.state.now.plus(time);
+        // After a jump of the clock, the sweep waits until the new time has proven itself.
+        for _ in 0..if time > DurationMs::from_secs(60) { 30 } else { 1 } {
+            let sweep = || Operation::Sweep(Sweep { rows_max: 100 });
+            while matches!(self.state.ask(sweep()), Ok(Done::Swept { more: true, .. })) {}
+            if time > DurationMs::from_secs(60) {
+                self.state.now = self.state.now.plus(DurationMs::from_secs(30));
+            }
+        }
+    }
+
+    fn rows(&self, kind: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let rows = self.state.tables.rows().filter(|(key, _)| inspect::kind_name(key) == kind);
+        rows.map(|(key, row)| (key.to_vec(), row.to_vec())).collect()
+    }
+
+    fn count(&self, matching: Criteria, scope: MatchScope) -> (u64, u64, bool) {
+        let mut walk = MatchWalk::new(matching, scope);
+        loop {
+            let count = walk.count_more(&self.state.tables, self.state.now, &acme(), 3).unwrap();
+            if let Some(count) = count {
+                return (count.records, count.redis_keys, count.others_exact);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_final_value_decides_whichever_commands_wrote_it() {
+    for (lines, owner) in [
+        ("MSET t @bob s @alice", "alice"),
+        ("MSETNX s @alice", "alice"),
+        ("SET s @bob ; GETSET s @alice", "alice"),
+        (r#"APPEND s {"id": ; APPEND s "alice"}"#, "alice"),
+        (r#"SET s {"id":"carol"} ; SETRANGE s 7 alice"#, "alice"),
+        ("SET t @alice ; RENAME t s", "alice"),
+        ("SET s @bob ; SET t @alice ; COPY t s REPLACE", "alice"),
+        ("SET s @alice ; SET s @bob NX ; EXPIRE s 900", "alice"),
+        ("HSETNX s id alice ; HSETNX s id bob", "alice"),
+        ("HINCRBY s id 7", "7"),
+        ("HSET s data @alice ; HSET s typed @bob", "alice"),
+        ("HSET s id alice ; HSET s data @bob", "alice"),
+        ("SET s @alice ; SET s {}", "nobody"),
+        ("HSET s id alice x 1 ; HDEL s id", "nobody"),
+    ] {
+        for entries in [PLAIN, PREFIXED] {
+            let (mut together, mut singly) = (App::new(entries), App::new(entries));
+            together.run(lines);
+            lines.split(" ; ").for_each(|line| drop(singly.run(line)));
+            assert_eq!([together.owner("s"), singly.owner("s")], [owner; 2], "{lines}");
+        }
+    }
+}
+
+#[test]
+fn a_value_that_can_not_be_read_keeps_its_owner_and_is_counted() {
+    for (first, then) in [
+        ("SET s @alice", "SET s compressed"),
+        ("SET s @alice", r#"MSET s {"id":"bob""#),
+        ("SET s @alice", "APPEND s x"),
+        ("SET s @alice", r#"SET s {"id":[7]}"#),
+        ("SET t @alice", "APPEND t x ; RENAME t s"),
+        ("HSET s data @alice", "HSET s data compressed typed @bob"),
+    ] {
+        let mut app = App::new(PLAIN);
+        assert_eq!(app.run(first).unreadable, 0);
+        assert_eq!((app.run(then).unreadable, app.owner("s")), (1, "alice".into()), "{then}");
+    }
+    assert_eq!(App::new(PLAIN).run("INCR s").unreadable, 0, "it may be any counter");
+    assert_eq!(App::new(PREFIXED).run("SET s compressed ; INCR t").unreadable, 1);
+}
+
+#[test]
+fn a_logout_removes_only_what_is_the_users_alone() {
+    let mut app = App::new(PLAIN);
+    let stay = ["jwt:blacklist:1", "denylist_1", "lock:order:1", "all", "list", "set"];
+    app.run("MSET jwt:blacklist:1 @alice denylist_1 @alice lock:order:1 @alice");
+    app.run("HSET all 1 @alice ; RPUSH list @alice ; SADD set @alice");
+    app.run("HSET all 2 @bob ; MSET smart-lock:sess:1 @alice clock @alice ; HSET h any @alice");
+    app.revoke();
+    assert_eq!(stay.map(|name| app.owner(name)), ["nobody"; 6]);
+    assert_eq!(["smart-lock:sess:1", "clock", "h"].map(|name| app.owner(name)), ["gone"; 3]);
+
+    let mut app = App::new(&["prefix=s id", "prefix=token: .", "prefix=h: user.id"]);
+    app.run("MSET s1 @alice s:lock @alice token:1 alice other @alice ; HSET h:1 user @alice");
+    app.run("HSET s2 typed @alice ; COPY s1 archive");
+    app.revoke();
+    assert_eq!(["other", "s2", "archive"].map(|name| app.owner(name)), ["nobody"; 3]);
+    assert_eq!(["s1", "s:lock", "token:1", "h:1"].map(|name| app.owner(name)), ["gone"; 4]);
+}
+
+#[test]
+fn a_late_save_stays_ended_whatever_came_between() {
+    let ends: [fn(&mut App); 3] = [|app| _ = app.revoke(), App::erase, App::restore];
+    let between = ["GET s", "DEL s", "HSET s seen 1", "SET s {}", "SET s @bob", "FLUSHDB"];
+    for (entries, time) in [(PLAIN, DurationMs::from_secs(9)), (PREFIXED, DurationMs(29 * DAY.0))] {
+        for (number, end) in ends.iter().enumerate() {
+            for line in between {
+                let mut app = App::new(entries);
+                app.run("SET s @alice EX 5 ; SET s2 @bob");
+                end(&mut app);
+                app.run(line);
+                app.wait(time);
+                let before = app.owner("s");
+                assert_eq!(before == "gone", !line.starts_with("SET"), "{number}, {line}");
+                for late in ["SET s @alice EX 900", "DEL t ; HSET t id alice ; RENAME t s"] {
+                    let ran = app.run(late);
+                    let case = format!("{entries:?}, end {number}, {line}, {late}");
+                    assert_eq!((ran.late, app.owner("s")), (1, before.clone()), "{case}");
+                }
+                assert_eq!(app.owner("s2") == "bob", number < 2 && line != "FLUSHDB");
+                app.run("SET s3 @alice");
+                assert_eq!(app.owner("s3"), "alice", "she can log in again");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_late_save_that_names_no_user_does_not_bring_back_parts_of_the_session() {
+    for late in ["HSET s cart 1", "SET s compressed"] {
+        let mut app = App::new(PLAIN);
+        app.run("HSET s id alice");
+        app.erase();
+        assert_eq!((app.run(late).late, app.owner("s")), (1, "gone".into()), "{late}");
+    }
+}
+
+#[test]
+fn two_users_of_one_name_both_stay_ended() {
+    let mut app = App::new(PREFIXED);
+    for session in ["@alice", "@bob"] {
+        app.run(&format!("SET s {session}"));
+        app.state.ask(Operation::RevokeWhere(Box::default())).unwrap();
+        app.run("DEL s");
+    }
+    assert_eq!([app.run("SET s @alice").late, app.run("SET s @bob").late], [1, 1]);
+}
+
+#[test]
+fn a_name_that_logins_share_is_free_again_after_ten_seconds() {
+    let reused: &[&str] = &["prefix=s names=reused id"];
+    for (before, after, name) in [
+        (PLAIN, PLAIN, "s"),
+        (reused, reused, "s"),
+        (PREFIXED, reused, "s"),
+        (PREFIXED, PREFIXED, "s:alice:web"),
+    ] {
+        let mut app = App::new(before);
+        app.run(&format!("SET {name} @alice"));
+        app.erase();
+        app.configure(after);
+        app.wait(limits::KEY_ENDED_REUSED);
+        app.run(&format!("SET {name} @alice"));
+        assert_eq!(app.owner(name), "alice", "{before:?}, {after:?}");
+    }
+}
+
+#[test]
+fn the_mark_outlasts_an_erasure_without_personal_data_and_is_removed_in_the_end() {
+    let mut app = App::new(PREFIXED);
+    app.run("SET secret @alice");
+    app.erase();
+    app.run("SET secret @alice");
+    app.wait(DurationMs(20 * DAY.0));
+    let report = owner::report(&app.state.tables, app.state.now, &acme(), 0, b"secret", &app.rules);
+    assert_eq!(report.unwrap(), OwnerReport::Ended);
+    assert_eq!((app.rows("cutoff").len(), app.rows("redis_ended").len()), (0, 1));
+    for (key, row) in app.state.tables.rows() {
+        let bytes = String::from_utf8_lossy(&[&key[..], &row[..]].concat()).into_owned();
+        assert!(!bytes.contains("alice") && !bytes.contains("secret"), "{bytes}");
+    }
+    app.wait(DurationMs(10 * DAY.0));
+    assert_eq!(app.rows("redis_ended"), []);
+}
+
+#[test]
+fn a_write_that_would_be_hidden_is_refused_and_its_neighbours_are_not() {
+    let mut app = App::new(PLAIN);
+    app.run("SET s @alice");
+    app.revoke();
+    let revoked = [RedisError::OwnerRevoked.to_string()];
+    for line in ["SET s @alice NX", "SETNX s @alice", "MSETNX t 1 s @alice", "HSETNX s id alice"] {
+        assert_eq!(app.answers(line), revoked, "{line}");
+    }
+    app.run("SET old @alice");
+    let what = Suspendable::Subject(alice());
+    app.state.ask(Operation::Suspend(Suspend { what, reason: None })).unwrap();
+    let suspended = [RedisError::OwnerSuspended.to_string()];
+    assert_eq!(app.answers("SET a @bob ; SET t @alice NX ; SET b 1"), ["OK"]);
+    assert_eq!(app.answers("SET t @alice NX ; SET b 1"), suspended);
+    assert_eq!(app.answers("SET old compressed"), suspended);
+    let whole = app.try_run("SET b 1 ; SET t @alice", true).unwrap();
+    assert_eq!(whole.refused, Some(RedisError::OwnerSuspended));
+    assert_eq!(["a", "b", "t"].map(|name| app.owner(name)), ["bob", "gone", "gone"]);
+}
+
+#[test]
+fn reading_values_is_paid_from_the_budget() {
+    let mut app = App::new(&["id"; 40]);
+    assert_eq!(app.answers("SET a 1 ; SET s x*250000"), ["OK"]);
+    assert_eq!(app.answers("SET s x*250000"), [RedisError::TooCostly.to_string()]);
+    assert!(matches!(app.try_run("SET s x*250000", true), Err(Refusal::LimitReached { .. })));
+    assert_eq!(app.owner("s"), "gone");
+}
+
+#[test]
+fn a_revocation_counts_its_records_and_keys() {
+    let mut app = App::new(PLAIN);
+    app.run("SET flushed @alice");
+    app.run("FLUSHDB");
+    app.run("SET expired @alice EX 1 ; SET other @bob ; SET counter 1");
+    for number in 0..20 {
+        app.run(&format!("SET s{number} @alice"));
+    }
+    for (number, subject, client) in [(1, "alice", "web"), (2, "alice", "tv"), (3, "bob", "web")] {
+        let (subject, client) = (SubjectId::new(subject).ok(), ClientId::new(client).ok());
+        let roots = RecordRoots { subject, client, ..RecordRoots::default() };
+        app.state.ask(crate::erasure::record(number, "value", roots)).unwrap();
+    }
+    app.state.now = app.state.now.plus(DurationMs::from_secs(2));
+    let would = || MatchScope::Would(Except::default());
+    assert_eq!(app.count(of_alice(), would()), (2, 20, true));
+    assert_eq!(app.count(Criteria::default(), would()), (3, 21, true));
+    let web = Criteria { client: ClientId::new("web").ok(), ..Criteria::default() };
+    assert_eq!(app.count(web, would()), (2, 0, true));
+    assert_eq!(
+        app.count(Criteria { region: Some("eu".into()), ..of_alice() }, would()),
+        (0, 0, true)
+    );
+    let position = app.revoke();
+    assert_eq!(app.count(of_alice(), MatchScope::Has(position)), (2, 20, true));
+    assert_eq!(app.count(of_alice(), would()), (0, 0, true));
+}
+
+#[test]
+fn rules_owners_and_marks_keep_their_bytes() {
+    let mut app = App::new(PREFIXED);
+    app.run("SET s1 @alice ; SET s2 @bob");
+    app.erase();
+    let command = app.command("SET s1 @alice ; SET s3 compressed", false);
+    let ran = app.run("SET s1 @alice ; SET s3 compressed");
+    let mut lines = vec![
+        ("command".to_owned(), hex::encode(&codec::encode(&command))),
+        ("reply".to_owned(), hex::encode(&codec::encode(&ran))),
+    ];
+    let rows = [app.rows("redis_key"), app.rows("redis_ended")].concat();
+    lines.extend(rows.iter().map(|(key, row)| (hex::encode(key), hex::encode(row))));
+    let kept = golden("key-owners-1.txt", &lines);
+    let bytes = |line: usize| hex::decode(&kept[line].1).unwrap();
+    assert_eq!(codec::decode::<RunKeys>(&bytes(0), 1_000).unwrap(), command);
+    assert_eq!(codec::decode::<KeysRan>(&bytes(1), 1_000).unwrap(), ran);
+    for (key, row) in &kept[2..] {
+        let shown = inspect::json(&hex::decode(key).unwrap(), &hex::decode(row).unwrap().into());
+        assert!(!shown.contains("damaged"), "{shown}");
+    }
+}

@@ -1,0 +1,84 @@
+//! `JETON.OWNER key`: whose a key is, or why it is nobody's.
+
+use bytes::Bytes;
+use jeton_core::command::RedisError;
+use jeton_core::ids::{SubjectId, TenantId};
+use jeton_core::redis::owner::{self, OwnerFinding, OwnerReport, PlaceContent};
+use jeton_core::reply::RedisAnswer;
+
+use super::Session;
+
+impl Session {
+    /// Answers a map with `state`, `subject` and `reason`.
+    pub(crate) async fn key_owner(
+        &self,
+        tenant: &TenantId,
+        args: &[Bytes],
+    ) -> Result<RedisAnswer, RedisError> {
+        let [name] = args else { return Err(RedisError::arity("jeton.owner")) };
+        let _permit = self.admit_alone(tenant, false).await?;
+        let (rules, db) = (self.server.subjects.rules_of(tenant), self.db);
+        let keys = self.key_reader(tenant, "redis").await?;
+        let report = keys.read_rows(|rows, now| owner::report(rows, now, tenant, db, name, &rules));
+        let (state, subject, reason) = match report.await? {
+            OwnerReport::Absent => ("ABSENT", None, "There is no such key.".to_owned()),
+            OwnerReport::Ended => {
+                let reason = "The key has ended with its user. A late save can't bring it back.";
+                ("ENDED", None, reason.to_owned())
+            }
+            OwnerReport::Stored { subject, is_suspended, finding } => {
+                let state = match (&subject, is_suspended) {
+                    (None, _) => "NO_OWNER",
+                    (Some(_), false) => "OWNED",
+                    (Some(_), true) => "SUSPENDED",
+                };
+                let reason = reason(subject.as_ref(), &finding);
+                (state, subject, reason)
+            }
+        };
+        let text = |text: &str| RedisAnswer::Text(text.to_owned().into());
+        Ok(RedisAnswer::Map(vec![
+            (text("state"), text(state)),
+            (text("subject"), subject.map_or(RedisAnswer::Nil, |it| text(it.as_str()))),
+            (text("reason"), text(&reason)),
+        ]))
+    }
+}
+
+fn reason(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
+    let found = match finding {
+        OwnerFinding::Read(PlaceContent::Subject(named)) if Some(named) == owner => {
+            return "Its value names this user.".to_owned();
+        }
+        OwnerFinding::Read(PlaceContent::Subject(named)) => {
+            return format!(
+                "Its value names {named}, but it was written before the setting said so, or at a \
+                 node with another `redis_subjects`. Its next change gives it to that user."
+            );
+        }
+        OwnerFinding::NoRule => "No entry of `redis_subjects` is for this tenant and this name.",
+        OwnerFinding::NoSessionName => {
+            "It is named like a deny-list or a lock. If it is a session, add its `prefix=` to \
+             `redis_subjects`."
+        }
+        OwnerFinding::Collection => "Lists, sets and sorted sets belong to no user.",
+        OwnerFinding::Shared => {
+            "Its fields name different users. If one field is the session, begin the place in \
+             `redis_subjects` with that field."
+        }
+        OwnerFinding::Read(PlaceContent::Nothing) => {
+            "Its value has no user at the places in `redis_subjects`."
+        }
+        OwnerFinding::Read(PlaceContent::NoId) => {
+            "The place in `redis_subjects` contains something else than a text or a number of up \
+             to 256 bytes. If that is an object, add the field with the id to the place."
+        }
+        OwnerFinding::Read(PlaceContent::Malformed) => "Its value is incomplete or damaged.",
+        OwnerFinding::Read(PlaceContent::OtherFormat) => {
+            "Its value is no object in JSON, pickle, msgpack or PHP's formats. It may be \
+             compressed or encrypted."
+        }
+    };
+    let kept = if owner.is_some() { " It has kept the user that it had before." } else { "" };
+    format!("{found}{kept}")
+}

@@ -1,0 +1,100 @@
+//! Sessions in Redis keys end with their user, through pipelines, transactions and scripts.
+
+use jeton_wire::pb::v1;
+
+use super::{Redis, command};
+use crate::rig::{Rig, TENANT, config, name, soon};
+use crate::web;
+
+const ALICE: &str = r#"{"id":"alice"}"#;
+const BOB: &str = r#"{"id":"bob"}"#;
+const SET: &str = "return redis.call('SET', ARGV[1], ARGV[2])";
+
+async fn start(entries: &[&str]) -> (Rig, Redis) {
+    let dir = Rig::start().await.stop().await;
+    let mut config = config(dir.path());
+    config.redis_subjects = entries.iter().map(|entry| (*entry).to_owned()).collect();
+    let rig = Rig::start_with(dir, config).await;
+    let redis = Redis::log_in(&rig).await;
+    (rig, redis)
+}
+
+/// Revokes alice, and returns the number of her keys.
+async fn revoke(rig: &Rig, dry_run: bool) -> u64 {
+    let (tenant, subject) = (TENANT.to_owned(), "alice".to_owned());
+    let revoke =
+        v1::RevokeWhereRequest { tenant, request: name(7), subject, dry_run, ..Default::default() };
+    let answer = rig.revocations().revoke_where(soon(revoke)).await.expect("an answer");
+    let matched = answer.into_inner().matched.expect("a count");
+    assert!(matched.others_exact);
+    matched.redis_keys
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_end_with_their_user_and_stay_ended() {
+    let (rig, mut redis) =
+        start(&[&format!("tenant={TENANT} prefix=s: id"), "tenant=other id"]).await;
+    assert_eq!(redis.ask(&["MSET", "s:1", ALICE, "s:bob", BOB, "other", ALICE]).await, "OK");
+    assert_eq!(redis.ask(&["EVAL", SET, "0", "s:2", ALICE]).await, "OK");
+    redis
+        .talk(&[
+            ("MULTI", "OK"),
+            ("HSET new id alice", "QUEUED"),
+            ("RENAME new s:3", "QUEUED"),
+            ("EXEC", "[1 OK]"),
+            ("SET s:1 compressed", "OK"),
+        ])
+        .await;
+    for (key, answer) in [
+        ("s:2", "[state OWNED subject alice reason Its value names this user.]"),
+        ("s:1", "[state OWNED subject alice reason Its value is no object in JSON"),
+        ("other", "[state NO_OWNER subject nil reason No entry of `redis_subjects`"),
+        ("s:4", "[state ABSENT"),
+    ] {
+        let said = redis.ask(&["JETON.OWNER", key]).await;
+        assert!(said.starts_with(answer), "{key}: {said}");
+    }
+    assert_eq!([revoke(&rig, true).await, revoke(&rig, false).await], [3, 3]);
+    assert_eq!(redis.ask(&["EVAL", SET, "0", "s:2", ALICE]).await, "OK");
+    redis.talk(&[("EXISTS s:1 s:2 s:3", "0"), ("EXISTS s:bob other", "2")]).await;
+    assert!(redis.ask(&["JETON.OWNER", "s:2"]).await.starts_with("[state ENDED"));
+    let metrics = web::get(rig.addr, "/metrics").await.body;
+    for metric in ["unreadable_sessions", "late_saves"] {
+        let line = format!("jeton_redis_{metric}_total{{tenant=\"{TENANT}\"}} 1\n");
+        assert!(metrics.contains(&line), "{line}");
+    }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_writes_of_a_suspended_user_are_refused() {
+    const REFUSED: &str = "-ERR a value names a user who is suspended";
+    let (rig, mut redis) = start(&["id"]).await;
+    let what = Some(v1::Suspendable { root: Some(v1::suspendable::Root::Subject("alice".into())) });
+    let (tenant, request) = (TENANT.to_owned(), name(7));
+    let suspend = v1::SuspendRequest { tenant, request, what, ..Default::default() };
+    rig.revocations().suspend(soon(suspend)).await.expect("suspended");
+    let sessions = [BOB, BOB, ALICE, BOB, ALICE, BOB];
+    let sets = sessions.iter().enumerate().map(|(n, it)| command(&["SET", &n.to_string(), it]));
+    redis.send(&sets.collect::<Vec<_>>().concat()).await;
+    for session in sessions {
+        let answer = redis.answer().await;
+        assert!(answer.starts_with(if session == BOB { "OK" } else { REFUSED }), "{answer}");
+    }
+    // Scripts with the same first key share an entry.
+    let mut clients = Vec::new();
+    for session in sessions.repeat(2) {
+        clients.push((Redis::log_in(&rig).await, session));
+    }
+    for (number, (client, session)) in clients.iter_mut().enumerate() {
+        client.send(&command(&["EVAL", SET, "1", "same", &format!("s{number}"), session])).await;
+    }
+    for (client, session) in &mut clients {
+        let answer = client.answer().await;
+        assert!(answer.starts_with(if *session == BOB { "OK" } else { REFUSED }), "{answer}");
+    }
+    let set = format!("SET t {ALICE}");
+    redis.talk(&[("MULTI", "OK"), ("INCR n", "QUEUED"), (&set, "QUEUED"), ("EXEC", REFUSED)]).await;
+    redis.talk(&[("DBSIZE", "12")]).await;
+    rig.stop().await;
+}
