@@ -60,6 +60,7 @@ rotate old.2";
 const EXACT: [&str; 2] = [
     "
 level 13
+put session/of-seven-letters lifetime=90d
 put k/value lifetime=90d
 put k/absolute lifetime=90d
 put k/capped idle=60d lifetime=76d
@@ -114,6 +115,22 @@ fn compare(more: [&str; 2]) {
         }
         assert_eq!(right.len(), wrong.len(), "after {jump}");
     }
+}
+
+/// Below level 13, setting the clock back moves the entries of some records in the expiry index.
+#[test]
+fn the_sweep_survives_what_an_older_release_has_moved() {
+    let mut story = Story::over(Memory::default());
+    let mut records_after = |lines: &str| {
+        for line in lines.split(", ") {
+            story.execute(line);
+        }
+        story.store().rows().iter().filter(|(key, _)| inspect::kind_name(key) == "record").count()
+    };
+    records_after("tenant acme, level 12, put session/a lifetime=30d, clock +50s, digest");
+    records_after("clock +5d, digest, back +0s, level 13");
+    assert_eq!(records_after("clock +28d, digest, run 11, sweep 1000"), 1);
+    assert_eq!(records_after("clock +5d, digest, run 11, sweep 1000"), 0);
 }
 
 /// The keys of a story, as a script on a node reads them.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use jeton_core::clock::Jump;
+use jeton_core::clock::{self, Jump};
 use jeton_core::ids::{ClusterId, UnixMs};
 use jeton_core::machine::Meta;
 use jeton_core::tables::TablesError;
@@ -221,9 +221,18 @@ impl Replica {
 
     /// The stamp that this node makes now as leader; `None` while it doesn't know the time.
     pub(crate) fn stamp(&self, now: Instant) -> Option<UnixMs> {
-        let configs = Arc::clone(&self.leadership.borrow().configs);
+        let (configs, term) = {
+            let leadership = self.leadership.borrow();
+            (Arc::clone(&leadership.configs), leadership.term)
+        };
         self.stamps.report(self.id(), self.clock.wall(), now);
-        self.stamps.stamp(&configs, self.machine_clock(), now)
+        // A new leader may have applied a jump, and not yet the entry that undoes it. If its stamps
+        // followed that state, the clock would jump again.
+        let seen = match self.progress.term.load(Ordering::Acquire) < term {
+            true => self.with_view(|view, meta| clock::surely(view, meta.clock)).flatten().ok(),
+            false => None,
+        };
+        self.stamps.stamp(&configs, seen.unwrap_or_else(|| self.machine_clock()), now)
     }
 
     /// The last jump, if it can still be reverted automatically.

@@ -80,7 +80,10 @@ impl Jump {
 }
 
 /// The time that has certainly been reached, even if the last jump is undone.
-pub(crate) fn surely(tables: &impl ReadTables, now: UnixMs) -> RowsResult<UnixMs> {
+///
+/// # Errors
+/// [`TablesError`] if the store below can't answer.
+pub fn surely(tables: &impl ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
     let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now));
     Ok(jump.map_or(now, |jump| jump.without(now)))
 }

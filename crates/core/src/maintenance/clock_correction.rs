@@ -135,8 +135,10 @@ impl ClockCorrection {
     /// Whether a row without instants, but with an entry in the expiry index, was created since the
     /// jump.
     fn made_without_instants(&self, key: &[u8]) -> bool {
+        // Older releases take every key of the same length for a chain.
+        let may_be_chain = key[0] == kind::ANCESTOR || self.level < Level::OF_BUDGETS;
         matches!(key[0], kind::RECORD_CUT | kind::REDIS_FLUSH | kind::SUBJECT_BACKFILL)
-            || keys::chain_of(key).is_some_and(|(.., at)| self.made(at))
+            || may_be_chain && keys::chain_of(key).is_some_and(|(.., at)| self.made(at))
     }
 
     pub(crate) fn family(

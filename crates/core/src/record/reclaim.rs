@@ -26,20 +26,24 @@ pub(crate) fn visit<T: Tables>(
     target: &[u8],
 ) -> RowsResult<Visit> {
     match target[0] {
-        kind::RECORD => forget(ctx, target),
+        kind::RECORD => forget(ctx, entry, target),
         _ => sweep_cut(ctx, entry, target),
     }
 }
 
 /// A record has exactly one entry in the expiry index. When that is due, the record can be removed.
-fn forget<T: Tables>(ctx: &mut Context<'_, T>, target: &[u8]) -> RowsResult<Visit> {
-    let (Some((id, kind, key)), Some(bytes)) =
-        (keys::record::record_of(target), ctx.tables.get(target)?)
-    else {
-        unreachable!("an entry of the expiry index without its record");
+fn forget<T: Tables>(ctx: &mut Context<'_, T>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
+    let (id, kind, key) = keys::record::record_of(target).expect("only records are due as such");
+    let bytes = ctx.tables.get(target)?;
+    let row: Option<RecordRow> = bytes.as_deref().map(decode_row).transpose()?;
+    let own = row.as_ref().and_then(RecordRow::forgotten_at).map(|due| keys::expiry(due, target));
+    let is_own = own.as_deref() == Some(entry);
+    let (Some(bytes), Some(row), true) = (bytes, row, is_own) else {
+        // An older release has moved this entry when it set the clock back. It would stop here.
+        ctx.remove(entry)?;
+        own.map_or(Ok(()), |own| ctx.write(own, &()))?;
+        return Ok(Visit::default());
     };
-    let row: RecordRow = decode_row(&bytes)?;
-    assert!(row.forgotten_at().is_some_and(|at| ctx.now >= at), "a record is visited once");
     let place = RecordPath { id: &id, kind: &kind, key: &key };
     super::write(ctx, place, Some((&bytes, &row)), None)?;
     Ok(Visit { looked: 0, reclaimed: 1 })
