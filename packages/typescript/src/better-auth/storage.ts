@@ -9,6 +9,7 @@
 import type { NewRecord, Put } from "../operations/records.js";
 import { accepted, RefusedError, type Refused } from "../refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
+import { ReadSessions } from "../storage/read-sessions.js";
 import { SealedRecords, type Found } from "../storage/sealed-records.js";
 import { isOvertaken, type StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
@@ -45,6 +46,7 @@ const NEVER = new Promise<never>(() => undefined);
 /** See the file. */
 export class JetonStorage {
   readonly #records: SealedRecords;
+  readonly #sessions: ReadSessions;
   readonly #previous: PreviousStorage | undefined;
   /** Increments that wait for those before them. */
   readonly #waiting = new Map<string, Batch>();
@@ -58,13 +60,17 @@ export class JetonStorage {
     previous: PreviousStorage | undefined,
   ) {
     this.#records = new SealedRecords(tenant, kind, secrets);
+    this.#sessions = new ReadSessions(this.#records);
     this.#previous = previous;
   }
 
   /** The value of a key; `null` if there is none. */
   readonly get = async (key: string): Promise<string | null> => {
     const reading = isSessionList(key) ? beginReading(key) : undefined;
-    const { text } = await this.#current(key);
+    const { text, found } = await this.#current(key);
+    if (found !== undefined && SESSION.test(key)) {
+      this.#sessions.note(key, found);
+    }
     if (reading !== undefined) {
       reading.text = text;
     }
@@ -77,11 +83,10 @@ export class JetonStorage {
       await this.delete(key);
     } else if (isSessionList(key)) {
       await this.#merge(key, value);
+    } else if (SESSION.test(key)) {
+      await this.#sessions.save(key, value, living(ttl));
     } else {
-      const put = await this.#records.put(key, value, living(ttl));
-      if (!isEnded(key, put)) {
-        accepted(put);
-      }
+      accepted(await this.#records.put(key, value, living(ttl)));
     }
   };
 
@@ -196,11 +201,6 @@ export class JetonStorage {
     }
     return answer.outcome === "put";
   }
-}
-
-/** Whether a session wasn't stored since it was ended: a slow request must not bring it back. */
-function isEnded(key: string, put: Put | Refused): boolean {
-  return SESSION.test(key) && put.outcome === "refused" && put.refusal.code === "ALREADY";
 }
 
 type Lifetime = Pick<NewRecord, "lifetimeMs" | "expiresAt">;

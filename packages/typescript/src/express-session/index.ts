@@ -10,8 +10,8 @@
 
 import { Store, type SessionData } from "express-session";
 
-import { RefusedError, type Refused } from "../refusal.js";
 import { LIFETIME_MAX_MS } from "../settings.js";
+import { ReadSessions } from "../storage/read-sessions.js";
 import { SealedRecords, type Storing } from "../storage/sealed-records.js";
 import { StorageSecrets, type Secrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
@@ -42,6 +42,7 @@ const IDLE_MS_MIN = 1_000;
 /** See the file. */
 export class JetonStore extends Store {
   readonly #records: SealedRecords;
+  readonly #sessions: ReadSessions;
   readonly #idleMs: number;
   readonly #previous: StoreOptions["previous"];
 
@@ -52,6 +53,7 @@ export class JetonStore extends Store {
   ) {
     super();
     this.#records = new SealedRecords(tenant, kind, new StorageSecrets(tenant, kind, secret));
+    this.#sessions = new ReadSessions(this.#records);
     this.#idleMs = idleMs;
     this.#previous = previous;
   }
@@ -70,8 +72,8 @@ export class JetonStore extends Store {
 
   /** Stores a session, unless it was ended. */
   override set(id: string, session: SessionData, callback: Callback = ignore): void {
-    this.#records.put(id, JSON.stringify(session), this.#lifetimeOf(session)).then((put) => {
-      callback(put.outcome === "refused" ? problemOf(put) : null);
+    this.#sessions.save(id, JSON.stringify(session), this.#lifetimeOf(session)).then(() => {
+      callback(null);
     }, callback);
   }
 
@@ -82,9 +84,8 @@ export class JetonStore extends Store {
       return;
     }
     const storing = { ...this.#lifetimeOf(session), when: "absent" } as const;
-    this.#records.put(id, JSON.stringify(session), storing).then((put) => {
-      const isHere = put.outcome === "refused" && put.refusal.code === "ALREADY_EXISTS";
-      callback(put.outcome === "refused" && !isHere ? problemOf(put) : null);
+    this.#sessions.save(id, JSON.stringify(session), storing).then(() => {
+      callback(null);
     }, callback);
   }
 
@@ -105,6 +106,7 @@ export class JetonStore extends Store {
     if (found?.text === undefined) {
       return found && null;
     }
+    this.#sessions.note(id, found);
     const session = JSON.parse(found.text) as SessionData;
     await this.#records.renew(id, found, this.#lifetimeOf(session));
     return session;
@@ -120,9 +122,4 @@ export class JetonStore extends Store {
 
 function ignore(): void {
   // Nobody wants to know.
-}
-
-/** Why a session was not stored, if that is a problem: that it was ended is none. */
-function problemOf({ refusal }: Refused): unknown {
-  return refusal.code === "ALREADY" ? null : new RefusedError(refusal);
 }

@@ -6,6 +6,7 @@ import { EventEmitter, once } from "node:events";
 import { createServer, type RequestListener, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import { after, before, test } from "node:test";
+import { promisify } from "node:util";
 
 import { Auth, type AuthConfig } from "@auth/core";
 import type { Adapter, AdapterUser } from "@auth/core/adapters";
@@ -164,6 +165,29 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
     }
   });
 }
+
+test("a revocation of the tenant during a slow request stays in force", async () => {
+  const own = (await cluster.client(PATIENT)).tenant(await cluster.tenant("revoked"));
+  const store = new JetonStore(own, { secret: SECRET });
+  const [load, save] = [promisify(store.get.bind(store)), promisify(store.set.bind(store))];
+  const storage = jetonStorage(own, { secret: SECRET });
+  const id = randomBytes(16).toString("hex");
+  const write = async (name: string): Promise<void> => {
+    await save(name, { cookie: { originalMaxAge: 60_000 }, user: "alice", seen: 0 });
+    await storage.set(name, "alice", 60);
+  };
+  const read = async (name: string): Promise<boolean[]> =>
+    [await load(name), await storage.get(name)].map((found) => found !== null);
+  await write(id);
+  assert.deepEqual(await read(id), [true, true]);
+  await own.revocations.revoke({ where: "whole tenant" });
+  assert.deepEqual(await read(id), [false, false]);
+  await write(id);
+  assert.deepEqual(await read(id), [false, false]);
+  const later = randomBytes(16).toString("hex");
+  await write(later);
+  assert.deepEqual(await read(later), [true, true]);
+});
 
 test("Auth.js: a logout during a slow request stays a logout", async () => {
   const alice: AdapterUser = { id: "1", email: "alice@example.com", emailVerified: null };
