@@ -24,10 +24,11 @@ const REQUEST: RequestId = RequestId([7; 16]);
 
 pub async fn holds(callers: &Callers) -> Result<()> {
     let (leader, status) = callers.of_leader().await?;
-    let Some(node) = callers.founders().into_iter().find(|node| *node != leader) else {
-        bail!("no node follows");
-    };
-    let tenant = callers.tenant_on(leader)?;
+    // The leader comes first, unless it has joined later: only founders have a client.
+    let mut founders = callers.founders();
+    founders.sort_by_key(|node| *node != leader);
+    let [serving, node, ..] = founders[..] else { bail!("no node follows") };
+    let tenant = callers.tenant_on(serving)?;
     if status.level >= Level::OF_BUDGETS.0 {
         // The node can't notice this delay, so the family must remember the request.
         refresh(callers, &tenant, node, Order::Delay(node), false).await?;
