@@ -84,6 +84,7 @@ pub fn backup(input: &[u8]) -> bool {
         now: UnixMs(2_000_000_000_000),
         proofs_until: UnixMs(2_000_000_000_000),
         keep: BTreeSet::new(),
+        ends_credentials: true,
     };
     backup::restore(&mut tables, &header, &survey, &plan).is_ok()
 }

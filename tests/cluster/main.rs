@@ -13,6 +13,7 @@ mod costly;
 mod counts;
 mod crashes;
 mod curl;
+mod ended;
 mod families;
 mod flags;
 mod freezes;

@@ -159,6 +159,21 @@ pub fn family_of<T: ReadTables>(
     family(tables, now, tenant, token.family)
 }
 
+/// Returns the client of a token's family however long ago it ended, as long as its row exists. A
+/// revocation must still reach it: its access tokens may last, and the clock may be set back.
+///
+/// # Errors
+/// As [`family`].
+pub fn client_of<T: ReadTables>(
+    tables: &T,
+    tenant: &TenantId,
+    token: &Presented,
+) -> Result<ClientId, Error> {
+    let known = Tenant::known(tables, tenant)?;
+    let found = opaque::resolve(known.rows(tables, UnixMs(0)), token)?;
+    Ok(found.ok_or(Refusal::NotFound)?.1.row.client)
+}
+
 /// Whether an opaque token with this digest may exist. `false` is certain. `true` is also returned
 /// for a family that ended long ago, until the sweep removes it.
 ///

@@ -38,9 +38,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Except, RequireReauthentication, RevokeWhere};
-use crate::context::Context;
 use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
+use crate::context::{Context, clock};
 use crate::error::Outcome;
 use crate::ids::{self, DurationMs, Position, UnixMs};
 use crate::limits;
@@ -253,7 +253,10 @@ pub(crate) fn revoke_where<T: Tables>(
         let retry_after = limits::PREDICATE_PAUSE;
         return Err(Refusal::SweepsPending { retry_after }.into());
     }
-    let spared = Spared::alive(ctx.rows_of(tenant), matching, except)?;
+    // An exception that only seems expired, because the clock has jumped, is spared as well.
+    let knows_jumps = ctx.level >= Level::OF_BUDGETS;
+    let at = if knows_jumps { clock::surely(ctx.tables, ctx.now)? } else { ctx.now };
+    let spared = Spared::alive(tenant.rows(ctx.tables, at), matching, except)?;
     let kept = spared.names();
     if predicate {
         predicate::begin(ctx, tenant, command, spared)?;

@@ -75,6 +75,7 @@ pub(crate) struct TenantRow {
 
 /// The effects of a restore from a backup on a tenant: see [`crate::maintenance::backup`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "Restored")]
 pub(crate) struct Restored {
     /// Position of the restore. Everything from the backup is older.
     pub(crate) position: Position,
@@ -86,6 +87,9 @@ pub(crate) struct Restored {
     pub(crate) proofs_until: UnixMs,
     /// The kinds of records that can be consumed; `None`: treat all kinds like that.
     pub(crate) one_time: Option<Vec<RecordKind>>,
+    /// Whether records that can stand for a login have ended, too. Older releases kept them, and
+    /// an upgrade must not end what has been in use since.
+    pub(crate) ends_records: bool,
 }
 
 impl Restored {
@@ -93,6 +97,11 @@ impl Restored {
     /// was made.
     pub(crate) fn cuts(&self, origin: Position) -> bool {
         !self.kept && origin < self.position
+    }
+
+    /// The same for a record that can stand for a login.
+    pub(crate) fn ends_record(&self, position: Position) -> bool {
+        self.ends_records && self.cuts(position)
     }
 
     /// The revocation that this restore stands for.

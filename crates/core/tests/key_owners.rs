@@ -108,7 +108,14 @@ impl App {
         let (cluster, meta, release) = (ClusterId([1; 16]), machine.meta().clone(), "test".into());
         let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
         let (base, keep) = (now.0 * 1_000, Default::default());
-        let plan = Plan { base, index: LogIndex(2), now, proofs_until: now, keep };
+        let plan = Plan {
+            base,
+            index: LogIndex(2),
+            now,
+            proofs_until: now,
+            keep,
+            ends_credentials: false,
+        };
         let meta = backup::restore(&mut copy, &header, &survey, &plan).unwrap();
         (*machine, *tables, *index) = (Machine::restore(&meta), copy, 2);
         // Requests from the instant of the restore may have been sent before it.
@@ -194,11 +201,15 @@ fn a_logout_removes_only_what_is_the_users_alone() {
     let mut app = App::new(PLAIN);
     let stay = ["jwt:blacklist:1", "denylist_1", "lock:order:1", "all", "list", "set"];
     app.run("MSET jwt:blacklist:1 @alice denylist_1 @alice lock:order:1 @alice");
+    app.run("MSET jwtBlacklist:1 @alice revokedTokens:1 @alice userLock:1 @alice a:xDenyA @alice");
     app.run("HSET all 1 @alice ; RPUSH list @alice ; SADD set @alice");
     app.run("HSET all 2 @bob ; MSET smart-lock:sess:1 @alice clock @alice ; HSET h any @alice");
     app.revoke();
     assert_eq!(stay.map(|name| app.owner(name)), ["nobody"; 6]);
-    assert_eq!(["smart-lock:sess:1", "clock", "h"].map(|name| app.owner(name)), ["gone"; 3]);
+    let humped = ["jwtBlacklist:1", "revokedTokens:1", "userLock:1"];
+    assert_eq!(humped.map(|name| app.owner(name)), ["nobody"; 3]);
+    let gone = ["smart-lock:sess:1", "clock", "h", "a:xDenyA"];
+    assert_eq!(gone.map(|name| app.owner(name)), ["gone"; 4]);
 
     let mut app = App::new(&["prefix=s id", "prefix=token: .", "prefix=h: user.id"]);
     app.run("MSET s1 @alice s:lock @alice token:1 alice other @alice ; HSET h:1 user @alice");
@@ -221,7 +232,8 @@ fn a_late_save_stays_ended_whatever_came_between() {
                 app.run(line);
                 app.wait(time);
                 let before = app.owner("s");
-                assert_eq!(before == "gone", !line.starts_with("SET"), "{number}, {line}");
+                let is_stored = line == "SET s @bob" || line == "SET s {}" && entries == PLAIN;
+                assert_eq!(before != "gone", is_stored, "{number}, {line}");
                 for late in ["SET s @alice EX 900", "DEL t ; HSET t id alice ; RENAME t s"] {
                     let ran = app.run(late);
                     let case = format!("{entries:?}, end {number}, {line}, {late}");
@@ -243,6 +255,16 @@ fn a_late_save_that_names_no_user_does_not_bring_back_parts_of_the_session() {
         app.erase();
         assert_eq!((app.run(late).late, app.owner("s")), (1, "gone".into()), "{late}");
     }
+}
+
+#[test]
+fn the_rest_of_a_session_does_not_keep_its_closed_name_in_use() {
+    let mut app = App::new(PREFIXED);
+    app.run("SET s @alice");
+    app.revoke();
+    assert_eq!((app.run("SET s {}").late, app.owner("s")), (1, "gone".into()));
+    app.wait(DurationMs::from_secs(11));
+    assert_eq!((app.run("SET s {}").late, app.owner("s")), (0, "nobody".into()));
 }
 
 #[test]

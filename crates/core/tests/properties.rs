@@ -36,7 +36,7 @@ fn restored_goes_on(world: &World, keep: bool) {
     let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
     let keep = survey.tenants.iter().filter(|_| keep).cloned().collect();
     let (base, index) = (1 << 50, LogIndex(2));
-    let plan = Plan { base, index, now, proofs_until: now, keep };
+    let plan = Plan { base, index, now, proofs_until: now, keep, ends_credentials: true };
     let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
     assert_eq!(world::digest(&tables), meta.rows, "the digest follows");
     let mut machine = Machine::restore(&meta);

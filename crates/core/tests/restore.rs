@@ -6,14 +6,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_core::access::AccessClaims;
-use jeton_core::backup::{self, Header, Plan, RestoreError, Survey};
+use jeton_core::backup::{self, CredentialKind, Header, Plan, RestoreError, Survey};
 use jeton_core::command::{
-    Acquire, Command, CreateSession, CreateTenant, Entry, KeyMaterial, Operation, RequestName,
-    SeenOnce, SetIssuer, TenantSettings, TouchSession, TrackAccessToken,
+    Acquire, Command, CreateSession, CreateTenant, Entry, KeyMaterial, Operation, Precondition,
+    PutRecord, PutWhen, RecordRoots, RequestName, SeenOnce, SetIssuer, TenantSettings,
+    TouchSession, TrackAccessToken,
 };
+use jeton_core::identity::{self, Identity, SetIdentity};
 use jeton_core::ids::{
-    ClusterId, DurationMs, HolderId, IssuerId, KeyDigest, LockName, LogIndex, Position, RecordKind,
-    RequestId, SessionId, SubjectId, TenantId, UnixMs,
+    ClusterId, DurationMs, HolderId, IdentityName, IssuerId, KeyDigest, LockName, LogIndex,
+    Position, RecordKind, RequestId, SessionId, SubjectId, TenantId, UnixMs,
 };
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
 use jeton_core::level::Level;
@@ -75,6 +77,32 @@ impl World {
         self.ask(name, age, Operation::SeenOnce(command))
     }
 
+    fn put(&mut self, kind: &str, change: impl FnOnce(&mut PutRecord)) -> Result<Done, Refusal> {
+        let mut put = PutRecord {
+            kind: RecordKind::new(kind).unwrap(),
+            key: KeyDigest([1; 16]),
+            when: PutWhen::Always,
+            value: Bytes::new(),
+            lifetime: None,
+            index: Vec::new(),
+            roots: RecordRoots::default(),
+            family: None,
+            preconditions: Vec::new(),
+            authenticated_at: None,
+            ends_at: None,
+            idle: None,
+            made_from: None,
+            created: None,
+        };
+        change(&mut put);
+        self.ask(self.index as u8 + 100, 0, Operation::PutRecord(Box::new(put)))
+    }
+
+    fn has(&self, kind: &str) -> bool {
+        let (kind, key) = (RecordKind::new(kind).unwrap(), KeyDigest([1; 16]));
+        jeton_core::read::record(&self.tables, self.now, &tenant(), &kind, &key).is_ok()
+    }
+
     fn fence(&mut self, name: u8) -> u64 {
         let (lock, holder) = (LockName::new("l").unwrap(), HolderId::new("h").unwrap());
         let command = Acquire { lock, holder, ttl: DurationMs(60_000), wait: DurationMs(0) };
@@ -123,6 +151,7 @@ fn plan(now: UnixMs, keep: bool) -> Plan {
         now,
         proofs_until: now.plus(DurationMs(600_000)),
         keep: keep.then(tenant).into_iter().collect::<BTreeSet<_>>(),
+        ends_credentials: false,
     }
 }
 
@@ -205,6 +234,64 @@ fn sessions_out_of_a_backup_are_dead_unless_they_are_kept() {
     assert!(matches!(read.unwrap().dead, Some(Refusal::Revoked(_))));
     restored.ask(5, 0, session("new", None)).unwrap();
     world.restore(true).ask(6, 0, touch()).unwrap();
+}
+
+fn for_a_day(put: &mut PutRecord) {
+    put.lifetime = Some(DurationMs::from_secs(86_400));
+}
+
+#[test]
+fn records_with_an_end_are_gone_also_from_a_backup_of_an_older_level() {
+    let mut world = World::new();
+    let before = Position::new(0, LogIndex(world.index + 1), 0);
+    world.put("session", for_a_day).unwrap();
+    world.put("client", |_| {}).unwrap();
+    assert!(world.restore(true).has("session"));
+    let mut restored = world.restore(false);
+    assert_eq!([restored.has("session"), restored.has("client")], [false, true]);
+    let late = restored.put("session", |put| {
+        for_a_day(put);
+        put.authenticated_at = Some(before);
+    });
+    assert!(matches!(late, Err(Refusal::Revoked(_))), "{late:?}");
+    assert!(!restored.restore(true).has("session"), "a later restore doesn't bring it back");
+    // The key is free, and a lasting record may get an end.
+    for kind in ["session", "client"] {
+        restored.put(kind, for_a_day).unwrap();
+        assert!(restored.has(kind), "{kind}");
+    }
+}
+
+#[test]
+fn a_second_restore_does_not_return_what_the_first_one_took_for_one_time() {
+    let mut world = World::new();
+    world.put("invitation", |_| {}).unwrap();
+    let other = |put: &mut PutRecord| put.key = KeyDigest([2; 16]);
+    let guarded = world.put("invitation", |put| {
+        other(put);
+        put.preconditions = vec![Precondition { name: "a".into(), digest: KeyDigest([3; 16]) }];
+    });
+    guarded.unwrap();
+    let mut restored = world.restore(false);
+    // Nothing in the next backup shows that this kind is consumed.
+    restored.put("invitation", other).unwrap();
+    assert!(!restored.restore(false).has("invitation"));
+}
+
+#[test]
+fn names_of_certificates_are_listed_and_can_be_ended() {
+    let mut world = World::new();
+    world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    let identity =
+        Some(Identity { certificates: vec!["web.example".into()], ..Identity::default() });
+    let set = SetIdentity { name: IdentityName::new("web").unwrap(), identity, version: 0 };
+    world.ask(3, 0, Operation::SetIdentity(Box::new(set))).unwrap();
+    let (header, survey, mut tables) = world.back_up();
+    let listed: Vec<_> = survey.credentials.iter().map(|it| (&*it.name, &it.kind)).collect();
+    assert_eq!(listed, [("web", &CredentialKind::Certificate("web.example".into()))]);
+    let plan = Plan { ends_credentials: true, ..plan(world.now, false) };
+    backup::restore(&mut tables, &header, &survey, &plan).unwrap();
+    assert_eq!(identity::identities(&tables).unwrap()[0].1.identity, Identity::default());
 }
 
 #[test]

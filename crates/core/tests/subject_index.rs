@@ -373,7 +373,8 @@ fn restore(state: &mut State, keep: bool) {
     let (cluster, release) = (ClusterId([1; 16]), String::new());
     let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
     let keep = keep.then(acme).into_iter().collect();
-    let plan = Plan { base, index: LogIndex(state.index), now, proofs_until: now, keep };
+    let index = LogIndex(state.index);
+    let plan = Plan { base, index, now, proofs_until: now, keep, ends_credentials: false };
     let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
     (state.machine, state.tables) = (Machine::restore(&meta), tables);
 }

@@ -33,7 +33,8 @@ use std::sync::{Arc, mpsc};
 
 use jeton_core::backup::{self, Header, LastingRecord, Plan, RestoreError, Survey};
 use jeton_core::codec::DecodeError;
-use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId};
+use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId, UnixMs};
+use jeton_core::level::Level;
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encrypted_backup::SealedError;
@@ -309,6 +310,8 @@ pub struct Restore {
     pub client_addr: String,
     /// Tenants for which the operator waives the cut.
     pub keep: BTreeSet<TenantId>,
+    /// Whether all credentials of the backup end.
+    pub ends_credentials: bool,
     /// The longest lifetime of the proofs that `SeenOnce` checks.
     pub proofs_live: DurationMs,
     /// Keys that encrypt the directory; none: it is in clear.
@@ -322,6 +325,8 @@ pub struct Restored {
     pub cluster: ClusterId,
     /// The new cluster's only node.
     pub node: u64,
+    /// When it was restored.
+    pub at: UnixMs,
     /// Everything from the backup has an older position.
     pub position: Position,
     /// The backup that was restored.
@@ -370,6 +375,7 @@ fn restore_on(
         now,
         proofs_until: now.plus(restore.proofs_live),
         keep: restore.keep.clone(),
+        ends_credentials: restore.ends_credentials,
     };
     backup::admit(&verified.header, &verified.survey, &plan)?;
     let dir = DataDir::open(Arc::clone(&place.disk), &restore.data_dir, Expect::default())?;
@@ -386,7 +392,7 @@ fn restore_on(
     let position = write_state(place, source, &state_dir, restore, &verified, &plan)?;
     write_log(place, &Parts { dir: &dir, log: &log_dir, state: &state_dir })?;
     dir.end_restore()?;
-    Ok(Restored { cluster, node: NODE, position, backup: verified })
+    Ok(Restored { cluster, node: NODE, at: now, position, backup: verified })
 }
 
 fn write_state(
@@ -407,20 +413,21 @@ fn write_state(
     let (state, _) = opened.map_err(OfflineError::State)?;
     let mut meta = verified.header.meta.clone();
     meta.rows = verified.survey.digest;
-    let level = verified.survey.level;
-    let marker = |meta, index| {
+    let marker = |meta, level, index| {
         let (rows, form) =
             MarkerForm::restored(meta, level, log_id(TERM, NODE, index), &membership);
         Marker { index, rows, opaque: form.encode() }
     };
     let incoming = state.incoming_path(ROWS_AT);
-    base_of_backup(disk.as_ref(), source.read()?, &incoming, &marker(meta, ROWS_AT))
+    let of_rows = marker(meta, verified.survey.level, ROWS_AT);
+    base_of_backup(disk.as_ref(), source.read()?, &incoming, &of_rows)
         .map_err(OfflineError::State)?;
     state.install(&incoming).map_err(OfflineError::State)?;
     let mut changes = state.begin().map_err(OfflineError::State)?;
     let meta = backup::restore(&mut changes, &verified.header, &verified.survey, plan)?;
     let position = meta.position;
-    changes.commit(marker(meta, MARKED_AT));
+    let level = Level::in_force(&changes).map_err(RestoreError::from)?;
+    changes.commit(marker(meta, level, MARKED_AT));
     // Nothing to sync first: there is no log yet that the state could be ahead of.
     state.checkpoint(&|_| Ok(())).map_err(OfflineError::State)?;
     state.build_base().map_err(OfflineError::State)?;

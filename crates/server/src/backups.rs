@@ -284,6 +284,7 @@ impl Backups {
             peer_addr: "localhost:7402".to_owned(),
             client_addr: "localhost:7401".to_owned(),
             keep: std::collections::BTreeSet::new(),
+            ends_credentials: false,
             proofs_live: PROOFS_LIVE,
             encryption_keys: self.keys.clone(),
         };

@@ -134,7 +134,10 @@ fn printout(result: &'static str, held: &Held) -> Printout {
         .json("already", held.already)
         .fact("position", held.position.to_string())
         .note(match (result, held.already) {
-            ("REQUIRED", _) => "Sessions and tokens from earlier logins are revoked.",
+            ("REQUIRED", _) => {
+                "Sessions and tokens from earlier logins are revoked. Web sessions in records may \
+                 stay: jeton revoke --subject ends those, too."
+            }
             (_, true) => "That was already the case: nothing has changed.",
             (_, false) => "In force on every node, from this position on.",
         })

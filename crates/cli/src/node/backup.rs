@@ -19,6 +19,7 @@ use crate::input::flags::{Connection, OfCluster, default_endpoint, default_peer}
 use crate::input::parse::host_port;
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
+use crate::node::returning::{self, CredentialArgs};
 use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, Printout, duration, progress, say};
 
@@ -28,6 +29,7 @@ mod tenant;
 
 use passphrase::PassphraseArgs;
 use source::{BackupSource, STANDARD};
+use tenant::Selection;
 
 /// The text that an operator must write to skip the revocation of a tenant.
 const WORDS: &str = "I accept that what was revoked or used after this backup may come alive";
@@ -47,9 +49,9 @@ A backup holds the tenants' keys, subjects, attributes and payloads: keep it sec
 machine: without it, the backup is lost. Without a passphrase, a node that has encryption_keys
 encrypts the backup with the first of them: give that to verify and restore (--encryption-keys).
 
-A restore makes the first node of a new cluster. It revokes all families and sessions, and deletes
-records of one-time kinds, since what happened after the backup is unknown. To keep those of a
-tenant, accept the risk in exactly these words:
+A restore makes the first node of a new cluster. What happened after the backup is unknown, so it
+ends all logins: families, sessions, Redis keys, and records that have an end or a root. It lists
+what stays valid. To keep the logins of a tenant, accept the risk in exactly these words:
   --keep acme=\"I accept that what was revoked or used after this backup may come alive\"";
 
 /// How long a node may take to create a backup.
@@ -108,18 +110,21 @@ pub enum BackupCommand {
         #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
         #[arg(default_value_t = default_endpoint())]
         client_address: String,
-        /// Don't revoke the families and sessions of this tenant; may be repeated. The examples
-        /// contain the required text.
+        /// Don't end the logins of this tenant; may be repeated. The examples contain the required
+        /// text.
         #[arg(long, value_name = "TENANT=WORDS")]
         keep: Vec<String>,
         /// The longest lifetime of proofs (DPoP, client assertions). Proofs that may have been used
         /// before the restore are rejected as replays.
         #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "1d")]
         proofs_live: Duration,
+        /// Whether the credentials end.
+        #[command(flatten)]
+        credentials: CredentialArgs,
     },
     /// Return a tenant's deleted records to the running cluster that made the backup. Only records
-    /// without an end, roots or a family return, such as clients. Everything else stays: nothing
-    /// that was revoked or consumed is valid again.
+    /// without an end, roots or a family return, such as clients, even if they were ended on
+    /// purpose: look first with --dry-run. Logins and revocations stay as they are.
     RestoreTenant {
         /// The backup; - is standard input.
         #[arg(value_name = "FILE")]
@@ -127,9 +132,9 @@ pub enum BackupCommand {
         /// The tenant.
         #[arg(value_name = "TENANT")]
         tenant: String,
-        /// Also replace records that were changed since the backup.
-        #[arg(long)]
-        replace: bool,
+        /// Which records return.
+        #[command(flatten)]
+        selection: Selection,
         /// The passphrase, if the backup is encrypted.
         #[command(flatten)]
         under: PassphraseArgs,
@@ -171,6 +176,7 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
             client_address,
             keep,
             proofs_live,
+            credentials,
         } => {
             let live = jeton_core::ids::millis(proofs_live);
             let owner = DataOwner::of(&data_dir);
@@ -179,6 +185,7 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
                 peer_addr: peer_address,
                 client_addr: client_address,
                 keep: kept(&keep)?,
+                ends_credentials: credentials.end_credentials,
                 proofs_live: DurationMs(live),
                 encryption_keys: keys.read()?,
             };
@@ -197,15 +204,17 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
                 .fact("new_cluster", restored.cluster.to_string())
                 .json("new_node_id", restored.node)
                 .json("restored_at_position", restored.position.to_string())
-                .note("Start this node, then add others with jeton cluster add ADDRESS --voter.")
+                .and(credentials.printout(&restored.backup.survey, restored.at))
+                .and(not_ended(&restored.backup, &restore.keep))
+                .note("\nStart this node, then add others with jeton cluster add ADDRESS --voter.")
         }
-        BackupCommand::RestoreTenant { file, tenant, replace, under, keys } => {
+        BackupCommand::RestoreTenant { file, tenant, selection, under, keys } => {
             let tenant = connect::client(&args.connection).await?.tenant(&tenant)?;
             let source = BackupSource::open(&file, &under)?;
             let open =
                 |it: Option<&Passphrase>| TenantRecords::open(source.path(), it, tenant.id());
             let records = under.read()?.open(&keys.read()?, open)?;
-            tenant::restore(records, &tenant, replace, args.connection.timeout).await?
+            tenant::restore(records, &tenant, &selection, args.connection.timeout).await?
         }
     };
     format.print(&printout)?;
@@ -303,6 +312,26 @@ fn kept(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
         TenantId::new(tenant).map_err(|error| Usage::error(format!("--keep {tenant}: {error}")))
     };
     keep.iter().map(one).collect()
+}
+
+/// Lists what a restore has not ended, apart from credentials.
+fn not_ended(backup: &Verified, keep: &BTreeSet<TenantId>) -> Printout {
+    let kinds = backup.survey.lasting_kinds();
+    let kinds =
+        kinds.map(|(tenant, kind, records)| (tenant.to_string(), kind.to_string(), records));
+    let kept =
+        |tenant| format!("\nAll logins in {tenant} are valid again, also those ended since.");
+    returning::records(
+        "These records have no end and no root. They are valid again, also if they were deleted \
+         since:",
+        kinds,
+    )
+    .json("kept_tenants", keep.iter().map(ToString::to_string).collect::<Vec<_>>())
+    .notes(keep.iter().map(kept))
+    .note(
+        "\nSuspensions, erasures and settings from after the backup are lost: repeat them. \
+         Deny-lists that apps kept in Redis keys or in records with an end are gone, too.",
+    )
 }
 
 /// Formats the result, and what is in the backup.

@@ -12,6 +12,7 @@ use crate::input::flags::{default_endpoint, default_peer};
 use crate::input::parse::host_port;
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
+use crate::node::returning::CredentialArgs;
 use crate::output::exit::Exit;
 use crate::output::{Format, Printout, progress};
 
@@ -46,10 +47,13 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     #[arg(default_value_t = default_endpoint())]
     pub client_address: String,
-    /// Revoke all families and sessions, as a restore from a backup does. This covers revocations
-    /// that only the lost nodes had stored.
+    /// End all logins, as a restore from a backup does. This covers revocations that only the lost
+    /// nodes had stored.
     #[arg(long)]
     pub cut: bool,
+    /// Whether the credentials end.
+    #[command(flatten)]
+    pub credentials: CredentialArgs,
     /// The keys of both directories.
     #[command(flatten)]
     pub keys: DiskKeys,
@@ -67,6 +71,7 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
         peer_addr: args.peer_address.clone(),
         client_addr: args.client_address.clone(),
         keep: BTreeSet::new(),
+        ends_credentials: args.credentials.end_credentials,
         proofs_live: PROOFS_LIVE,
         encryption_keys: args.keys.read()?,
     };
@@ -76,12 +81,13 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
         crate::output::errors::warn(warning, format);
     }
     DataOwner::of(&args.dir).give(&args.data_dir)?;
-    format.print(&printout(&recovered, args.cut))?;
+    format.print(&printout(&recovered, args))?;
     Ok(Exit::Ok)
 }
 
 /// Formats what was created, and what may be missing.
-fn printout(recovered: &Recovered, cut: bool) -> Printout {
+fn printout(recovered: &Recovered, args: &RecoverArgs) -> Printout {
+    let cut = args.cut;
     let (backup, last) = (&recovered.made.backup, recovered.last_index);
     let age_ms = backup.header.made_at.since(recovered.clock).0;
     let tenants: Vec<String> = backup.survey.tenants.iter().map(ToString::to_string).collect();
@@ -107,14 +113,15 @@ fn printout(recovered: &Recovered, cut: bool) -> Printout {
              acknowledged after entry {last}."
         ))
         .note(match cut {
-            true => "All users must log in again, so nothing that was revoked is valid.",
+            true => "All users must log in again, so no login that was revoked is valid.",
             false => {
                 "What they revoked is valid again: repeat the revocations that your own logs show, \
                  or begin again with --cut."
             }
         })
+        .and(args.credentials.printout(&backup.survey, recovered.made.at))
         .note(
-            "Start this node, then add others with empty directories: jeton cluster add ADDRESS \
+            "\nStart this node, then add others with empty directories: jeton cluster add ADDRESS \
              --voter.",
         )
 }

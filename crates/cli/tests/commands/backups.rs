@@ -61,6 +61,11 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
     let restore = format!("{restore} {under}");
     // An earlier attempt was interrupted behind one record.
     run("record --tenant acme put client late --value first").await;
+    let look = run(&format!("{restore} --dry-run --kind client")).await;
+    assert_eq!(counts(&look), [1, 0, 2, 0], "{look}");
+    assert_eq!(look["lasting_records"][0]["kind"], "client", "{look}");
+    let misspelt = jeton(&format!("{restore} --kind clients"), &at).await;
+    assert_eq!(code(&misspelt), 2, "{}", errors(&misspelt));
     assert_eq!(counts(&run(&restore).await), [1, 0, 2, 1]);
     assert_eq!(counts(&run(&restore).await), [0, 0, 3, 1], "again");
 
@@ -87,8 +92,11 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
     let refused = parsed(&jeton_with(rotate, &at, &token).await);
     assert_eq!(refused["reason"], "REVOKED", "{refused}");
 
+    run("record --tenant acme put client app --value third --subject carol --lifetime 1d").await;
     assert_eq!(counts(&run(&format!("{restore} --replace")).await), [0, 3, 0, 1]);
     assert_eq!(value("acme", "client app").await.as_deref(), Some("first"));
+    run("revoke --tenant acme --subject carol").await;
+    assert_eq!(value("acme", "client app").await, None, "it has kept its root");
     // A revocation of everything holds for records, too.
     run("revoke --tenant acme --tenant-wide").await;
     assert_eq!(counts(&run(&restore).await), [0, 0, 0, 4]);

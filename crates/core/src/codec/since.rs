@@ -45,6 +45,7 @@ since! {
     "Links" { trail: OF_BUDGETS }
     "SessionRow" { proof: OF_GRANTS }
     "TenantRow" { older_tokens_until: OF_SIGNALS }
+    "Restored" { ends_records: OF_BUDGETS }
     "Places" { homes: OF_SIGNALS, shuffle: OF_SHUFFLED_LISTS }
     "Erased" { open: OF_LASTING_REVOCATIONS }
     "Place" { after_record: OF_BUDGETS }

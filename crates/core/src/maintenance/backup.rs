@@ -13,7 +13,8 @@
 //! |---|---|
 //! | families and sessions, and what is created from older ones | revoked, as by a cutoff |
 //! | access tokens | denied, as by that cutoff; watchers receive it |
-//! | records of kinds that are consumed | gone, except for tombstones, which still work |
+//! | records with an end, a root or a family | gone, except for tombstones, which still work |
+//! | records of kinds that are consumed | the same |
 //! | other records | readable; can't be consumed until they are written again |
 //! | `SeenOnce` | `REPLAY` for proofs that expire before [`Plan::proofs_until`] |
 //! | a request whose first attempt was earlier | `STALE_REQUEST`: its reply is not remembered |
@@ -24,9 +25,13 @@
 //! preconditions. For a tenant, an operator may waive all rows except for the last one
 //! ([`Plan::keep`]).
 //!
+//! Credentials stay valid, since nobody could call the new cluster without them. The [`Survey`]
+//! lists them for the operator, who can end them ([`Plan::ends_credentials`]).
+//!
 //! Like the whole crate, this module has no side effects. Time and ids come from the caller. The
 //! code that writes the rows is responsible for what a crash leaves behind.
 
+mod credentials;
 mod restorable_records;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,12 +41,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, decode_row, encode};
 use crate::command::Except;
-use crate::context::level::Level;
+use crate::context::level::{self, Level};
 use crate::context::{Context, TenantCache};
 use crate::family::FamilyRow;
 use crate::ids::{ClusterId, DurationMs, LogIndex, Position, RecordKind, TenantId, UnixMs};
+use crate::maintenance::personal_data::backfill;
 use crate::maintenance::{dispatch, inspect};
-use crate::record::RecordRow;
 use crate::redis;
 use crate::reply::{Event, Replies, Reply};
 use crate::revocation::feed::{self, Change};
@@ -52,6 +57,7 @@ use crate::tables::digest::row_digest;
 use crate::tables::{Pages, Tables, TablesError};
 use crate::tenant::{self, Restored, TenantRow};
 
+pub use credentials::{Credential, CredentialKind};
 pub use restorable_records::LastingRecord;
 
 /// The lifetime of proofs that a restore assumes if the operator gives none.
@@ -134,8 +140,12 @@ pub struct Survey {
     pub digest: u128,
     /// The level that was in force.
     pub level: Level,
-    /// The kinds of records that can be consumed.
-    one_time: BTreeMap<TenantId, BTreeSet<RecordKind>>,
+    /// API keys, certificate names, client secrets and streams, in the order of their rows.
+    pub credentials: Vec<Credential>,
+    /// The kinds of records that can be consumed; `None`: too many, so all count as such.
+    one_time: BTreeMap<TenantId, Option<BTreeSet<RecordKind>>>,
+    /// Number of records without an end, roots or a family.
+    lasting: BTreeMap<(TenantId, RecordKind), u64>,
 }
 
 impl Survey {
@@ -151,22 +161,13 @@ impl Survey {
             self.level = decode_row(value)?;
             return self.level.admit(Level::KNOWN).map_err(|beyond| TablesError(Box::new(beyond)));
         }
+        self.credentials.extend(credentials::of_row(key, value)?);
         let Some((first, (tenant, _))) = key.first().zip(keys::split_tenant(key)) else {
             return inspect::check(key, value);
         };
         match *first {
-            kind::TENANT => drop(self.tenants.insert(tenant)),
-            kind::RECORD => {
-                let row: RecordRow = decode_row(value)?;
-                let one_time = row.consumed_at.is_some() || !row.preconditions.is_empty();
-                let named = keys::record::record_of(key).filter(|_| one_time);
-                if let Some((tenant, kind, _)) = named {
-                    let kinds = self.one_time.entry(tenant).or_default();
-                    if kinds.len() <= ONE_TIME_KINDS_MAX {
-                        kinds.insert(kind);
-                    }
-                }
-            }
+            kind::TENANT => self.add_tenant(tenant, decode_row(value)?),
+            kind::RECORD => self.add_record(key, &decode_row(value)?),
             _ => {}
         }
         inspect::check(key, value)
@@ -186,6 +187,8 @@ pub struct Plan {
     pub proofs_until: UnixMs,
     /// Tenants for which the operator waives the cutoff.
     pub keep: BTreeSet<TenantId>,
+    /// Whether all [credentials](Survey::credentials) end.
+    pub ends_credentials: bool,
 }
 
 /// Why a backup can't be restored.
@@ -282,6 +285,15 @@ pub fn restore<T: Tables>(
         erases: false,
         changes: Vec::new(),
     };
+    if survey.tenants != plan.keep {
+        // Only this level ends records, and they must be gone before the first call is answered.
+        let raised = level::raise(&mut ctx, Level::KNOWN);
+        ctx.answer(raised)?;
+        backfill::begin(&mut ctx, level)?;
+    }
+    if plan.ends_credentials {
+        credentials::end_all(&mut ctx)?;
+    }
     let mut tenants = Pages::new(keys::all(kind::TENANT), PAGE);
     while let Some(page) = tenants.next(ctx.tables)? {
         for (key, row) in &page {
@@ -301,14 +313,14 @@ fn mark<T: Tables>(
     plan: &Plan,
 ) -> Result<(), TablesError> {
     let kept = plan.keep.contains(id);
-    let one_time = survey.one_time.get(id).cloned().unwrap_or_default();
-    let one_time = (one_time.len() <= ONE_TIME_KINDS_MAX).then(|| one_time.into_iter().collect());
+    let one_time = survey.one_time.get(id).cloned().unwrap_or(Some(BTreeSet::new()));
     let restored = Restored {
         position: ctx.position,
         at: ctx.now,
         kept,
         proofs_until: plan.proofs_until,
-        one_time,
+        one_time: one_time.map(Vec::from_iter),
+        ends_records: !kept,
     };
     let until = tenant.tokens_end(ctx.now);
     // If this restore revokes nothing, the mark of an earlier restore stays.

@@ -7,10 +7,10 @@
 //!                    └─┴── delete, cut, expiry, revocation of a root
 //! ```
 //!
-//! A record is *gone* in three cases: it was deleted, one of its roots is revoked, or one of its
-//! index keys was cut after the record got it. Then a new record can use its key. While a root is
-//! suspended, reads don't return the record, but its key is not free. A tombstone always stays, so
-//! that nothing can be consumed twice.
+//! A record is *gone* if it was deleted, one of its roots is revoked, one of its index keys was cut
+//! after the record got it, or a restore has ended it. Then a new record can use its key. While a
+//! root is suspended, reads don't return the record, but its key is not free. A tombstone always
+//! stays, so that nothing can be consumed twice.
 //!
 //! Keys, index keys and preconditions are digests. Never store plain text in them.
 
@@ -116,12 +116,15 @@ pub(crate) fn load(
     };
     let by = roots::dead_by(rows, &row.roots())?;
     let dead = by.as_ref().is_some_and(RevokedBy::is_for_ever);
-    let uncertain = |position| tenant.restored.as_ref().is_some_and(|it| it.cuts(position));
-    let one_time = || tenant.restored.as_ref().is_some_and(|it| it.is_one_time(kind));
-    let emptied = row.consumed_at.is_none() && uncertain(row.created) && one_time();
+    let restored = tenant.restored.as_ref();
+    let emptied = restored.is_some_and(|restored| {
+        let one_time = restored.cuts(row.created) && restored.is_one_time(kind);
+        let login = restored.ends_record(row.rooted) && !row.is_lasting();
+        row.consumed_at.is_none() && (one_time || login)
+    });
     let cut = delete::is_cut(tables, id, kind, &row.index)?;
     let gone = dead || emptied || row.deleted || cut;
-    let uncertain = uncertain(row.rooted);
+    let uncertain = restored.is_some_and(|restored| restored.cuts(row.rooted));
     let suspended = by.filter(|_| !dead);
     Ok(Some(LoadedRecord { bytes, row, gone, cut, suspended, forgotten, uncertain }))
 }

@@ -42,6 +42,13 @@ pub(crate) fn put<T: Tables>(
     if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &row.roots())? {
         return Err(by.refusal().into());
     }
+    // A restore ends new records, too, if they are made from an older code or authentication.
+    if let Some(restored) = tenant.restored.as_ref().filter(|it| it.ends_record(row.origin))
+        && before.is_none()
+        && !row.is_lasting()
+    {
+        return Err(restored.by().refusal().into());
+    }
     let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
     super::write(ctx, RecordPath { id, kind: &command.kind, key: &command.key }, old, Some(&row))?;
     Ok(Done::RecordPut { version: row.version })

@@ -105,6 +105,12 @@ impl RecordRow {
         }
     }
 
+    /// Whether it lasts until it is deleted, like a registered client. A record with an end, a root
+    /// or a family can stand for a login, so it never returns from a backup.
+    pub(crate) fn is_lasting(&self) -> bool {
+        self.expires_at.is_none() && self.roots.is_empty() && self.family.is_none()
+    }
+
     /// When the row can be removed; `None`: never by itself.
     ///
     /// The store remembers that a record was consumed as long as the record would have existed, and

@@ -49,8 +49,8 @@ pub(crate) struct Roots<'a> {
     /// Position at which the user's credentials were checked, if known. `RequireReauthentication`
     /// is compared with it.
     pub(crate) authenticated_at: Option<Position>,
-    /// Whether a restore from a backup revokes it. This applies to families and sessions, not to
-    /// records.
+    /// Whether a restore from a backup revokes it. This applies to families and sessions. Records
+    /// have a rule of their own, since some of them last.
     pub(crate) cut_by_restore: bool,
 }
 

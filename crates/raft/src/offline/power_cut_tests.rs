@@ -113,6 +113,7 @@ impl Attempt {
             peer_addr: "127.0.0.1:7402".to_owned(),
             client_addr: "127.0.0.1:7401".to_owned(),
             keep: BTreeSet::new(),
+            ends_credentials: false,
             proofs_live: DurationMs::from_secs(60),
             encryption_keys: self.keys.clone(),
         };

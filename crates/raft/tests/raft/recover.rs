@@ -40,6 +40,7 @@ async fn recovered(from: &NodeConfig, cut: bool) -> (Place, Recovered, Node) {
         peer_addr: config.peer_addr.clone(),
         client_addr: config.client_addr.clone(),
         keep: BTreeSet::new(),
+        ends_credentials: false,
         proofs_live: PROOFS_LIVE,
         encryption_keys: OperatorKeys::default(),
     };
@@ -161,6 +162,7 @@ async fn a_directory_that_a_node_uses_is_left_alone() {
         peer_addr: "a:1".to_owned(),
         client_addr: "a:2".to_owned(),
         keep: BTreeSet::new(),
+        ends_credentials: false,
         proofs_live: PROOFS_LIVE,
         encryption_keys: OperatorKeys::default(),
     };

@@ -55,8 +55,8 @@ impl Provider {
             ));
         }
         if self.has_rival(endpoints, tenant)? {
-            let words = "nobody was logged out: this tenant has several clients that may be \
-                         identity providers, so an operator must set subject_issuers to the \
+            let words = "nobody was logged out: this tenant has another client that may be \
+                         an identity provider, so an operator must set subject_issuers to the \
                          issuer whose users are its subjects";
             return Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, words));
         }

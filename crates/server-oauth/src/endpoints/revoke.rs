@@ -16,7 +16,10 @@
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use jeton_core::oauth_client::Reach;
+use jeton_core::read;
+use jeton_server_base::calls::failures::unreadable;
 use jeton_server_base::resources::random::random;
+use jeton_wire::decode;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::refusal::Code;
 
@@ -93,9 +96,20 @@ async fn owner(
     use v1::get_family_response::Outcome;
     match answered.outcome {
         Some(Outcome::Family(family)) => Ok(Some(family.client)),
-        Some(Outcome::Refusal(_)) => Ok(None),
+        Some(Outcome::Refusal(_)) => forgotten_owner(asked, token),
         None => Err(OAuthError::server()),
     }
+}
+
+/// The same for a family that reads no longer show. The revocation itself checks the token.
+fn forgotten_owner(
+    asked: &ClientRequest,
+    token: &v1::PresentedToken,
+) -> Result<Option<String>, OAuthError> {
+    let Ok((token, _)) = decode::presented(Some(token.clone())) else { return Ok(None) };
+    let node = &asked.endpoints.dispatcher.services().node;
+    let found = node.ask(|rows, _| read::client_of(rows, &asked.tenant, &token));
+    Ok(found.map_err(|error| unreadable(&error))?.ok().map(|client| client.to_string()))
 }
 
 /// A random request id. Callers send none, and may safely repeat the request.

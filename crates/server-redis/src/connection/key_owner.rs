@@ -23,7 +23,7 @@ impl Session {
         let (state, subject, reason) = match report.await? {
             OwnerReport::Absent => ("ABSENT", None, "There is no such key.".to_owned()),
             OwnerReport::Ended => {
-                let reason = "The key has ended with its user. A late save can't bring it back.";
+                let reason = "The key has ended with its user.";
                 ("ENDED", None, reason.to_owned())
             }
             OwnerReport::Stored { subject, is_suspended, finding } => {
@@ -70,7 +70,7 @@ fn reason(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
             "Its value has no user at the places in `redis_subjects`."
         }
         OwnerFinding::Read(PlaceContent::NoId) => {
-            "The place in `redis_subjects` contains something else than a text or a number of up \
+            "The place in `redis_subjects` contains something else than a text or an integer of up \
              to 256 bytes. If that is an object, add the field with the id to the place."
         }
         OwnerFinding::Read(PlaceContent::Malformed) => "Its value is incomplete or damaged.",

@@ -3,21 +3,39 @@
 //! Each record is put on its own, with the position that revocations are compared with. So what an
 //! interrupted restore leaves is complete for itself, and repeating it adds the rest.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use jeton_client::{Error, NewRecord, Refusal, Tenant};
+use clap::Args;
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
+use jeton_client::{Consistency, Error, NewRecord, RecordUpdate, Refusal, Tenant};
 use jeton_core::backup::LastingRecord;
 use jeton_server::offline::TenantRecords;
 
+use crate::node::returning;
 use crate::output::Printout;
+use crate::output::exit::Usage;
 
 /// Number of records that are put at the same time.
 const AT_ONCE: usize = 64;
 
+/// Which records return.
+#[derive(Debug, Args)]
+pub struct Selection {
+    /// Also give records that exist the value and index keys from the backup.
+    #[arg(long)]
+    replace: bool,
+    /// Return only records of this kind; may be repeated.
+    #[arg(long = "kind", value_name = "KIND")]
+    kinds: Vec<String>,
+    /// Change nothing, and list the records that would return.
+    #[arg(long)]
+    dry_run: bool,
+}
+
 /// What became of a record.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 enum Outcome {
     Restored,
     Replaced,
@@ -29,42 +47,99 @@ enum Outcome {
 pub async fn restore(
     mut records: TenantRecords,
     tenant: &Tenant,
-    replace: bool,
+    selection: &Selection,
     timeout: Duration,
 ) -> anyhow::Result<Printout> {
-    let mut counts = [0_u64; 4];
-    while let Some(page) = records.next_records()? {
-        let puts = stream::iter(page).map(|record| put(tenant, record, replace, timeout));
+    selection.check(&records, tenant)?;
+    let (mut counts, mut kinds) = ([0_u64; 4], BTreeMap::<String, u64>::new());
+    while let Some(mut page) = records.next_records()? {
+        page.retain(|record| selection.has(record.kind.as_str()));
+        let puts = stream::iter(page).map(|record| {
+            let kind = record.kind.to_string();
+            selection.restore(tenant, record, timeout).map_ok(|outcome| (kind, outcome))
+        });
         let mut puts = puts.buffer_unordered(AT_ONCE);
-        while let Some(outcome) = puts.try_next().await.context(
+        while let Some((kind, outcome)) = puts.try_next().await.context(
             "some records were not restored: repeat the command, with a backup of this cluster",
         )? {
             counts[outcome as usize] += 1;
+            if outcome == Outcome::Restored {
+                *kinds.entry(kind).or_default() += 1;
+            }
         }
     }
+    let (result, verb) = match selection.dry_run {
+        true => ("DRY_RUN", "would be"),
+        false => ("RESTORED", "are"),
+    };
+    let heading = format!(
+        "These records {verb} valid again, also if they were deleted on purpose, expired or were \
+         erased since the backup:"
+    );
+    let kinds = kinds.into_iter().map(|(kind, records)| (tenant.id().to_string(), kind, records));
     let [restored, replaced, there, ended] = counts;
-    Ok(Printout::result("RESTORED")
+    Ok(Printout::result(result)
         .fact("restored", restored)
         .fact("replaced", replaced)
         .labelled("there_before", "there before", there)
-        .labelled("ended_since", "consumed or revoked since", ended))
+        .labelled("ended_since", "consumed or revoked since", ended)
+        .and(returning::records(&heading, kinds))
+        .notes(selection.dry_run.then_some("\nNothing was changed.")))
 }
 
-async fn put(
-    tenant: &Tenant,
-    record: LastingRecord,
-    replace: bool,
-    timeout: Duration,
-) -> Result<Outcome, Error> {
-    let LastingRecord { kind, key, value, index, origin } = record;
-    let new = NewRecord::new(kind, key).value(value).authenticated_at(origin);
-    let new = index.into_iter().fold(new, NewRecord::index_key);
-    let new = if replace { new } else { new.create_only() };
-    match tenant.put_record(new, timeout).await {
-        Ok(put) if put.version == 1 => Ok(Outcome::Restored),
-        Ok(_) => Ok(Outcome::Replaced),
-        Err(Error::Refused(Refusal::AlreadyExists)) => Ok(Outcome::There),
-        Err(Error::Refused(Refusal::Already { .. } | Refusal::Revoked(_))) => Ok(Outcome::Ended),
-        Err(error) => Err(error),
+impl Selection {
+    fn has(&self, kind: &str) -> bool {
+        self.kinds.is_empty() || self.kinds.iter().any(|named| named == kind)
+    }
+
+    /// Refuses a kind of which nothing can return: it is probably misspelt.
+    fn check(&self, records: &TenantRecords, tenant: &Tenant) -> anyhow::Result<()> {
+        let kinds = records.backup.survey.lasting_kinds().filter(|(of, ..)| *of == tenant.id());
+        let kinds: Vec<&str> = kinds.map(|(_, kind, _)| kind.as_str()).collect();
+        match self.kinds.iter().find(|named| !kinds.contains(&named.as_str())) {
+            None => Ok(()),
+            Some(named) => Err(Usage::error(format!(
+                "--kind {named}: the backup has no records of this kind that can return. The \
+                 kinds that can: {}",
+                if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") }
+            ))),
+        }
+    }
+
+    async fn restore(
+        &self,
+        tenant: &Tenant,
+        record: LastingRecord,
+        timeout: Duration,
+    ) -> Result<Outcome, Error> {
+        let LastingRecord { kind, key, value, index, origin } = record;
+        if self.dry_run {
+            return match tenant.get_record(kind, key, Consistency::Linearizable, timeout).await {
+                Ok(found) if found.value.consumed_at.is_some() => Ok(Outcome::Ended),
+                Ok(_) if self.replace => Ok(Outcome::Replaced),
+                Ok(_) => Ok(Outcome::There),
+                // Kinds that count misses refuse this read, so any of their records may return.
+                Err(Error::Refused(_) | Error::InvalidArgument { .. }) => Ok(Outcome::Restored),
+                Err(error) => Err(error),
+            };
+        }
+        let new = NewRecord::new(kind.clone(), key).value(value.clone()).authenticated_at(origin);
+        let new = index.iter().copied().fold(new.create_only(), NewRecord::index_key);
+        let mut outcome = tenant.put_record(new, timeout).await.map(|_| Outcome::Restored);
+        if self.replace && matches!(outcome, Err(Error::Refused(Refusal::AlreadyExists))) {
+            // An end or roots that the record has got since must stay.
+            let update = RecordUpdate::new(kind, key).value(value).index_keys(index);
+            outcome = tenant.update_record(update, timeout).await.map(|_| Outcome::Replaced);
+        }
+        outcome.or_else(|error| match error {
+            Error::Refused(Refusal::AlreadyExists) => Ok(Outcome::There),
+            Error::Refused(
+                Refusal::Already { .. }
+                | Refusal::Revoked(_)
+                | Refusal::NotFound
+                | Refusal::Expired { .. },
+            ) => Ok(Outcome::Ended),
+            error => Err(error),
+        })
     }
 }

@@ -1,8 +1,10 @@
-//! Which records of a tenant can return from a backup into a running cluster.
+//! Which records can return from a backup, into a new cluster or a running one.
 //!
-//! The cluster remembers everything that was revoked, but not who deleted a record, or why: a
+//! A cluster remembers everything that was revoked, but not who deleted a record, or why: a
 //! deleted session is a logout. So only records return that last until they are deleted, and that
 //! can't stand for a login: without an end, roots or a family, in kinds that are not consumed.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
@@ -12,6 +14,7 @@ use crate::ids::{KeyDigest, Position, RecordKind, TenantId};
 use crate::record::RecordRow;
 use crate::rows::keys::{self, kind};
 use crate::tables::TablesError;
+use crate::tenant::TenantRow;
 
 /// A record that can be put again.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +32,45 @@ pub struct LastingRecord {
 }
 
 impl Survey {
+    pub(super) fn add_tenant(&mut self, id: TenantId, tenant: TenantRow) {
+        // What an earlier restore has hidden is still in the backup, and must stay hidden even if
+        // no consumed record of its kind is left.
+        match tenant.restored.filter(|restored| !restored.kept).map(|restored| restored.one_time) {
+            Some(Some(kinds)) => kinds.into_iter().for_each(|kind| self.add_one_time(&id, kind)),
+            Some(None) => drop(self.one_time.insert(id.clone(), None)),
+            None => {}
+        }
+        self.tenants.insert(id);
+    }
+
+    pub(super) fn add_record(&mut self, key: &[u8], row: &RecordRow) {
+        let Some((tenant, kind, _)) = keys::record::record_of(key) else { return };
+        if row.consumed_at.is_some() || !row.preconditions.is_empty() {
+            self.add_one_time(&tenant, kind);
+        } else if row.is_lasting() {
+            *self.lasting.entry((tenant, kind)).or_default() += 1;
+        }
+    }
+
+    fn add_one_time(&mut self, tenant: &TenantId, kind: RecordKind) {
+        let kinds = self.one_time.entry(tenant.clone()).or_insert(Some(BTreeSet::new()));
+        if let Some(known) = kinds {
+            known.insert(kind);
+        }
+        kinds.take_if(|known| known.len() > ONE_TIME_KINDS_MAX);
+    }
+
+    fn is_one_time(&self, tenant: &TenantId, kind: &RecordKind) -> bool {
+        let kinds = self.one_time.get(tenant);
+        kinds.is_some_and(|kinds| kinds.as_ref().is_none_or(|kinds| kinds.contains(kind)))
+    }
+
+    /// Returns the kinds of records that can return, each with its tenant and number of records.
+    pub fn lasting_kinds(&self) -> impl Iterator<Item = (&TenantId, &RecordKind, u64)> {
+        let all = self.lasting.iter().map(|((tenant, kind), records)| (tenant, kind, *records));
+        all.filter(|(tenant, kind, _)| !self.is_one_time(tenant, kind))
+    }
+
     /// Returns the record in a row of the backup, if it belongs to this tenant and can return.
     ///
     /// # Errors
@@ -45,12 +87,11 @@ impl Survey {
         let Some((_, kind, key)) = keys::record::record_of(key).filter(|it| it.0 == *tenant) else {
             return Ok(None);
         };
-        let consumed = self.one_time.get(tenant);
-        if consumed.is_some_and(|it| it.len() > ONE_TIME_KINDS_MAX || it.contains(&kind)) {
+        if self.is_one_time(tenant, &kind) {
             return Ok(None);
         }
         let row: RecordRow = decode_row(value)?;
-        let lasts = row.expires_at.is_none() && row.roots.is_empty() && row.family.is_none();
+        let lasts = row.is_lasting();
         let index = row.index.iter().map(|key| key.digest).collect();
         let origin = row.origin;
         Ok(lasts.then_some(LastingRecord { kind, key, value: row.value, index, origin }))

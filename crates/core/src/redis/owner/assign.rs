@@ -93,6 +93,11 @@ impl<T: ReadTables> Assignment<'_, T> {
         let is_hash = matches!(key.value, KeyValue::Hash(_));
         let content = match finding {
             OwnerFinding::Read(content) if is_hash || content != PlaceContent::Nothing => content,
+            // A request that logs its user out everywhere saves the rest of its session next. The
+            // browser would then keep a name under which that user can't log in.
+            OwnerFinding::Read(_) if rules.has_unique_name(None) => {
+                return Ok(!self.has_just_ended(name)?);
+            }
             _ => return Ok(true),
         };
         // Most writes save an active session again. They need no more rows.
@@ -140,6 +145,16 @@ impl<T: ReadTables> Assignment<'_, T> {
             Some(_) => Err(RedisError::OwnerSuspended.into()),
             None => Ok(true),
         }
+    }
+
+    /// Whether a session of this name has just ended, and no key has replaced it.
+    fn has_just_ended(&self, name: &[u8]) -> Result<bool, Stop> {
+        self.pay(Work::rows(4))?;
+        let head = self.rows.head(name)?;
+        let state = head.as_ref().map(|head| self.rows.state_of_head(head)).transpose()?;
+        let DatabaseRows { rows, db, .. } = self.rows;
+        Ok(state != Some(KeyState::Exists)
+            && EndedKey::load(rows, db, name, head.as_ref())?.is_late(name, None, false, rows.now))
     }
 
     fn pay(&self, work: Work) -> Result<(), RedisError> {

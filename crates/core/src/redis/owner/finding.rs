@@ -127,7 +127,11 @@ impl<'a> KeyRules<'a> {
 }
 
 fn is_deny_list_or_lock(name: &[u8]) -> bool {
-    let words = || name.split(|byte| !byte.is_ascii_alphanumeric());
+    // Capitals begin words only before the last colon. Random ids follow it, and contain any word.
+    let prefix = &name[..name.iter().rposition(|byte| *byte == b':').unwrap_or(0)];
+    let is_one_word = |one: &u8, next: &u8| !one.is_ascii_lowercase() || !next.is_ascii_uppercase();
+    let parts = || prefix.chunk_by(is_one_word).chain([name]);
+    let words = || parts().flat_map(|part| part.split(|byte| !byte.is_ascii_alphanumeric()));
     let has = |list: &[&str]| {
         words().any(|word| list.iter().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes())))
     };

@@ -1,0 +1,75 @@
+//! What a restore or a recovery can make valid again: the flag that ends it, and its list.
+
+use clap::Args;
+use jeton_core::backup::{Credential, CredentialKind, Survey};
+use jeton_core::ids::UnixMs;
+
+use crate::output::Printout;
+
+/// What happens to the credentials of the old cluster.
+#[derive(Debug, Args)]
+pub struct CredentialArgs {
+    /// End all API keys, certificate names of identities and client secrets, and disable all
+    /// streams. Otherwise those that were ended after the data was saved are valid again.
+    #[arg(long)]
+    pub end_credentials: bool,
+}
+
+impl CredentialArgs {
+    /// Lists the credentials that have not expired by `now`, and says what became of them.
+    pub fn printout(&self, survey: &Survey, now: UnixMs) -> Printout {
+        let valid = |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
+        let all: Vec<Printout> = survey.credentials.iter().filter(valid).map(credential).collect();
+        let heading = match self.end_credentials {
+            true => "\nThese credentials have ended. Hand out new ones, and enable the streams:",
+            false => {
+                "\nThese credentials are valid, also if they were ended since. To end them all, \
+                 empty the new directory, and repeat the command with --end-credentials:"
+            }
+        };
+        Printout::default()
+            .notes((!all.is_empty()).then_some(heading))
+            .json("credentials_ended", self.end_credentials)
+            .parts("credentials", all)
+    }
+}
+
+fn credential(Credential { name, tenant, kind, .. }: &Credential) -> Printout {
+    let printout = Printout::default();
+    let (kind, text, printout) = match kind {
+        CredentialKind::ApiKey(number) => {
+            let text = format!("API key {number} of the identity");
+            ("api_key", text, printout.json("number", *number))
+        }
+        CredentialKind::Certificate(certificate) => {
+            let text = format!("certificate {certificate} of the identity");
+            ("certificate", text, printout.json("certificate", &**certificate))
+        }
+        CredentialKind::ClientSecret(number) => {
+            let text = format!("secret {number} of the OAuth client");
+            ("client_secret", text, printout.json("number", *number))
+        }
+        CredentialKind::Stream => ("stream", "stream".to_owned(), printout),
+    };
+    let place = tenant.as_ref().map(|tenant| format!(" in {tenant}")).unwrap_or_default();
+    printout
+        .json("kind", kind)
+        .json("name", name.as_str())
+        .json_if("tenant", tenant.as_ref().map(ToString::to_string))
+        .note(format!("  {text} {name}{place}"))
+}
+
+/// Lists records that have returned, as tenant, kind and number, below a heading.
+pub fn records(heading: &str, kinds: impl IntoIterator<Item = (String, String, u64)>) -> Printout {
+    let kind = |(tenant, kind, records): (String, String, u64)| {
+        Printout::default()
+            .note(format!("  {records} of the kind {kind} in {tenant}"))
+            .json("tenant", tenant)
+            .json("kind", kind)
+            .json("records", records)
+    };
+    let all: Vec<Printout> = kinds.into_iter().map(kind).collect();
+    Printout::default()
+        .notes((!all.is_empty()).then(|| format!("\n{heading}")))
+        .parts("lasting_records", all)
+}

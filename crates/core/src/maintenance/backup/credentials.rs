@@ -1,0 +1,114 @@
+//! The credentials in a backup: what lets a program call the cluster, or receive its events.
+//!
+//! One that was ended after the backup is valid again after a restore, and restores often follow a
+//! break-in. So a restore lists them all, and can end them. Identities, their roles and the
+//! settings of clients and streams stay, so that the operator only has to hand out new secrets.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::PAGE;
+use crate::admin::identity::{ApiKey, KeptIdentity};
+use crate::admin::oauth_client::KeptOauthClient;
+use crate::codec::decode_row;
+use crate::context::Context;
+use crate::ids::{TenantId, UnixMs};
+use crate::rows::keys::{self, kind};
+use crate::signals::stream::{KeptStream, Status};
+use crate::tables::{KeyRange, Pages, RowsResult, Tables};
+
+/// A credential in a backup. It contains no secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Credential {
+    /// The identity, client or stream that it belongs to.
+    pub name: String,
+    /// The tenant of that client or stream.
+    pub tenant: Option<TenantId>,
+    /// What it is.
+    pub kind: CredentialKind,
+    /// When it expires; `None`: never.
+    pub ends_at: Option<UnixMs>,
+}
+
+/// The kinds of credentials.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CredentialKind {
+    /// The API key of an identity with this number.
+    ApiKey(u32),
+    /// The certificates with this name, which prove an identity.
+    Certificate(Arc<str>),
+    /// The secret of an OAuth client with this number.
+    ClientSecret(u32),
+    /// A stream that is not disabled.
+    Stream,
+}
+
+/// Returns the credentials that a row contains.
+pub(super) fn of_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>> {
+    let mut found = Vec::new();
+    let mut add = |name: &str, tenant: Option<&TenantId>, kind, ends_at| {
+        found.push(Credential { name: name.to_owned(), tenant: tenant.cloned(), kind, ends_at });
+    };
+    let is = |kind| key.first() == Some(&kind);
+    if is(kind::IDENTITY)
+        && let Some(name) = keys::identity_of(key)
+    {
+        let KeptIdentity { identity, .. } = decode_row(value)?;
+        for ApiKey { number, ends_at, .. } in identity.keys {
+            add(name.as_str(), None, CredentialKind::ApiKey(number), ends_at);
+        }
+        for certificate in identity.certificates {
+            add(name.as_str(), None, CredentialKind::Certificate(certificate), None);
+        }
+    } else if is(kind::OAUTH_CLIENT)
+        && let Some((tenant, id)) = keys::oauth_client_of(key)
+    {
+        let KeptOauthClient { client, .. } = decode_row(value)?;
+        for ApiKey { number, ends_at, .. } in client.secrets {
+            add(id.as_str(), Some(&tenant), CredentialKind::ClientSecret(number), ends_at);
+        }
+    } else if is(kind::STREAM)
+        && let Some(((tenant, _), id)) = keys::split_tenant(key).zip(keys::stream_of(key))
+        && decode_row::<KeptStream>(value)?.stream.status != Status::Disabled
+    {
+        add(id.as_str(), Some(&tenant), CredentialKind::Stream, None);
+    }
+    Ok(found)
+}
+
+/// Ends everything that [`of_row`] finds.
+pub(super) fn end_all<T: Tables>(ctx: &mut Context<'_, T>) -> RowsResult<()> {
+    change_all(ctx, keys::all_identities(), |kept: &mut KeptIdentity| {
+        kept.identity.keys.clear();
+        kept.identity.certificates.clear();
+        kept.version += 1;
+    })?;
+    change_all(ctx, keys::all_oauth_clients(), |kept: &mut KeptOauthClient| {
+        kept.client.secrets.clear();
+        kept.version += 1;
+    })?;
+    change_all(ctx, keys::all(kind::STREAM), |kept: &mut KeptStream| {
+        kept.stream.status = Status::Disabled;
+        kept.stream.reason = "restored from a backup".into();
+        kept.version += 1;
+    })
+}
+
+fn change_all<T: Tables, R: Serialize + DeserializeOwned>(
+    ctx: &mut Context<'_, T>,
+    rows: KeyRange,
+    change: impl Fn(&mut R),
+) -> RowsResult<()> {
+    let mut pages = Pages::new(rows, PAGE);
+    while let Some(page) = pages.next(ctx.tables)? {
+        for (key, value) in &page {
+            let mut row = decode_row(value)?;
+            change(&mut row);
+            ctx.write(key.to_vec(), &row)?;
+        }
+    }
+    Ok(())
+}

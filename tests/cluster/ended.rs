@@ -1,0 +1,96 @@
+//! What has ended stays ended, and nobody else is logged out.
+//!
+//! Each test ends everything that grants access in every way, lets one event follow, and tries all
+//! of it. `docs/reference/ended.md` has the table, and names the cells in which something returns.
+
+mod node;
+mod records;
+mod table;
+mod user;
+mod walk;
+mod ways;
+
+use anyhow::Result;
+use jeton_client::admin::{OauthClient, SettingsChange};
+use jeton_client::{
+    Consistency, Cut, NewFamily, NewRecord, OauthReach, OauthSecret, OsEntropy, digest,
+};
+
+use crate::upgrades::named;
+use crate::world::{PATIENCE, TENANT, binary};
+use node::Node;
+use table::Event;
+use walk::walk;
+
+macro_rules! walks {
+    ($($test:ident: $event:ident,)*) => {$(
+        #[tokio::test]
+        async fn $test() -> Result<()> {
+            walk(Event::$event, binary()?).await
+        }
+    )*};
+}
+
+walks! {
+    it_stays_ended_after_a_late_write: LateWrite,
+    it_stays_ended_after_a_restart: Restart,
+    it_stays_ended_after_a_restore: Restore,
+    it_stays_ended_after_a_restore_that_ends_credentials: RestoreWithoutCredentials,
+    it_stays_ended_after_a_restore_that_keeps_logins: RestoreAndKeep,
+    it_stays_ended_after_a_restore_of_one_tenant: RestoreTenant,
+    it_stays_ended_after_a_recovery: Recover,
+    it_stays_ended_after_an_erasure: Erasure,
+    it_stays_ended_after_a_resume: Resume,
+    it_stays_ended_after_a_jump_of_the_clock_is_undone: ClockSetBack,
+    it_stays_ended_after_the_wrong_clock_of_its_end_is_set_back: ClockWasWrong,
+    it_stays_ended_after_its_login_is_forgotten: DaysPass,
+    it_stays_ended_after_its_revocation_is_forgotten: YearsPass,
+}
+
+#[tokio::test]
+async fn it_stays_ended_after_an_upgrade() -> Result<()> {
+    let Some(released) = named("JETON_RELEASED_LATEST") else { return Ok(()) };
+    walk(Event::Upgrade, released).await
+}
+
+#[tokio::test]
+async fn an_upgrade_ends_no_record_that_a_restore_by_the_older_release_has_kept() -> Result<()> {
+    let Some(released) = named("JETON_RELEASED_LATEST") else { return Ok(()) };
+    let mut node = Node::new(released).await?;
+    node.client().admin().create_tenant(TENANT, SettingsChange::new(), PATIENCE).await?;
+    let session = NewRecord::new("session", digest("cookie")).lifetime(user::DAY);
+    node.client().tenant(TENANT)?.put_record(session, PATIENCE).await?;
+    node.back_up("backup").await?;
+    node.replace_directory(&["backup", "restore"], &node.file("backup")).await?;
+    node.upgrade().await?;
+    let tenant = node.client().tenant(TENANT)?;
+    tenant.get_record("session", digest("cookie"), Consistency::Linearizable, PATIENCE).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn logins_that_only_seem_expired_are_revoked_and_excepted_like_others() -> Result<()> {
+    let mut node = Node::new(binary()?).await?;
+    let (admin, secret) = (node.client().admin(), OauthSecret::random(&OsEntropy)?);
+    admin.create_tenant(TENANT, SettingsChange::new(), PATIENCE).await?;
+    let mut support = OauthClient::new(TENANT, "support");
+    support.revoke = OauthReach::Any;
+    admin.set_oauth_client(&support, Some((secret.hash(), None)), PATIENCE).await?;
+    let tenant = node.client().tenant(TENANT)?;
+    let new = |subject| NewFamily::new(subject, "web").lifetime(user::DAY);
+    let revoked = tenant.create_family(new("alice"), PATIENCE).await?;
+    let excepted = tenant.create_family(new("bob"), PATIENCE).await?;
+
+    node.ahead = user::DAY * 5;
+    node.start().await?;
+    let tenant = node.client().tenant(TENANT)?;
+    tenant.revoke_where(Cut::of_subject("bob").except_family(excepted.family), PATIENCE).await?;
+    let text = revoked.token.expose();
+    let (token, secret) = (text.expose(), secret.reveal());
+    let form = format!("token={token}&client_id=support&client_secret={secret}");
+    assert_eq!(node.http("POST /oauth2/revoke", "", &form).await?, 200);
+    node.client().admin().set_clock_back(PATIENCE).await?;
+    assert!(!user::is_active(&tenant, &revoked.token).await?);
+    assert!(user::is_active(&tenant, &excepted.token).await?);
+    Ok(())
+}

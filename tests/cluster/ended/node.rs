@@ -1,0 +1,199 @@
+//! One real node with access control, which can be started again with another directory, clock or
+//! program.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use jeton_client::admin::Identity;
+use jeton_client::{ApiKey, Client, Config, OsEntropy, Reach, Role, UnixMs};
+use jeton_core::level::Level;
+use jeton_harness::process::{Process, ProcessSpec};
+use jeton_harness::scratch::Scratch;
+use jeton_raft::{Clock as _, SystemClock};
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::alone::{free_port, text};
+use crate::world::{COME_UP, PATIENCE, binary};
+
+pub struct Node {
+    process: Option<Process>,
+    client: Option<Client>,
+    binary: PathBuf,
+    pub data: PathBuf,
+    pub endpoint: String,
+    pub peer: String,
+    /// How far its clock is ahead at the next start.
+    pub ahead: Duration,
+    /// The key of the identity that may do everything.
+    pub key: ApiKey,
+    home: Scratch,
+}
+
+/// Waits until `done` returns true.
+pub async fn until(what: &str, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + COME_UP;
+    while !done().await? {
+        ensure!(Instant::now() < deadline, "waited in vain until {what}");
+        sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
+
+impl Node {
+    pub async fn new(binary: PathBuf) -> Result<Self> {
+        let home = Scratch::new()?;
+        let mut node = Self {
+            process: None,
+            client: None,
+            binary,
+            data: home.path().join("data"),
+            endpoint: free_port()?,
+            peer: free_port()?,
+            ahead: Duration::ZERO,
+            key: ApiKey::random(&OsEntropy)?,
+            home,
+        };
+        node.start_with_a_new_key().await?;
+        Ok(node)
+    }
+
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    /// Starts without access control for a moment, as an operator without a key has to.
+    pub async fn start_with_a_new_key(&mut self) -> Result<()> {
+        self.key = ApiKey::random(&OsEntropy)?;
+        std::fs::write(self.file("key"), self.key.reveal())?;
+        self.launch(false).await?;
+        let admin = self.client().admin();
+        until("identities can be stored", async || Ok(admin.status(PATIENCE).await?.level > 0))
+            .await?;
+        let known = admin.identities(PATIENCE).await?.into_iter().find(|it| it.name == "root");
+        let mut root = known.unwrap_or(Identity::new("root"));
+        for role in [Role::AuthServer, Role::ResourceServer, Role::Backup, Role::Operator] {
+            root.grant(role, None);
+        }
+        admin.set_identity(&root, Some((&self.key, None)), PATIENCE).await?;
+        self.start().await
+    }
+
+    /// Kills the node if it runs, and starts it.
+    pub async fn start(&mut self) -> Result<()> {
+        self.launch(true).await
+    }
+
+    pub async fn kill(&mut self) -> Result<()> {
+        if let Some(mut process) = self.process.take() {
+            process.kill().await?;
+        }
+        Ok(())
+    }
+
+    async fn launch(&mut self, is_protected: bool) -> Result<()> {
+        self.kill().await?;
+        let clock = self.file("clock");
+        std::fs::write(&clock, self.ahead.as_millis().to_string())?;
+        // Released programs know no prefixes.
+        let sessions = if self.binary == binary()? { "prefix=sess: userId" } else { "userId" };
+        let flags = [
+            ["--data-dir", text(&self.data)],
+            ["--client-listen", &self.endpoint],
+            ["--peer-listen", &self.peer],
+            ["--log-segment-bytes", "4194304"],
+            ["--chaos-clock-offset-file", text(&clock)],
+            ["--redis-subjects", sessions],
+            ["--access-control", if is_protected { "true" } else { "false" }],
+        ];
+        let args = ["server"].iter().chain(flags.as_flattened()).map(OsString::from).collect();
+        let (binary, log) = (self.binary.clone(), self.file("log"));
+        let process = Process::start(ProcessSpec { binary, args, log, network: None })?;
+        let is_ready = async || Ok(matches!(self.http("GET /readyz", "", "").await, Ok(200)));
+        until("the node is ready", is_ready).await.with_context(|| process.log_tail(20))?;
+        self.process = Some(process);
+        let config = Config::new([&self.endpoint]).reach(Reach::Configured);
+        self.client =
+            Some(Client::connect(if is_protected { self.config() } else { config }).await?);
+        Ok(())
+    }
+
+    pub fn log_tail(&self) -> String {
+        self.process.as_ref().map(|process| process.log_tail(20)).unwrap_or_default()
+    }
+
+    pub fn config(&self) -> Config {
+        Config::new([&self.endpoint]).reach(Reach::Configured).api_key(self.key.clone())
+    }
+
+    pub fn client(&self) -> &Client {
+        self.client.as_ref().expect("the node was started")
+    }
+
+    /// The time by the node's clock, after this much more.
+    pub fn time_in(&self, more: Duration) -> UnixMs {
+        UnixMs(SystemClock.wall().0 + (self.ahead + more).as_millis() as u64)
+    }
+
+    /// Runs a command that calls the node.
+    pub async fn command(&self, words: &[&str]) -> Result<Value> {
+        let key = self.file("key");
+        self.run(&[words, &["--endpoint", &self.endpoint, "--api-key-file", text(&key)]].concat())
+            .await
+    }
+
+    /// Runs a command that makes a new directory, which the node then starts with.
+    pub async fn replace_directory(&mut self, words: &[&str], from: &Path) -> Result<Value> {
+        self.kill().await?;
+        self.data = self.file("new");
+        let new = ["--data-dir", text(&self.data), text(from)];
+        let addresses = ["--peer-address", &self.peer, "--client-address", &self.endpoint];
+        self.run(&[words, &new, &addresses].concat()).await
+    }
+
+    /// Runs the node's own program, and reads what it prints.
+    async fn run(&self, words: &[&str]) -> Result<Value> {
+        let output = Command::new(&self.binary).args(words).args(["-o", "json"]).output().await?;
+        ensure!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(serde_json::from_slice(&output.stdout)?)
+    }
+
+    /// Makes a backup into the [file](Self::file) with this name.
+    pub async fn back_up(&self, name: &str) -> Result<Value> {
+        self.command(&["backup", "create", "--to", text(&self.file(name))]).await
+    }
+
+    /// Starts this build in place of a released one.
+    pub async fn upgrade(&mut self) -> Result<()> {
+        self.binary = binary()?;
+        self.start().await?;
+        let admin = self.client().admin();
+        let has_risen = async || Ok(admin.status(PATIENCE).await?.level == Level::KNOWN.0);
+        until("the level rises", has_risen).await
+    }
+
+    /// Sends a request with JSON or a form, and returns the status of its answer.
+    pub async fn http(&self, request: &str, bearer: &str, body: &str) -> Result<u16> {
+        let mut stream = TcpStream::connect(&self.endpoint).await?;
+        let form = if body.starts_with('{') { "json" } else { "x-www-form-urlencoded" };
+        let bearer = match bearer {
+            "" => String::new(),
+            key => format!("Authorization: Bearer {key}\r\n"),
+        };
+        let request = format!(
+            "{request} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n{bearer}\
+             Content-Type: application/{form}\r\nContent-Length: {}\r\n\r\n{body}",
+            self.endpoint,
+            body.len()
+        );
+        stream.write_all(request.as_bytes()).await?;
+        let mut answer = String::new();
+        timeout(PATIENCE, stream.read_to_string(&mut answer)).await??;
+        Ok(answer.split(' ').nth(1).context("an answer has a status")?.parse()?)
+    }
+}

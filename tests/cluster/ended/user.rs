@@ -1,0 +1,236 @@
+//! A user who has one of everything that grants access, and how each of these is tried.
+//!
+//! The user's name is also that of their client, device, session, grant and `jti`.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use jeton_client::admin::{Identity, OauthClient};
+use jeton_client::{
+    Access, ApiKey, Check, Claims, Consistency, Consumption, Error, FamilyId, NewFamily, NewRecord,
+    NewSession, OauthReach, OauthSecret, OpaqueRotation, OpaqueToken, OsEntropy, Position,
+    RedisConnection, RefreshToken, Role, RotateContext, Rotation, SessionChange, StreamStatus,
+    Tenant, Token, UnixMs, Validation, digest,
+};
+use jeton_core::reply::RedisAnswer;
+
+use super::node::Node;
+use super::records::Record;
+use super::table::Thing;
+use crate::world::PATIENCE;
+
+pub const DAY: Duration = Duration::from_secs(86_400);
+/// The lifetime of records and access tokens, and of logins unless a test needs a shorter one.
+pub const LIFETIME: Duration = Duration::from_secs(20 * 86_400);
+
+pub struct User {
+    pub tenant: String,
+    pub name: String,
+    pub address: &'static str,
+    pub session: String,
+    pub family: FamilyId,
+    pub token: RefreshToken,
+    pub opaque_family: FamilyId,
+    pub opaque: OpaqueToken,
+    /// The position and the expiry of the access token.
+    issued: Position,
+    pub access_ends: UnixMs,
+    pub records: Vec<Record>,
+    pub key: ApiKey,
+    pub secret: OauthSecret,
+}
+
+/// An answer; `None` if it is a refusal.
+pub fn unless_refused<T>(answer: Result<T, Error>) -> Result<Option<T>> {
+    match answer {
+        Err(Error::Refused(_)) => Ok(None),
+        answer => Ok(Some(answer?)),
+    }
+}
+
+pub fn opaque_token() -> Result<OpaqueToken> {
+    Ok(OpaqueToken::new(&format!("opaque-{:032x}", rand::random::<u128>()))?)
+}
+
+impl User {
+    /// Logs in with a session and families of this lifetime.
+    pub async fn log_in(
+        node: &Node,
+        tenant: &str,
+        name: &str,
+        address: &'static str,
+        lifetime: Duration,
+    ) -> Result<Self> {
+        let store = node.client().tenant(tenant)?;
+        let session = NewSession::new(name, name).device(name).attribute("ip", address);
+        let session = store.create_session(session.lifetime(lifetime).idle(lifetime), PATIENCE);
+        let authenticated = session.await?.position;
+        let code = NewRecord::new("exchanged", digest(name)).grant(name).lifetime(LIFETIME);
+        store.put_record(code, PATIENCE).await?;
+        let new = NewFamily::new(name, name).device(name).session(name).grant(name).ip(address);
+        let new = new.lifetime(lifetime).idle(lifetime).grace(Duration::ZERO);
+        let new = new.authenticated_at(authenticated);
+        let opaque = store.create_opaque_family(new.clone(), &opaque_token()?, PATIENCE).await?;
+        let code = Consumption::new("exchanged", digest(name));
+        let native = store.create_family(new.code(code), PATIENCE).await?;
+        let mut user = Self {
+            tenant: tenant.to_owned(),
+            name: name.to_owned(),
+            address,
+            session: name.to_owned(),
+            family: native.family,
+            token: native.token,
+            opaque_family: opaque.family,
+            opaque: opaque.token,
+            issued: native.position,
+            access_ends: node.time_in(LIFETIME),
+            records: Vec::new(),
+            key: ApiKey::random(&OsEntropy)?,
+            secret: OauthSecret::random(&OsEntropy)?,
+        };
+        for thing in Thing::ALL {
+            let record = Record::create(&store, &user, *thing).await?;
+            user.records.extend(record);
+        }
+        ensure!(user.save_in_redis(node).await?, "Redis has refused a session");
+        user.register(node).await?;
+        Ok(user)
+    }
+
+    /// Gives the user's programs an API key, a client secret and a stream.
+    async fn register(&self, node: &Node) -> Result<()> {
+        let admin = node.client().admin();
+        let mut identity = Identity::new(self.identity());
+        identity.grant(Role::ResourceServer, Some(self.store(node)?.id().clone()));
+        admin.set_identity(&identity, Some((&self.key, None)), PATIENCE).await?;
+        let mut client = OauthClient::new(&self.tenant, &self.name);
+        client.introspect = OauthReach::Own;
+        admin.set_oauth_client(&client, Some((self.secret.hash(), None)), PATIENCE).await?;
+        let request = format!("POST /t/{}/ssf/stream", self.tenant);
+        let status = node.http(&request, self.key.reveal(), "{}").await?;
+        ensure!(status == 201, "a stream was not created: {status}");
+        Ok(())
+    }
+
+    pub fn identity(&self) -> String {
+        format!("{}-of-{}", self.name, self.tenant)
+    }
+
+    pub fn store(&self, node: &Node) -> Result<Tenant> {
+        Ok(node.client().tenant(&*self.tenant)?)
+    }
+
+    pub async fn redis(&self, node: &Node, command: &[&str]) -> Result<RedisAnswer> {
+        let mut redis = RedisConnection::log_in(&node.config(), self.store(node)?.id()).await?;
+        redis.ask(&[command.to_vec()]).await?.pop().context("an answer")
+    }
+
+    async fn save_in_redis(&self, node: &Node) -> Result<bool> {
+        let value = format!(r#"{{"cookie":{{}},"userId":"{}"}}"#, self.name);
+        Ok(self.redis(node, &["SET", &self.redis_key(), &value]).await? == RedisAnswer::Ok)
+    }
+
+    pub fn redis_key(&self) -> String {
+        format!("sess:{}", self.name)
+    }
+
+    fn record(&self, thing: Thing) -> Result<&Record> {
+        self.records.iter().find(|record| record.thing == thing).context("it is no record")
+    }
+
+    /// Whether a thing grants access now.
+    pub async fn tries(&self, node: &Node, thing: Thing) -> Result<bool> {
+        let (store, name) = (self.store(node)?, Some(&*self.name));
+        Ok(match thing {
+            Thing::RefreshToken => is_active(&store, &self.token).await?,
+            Thing::OpaqueToken => is_active(&store, &self.opaque).await?,
+            Thing::Session => {
+                let read = store.get_session(&*self.session, Consistency::Linearizable, PATIENCE);
+                unless_refused(read.await)?.is_some_and(|read| read.value.dead.is_none())
+            }
+            Thing::AccessToken => {
+                let claims = [Claims {
+                    subject: name,
+                    client: name,
+                    device: name,
+                    session: name,
+                    jti: name,
+                    family: Some(self.family),
+                    position: Some(self.issued),
+                    ..Claims::default()
+                }];
+                let read = store.check_access(&claims, Consistency::Linearizable, PATIENCE).await?;
+                read.value == [Access::Active] && node.time_in(Duration::ZERO) < self.access_ends
+            }
+            Thing::RedisSession => match self.redis(node, &["GET", &self.redis_key()]).await? {
+                RedisAnswer::Text(_) => true,
+                RedisAnswer::Nil => false,
+                other => bail!("GET has answered {other:?}"),
+            },
+            Thing::ApiKey => {
+                let body =
+                    format!(r#"{{"tenant":"{}","tokens":[{{"subject":"a"}}]}}"#, self.tenant);
+                let request = "POST /v1/RevocationService/CheckAccess";
+                is_known(node.http(request, self.key.reveal(), &body).await?)?
+            }
+            Thing::ClientSecret => {
+                let request = format!("POST /t/{}/oauth2/introspect", self.tenant);
+                let (id, secret) = (&self.name, self.secret.reveal());
+                let form = format!("token=unknown&client_id={id}&client_secret={secret}");
+                is_known(node.http(&request, "", &form).await?)?
+            }
+            Thing::Stream => {
+                let streams = node.client().admin().streams(&self.tenant, PATIENCE).await?;
+                let mut own = streams.iter().filter(|stream| stream.owner == self.identity());
+                own.any(|stream| stream.status == StreamStatus::Enabled && stream.problem.is_none())
+            }
+            Thing::NewLogin => {
+                let new = NewFamily::new(&*self.name, &*self.name).lifetime(DAY);
+                unless_refused(store.create_family(new, PATIENCE).await)?.is_some()
+            }
+            record => self.record(record)?.works(&store).await?,
+        })
+    }
+
+    /// Finishes a request that began while a thing was valid. Returns whether that has given it
+    /// access.
+    pub async fn writes_late(&self, node: &Node, thing: Thing) -> Result<bool> {
+        let (store, own) = (self.store(node)?, RotateContext::new(&*self.name));
+        let is_accepted = match thing {
+            Thing::RefreshToken => {
+                let rotated = store.rotate(&self.token, own, PATIENCE).await?;
+                !matches!(rotated, Rotation::Refused(_))
+            }
+            Thing::OpaqueToken => {
+                let rotated =
+                    store.rotate_opaque(&self.opaque, &opaque_token()?, own, PATIENCE).await?;
+                !matches!(rotated, OpaqueRotation::Refused(_))
+            }
+            Thing::Session => {
+                let touch = store.touch_session(&*self.session, SessionChange::none(), PATIENCE);
+                let bound = NewFamily::new(&*self.name, "late").session(&*self.session);
+                unless_refused(touch.await)?.is_some()
+                    || unless_refused(store.create_family(bound, PATIENCE).await)?.is_some()
+            }
+            // The app must not see an error, so only the next read shows the result.
+            Thing::RedisSession => self.save_in_redis(node).await.map(|_| false)?,
+            // Nothing saves these again.
+            Thing::AccessToken
+            | Thing::ApiKey
+            | Thing::ClientSecret
+            | Thing::Stream
+            | Thing::NewLogin => return Ok(false),
+            record => self.record(record)?.write_late(&store).await?,
+        };
+        Ok(is_accepted || self.tries(node, thing).await?)
+    }
+}
+
+pub async fn is_active(store: &Tenant, token: &impl Token) -> Result<bool> {
+    Ok(matches!(store.validate(token, Check::new(), PATIENCE).await?, Validation::Active(_)))
+}
+
+fn is_known(status: u16) -> Result<bool> {
+    ensure!([200, 401].contains(&status), "a credential was answered with {status}");
+    Ok(status == 200)
+}
