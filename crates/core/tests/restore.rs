@@ -249,6 +249,7 @@ fn records_with_an_end_are_gone_also_from_a_backup_of_an_older_level() {
     assert!(world.restore(true).has("session"));
     let mut restored = world.restore(false);
     assert_eq!([restored.has("session"), restored.has("client")], [false, true]);
+    assert_eq!(Level::in_force(&restored.tables).unwrap(), Level::KNOWN);
     let late = restored.put("session", |put| {
         for_a_day(put);
         put.authenticated_at = Some(before);

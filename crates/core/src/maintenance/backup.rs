@@ -286,7 +286,7 @@ pub fn restore<T: Tables>(
         changes: Vec::new(),
     };
     if survey.tenants != plan.keep {
-        // Only this level ends records, and they must be gone before the first call is answered.
+        // Older releases can't read a mark that ends records, so none of them may join.
         let raised = level::raise(&mut ctx, Level::KNOWN);
         ctx.answer(raised)?;
         backfill::begin(&mut ctx, level)?;
