@@ -8,6 +8,8 @@
 //! environment, `--data-dir` as a flag. Unknown keys are errors. Everything is checked before
 //! anything is opened, and all errors are reported at once.
 
+#![allow(rustdoc::bare_urls, reason = "the texts of settings are also those of jeton.toml")]
+
 mod check;
 mod disclosed;
 pub mod encryption_keys;
