@@ -132,9 +132,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes room again.
+    /// Makes room again. Without the sync, a power cut would bring the ballast back for good.
     pub fn make_room(&self) -> Result<()> {
-        self.open("ballast").map(drop)
+        self.open("ballast")?.sync_all().context("can't sync an emptied file")
     }
 
     /// Makes the disk stand still again and again, for 2.4 s in all: syncs wait meanwhile.
