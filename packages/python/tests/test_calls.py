@@ -481,3 +481,14 @@ def test_calls_belong_to_their_callers_span(face: Face) -> None:
         face.run(story(node.endpoint))
         parents = [operation.traceparent for operation in node.operations]
         assert parents == ["", f"00-{7:032x}-{9:016x}-01"]
+
+
+@pytest.mark.parametrize("exact", [False, True])
+def test_a_revocation_counts_records_and_redis_keys(exact: bool) -> None:
+    count = v1("MatchCount")(
+        families=1, sessions=2, exact=exact, records=3, redis_keys=4, others_exact=not exact
+    )
+    answer = {"revoke_where": v1("RevokeWhereResponse")(position=7, matched=count)}
+    with FakeNode(lambda _: answer) as node, Client(node.endpoint) as client:
+        matched = jeton.unwrap(client.tenant("acme").revoke_where(subject="alice")).matched
+    assert matched == jeton.Matched(1, 2, exact, records=3, redis_keys=4, others_exact=not exact)
