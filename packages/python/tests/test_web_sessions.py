@@ -264,6 +264,25 @@ def test_a_new_key_brings_no_session_back(nodes: Cluster) -> None:
             slow.cycle_key()
 
 
+@pytest.mark.parametrize("was_replaced", [False, True])
+def test_a_new_key_undoes_no_revocation(nodes: Cluster, was_replaced: bool) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        django_app(client.tenant("acme"))
+        from jeton.django import SessionStore
+
+        session, name = SessionStore(), jeton.OpaqueToken().expose()
+        session[SESSION_KEY] = name
+        session.create()
+        slow = SessionStore(session.session_key)
+        assert slow[SESSION_KEY] == name
+        if was_replaced:
+            session.cycle_key()
+        jeton.unwrap(client.tenant("acme").revoke_where(subject=name))
+        with pytest.raises(SessionInterrupted):
+            slow.cycle_key()
+        assert SESSION_KEY not in SessionStore(slow.session_key)
+
+
 def test_logout_everywhere_ends_them(site: Site, nodes: Cluster) -> None:
     browser: dict[str, str] = {}
     name = jeton.OpaqueToken().expose()

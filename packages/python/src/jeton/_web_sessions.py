@@ -103,15 +103,16 @@ class Sessions:
         """Ends a session. False: it had ended before."""
         return unwrap(await self._tenant.delete_record(_KIND, id)).existed
 
-    async def replace(self, id: str) -> bool:
+    async def replace(self, id: str, user: str) -> bool:
         """Ends a session that continues under another id. False: it was ended before.
 
-        Requests may do this at the same time: that another one has replaced it is no end.
+        Requests may do this at the same time: that another one has replaced it is no end, unless
+        its `user` was revoked since.
         """
         step = self._tenant.step
         done = await self._tenant.transact(
             step.delete_record(_KIND, id),
-            step.put_record(_REPLACED, id, b"", lifetime=_IN_PROGRESS),
+            step.put_record(_REPLACED, id, b"", lifetime=_IN_PROGRESS, roots=Roots(subject=user)),
             when=[When.record_exists(_KIND, id)],
         )
         if isinstance(done, Stopped):

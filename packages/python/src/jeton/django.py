@@ -57,10 +57,10 @@ class SessionStore(SessionBase):
     def cycle_key(self) -> None:
         """Continues under a new key. A session that was logged out meanwhile stays so."""
         data = self._get_session()  # type: ignore[attr-defined]
-        key, read = self.session_key, self._read
+        key, user = self.session_key, "" if self._read is None else self._read.user
         self.create()
         self._session_cache = data
-        if key and not run(self._sessions.replace(key)) and read is not None and read.user:
+        if key and not run(self._sessions.replace(key, user)) and user:
             self.delete()
             raise SessionInterrupted("the session has ended meanwhile")
 
