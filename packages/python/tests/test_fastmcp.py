@@ -14,6 +14,8 @@ import pytest
 from nodes import Cluster, free_port
 from web import answering, script
 
+import jeton.sync
+
 pytest.importorskip("fastmcp")
 
 import httpx
@@ -101,3 +103,28 @@ def test_logins_outlast_a_restart_and_a_change_of_replica(nodes: Cluster, tmp_pa
             assert "alice" in call(web, token).text
             assert "alice" in call(web, refresh(web, client, token)).text
             assert "bob" in call(web, log_in(web, client, "bob")).text
+
+
+def test_a_slow_refresh_undoes_no_revocation(mortal_nodes: Cluster, tmp_path: Path) -> None:
+    def revoking(path: str, body: bytes) -> bytes:
+        if b"grant_type=refresh_token" in body:
+            with jeton.sync.Client(mortal_nodes.endpoints, timeout=60) as operator:
+                jeton.unwrap(operator.tenant("acme").revoke_where(whole_tenant=True))
+        return upstream(path, body)
+
+    port = free_port()
+    address = f"http://127.0.0.1:{port}"
+    with (
+        answering(revoking) as other,
+        script(
+            "with_fastmcp.py", port, address, mortal_nodes.endpoints[0], other, log=tmp_path / "log"
+        ),
+        httpx.Client(base_url=address, timeout=60) as web,
+    ):
+        client = register(web)
+        token = log_in(web, client, "alice")
+        form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
+        assert post(web, "/token", client, **form).is_error
+    with jeton.sync.Client(mortal_nodes.endpoints, timeout=60) as operator:
+        left = jeton.unwrap(operator.tenant("acme").revoke_where(whole_tenant=True, dry_run=True))
+    assert left.matched is not None and left.matched.records == 0, "upstream's tokens are back"

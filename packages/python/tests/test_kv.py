@@ -185,3 +185,28 @@ def test_a_key_is_replaced_while_the_old_one_reads(
             assert "stored with another key" in warning
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("keys", [[b"n" * 16], [b"n" * 16, b"o" * 16]], ids=["one key", "two keys"])
+def test_a_slow_request_undoes_no_revocation(nodes: Cluster, keys: list[bytes]) -> None:
+    name = f"revoked-{len(keys)}"
+    nodes.expect("tenant", "create", name)
+
+    async def run() -> None:
+        async with jeton.Client(nodes.endpoints, timeout=60) as client:
+            store = JetonStore(client.tenant(name), keys)
+            await store.put_many(["k", "l"], [{}, {}])
+            assert [await store.get("k"), *await store.get_many(["l"])] == [{}, {}]
+            jeton.unwrap(await client.tenant(name).revoke_where(whole_tenant=True))
+            for key in "kl":
+                # Another request finds nothing, which changes nothing for the slow one.
+                assert await asyncio.create_task(store.get(key)) is None
+                with pytest.raises(jeton.Refused):
+                    await store.put(key, {}, ttl=60)
+            # The keys are free for other requests, and for this one once it has read them again.
+            await asyncio.create_task(store.put("k", {"new": 1}))
+            assert await store.get("l") is None
+            await store.put("l", {"new": 2})
+            assert await store.get_many(["k", "l"]) == [{"new": 1}, {"new": 2}]
+
+    asyncio.run(run())

@@ -15,6 +15,9 @@ The cluster sees neither keys nor values:
 
 One more record, which only the right keys open, shows a process with a wrong key why it finds
 nothing.
+
+A revoked record leaves its key free. So each task stores a value with the position at which it has
+read it, and the cluster refuses the value if the tenant was revoked since.
 """
 
 from __future__ import annotations
@@ -22,11 +25,12 @@ from __future__ import annotations
 import hmac
 import json
 import logging
-from asyncio import gather
+from asyncio import Task, current_task, gather
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 from typing import Any, SupportsFloat
+from weakref import WeakKeyDictionary
 
 from key_value.aio.errors import (
     DeserializationError,
@@ -51,6 +55,8 @@ VALUE_BYTES_MAX = 256 * 1024
 """The largest value, sealed."""
 _LIFETIME_MAX = timedelta(days=400).total_seconds()
 """The longest that the cluster keeps what ends."""
+_READS_MAX = 1_000
+"""How many of its latest reads a task remembers."""
 
 
 class JetonStore(AsyncKeyValue):
@@ -78,6 +84,7 @@ class JetonStore(AsyncKeyValue):
         self._peppers = [Pepper(hmac.digest(it, b"jeton/kv/1/names", "sha256")) for it in secrets]
         self._openers = [Secret(hmac.digest(it, b"jeton/kv/1/records", "sha256")) for it in secrets]
         self._is_checked = False
+        self._reads: WeakKeyDictionary[Task[Any], dict[bytes, int]] = WeakKeyDictionary()
 
     def __repr__(self) -> str:
         return f"JetonStore({self._tenant.name!r})"
@@ -100,13 +107,27 @@ class JetonStore(AsyncKeyValue):
         self, key: str, *, collection: str | None = None
     ) -> tuple[dict[str, Any] | None, float | None]:
         """A value, and in how many seconds it ends. `None`: never."""
+        return await self._get(collection, key, self._own_reads())
+
+    def _own_reads(self) -> dict[bytes, int]:
+        """The positions at which this task has found values, by their records' keys."""
+        task = current_task()
+        return {} if task is None else self._reads.setdefault(task, {})
+
+    async def _get(
+        self, collection: str | None, key: str, reads: dict[bytes, int]
+    ) -> tuple[dict[str, Any] | None, float | None]:
         await self._check()
         places = list(zip(self._digests(collection, key), self._openers, strict=True))
+        reads.pop(places[0][0], None)
         # Meanwhile it may be stored again, with the first key: so that is tried again at the end.
         for place, opener in places if len(places) == 1 else [*places, places[0]]:
             record = documents.found(await self._tenant.get_record(_KIND, place))
             if record is None:
                 continue
+            reads[places[0][0]] = record.read.position
+            if len(reads) > _READS_MAX:
+                del reads[next(iter(reads))]
             left = None
             if record.expires_at is not None:
                 left = max(0.0, (record.expires_at - datetime.now(timezone.utc)).total_seconds())
@@ -149,7 +170,8 @@ class JetonStore(AsyncKeyValue):
         self, keys: Sequence[str], *, collection: str | None = None
     ) -> list[tuple[dict[str, Any] | None, float | None]]:
         """The same with the seconds that each has left."""
-        return list(await gather(*(self.ttl(key, collection=collection) for key in keys)))
+        reads = self._own_reads()
+        return list(await gather(*(self._get(collection, key, reads) for key in keys)))
 
     async def put_many(
         self,
@@ -167,7 +189,8 @@ class JetonStore(AsyncKeyValue):
         pairs = zip(keys, values, strict=True)
         sealed = [(key, self._seal(collection, key, value)) for key, value in pairs]
         await self._check()
-        await gather(*(self._put(collection, key, value, lifetime) for key, value in sealed))
+        reads = self._own_reads()
+        await gather(*(self._put(collection, *it, lifetime, reads=reads) for it in sealed))
 
     async def _put(
         self,
@@ -177,14 +200,20 @@ class JetonStore(AsyncKeyValue):
         lifetime: float | None,
         *when: When,
         expires_at: datetime | None = None,
+        reads: Mapping[bytes, int] | None = None,
     ) -> None:
         """Stores a sealed value, in place of one that was stored with an older key."""
         place, *older = self._digests(collection, key)
-        if not older:
-            unwrap(await self._tenant.put_record(_KIND, place, value, lifetime=lifetime))
-            return
         step = self._tenant.step
-        put = step.put_record(_KIND, place, value, lifetime=lifetime, expires_at=expires_at)
+        put = (step if older else self._tenant).put_record(
+            *(_KIND, place, value),
+            lifetime=lifetime,
+            expires_at=expires_at,
+            authenticated_at=reads.get(place) if reads else None,
+        )
+        if not older:
+            unwrap(await put)
+            return
         removals = (step.delete_record(_KIND, it) for it in older)
         await self._together(put, *removals, when=when)
 
