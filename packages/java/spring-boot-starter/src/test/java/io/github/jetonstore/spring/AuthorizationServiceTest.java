@@ -13,6 +13,7 @@ import io.github.jetonstore.OpaqueToken;
 import io.github.jetonstore.Opener;
 import io.github.jetonstore.Pepper;
 import io.github.jetonstore.RecordKey;
+import io.github.jetonstore.RevokeWhere;
 import io.github.jetonstore.Roots;
 import io.github.jetonstore.Step;
 import io.github.jetonstore.Tenant;
@@ -172,6 +173,32 @@ class AuthorizationServiceTest {
   private static OAuth2Authorization stale(OAuth2Authorization read) {
     ReadMark mark = new ReadMark(ReadMark.By.ID, 0, 1, null, service.familyId(read));
     return mark.addTo(OAuth2Authorization.from(read)).build();
+  }
+
+  @Test
+  void aSlowRequestUndoesNoRevocation() {
+    for (RevokeWhere where :
+        List.of(new RevokeWhere().subject("alice"), RevokeWhere.wholeTenant())) {
+      String access = random();
+      String refresh = random();
+      OAuth2Authorization login =
+          authorization()
+              .token(new OAuth2AccessToken(OAuth2AccessToken.TokenType.BEARER, access, now, later))
+              .token(new OAuth2RefreshToken(refresh, now, later))
+              .build();
+      service.save(login);
+      List<OAuth2Authorization> reads =
+          List.of(
+              service.findById(login.getId()),
+              service.findByToken(access, null),
+              service.findByToken(refresh, null));
+      tenant.revocations().revoke(where).orElseThrow();
+      for (OAuth2Authorization read : reads) {
+        assertThrows(OAuth2AuthenticationException.class, () -> service.save(read));
+      }
+      assertNull(service.findById(login.getId()));
+      assertNull(service.findByToken(access, null));
+    }
   }
 
   @Test
