@@ -1,15 +1,20 @@
 package io.github.jetonstore.keycloak;
 
 import io.github.jetonstore.AccessClaims;
+import io.github.jetonstore.Answer;
+import io.github.jetonstore.NewRecord;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
+import io.github.jetonstore.Roots;
 import io.github.jetonstore.Step;
 import io.github.jetonstore.StoredRecord;
 import io.github.jetonstore.Transaction;
 import io.github.jetonstore.TransactionResult;
+import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.EnumSet;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -40,6 +45,10 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   private final SealedRecords records;
   private final boolean importsSessions;
   private final Map<RecordKey, Document<?>> documents = new LinkedHashMap<>();
+  private final Set<Document<?>> copies = new HashSet<>();
+
+  /** The position of this request's first read. 0: there was none. */
+  private long firstRead;
 
   JetonStore(KeycloakSession session, SealedRecords records, boolean importsSessions) {
     this.session = session;
@@ -60,7 +69,12 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   /** Whether a revocation has ended what a user had at that time. */
   boolean isRevoked(String user, Instant at) {
     AccessClaims claims = AccessClaims.of(user, "").withIssuedAt(at);
-    return !records.tenant().access().check(claims).orElseThrow().isActive();
+    return !noted(records.tenant().access().check(claims)).orElseThrow().isActive();
+  }
+
+  private <T> Answer<T> noted(Answer<T> read) {
+    firstRead = firstRead == 0 ? read.position() : firstRead;
+    return read;
   }
 
   /** An entity, or null. */
@@ -68,7 +82,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     RecordKey key = records.key(kind.name(), id);
     Document<T> document = known(kind, key);
     if (document == null) {
-      StoredRecord stored = records.get(key).orElse(null);
+      StoredRecord stored = SealedRecords.found(noted(records.all().get(key))).orElse(null);
       if (stored == null) {
         return null;
       }
@@ -118,6 +132,31 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     return document;
   }
 
+  /** Creates an entity from one that was read. The request fails if its user was revoked since. */
+  <T extends Entity> Document<T> copy(Kind<T> kind, String id, T value) {
+    Document<T> document = create(kind, id, value, Document.Origin.CREATED);
+    if (firstRead > 0) {
+      copies.add(document);
+    }
+    return document;
+  }
+
+  /**
+   * A step that the cluster refuses if the copy's user was revoked since the first read. On the
+   * copy itself, that position would let a later RequireReauthentication end it.
+   */
+  private Stream<Step<?>> guard(Document<?> document) {
+    if (!copies.contains(document) || document.value() == null) {
+      return Stream.empty();
+    }
+    NewRecord guard =
+        new NewRecord(new RecordKey("keycloak:guard", document.key().digest()))
+            .roots(Roots.NONE.withSubject(document.value().subject()))
+            .lifetime(Duration.ofMillis(1))
+            .authenticatedAt(firstRead);
+    return Stream.of(Step.putRecord(guard));
+  }
+
   /** Removes all entities with an index key at once, however many there are. */
   void removeAll(Kind<?> kind, String index) {
     records.all().deleteAll(records.key(kind.name(), index)).orElseThrow();
@@ -154,8 +193,10 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   protected void commitImpl() {
     List<Document<?>> changed = new ArrayList<>(documents.values());
     changed.removeIf(document -> !document.isChanged());
-    for (int from = 0; from < changed.size(); from += STEPS_MAX) {
-      store(changed.subList(from, Math.min(from + STEPS_MAX, changed.size())));
+    // A copy takes two steps.
+    int size = copies.isEmpty() ? STEPS_MAX : STEPS_MAX / 2;
+    for (int from = 0; from < changed.size(); from += size) {
+      store(changed.subList(from, Math.min(from + size, changed.size())));
     }
   }
 
@@ -186,7 +227,10 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     Step<?>[] steps =
         changed.stream()
             .filter(Document::isChanged)
-            .flatMap(document -> document.step(records, session.realms()).stream())
+            .flatMap(
+                document ->
+                    Stream.concat(
+                        guard(document), document.step(records, session.realms()).stream()))
             .toArray(Step<?>[]::new);
     if (steps.length == 0) {
       return null;

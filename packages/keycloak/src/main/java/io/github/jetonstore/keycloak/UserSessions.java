@@ -149,7 +149,7 @@ public final class UserSessions implements UserSessionProvider {
             (client, its) ->
                 data.clients.put(client, UserSessionData.Client.of(its, its.getTimestamp())));
     former().removeUserSession(id, offline);
-    return store.create(kind(offline), id, data, Document.Origin.CREATED);
+    return store.copy(kind(offline), id, data);
   }
 
   /** Whether a revocation has ended a session that is still in Keycloak's database. */
@@ -196,7 +196,7 @@ public final class UserSessions implements UserSessionProvider {
     data.started = Entity.now();
     data.lastRefresh = data.started;
     return new UserSession(
-        store.create(OFFLINE, data.id, data, Document.Origin.CREATED),
+        store.copy(OFFLINE, data.id, data),
         userSession.getRealm(),
         userSession.getUser(),
         SessionPersistenceState.PERSISTENT);

@@ -45,6 +45,9 @@ class KeycloakTest {
         "sessionsOfOneRequestAreNeverStored",
         "offlineSessionsOutliveTheOthers",
         "sessionsInKeycloaksDatabaseContinue",
+        "aChangeUndoesNoRevocation",
+        "anOfflineSessionUndoesNoRevocation",
+        "aMoveFromTheDatabaseUndoesNoRevocation",
       })
   void itIsAsKeycloakExpects(String name) throws Exception {
     assertEquals("passed", keycloak.run(name));

@@ -5,11 +5,15 @@ import static io.github.jetonstore.keycloak.ServerCases.request;
 import static io.github.jetonstore.keycloak.ServerCases.shop;
 import static io.github.jetonstore.keycloak.ServerCases.together;
 
+import io.github.jetonstore.Refusal;
+import io.github.jetonstore.RefusedException;
+import io.github.jetonstore.RevokeWhere;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.UUID;
+import java.util.function.BiConsumer;
 import java.util.stream.IntStream;
 import org.keycloak.common.util.Time;
 import org.keycloak.models.AuthenticatedClientSessionModel;
@@ -404,6 +408,63 @@ final class ProviderCases {
         request(
             factory,
             session -> session.sessions().getOfflineUserSession(shop(session), id) == null));
+  }
+
+  void aChangeUndoesNoRevocation(KeycloakSessionFactory factory) {
+    String id = request(factory, session -> login(session, "user-" + UUID.randomUUID()));
+    staysRevoked(factory, id, (session, read) -> read.setNote("a", "b"));
+  }
+
+  void anOfflineSessionUndoesNoRevocation(KeycloakSessionFactory factory) {
+    String id = request(factory, session -> login(session, "user-" + UUID.randomUUID()));
+    staysRevoked(factory, id, (session, read) -> session.sessions().createOfflineUserSession(read));
+  }
+
+  void aMoveFromTheDatabaseUndoesNoRevocation(KeycloakSessionFactory factory) {
+    String id =
+        request(
+            factory,
+            session -> {
+              UserSessionModel login = find(session, login(session, "user-" + UUID.randomUUID()));
+              session.sessions().removeUserSession(shop(session), login);
+              session
+                  .getProvider(UserSessionPersisterProvider.class)
+                  .createUserSession(login, false);
+              return login.getId();
+            });
+    staysRevoked(factory, id, (session, read) -> {});
+  }
+
+  /** Revokes the user of a session that a slow request has read, and lets that request continue. */
+  private static void staysRevoked(
+      KeycloakSessionFactory factory,
+      String id,
+      BiConsumer<KeycloakSession, UserSessionModel> rest) {
+    try {
+      request(
+          factory,
+          session -> {
+            UserSessionModel read = find(session, id);
+            RevokeWhere user = new RevokeWhere().subject(read.getUser().getId());
+            JetonProviderFactory.store(session)
+                .records()
+                .tenant()
+                .revocations()
+                .revoke(user)
+                .orElseThrow();
+            rest.accept(session, read);
+            return null;
+          });
+    } catch (RefusedException e) {
+      equal(Refusal.Code.REVOKED, e.refusal().code());
+    }
+    request(
+        factory,
+        session -> {
+          equal(null, find(session, id));
+          equal(null, session.sessions().getOfflineUserSession(shop(session), id));
+          return null;
+        });
   }
 
   void sessionsInKeycloaksDatabaseContinue(KeycloakSessionFactory factory) {
