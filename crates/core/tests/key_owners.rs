@@ -248,6 +248,52 @@ fn a_late_save_stays_ended_whatever_came_between() {
 }
 
 #[test]
+fn a_session_that_was_logged_out_just_before_its_user_was_revoked_stays_ended() {
+    let ends: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
+    for logout in ["DEL s", "SET s {}", "SET s @bob", "RENAME s t", "FLUSHDB"] {
+        for (entries, end) in [PLAIN, PREFIXED].into_iter().zip(ends) {
+            let mut app = App::new(entries);
+            app.run("SET s @alice");
+            app.run(logout);
+            app.wait(DurationMs(1));
+            end(&mut app);
+            assert_eq!(app.run("SET s @alice").late, 1, "{logout}");
+            assert_eq!(app.run("SET s {}").late, 0, "{logout}: the browser keeps its session");
+            app.wait(limits::KEY_ENDED_REUSED);
+            app.run("SET s @alice");
+            assert_eq!(app.owner("s"), "alice", "{logout}: she can log in under that name");
+            assert_eq!(app.rows("redis_ended"), []);
+        }
+    }
+}
+
+#[test]
+fn a_session_that_only_seemed_expired_when_it_ended_stays_ended() {
+    let ends: [fn(&mut App); 3] = [
+        App::erase,
+        |app| _ = (app.revoke(), app.run("DEL s")),
+        |app| _ = (app.run("DEL s"), app.revoke()),
+    ];
+    for (number, end) in ends.into_iter().enumerate() {
+        let mut app = App::new(PREFIXED);
+        app.run("SET s @alice EX 3600");
+        app.state.now = app.state.now.plus(DAY);
+        end(&mut app);
+        assert_eq!(app.run("SET s @alice EX 3600").late, 1, "end {number}");
+    }
+}
+
+#[test]
+fn a_logout_alone_does_not_close_the_name() {
+    let mut app = App::new(PREFIXED);
+    app.revoke();
+    for line in ["SET s @alice", "DEL s", "SET s @alice"] {
+        assert_eq!(app.run(line).late, 0);
+    }
+    assert_eq!(app.owner("s"), "alice");
+}
+
+#[test]
 fn a_late_save_that_names_no_user_does_not_bring_back_parts_of_the_session() {
     for late in ["HSET s cart 1", "SET s compressed"] {
         let mut app = App::new(PLAIN);

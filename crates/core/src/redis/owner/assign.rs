@@ -137,6 +137,11 @@ impl<T: ReadTables> Assignment<'_, T> {
             if ended.is_late(name, subject.as_ref(), has_unique_name, rows.now) {
                 return Ok(false);
             }
+            if let Some(subject) = &subject
+                && ended.is_revoked_after_logout(rows, name, subject)?
+            {
+                return Ok(false);
+            }
         }
         let Some(subject) = subject else { return Ok(true) };
         let since = stored.map_or(self.position, |owner| owner.since);

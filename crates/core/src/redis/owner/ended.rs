@@ -3,16 +3,22 @@
 //! While the row of a revoked key exists, the row and the revocation show this. The command that
 //! replaces or removes the row writes the mark, so a crash never loses it. The mark needs neither
 //! the row nor the revocation. It contains digests and a time: no name, subject or value.
+//!
+//! An app may log a session out just before its user is revoked, so that the revocation finds no
+//! key. For that case a short mark keeps the session's position, which revocations are compared
+//! with.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::codec::{decode_row, read_row};
 use crate::context::level::Level;
-use crate::context::{Context, expiry};
-use crate::ids::{SubjectId, UnixMs};
+use crate::context::{Context, clock, expiry};
+use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
 use crate::redis::head::KeyHead;
+use crate::redis::row::KeyOwner;
+use crate::reply::RevokedBy;
 use crate::revocation::roots::{self, Roots};
 use crate::rows::keys;
 use crate::rows::keys::redis::RedisKey;
@@ -28,13 +34,15 @@ pub(crate) struct EndedKey {
     pub(crate) sessions: Vec<EndedSession>,
 }
 
-/// A session that has ended with its user.
+/// A session that has ended.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct EndedSession {
     /// Digest of the key's name and its user. Without the name, it can't confirm a guessed user.
     owner: [u8; 16],
     pub(crate) at: UnixMs,
     has_unique_name: bool,
+    /// If the app has ended it, and no revocation had: the position at which it began.
+    logged_out: Option<Position>,
 }
 
 impl EndedKey {
@@ -62,9 +70,24 @@ impl EndedKey {
         has_unique_name: bool,
         now: UnixMs,
     ) -> bool {
-        let in_force = self.sessions.iter().filter(|it| now < it.until(has_unique_name));
+        let revoked = self.sessions.iter().filter(|it| it.logged_out.is_none());
+        let in_force = revoked.filter(|it| now < it.until(has_unique_name));
         let mut owners = in_force.map(|session| session.owner);
         owners.any(|owner| subject.is_none_or(|subject| owner == digest(name, subject)))
+    }
+
+    /// Whether the app has just logged this user's session out, and the user was revoked since.
+    pub(super) fn is_revoked_after_logout(
+        &self,
+        rows: TenantRows<'_, impl ReadTables>,
+        name: &[u8],
+        subject: &SubjectId,
+    ) -> RowsResult<bool> {
+        let recent = self.sessions.iter().filter(|it| rows.now < it.until(false));
+        let own = recent.filter(|it| it.owner == digest(name, subject));
+        let Some(since) = own.filter_map(|it| it.logged_out).min() else { return Ok(false) };
+        let owner = KeyOwner { subject: subject.clone(), since, has_unique_name: false };
+        Ok(revoked_by(rows, &owner)?.is_some())
     }
 
     /// When the mark is no longer needed.
@@ -81,10 +104,29 @@ impl EndedSession {
         head: &KeyHead,
     ) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
-        let by = roots::dead_by(rows, &Roots { cut_by_restore: true, ..owner.roots() })?;
-        let by = by.filter(|by| by.is_for_ever() && head.end.is_none_or(|end| by.at < end.at));
-        let has_unique_name = owner.has_unique_name;
-        Ok(by.map(|by| Self { owner: digest(name, &owner.subject), at: by.at, has_unique_name }))
+        let Some(by) = revoked_by(rows, owner)? else { return Ok(None) };
+        Ok(had_not_expired(rows, head, by.at)?.then(|| Self {
+            owner: digest(name, &owner.subject),
+            at: by.at,
+            has_unique_name: owner.has_unique_name,
+            logged_out: None,
+        }))
+    }
+
+    /// The session in a row that the app removes now, unless it has expired.
+    fn logged_out(
+        rows: TenantRows<'_, impl ReadTables>,
+        name: &[u8],
+        head: &KeyHead,
+    ) -> RowsResult<Option<Self>> {
+        let Some(owner) = &head.owner else { return Ok(None) };
+        Ok(had_not_expired(rows, head, rows.now)?.then(|| Self {
+            owner: digest(name, &owner.subject),
+            at: rows.now,
+            // After a logout, many apps log the user in again under the same name.
+            has_unique_name: false,
+            logged_out: Some(owner.since),
+        }))
     }
 
     fn until(&self, is_still_unique: bool) -> UnixMs {
@@ -95,13 +137,31 @@ impl EndedSession {
     }
 }
 
+/// Whether a key had not expired at some time, or only by a jump of the clock that may be undone.
+fn had_not_expired(
+    rows: TenantRows<'_, impl ReadTables>,
+    head: &KeyHead,
+    at: UnixMs,
+) -> RowsResult<bool> {
+    let Some(end) = head.end.filter(|end| end.at <= at) else { return Ok(true) };
+    Ok(clock::surely(rows.tables, rows.now)? < end.at)
+}
+
+fn revoked_by(
+    rows: TenantRows<'_, impl ReadTables>,
+    owner: &KeyOwner,
+) -> RowsResult<Option<RevokedBy>> {
+    let by = roots::dead_by(rows, &Roots { cut_by_restore: true, ..owner.roots() })?;
+    Ok(by.filter(RevokedBy::is_for_ever))
+}
+
 fn digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
     // No subject contains a zero byte.
     let digest = Sha256::new().chain_update(subject.as_str()).chain_update([0]).chain_update(name);
     *digest.finalize().first_chunk().expect("it has 32 bytes")
 }
 
-/// Writes the mark if the row under `key`, which is about to lose its owner, is an ended session.
+/// Writes the mark for the row under `key`, which is about to lose its owner.
 pub(in crate::redis) fn mark_if_ended<T: Tables>(
     ctx: &mut Context<'_, T>,
     key: &[u8],
@@ -112,13 +172,18 @@ pub(in crate::redis) fn mark_if_ended<T: Tables>(
     }
     let RedisKey { tenant: id, db, name, .. } = RedisKey::of(key).expect("it is of its kind");
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(()) };
-    let session = EndedSession::in_row(ctx.rows_of(&tenant), name, head)?;
+    let session = match EndedSession::in_row(ctx.rows_of(&tenant), name, head)? {
+        None => EndedSession::logged_out(ctx.rows_of(&tenant), name, head)?,
+        revoked => revoked,
+    };
     let Some(session) = session.filter(|it| ctx.now < it.until(true)) else { return Ok(()) };
     let key = keys::redis::ended(&id, db, name);
     let old = ctx.tables.get(&key)?;
     let mut mark: EndedKey = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
     mark.sessions.retain(|older| ctx.now < older.until(true));
     mark.sessions.insert(0, session);
+    // Logouts must not displace what was revoked.
+    mark.sessions.sort_by_key(|it| it.logged_out.is_some());
     mark.sessions.truncate(OWNERS_MAX);
     expiry::put(ctx, key, old.as_ref(), &mark, mark.ends_at())
 }
