@@ -10,7 +10,7 @@ use bytes::Bytes;
 use jeton_core::command::{Binding, CreateFamily, FamilyCap, Grace, Losers, Origin, UpdateFamily};
 use jeton_core::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, GrantId, Position, RequestId, SecretDigest,
-    SessionId, SubjectId,
+    SessionId, SubjectId, UnixMs,
 };
 use jeton_wire::decode::Consistency;
 
@@ -71,6 +71,11 @@ setters!(self: NewFamily {
 
     /// Sets the address that the request came from.
     pub fn ip(ip: &str) => self.create.ip = Some(ip.into());
+
+    /// For an [import](crate::Tenant::import_opaque_family): says when the other store issued the
+    /// token. The family is refused if a revocation since then applies to it. Give `UnixMs(0)` if
+    /// the time is unknown.
+    pub fn issued_at(at: UnixMs) => self.create.issued_at = Some(at);
 
     /// Sets the absolute lifetime. Default and most: the tenant's maximum.
     pub fn lifetime(lifetime: Duration) => self.create.lifetime = Some(millis(lifetime));

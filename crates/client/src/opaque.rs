@@ -219,7 +219,8 @@ impl Tenant {
 
     /// Creates a family of opaque tokens whose first token another store has issued. The OAuth
     /// client keeps using that token. Derive the family's id from the token
-    /// ([`NewFamily::family`]): then a repeated import finds the existing family.
+    /// ([`NewFamily::family`]): then a repeated import finds the existing family. Set
+    /// [`NewFamily::issued_at`], so that the import undoes no logout.
     ///
     /// # Errors
     /// As [`Tenant::create_opaque_family`].

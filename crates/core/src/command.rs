@@ -504,6 +504,9 @@ pub struct CreateFamily {
     /// The code that it is created from. The command consumes it, or creates no family. The code's
     /// record then names this family, even if [`Consume::family`] names another one.
     pub code: Option<Box<Consume>>,
+    /// When another store issued the first token. If a revocation since then applies to the family,
+    /// the creation is refused.
+    pub issued_at: Option<UnixMs>,
 }
 
 impl CreateFamily {
@@ -535,6 +538,7 @@ impl CreateFamily {
             code: None,
             grant: None,
             parent: None,
+            issued_at: None,
         }
     }
 }

@@ -189,6 +189,8 @@ pub const KEY_ANSWER_BYTES_MAX: usize = 384 * 1024;
 pub const KEY_READ_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A `RunKeys` older than this is refused. Its reply is remembered twice as long.
 pub const KEYS_TTL: DurationMs = DurationMs::from_secs(10);
+/// How long an import is refused for an opaque token that was unknown when it was revoked.
+pub const UNKNOWN_TOKEN_TTL: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
 /// How long a key that has ended with its user can't be saved again, if a later login may use its
 /// name.
 pub const KEY_ENDED_REUSED: DurationMs = DurationMs::from_secs(10);

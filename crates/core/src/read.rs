@@ -34,6 +34,7 @@ use crate::tables::{ReadTables, TablesError};
 use crate::tenant::{Tenant, TenantRow};
 
 pub use crate::family::FamilyView;
+pub use crate::family::import::is_moving_in;
 pub use crate::family::list::{FamilyCursor, FamilyQuery, FamilySlice, families};
 pub use crate::lock::expire::next_lease_due;
 pub use crate::lock::view::{flight, lock, settled};

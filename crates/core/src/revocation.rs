@@ -224,6 +224,31 @@ pub(crate) fn cut_by(
     Ok(crate::revocation::roots::first(cut, restored.map(Restored::by)))
 }
 
+/// The same for something that another store issued at this time, and that has no position.
+pub(crate) fn cut_since(
+    rows: TenantRows<'_, impl ReadTables>,
+    roots: &Roots<'_>,
+    issued_at: UnixMs,
+) -> RowsResult<Option<RevokedBy>> {
+    let (id, tenant) = (rows.id(), rows.tenant);
+    let names = ids::names(roots.subject, roots.client, roots.device, roots.session);
+    let masks = (0..MASKS).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0);
+    let cutoffs = masks.filter_map(|mask| Some(keys::cutoff(id, mask, masked(names, mask)?)));
+    let cutoffs = cutoffs.chain(roots.grant.map(|grant| keys::grant_cut(id, grant)));
+    let again = roots.subject.map(|subject| keys::reauthentication(id, subject.as_str()));
+    let again = again.map(|key| (key, RevocationCause::Reauthentication));
+    for (key, cause) in cutoffs.map(|key| (key, RevocationCause::Cutoff)).chain(again) {
+        if let Some(Cutoff { position, at, reason, .. }) = read_row(rows.tables, &key)?
+            && issued_at <= at
+        {
+            return Ok(Some(RevokedBy { cause, position, at, reason }));
+        }
+    }
+    // A restore has lost the revocations that came after its backup.
+    let restored = tenant.restored.as_ref().filter(|it| !it.kept && issued_at <= it.at);
+    Ok(restored.map(Restored::by))
+}
+
 /// `created_before` must not be in the future.
 fn created(matching: &Criteria, now: UnixMs) -> Result<(), Refusal> {
     if matching.created_before.is_some_and(|before| before > now) {

@@ -872,6 +872,26 @@ fn a_repeated_cutoff_keeps_its_bytes() {
     golden("repeated-cutoff-1.txt", &lines);
 }
 
+#[test]
+fn revoked_unknown_tokens_keep_their_bytes_and_their_number_is_bounded() {
+    let (mut machine, mut tables) = (Machine::new(), MemTables::new());
+    let tenant = CreateTenant { settings: TenantSettings::default(), key: KeyMaterial([7; 32]) };
+    let revoke = |last: u8| {
+        let token = Presented::Opaque(SecretDigest(u128::from(last).to_be_bytes()));
+        Operation::RevokeToken(RevokeToken { token, client: ClientId::new("web").unwrap() })
+    };
+    let first = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS)];
+    let mut replies = Ignored(Vec::new());
+    for (at, operation) in first.into_iter().chain((0..20).map(revoke)).enumerate() {
+        let index = LogIndex(at as u64 + 1);
+        machine.apply(&mut tables, index, &entry(at, operation), &mut replies).unwrap();
+    }
+    let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "unknown_tokens");
+    let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
+    assert!(matches!(&lines[..], [(_, row)] if row.len() < 2 * 10 * 16), "{lines:?}");
+    golden("unknown-tokens-1.txt", &lines);
+}
+
 /// Tokens contain the indices. So the same tokens must always be shown at the same ones.
 #[test]
 fn indices_in_status_lists_are_spread_and_stay() {

@@ -594,6 +594,7 @@ fn a_command_whose_answer_does_not_fit_changes_nothing() {
 const ELSEWHERE: &[&str] = &[
     "KEY_ENDED_REUSED",
     "KEY_ENDED_UNIQUE",
+    "UNKNOWN_TOKEN_TTL",
     "WORK_MAX",
     "STEP_WORK_MAX",
     "ENTRY_WORK_MAX",

@@ -122,6 +122,7 @@ macro_rules! transcripts {
 
 transcripts! {
     a_spent_token_comes_back: "a spent token comes back.txt",
+    theft_and_caps_outlast_a_jump: "theft and caps outlast a jump.txt",
     values_name_their_user: "values name their user.txt",
     a_token_is_rotated: "a token is rotated.txt",
     what_was_over_is_not_reported_again: "what was over is not reported again.txt",
@@ -151,6 +152,7 @@ transcripts! {
     a_name_is_taken: "a name is taken.txt",
     an_answer_is_repeated: "an answer is repeated.txt",
     a_subject_is_erased: "a subject is erased.txt",
+    an_import_undoes_no_logout: "an import undoes no logout.txt",
     an_oauth_client_is_kept: "an oauth client is kept.txt",
     an_erased_subject_stays_suspended: "an erased subject stays suspended.txt",
     access_tokens_have_places_in_a_list: "access tokens have places in a list.txt",

@@ -4,7 +4,7 @@ use jeton_core::command::RedisError;
 
 /// Commands that are answered here, besides those on keys: with the number of their words as in
 /// [`jeton_core::command::RedisCommandSpec`], and a flag of `COMMAND`.
-pub(crate) const OWN: [(&str, i64, &str); 40] = [
+pub(crate) const OWN: [(&str, i64, &str); 41] = [
     ("asking", 1, "fast"),
     ("auth", -2, "noscript"),
     ("client", -2, "noscript"),
@@ -22,6 +22,7 @@ pub(crate) const OWN: [(&str, i64, &str); 40] = [
     ("hello", -1, "noscript"),
     ("info", -1, "noscript"),
     ("jeton.owner", 2, "readonly"),
+    ("jeton.subjects", 1, "readonly"),
     ("keys", 2, "readonly"),
     ("lastsave", 1, "fast"),
     ("multi", 1, "noscript"),

@@ -341,6 +341,9 @@ impl Session {
                         self.scan(&tenant, name, args).await
                     }
                     "jeton.owner" => self.key_owner(&tenant, args).await,
+                    "jeton.subjects" if args.is_empty() => {
+                        Ok(self.server.subjects.entries_of(&tenant))
+                    }
                     "time" if args.is_empty() => self.time().await,
                     other => self.about_node(other, args),
                 },

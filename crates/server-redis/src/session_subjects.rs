@@ -7,6 +7,7 @@ use jeton_core::ids::TenantId;
 use jeton_core::level::Level;
 use jeton_core::redis::KeyValue;
 use jeton_core::redis::owner::{KeyRules, OwnerFinding, PlaceContent};
+use jeton_core::reply::RedisAnswer;
 use jeton_raft::Node;
 
 /// The rules, each for one tenant or for all.
@@ -21,6 +22,12 @@ impl SessionSubjects {
     pub(crate) fn rules_of(&self, tenant: &TenantId) -> Vec<OwnerRule> {
         let rules = self.0.iter().filter(|(named, _)| named.as_ref().is_none_or(|it| it == tenant));
         rules.map(|(_, rule)| rule.clone()).collect()
+    }
+
+    /// Answers `JETON.SUBJECTS`: the tenant's rules, written as entries of the setting.
+    pub(crate) fn entries_of(&self, tenant: &TenantId) -> RedisAnswer {
+        let entry = |rule: &OwnerRule| RedisAnswer::Text(rule.to_string().into());
+        RedisAnswer::List(self.rules_of(tenant).iter().map(entry).collect())
     }
 
     /// Adds the tenant's rules to a command, if the level allows that.

@@ -242,6 +242,7 @@ fn role(kind: RowKind) -> Role {
         Row::erased => Role::KeepsEnded(&[Erase]),
         Row::record_cut => Role::KeepsEnded(&[DeleteByIndex]),
         Row::redis_ended => Role::KeepsEnded(&[RevokeSubject, Erase]),
+        Row::unknown_tokens => Role::KeepsEnded(&[RevokeToken]),
         Row::redis_flush => Role::KeepsEnded(&[Flush]),
         Row::level
         | Row::tenant_keys

@@ -26,7 +26,7 @@ macro_rules! since {
 }
 
 since! {
-    "CreateFamily" { grant: OF_GRANTS, parent: OF_GRANTS }
+    "CreateFamily" { grant: OF_GRANTS, parent: OF_GRANTS, issued_at: OF_BUDGETS }
     "CreateSession" { proof: OF_GRANTS }
     "TouchSession" { client: OF_GRANTS, proof: OF_GRANTS }
     "Consume" { keep_value: OF_GRANTS }

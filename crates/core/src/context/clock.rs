@@ -88,6 +88,15 @@ pub fn surely(tables: &impl ReadTables, now: UnixMs) -> Result<UnixMs, TablesErr
     Ok(jump.map_or(now, |jump| jump.without(now)))
 }
 
+/// The same, if it differs from `now` and the level has rules for that.
+pub(crate) fn without_doubted_jump(
+    tables: &impl ReadTables,
+    now: UnixMs,
+) -> RowsResult<Option<UnixMs>> {
+    let then = surely(tables, now)?;
+    Ok((then < now && Level::in_force(tables)? >= Level::OF_BUDGETS).then_some(then))
+}
+
 /// Whether something that refuses until `end` is in force. A doubted jump does not end it.
 pub(crate) fn lasts(tables: &impl ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
     Ok(now < end || Level::in_force(tables)? >= Level::OF_BUDGETS && surely(tables, now)? < end)

@@ -19,8 +19,8 @@ use super::index::{IndexedFamily, scan};
 use crate::budget::Work;
 use crate::codec::{decode_row, encode};
 use crate::command::{CapPolicy, CapScope, CreateFamily, FamilyCap};
-use crate::context::Context;
 use crate::context::expiry::{self, VisitResult};
+use crate::context::{Context, clock};
 use crate::error::Error;
 use crate::ids::{FamilyId, Position, TenantId, UnixMs};
 use crate::limits;
@@ -43,6 +43,8 @@ enum Member {
     Lives(LoadedFamily),
     /// Expired, but so recently that a waiting request could still rotate it.
     Lingers(LoadedFamily),
+    /// Expired by a jump of the clock. It doesn't count, but will again if the jump is undone.
+    Doubted,
     Dead,
 }
 
@@ -130,6 +132,21 @@ fn member(
     created: Position,
     family: FamilyId,
 ) -> RowsResult<Member> {
+    let member = member_at(rows, created, family)?;
+    if let Member::Dead = member
+        && let Some(then) = clock::without_doubted_jump(rows.tables, rows.now)?
+        && let Member::Lives(_) = member_at(rows.tenant.rows(rows.tables, then), created, family)?
+    {
+        return Ok(Member::Doubted);
+    }
+    Ok(member)
+}
+
+fn member_at(
+    rows: TenantRows<'_, impl ReadTables>,
+    created: Position,
+    family: FamilyId,
+) -> RowsResult<Member> {
     let loaded = super::load(rows, family)?;
     // Another family may have been created with this id since.
     let Some(loaded) = loaded.filter(|loaded| loaded.row.created == created) else {
@@ -160,11 +177,16 @@ fn make_room(
     }
     // The newest ones stay. Their rows are dropped at once, since together they may be large.
     let (mut staying, mut evicted, mut ended) = (Vec::new(), Vec::new(), Vec::new());
+    let mut counted = 0;
     let earlier = room.evicted.iter().chain(&room.ended);
     let mut writing = Work::written(earlier.map(|(_, loaded)| loaded.bytes.len()).sum());
     for named in std::mem::take(&mut read.roster.members).into_iter().rev() {
         match member(rows, named.0, named.1)? {
-            Member::Lives(_) if staying.len() + 1 < max => staying.push(named),
+            Member::Lives(_) if counted + 1 < max => {
+                counted += 1;
+                staying.push(named);
+            }
+            Member::Doubted => staying.push(named),
             Member::Lives(_) if cap.policy == CapPolicy::Deny => {
                 return Err(Refusal::CapReached { max: cap.max }.into());
             }

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 use super::reclaim::next_visit;
-use super::{FamilyRow, cap, index, opaque, row};
+use super::{FamilyRow, cap, import, index, opaque, row};
 use crate::command::CreateFamily;
 use crate::context::level::Level;
 use crate::context::{Context, expiry};
@@ -80,6 +80,12 @@ pub(crate) fn create<T: Tables>(
     if command.opaque && opaque::find(ctx.rows_of(tenant), command.digest)?.is_some() {
         return Err(Refusal::DigestInUse.into());
     }
+    if let Some(issued_at) = command.issued_at
+        && let Some(by) =
+            import::revoked_since(ctx.rows_of(tenant), command.family, &row, issued_at)?
+    {
+        return Err(Refusal::Revoked(by).into());
+    }
     let room = cap::plan_room(ctx.rows_of(tenant), command)?;
     // The last check that may refuse the command. Rows change from here on.
     if let Some((name, loaded)) = session {
@@ -98,6 +104,9 @@ pub(crate) fn create<T: Tables>(
     index::insert(ctx, id, command.family, &row);
     if command.opaque {
         opaque::begin(ctx, id, command.family, &row)?;
+    }
+    if command.issued_at.is_some() {
+        import::note(ctx, id)?;
     }
     row.note(ctx, id, command.family, LoginEventKind::SignedIn(row.expires_at));
     let over_soft_quota = index::count_new(ctx, id, &tenant.settings)?;

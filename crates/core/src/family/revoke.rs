@@ -1,7 +1,7 @@
 //! `RevokeFamily`, and `RevokeToken` (RFC 7009): revoke one family.
 
-use super::{ChainPlace, LoadedFamily, opaque};
-use crate::command::{RevokeFamily, RevokeToken};
+use super::{ChainPlace, LoadedFamily, import, opaque};
+use crate::command::{Presented, RevokeFamily, RevokeToken};
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::Outcome;
@@ -53,7 +53,12 @@ pub(crate) fn revoke_token<T: Tables>(
 ) -> Outcome {
     let rows = outliving::revocable(ctx, tenant)?;
     let (found, then) = (opaque::resolve(rows, &command.token)?, rows.now);
-    let Some((token, loaded)) = found else { return Ok(Done::NothingToRevoke) };
+    let Some((token, loaded)) = found else {
+        if let Presented::Opaque(digest) = command.token {
+            import::remember_revoked(ctx, &tenant.id, digest)?;
+        }
+        return Ok(Done::NothingToRevoke);
+    };
     let family = token.family;
     if loaded.liveness(then, then) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);

@@ -22,7 +22,7 @@ use super::opaque::{self, Ancestor};
 use super::row::{ChainPlace, Spent};
 use super::{LoadedFamily, trail};
 use crate::command::{Binding, Losers, PresentedToken, RequestName, Rotate};
-use crate::context::Context;
+use crate::context::{Context, clock};
 use crate::ids::{DurationMs, Generation, Position, TenantId, UnixMs};
 use crate::limits;
 use crate::planted::Fault;
@@ -280,6 +280,22 @@ pub(crate) fn decide(
     if let Err(wrong) = shown.command.check() {
         return Ok((None, RotationDecision::Refused(wrong.into())));
     }
+    let decided = decide_at(rows, shown)?;
+    // A family that only seems expired is active again if the clock is set back. Theft ends it.
+    if let RotationDecision::Refused(Refusal::Expired { .. } | Refusal::NotFound) = decided.1
+        && let Some(now) = clock::without_doubted_jump(rows.tables, rows.now)?
+        && let theft @ (_, RotationDecision::Reuse(_)) =
+            decide_at(rows.tenant.rows(rows.tables, now), &Presentation { now, ..*shown })?
+    {
+        return Ok(theft);
+    }
+    Ok(decided)
+}
+
+fn decide_at(
+    rows: TenantRows<'_, impl ReadTables>,
+    shown: &Presentation<'_>,
+) -> RowsResult<(Option<RotationCase>, RotationDecision)> {
     let found = opaque::resolve(rows, &shown.command.token)?;
     let Some((token, loaded)) = found else {
         return Ok((None, RotationDecision::Refused(Refusal::NotFound)));

@@ -368,6 +368,8 @@ pub(super) fn new<T>(
         (Some(read), Some(session)) => Some(read.min(session.authenticated_at)),
         (read, session) => read.or(session.map(|session| session.authenticated_at)),
     };
+    // The user of an imported token has authenticated before the import.
+    let authenticated_at = authenticated_at.or(command.issued_at.map(|_| ctx.position));
     let idle = command.idle.unwrap_or(settings.idle_default);
     FamilyRow {
         head: Head {

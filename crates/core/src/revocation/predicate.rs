@@ -25,14 +25,15 @@ use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, RevokeWhere};
 use crate::context::Context;
 use crate::context::subject_index::NameDigest;
+use crate::error::Error;
 use crate::family::index;
 use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
 use crate::limits;
-use crate::reply::{EventKind, RevocationCause, RevocationView, RevokedBy, SweepProgress};
+use crate::reply::{EventKind, Refusal, RevocationCause, RevocationView, RevokedBy, SweepProgress};
 use crate::revocation::roots::Roots;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult, Tables};
-use crate::tenant::{self, Tenant, TenantRow};
+use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 
 /// A predicate and the progress of its sweep.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -147,6 +148,30 @@ pub(crate) fn hit_by(
     roots: &Roots<'_>,
 ) -> Option<RevokedBy> {
     tenant.active.iter().find(|predicate| predicate.hits(facts, roots)).map(Predicate::by)
+}
+
+/// Returns a predicate, active or finished, that came after `facts.created_at` and matches.
+pub(crate) fn hit_since(
+    rows: TenantRows<'_, impl ReadTables>,
+    facts: &MatchedFields<'_>,
+) -> Result<Option<RevokedBy>, Error> {
+    let hits = |it: &Predicate| facts.created_at <= it.at && it.matching.matches(facts);
+    if let Some(active) = rows.tenant.active.iter().find(|it| hits(it)) {
+        return Ok(Some(active.by()));
+    }
+    let (mut from, to) = keys::all_of_tenant(kind::REVOCATION, rows.id());
+    while !rows.tables.is_spent() {
+        let page = rows.tables.scan(&from, &to, limits::PREDICATES_MAX)?;
+        for (_, row) in &page {
+            let finished: Predicate = decode_row(row)?;
+            if hits(&finished) {
+                return Ok(Some(finished.by()));
+            }
+        }
+        let Some((last, _)) = page.get(limits::PREDICATES_MAX - 1) else { return Ok(None) };
+        from = keys::behind(last);
+    }
+    Err(Refusal::too_costly().into())
 }
 
 /// Creates a predicate. The caller has checked that the tenant may have another one.

@@ -58,6 +58,12 @@ impl KeyPart for &KeyDigest {
     }
 }
 
+impl KeyPart for u64 {
+    fn push(self, key: &mut Vec<u8>) {
+        key.extend_from_slice(&self.to_be_bytes());
+    }
+}
+
 impl KeyPart for Position {
     fn push(self, key: &mut Vec<u8>) {
         key.extend_from_slice(&self.0.to_be_bytes());

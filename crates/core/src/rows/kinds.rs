@@ -207,6 +207,11 @@ macro_rules! every_kind {
                 [crate::family::trail::TrailPage]
                 clock [moves |by, row| by.instant(&mut row.followed_at)]
                 person [nobody] backup [out] due [ends |row| row.forgotten_at()]
+            /// Opaque tokens that were revoked before an import could bring them.
+            0x5f UNKNOWN_TOKENS unknown_tokens [tenant, number group]
+                [crate::family::import::UnknownTokens]
+                clock [moves |by, row| by.instant(&mut row.at)]
+                person [nobody] backup [kept] due [ends |row| row.ends_at()]
         }
     };
 }

@@ -24,6 +24,7 @@
 //! transact if=absent:k/c & put k/c & else …    all or none; see `transact`
 //! deny t client=web expires=5m               an access token
 //! create f grant=g parent=e · end-grant g    roots that few have
+//! create f opaque=yes issued=5m              imports a token that was issued at +5m
 //! show f · validate f.1 · rows · sealed f    reads
 //! show-tenant · tenants max=2 · kinds        what operators see
 //! feed after=3.0 · snapshot                  what watchers receive
@@ -425,6 +426,7 @@ impl<S: Store> Story<S> {
             code: records::code(words),
             grant: words.get("grant").map(|name| GrantId::new(name).unwrap()),
             parent: words.get("parent").map(|name| FamilyId(named(name))),
+            issued_at: words.get("issued").map(|after| T0.plus(words::span(after))),
             ..CreateFamily::new(
                 FamilyId(named(&name)),
                 digest,

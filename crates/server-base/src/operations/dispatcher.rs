@@ -16,8 +16,9 @@
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use jeton_core::command::{Command, Operation};
+use jeton_core::command::{Command, Operation, Presented, RevokeToken};
 use jeton_core::ids::TenantId;
+use jeton_core::read;
 use jeton_core::reply::{Done, Refusal, Reply};
 use jeton_raft::ReplySink;
 use jeton_wire::decode::{self, CheckedRequest, Write};
@@ -293,8 +294,19 @@ impl Dispatcher {
         Ok(match self.verify_macs(write, tenant)? {
             MacCheck::Genuine => None,
             MacCheck::Forged => Some(Refusal::NotFound),
+            MacCheck::Unknown if self.may_be_imported(write, tenant)? => None,
             MacCheck::Unknown => Some(self.keys.why_unknown(tenant)?),
         })
+    }
+
+    /// Whether this revokes a token that an import may still bring. The store must remember that.
+    fn may_be_imported(&self, write: &Write, tenant: &TenantId) -> Result<bool, Failure> {
+        let Operation::RevokeToken(RevokeToken { token: Presented::Opaque(_), .. }) =
+            &write.command.operation
+        else {
+            return Ok(false);
+        };
+        read_state(&self.services.node, |rows, _| read::is_moving_in(rows, tenant))
     }
 
     /// A refusal that never entered the log. Its position is the last one that this node has

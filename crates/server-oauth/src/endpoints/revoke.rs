@@ -59,9 +59,10 @@ async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result
     }
     let owner = match asked.client.revoke {
         Reach::Any => owner(asked, &token).await?,
-        Reach::Own | Reach::None => Some(asked.client.id.clone()),
+        Reach::Own | Reach::None => None,
     };
-    let Some(client) = owner else { return Ok(false) };
+    // The store remembers an unknown token, too, so that no import brings it back.
+    let client = owner.unwrap_or_else(|| asked.client.id.clone());
     let revocation = v1::RevokeTokenRequest {
         tenant: asked.tenant.as_str().to_owned(),
         request: Some(fresh_name()?),

@@ -31,6 +31,7 @@ message!(CreateFamily = CreateFamilyRequest {
     code: code,
     grant: grant,
     parent: parent_family_id,
+    issued_at: issued_at_unix_ms,
 } beside { tenant, request, mint });
 
 message!(FamilyCap = FamilyCap { max: max, scope: scope, policy: policy });

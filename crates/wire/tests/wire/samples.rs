@@ -109,6 +109,7 @@ pub fn create_family() -> CheckedRequest {
         })),
         grant: GrantId::new("grant-1").ok(),
         parent: Some(FamilyId([6; 16])),
+        issued_at: Some(UnixMs(0)),
         ..CreateFamily::new(FamilyId([7; 16]), SecretDigest([9; 16]), subject(), client())
     };
     write(create.into(), None)

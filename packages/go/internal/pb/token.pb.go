@@ -235,9 +235,13 @@ type CreateFamilyRequest struct {
 	// it at the latest. A family has at most 64 ancestors. Empty: none.
 	ParentFamilyId []byte `protobuf:"bytes,42,opt,name=parent_family_id,json=parentFamilyId,proto3" json:"parent_family_id,omitempty"`
 	// Whether the node generates the token, for callers that can't. The node doesn't store it.
-	Mint          bool `protobuf:"varint,43,opt,name=mint,proto3" json:"mint,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Mint bool `protobuf:"varint,43,opt,name=mint,proto3" json:"mint,omitempty"`
+	// For a token of another store: when that store issued it, or 0 if you don't know. The family is
+	// refused as REVOKED if the token, or anything that the family belongs to, was revoked here since
+	// then. Needs level 13. Unset: the token is new.
+	IssuedAtUnixMs *uint64 `protobuf:"varint,44,opt,name=issued_at_unix_ms,json=issuedAtUnixMs,proto3,oneof" json:"issued_at_unix_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateFamilyRequest) Reset() {
@@ -429,6 +433,13 @@ func (x *CreateFamilyRequest) GetMint() bool {
 		return x.Mint
 	}
 	return false
+}
+
+func (x *CreateFamilyRequest) GetIssuedAtUnixMs() uint64 {
+	if x != nil && x.IssuedAtUnixMs != nil {
+		return *x.IssuedAtUnixMs
+	}
+	return 0
 }
 
 // A limit for active families, checked by the command that creates one.
@@ -2615,7 +2626,7 @@ var File_jeton_v1_token_proto protoreflect.FileDescriptor
 
 const file_jeton_v1_token_proto_rawDesc = "" +
 	"\n" +
-	"\x14jeton/v1/token.proto\x12\bjeton.v1\x1a\x14jeton/v1/types.proto\"\xbd\a\n" +
+	"\x14jeton/v1/token.proto\x12\bjeton.v1\x1a\x14jeton/v1/types.proto\"\x83\b\n" +
 	"\x13CreateFamilyRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12/\n" +
 	"\arequest\x18\x02 \x01(\v2\x15.jeton.v1.RequestNameR\arequest\x12\x1b\n" +
@@ -2643,7 +2654,8 @@ const file_jeton_v1_token_proto_rawDesc = "" +
 	"\x04code\x18( \x01(\v2\x15.jeton.v1.ConsumptionR\x04code\x12\x14\n" +
 	"\x05grant\x18) \x01(\tR\x05grant\x12(\n" +
 	"\x10parent_family_id\x18* \x01(\fR\x0eparentFamilyId\x12\x12\n" +
-	"\x04mint\x18+ \x01(\bR\x04mint\x1a=\n" +
+	"\x04mint\x18+ \x01(\bR\x04mint\x12.\n" +
+	"\x11issued_at_unix_ms\x18, \x01(\x04H\x04R\x0eissuedAtUnixMs\x88\x01\x01\x1a=\n" +
 	"\x0fAttributesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0e\n" +
@@ -2651,7 +2663,8 @@ const file_jeton_v1_token_proto_rawDesc = "" +
 	"\n" +
 	"\b_idle_msB\v\n" +
 	"\t_grace_msB\x1c\n" +
-	"\x1a_authenticated_at_position\"\x9b\x02\n" +
+	"\x1a_authenticated_at_positionB\x14\n" +
+	"\x12_issued_at_unix_ms\"\x9b\x02\n" +
 	"\tFamilyCap\x12\x10\n" +
 	"\x03max\x18\x01 \x01(\rR\x03max\x12/\n" +
 	"\x05scope\x18\x02 \x01(\x0e2\x19.jeton.v1.FamilyCap.ScopeR\x05scope\x122\n" +

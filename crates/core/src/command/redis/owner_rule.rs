@@ -3,6 +3,7 @@
 //! The setting belongs to a node. So each command carries the rules of its tenant, and all replicas
 //! read its values by the same ones.
 
+use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,17 @@ pub enum OwnerRuleError {
     /// The value of every key would be a user.
     #[error("would take every value for a user: add `prefix=` with the beginning of the names")]
     NoPrefix,
+}
+
+/// Writes the entry that [`OwnerRule::parse`] reads.
+impl fmt::Display for OwnerRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.prefix.is_empty() {
+            write!(f, "prefix={} ", self.prefix)?;
+        }
+        let names = if self.reuses_names { "names=reused " } else { "" };
+        write!(f, "{names}{}", self.place)
+    }
 }
 
 impl OwnerRule {

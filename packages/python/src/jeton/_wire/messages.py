@@ -898,7 +898,7 @@ class Reused(Message):
 class CreateFamilyRequest(Message):
     """See TokenService.CreateFamily."""
 
-    __slots__ = ('tenant', 'request', 'family_id', 'secret_digest', 'subject', 'client', 'device', 'binding', 'ip', 'attributes', 'payload', 'lifetime_ms', 'idle_ms', 'grace_ms', 'grace_until_used', 'authenticated_at_position', 'cap', 'session', 'opaque', 'code', 'grant', 'parent_family_id', 'mint', )
+    __slots__ = ('tenant', 'request', 'family_id', 'secret_digest', 'subject', 'client', 'device', 'binding', 'ip', 'attributes', 'payload', 'lifetime_ms', 'idle_ms', 'grace_ms', 'grace_until_used', 'authenticated_at_position', 'cap', 'session', 'opaque', 'code', 'grant', 'parent_family_id', 'mint', 'issued_at_unix_ms', )
 
     def __init__(
         self,
@@ -926,6 +926,7 @@ class CreateFamilyRequest(Message):
         grant: str = "",
         parent_family_id: bytes = b"",
         mint: bool = False,
+        issued_at_unix_ms: int | None = None,
     ) -> None:
         self.tenant = tenant
         self.request = request
@@ -950,6 +951,7 @@ class CreateFamilyRequest(Message):
         self.grant = grant
         self.parent_family_id = parent_family_id
         self.mint = mint
+        self.issued_at_unix_ms = issued_at_unix_ms
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -999,6 +1001,8 @@ class CreateFamilyRequest(Message):
             put_bytes(out, b"\xd2\x02", self.parent_family_id)
         if self.mint:
             put_number(out, b"\xd8\x02", self.mint)
+        if self.issued_at_unix_ms is not None:
+            put_number(out, b"\xe0\x02", self.issued_at_unix_ms)
         return bytes(out)
 
     @classmethod
@@ -1051,6 +1055,8 @@ class CreateFamilyRequest(Message):
                 self.parent_family_id = value
             elif key == 344:
                 self.mint = value != 0
+            elif key == 352:
+                self.issued_at_unix_ms = value
         return self
 
 

@@ -116,6 +116,12 @@ export interface CreateFamilyRequest {
   parentFamilyId: Uint8Array;
   /** Whether the node generates the token, for callers that can't. The node doesn't store it. */
   mint: boolean;
+  /**
+   * For a token of another store: when that store issued it, or 0 if you don't know. The family is
+   * refused as REVOKED if the token, or anything that the family belongs to, was revoked here since
+   * then. Needs level 13. Unset: the token is new.
+   */
+  issuedAtUnixMs?: bigint | undefined;
 }
 
 export interface CreateFamilyRequest_AttributesEntry {
@@ -603,6 +609,7 @@ function createBaseCreateFamilyRequest(): CreateFamilyRequest {
     grant: "",
     parentFamilyId: new Uint8Array(0),
     mint: false,
+    issuedAtUnixMs: undefined,
   };
 }
 
@@ -688,6 +695,12 @@ export const CreateFamilyRequest: MessageFns<CreateFamilyRequest> = {
     }
     if (message.mint !== false) {
       writer.uint32(344).bool(message.mint);
+    }
+    if (message.issuedAtUnixMs !== undefined) {
+      if (BigInt.asUintN(64, message.issuedAtUnixMs) !== message.issuedAtUnixMs) {
+        throw new globalThis.Error("value provided for field message.issuedAtUnixMs of type uint64 too large");
+      }
+      writer.uint32(352).uint64(message.issuedAtUnixMs);
     }
     return writer;
   },
@@ -890,6 +903,14 @@ export const CreateFamilyRequest: MessageFns<CreateFamilyRequest> = {
             }
 
             message.mint = reader.bool();
+            continue;
+          }
+          case 44: {
+            if (tag !== 352) {
+              break;
+            }
+
+            message.issuedAtUnixMs = reader.uint64() as bigint;
             continue;
           }
         }

@@ -1,0 +1,109 @@
+//! Imports: a token of another store is refused if a logout has come after it was issued.
+//!
+//! Such a token has no position, so its time is compared with those of the revocations. It may also
+//! have been presented for revocation before the store knew it. [`UnknownTokens`] remembers that,
+//! in the entry of the revocation, so a crash never loses it.
+//!
+//! Usually an unknown token costs no log entry. Nodes make an exception only while a tenant
+//! [is moving in](is_moving_in).
+
+use serde::{Deserialize, Serialize};
+
+use super::FamilyRow;
+use crate::codec::{decode_row, read_row};
+use crate::context::level::Level;
+use crate::context::{Context, expiry};
+use crate::error::Error;
+use crate::ids::{DurationMs, FamilyId, Position, SecretDigest, TenantId, UnixMs};
+use crate::limits;
+use crate::reply::{RevocationCause, RevokedBy};
+use crate::revocation::predicate::{self, MatchedFields};
+use crate::revocation::{self, roots};
+use crate::rows::keys;
+use crate::tables::{ReadTables, RowsResult, Tables, TablesError};
+use crate::tenant::TenantRows;
+
+/// Digests in one row. A tenant has at most 65,536 rows, so made-up tokens can't fill the store.
+const DIGESTS_MAX: usize = 8;
+
+/// The group without digests, whose time is that of the tenant's last import, to within an hour.
+const LAST_IMPORT: u64 = u64::MAX;
+const NOTED_EVERY: DurationMs = DurationMs::from_secs(60 * 60);
+
+/// Opaque tokens that were unknown when they were revoked, and whose digests begin alike.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct UnknownTokens {
+    /// Newest first.
+    digests: Vec<SecretDigest>,
+    /// When the newest one was revoked.
+    pub(crate) at: UnixMs,
+}
+
+impl UnknownTokens {
+    pub(crate) fn ends_at(&self) -> UnixMs {
+        self.at.plus(limits::UNKNOWN_TOKEN_TTL)
+    }
+
+    fn key(id: &TenantId, digest: SecretDigest) -> Vec<u8> {
+        keys::unknown_tokens(id, u64::from(u16::from_be_bytes([digest.0[0], digest.0[1]])))
+    }
+}
+
+/// Whether the tenant has imported a token within [`limits::UNKNOWN_TOKEN_TTL`], and so may import
+/// more.
+///
+/// # Errors
+/// [`TablesError`] if the store below can't answer.
+pub fn is_moving_in(tables: &impl ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
+    Ok(tables.get(&keys::unknown_tokens(tenant, LAST_IMPORT))?.is_some())
+}
+
+/// Notes that the tenant has imported a token.
+pub(super) fn note<T: Tables>(ctx: &mut Context<'_, T>, id: &TenantId) -> RowsResult<()> {
+    let key = keys::unknown_tokens(id, LAST_IMPORT);
+    let last: Option<UnknownTokens> = read_row(ctx.tables, &key)?;
+    if last.is_some_and(|last| !last.at.passed(NOTED_EVERY, ctx.now)) {
+        return Ok(());
+    }
+    let row = UnknownTokens { digests: Vec::new(), at: ctx.now };
+    expiry::write(ctx, key, &row, row.ends_at())
+}
+
+/// Remembers that an unknown token was presented for revocation.
+pub(super) fn remember_revoked<T: Tables>(
+    ctx: &mut Context<'_, T>,
+    id: &TenantId,
+    digest: SecretDigest,
+) -> RowsResult<()> {
+    if ctx.level < Level::OF_BUDGETS {
+        return Ok(());
+    }
+    let key = UnknownTokens::key(id, digest);
+    let old = ctx.tables.get(&key)?;
+    let mut row: UnknownTokens = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
+    row.digests.retain(|known| *known != digest);
+    row.digests.insert(0, digest);
+    row.digests.truncate(DIGESTS_MAX);
+    row.at = ctx.now;
+    expiry::put(ctx, key, old.as_ref(), &row, row.ends_at())
+}
+
+/// Returns what would have revoked a new family if the store had created it at `issued_at`.
+pub(super) fn revoked_since(
+    rows: TenantRows<'_, impl ReadTables>,
+    family: FamilyId,
+    row: &FamilyRow,
+    issued_at: UnixMs,
+) -> Result<Option<RevokedBy>, Error> {
+    let key = UnknownTokens::key(rows.id(), row.head.digest);
+    let unknown: Option<UnknownTokens> = read_row(rows.tables, &key)?;
+    if let Some(UnknownTokens { at, .. }) =
+        unknown.filter(|it| it.digests.contains(&row.head.digest))
+    {
+        let (cause, position) = (RevocationCause::Token, Position::default());
+        return Ok(Some(RevokedBy { cause, position, at, reason: None }));
+    }
+    let cut = revocation::cut_since(rows, &row.roots(family), issued_at)?;
+    let facts = MatchedFields { created_at: issued_at, ..row.facts() };
+    Ok(roots::first(cut, predicate::hit_since(rows, &facts)?))
+}
