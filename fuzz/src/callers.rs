@@ -61,6 +61,6 @@ pub fn session(input: &[u8]) -> bool {
 }
 
 pub fn import(input: &[u8]) -> bool {
-    let Ok(text) = std::str::from_utf8(input) else { return false };
-    Rows::read(text).is_ok_and(|rows| rows.rows.iter().any(Result::is_ok))
+    let rows = Rows::open(input, &|names| names.iter().any(|name| name == "token"));
+    rows.is_ok_and(|rows| rows.map_while(Result::ok).flatten().count() > 0)
 }

@@ -13,6 +13,7 @@ mod files;
 #[path = "../../crates/cli/src/data/token/import"]
 mod import {
     mod csv;
+    mod lines;
     pub mod rows;
 }
 mod seeds;

@@ -41,6 +41,7 @@ walks! {
     it_stays_ended_after_a_recovery: Recover,
     it_stays_ended_after_an_erasure: Erasure,
     it_stays_ended_after_a_resume: Resume,
+    it_stays_ended_after_an_import: Import,
     it_stays_ended_after_a_jump_of_the_clock_is_undone: ClockSetBack,
     it_stays_ended_after_the_wrong_clock_of_its_end_is_set_back: ClockWasWrong,
     it_stays_ended_after_its_login_is_forgotten: DaysPass,

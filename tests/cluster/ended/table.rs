@@ -100,6 +100,8 @@ pub enum Event {
     ClockSetBack,
     /// The clock jumps before the end, and is set back after it.
     ClockWasWrong,
+    /// Of an export from before the end.
+    Import,
     /// The latest release has served the end.
     Upgrade,
     /// The store forgets replies, and logins that have ended.
@@ -120,6 +122,13 @@ impl Way {
             Some((_, "–")) => false,
             other => panic!("the cell of {self:?} and {thing:?} is {other:?}"),
         }
+    }
+
+    /// Whether it also ends the user's tokens in another store, which this one has not seen yet.
+    pub fn ends_unknown_tokens(self) -> bool {
+        use Way::{Cap, EndSession, Expire, ReplayCode, Reuse, RevokeFamily, RevokeGrant};
+        let needs_family = [RevokeFamily, Reuse, Cap, ReplayCode, EndSession, RevokeGrant, Expire];
+        self.ends(Thing::OpaqueToken) && !needs_family.contains(&self)
     }
 
     /// Whether it is meant to hit all users of the tenant. The bystander then logs in after it.

@@ -17,6 +17,7 @@ use jeton_core::reply::RedisAnswer;
 use super::node::Node;
 use super::records::Record;
 use super::table::Thing;
+use crate::alone::text;
 use crate::world::PATIENCE;
 
 pub const DAY: Duration = Duration::from_secs(86_400);
@@ -110,6 +111,19 @@ impl User {
         let status = node.http(&request, self.key.reveal(), "{}").await?;
         ensure!(status == 201, "a stream was not created: {status}");
         Ok(())
+    }
+
+    /// Imports the user's opaque token and another one, as the old store has exported them.
+    pub async fn import(&self, node: &Node, other: &OpaqueToken, issued_at_ms: u64) -> Result<()> {
+        let Self { tenant, name, address, opaque, .. } = self;
+        let row = |token: &OpaqueToken| {
+            format!("{},{name},{name},{name},{address},{issued_at_ms}", token.expose())
+        };
+        let header = "token,subject,client,device,attribute.ip,issued_at";
+        let file = node.file(&format!("{}.csv", self.identity()));
+        std::fs::write(&file, [header, &row(opaque), &row(other)].join("\n"))?;
+        let words = ["token", "import", text(&file), "--tenant", tenant, "--lifetime", "1d"];
+        node.command(&words).await.map(drop)
     }
 
     pub fn identity(&self) -> String {

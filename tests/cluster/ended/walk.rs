@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::node::{Node, until};
 use super::table::{Event, Thing, Way};
-use super::user::{DAY, LIFETIME, User, unless_refused};
+use super::user::{DAY, LIFETIME, User, is_active, opaque_token, unless_refused};
 use crate::alone::{WORDS, text};
 use crate::world::PATIENCE;
 
@@ -125,6 +125,26 @@ impl Pair {
         Ok(())
     }
 
+    /// Imports each user's opaque token again, and one that only the old store has known.
+    async fn import(&self, node: &Node) -> Result<()> {
+        let (way, store) = (self.way, self.victim.store(node)?);
+        let (victims, bystanders) = (opaque_token()?, opaque_token()?);
+        let now = node.time_in(Duration::ZERO).0;
+        let (before, after) = (now - 600_000, now + 60_000);
+        // The bystander of a way that hits everybody has logged in after it.
+        let issued_at = if way.hits_everybody() { after } else { before };
+        self.bystander.import(node, &bystanders, issued_at).await?;
+        if way == Way::RevokeToken {
+            store.revoke_token(&victims, &*self.victim.name, PATIENCE).await?;
+        }
+        let imported = self.victim.import(node, &victims, before).await;
+        let is_suspended = matches!(way, Way::SuspendSubject | Way::SuspendClient);
+        ensure!(imported.is_err() == is_suspended, "{way:?}: {imported:?}");
+        let works = [is_active(&store, &victims).await?, is_active(&store, &bystanders).await?];
+        ensure!(works == [!way.ends_unknown_tokens(), true], "{way:?}: {works:?}");
+        Ok(())
+    }
+
     async fn restore_tenant(&self, node: &Node) -> Result<()> {
         let (backup, tenant) = (node.file("backup"), &self.victim.tenant);
         let words = ["backup", "restore-tenant", text(&backup), tenant, "--replace"];
@@ -183,6 +203,7 @@ async fn follow(node: &mut Node, pairs: &[Pair], event: Event) -> Result<()> {
             let again = node.client().admin().status(PATIENCE).await?.clock_jump;
             ensure!(again.0 == 0, "the restart has repeated the jump: {again:?}");
         }
+        Event::Import => drop(try_join_all(pairs.iter().map(|pair| pair.import(node))).await?),
         Event::Upgrade => node.upgrade().await?,
         Event::DaysPass => forget(node, DAY * 5, "family", 4 * pairs.len() as u64).await?,
         // The cutoff of a whole tenant stays for ever.

@@ -2,46 +2,70 @@
 //! move from there to the cluster.
 //!
 //! ```text
-//!  source: SCAN, values, lifetimes ─▶ copy: what has changed there ─▶ target: any node
+//!  source: all shards ─▶ scan, keys ─▶ copy: what has changed there ─▶ write ─▶ target: any node
 //! ```
 //!
 //! The process remembers what it has copied. So a session that ended in the cluster doesn't return,
 //! and one that ended in Redis ends in the cluster. Nothing is written to Redis.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
-use tokio::time::sleep;
+use jeton_client::UnixMs;
+use jeton_core::ids::{DurationMs, millis};
+use tokio::time::{Instant, timeout};
 
+mod address;
 mod copy;
+mod keys;
+mod overview;
+mod owners;
+mod report;
+mod scan;
+mod server;
 mod source;
 mod target;
+mod write;
 
 use crate::input::connect;
 use crate::input::flags::InTenant;
 use crate::output::exit::{Exit, Usage};
-use crate::output::{Format, Printout, say};
-use copy::{Copier, Counts};
-use source::{Address, RedisSource};
+use crate::output::{Format, say, time};
+use crate::runtime::unix_signals::UnixSignals;
+use address::Address;
+use copy::Copier;
+use overview::Overview;
+use owners::Owners;
+use report::Counts;
+use scan::{Scan, Selection};
+use server::Access;
+use source::RedisSource;
 use target::ClusterTarget;
 
 /// Pause between two passes.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// How long a run that follows Redis waits for the cluster. A new run would know less.
+const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
+
+const STOPPED: &str = "the import has stopped, and Jeton keeps its copies \
+    (docs/reference/import-redis.md says what a new run can't know)";
+
 const EXAMPLES: &str = "\
 Examples:
+  jeton import redis redis://10.0.0.9:6379/0 --tenant acme --dry-run
   jeton import redis redis://10.0.0.9:6379/0 --tenant acme
   REDIS_URL=rediss://:secret@redis.example.com:6380 jeton import redis --once
 
 1. Start it. It copies all keys, and then what changes in Redis, until you stop it.
 2. Change the REDIS_URL of your apps, one after the other. Nobody has to log in again.
-3. Stop it when no app uses Redis any more, before you stop Redis.
+3. Press Ctrl-C when no app uses Redis any more. It copies the last changes, and compares counts.
 
-It reads Redis and changes nothing there. Keys that the tenant already has are left as they are. So
-it can be started again, but sessions that ended only in Jeton since then return if Redis still has
-them.";
+It reads Redis, or all shards of a Redis Cluster, and changes nothing there. Its user needs
+~* +@read +@connection +info +cluster|slots +cluster|nodes. Keys that the tenant already has are
+left as they are. So it can be started again, but sessions that were deleted only in Jeton return.";
 
 /// The stores to import from.
 #[derive(Debug, Subcommand)]
@@ -64,6 +88,18 @@ pub struct RedisArgs {
     /// Copy all keys, and end.
     #[arg(long)]
     pub once: bool,
+    /// Copy nothing, and print by prefix what can't be copied and which sessions have no user.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Copy only keys whose names begin like this. Repeat it for several prefixes.
+    #[arg(long, value_name = "TEXT")]
+    pub prefix: Vec<String>,
+    /// Leave out keys whose names begin like this, such as queues and caches.
+    #[arg(long, value_name = "TEXT")]
+    pub except_prefix: Vec<String>,
+    /// When the sessions that Redis has now began. Default: before every logout in Jeton.
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub issued_at: Option<UnixMs>,
 }
 
 /// Runs the command.
@@ -72,53 +108,94 @@ pub async fn run(args: InTenant<ImportCommand>, format: Format) -> anyhow::Resul
     let address = Address::parse(&redis.url).map_err(|why| {
         Usage::error(format!("the URL of Redis {why}: write redis://host:6379/0"))
     })?;
-    let config = connect::config(&connection)?;
+    let (config, timeout) = (connect::config(&connection)?, connection.timeout);
     let client = jeton_client::Client::connect(config.clone()).await?;
     // The protocol would use the tenant "default" for an unknown one.
-    client.admin().get_tenant(&tenant.tenant, connection.timeout).await?;
-    let tenant = client.tenant(&tenant.tenant)?.id().clone();
+    client.admin().get_tenant(&tenant.tenant, timeout).await?;
+    let tenant = client.tenant(&tenant.tenant)?;
+    let (clock, since) = (client.admin().status(timeout).await?.clock, Instant::now());
+    let now = || clock.plus(DurationMs(millis(since.elapsed())));
 
-    let source = RedisSource::connect(&address, redis.redis_ca, connection.timeout).await?;
-    let target = ClusterTarget::new(config, tenant, address.db, connection.timeout);
-    let mut copier = Copier::new(source, target);
-    let mut refused = BTreeMap::new();
-    for pass in 0_u64.. {
-        let mut counts = copier.pass().await?;
-        // Each pass tries them again, and each reason is printed once.
-        if counts.refused == refused {
-            counts.refused.clear();
-        } else {
-            refused.clone_from(&counts.refused);
+    let mut target = ClusterTarget::new(config, tenant.id().clone(), address.db, timeout);
+    let access = Access { authorities: redis.redis_ca, patience: timeout };
+    let follows = !redis.once && !redis.dry_run;
+    let mut source = RedisSource::connect(address, &access, follows).await?;
+    let outage_max = if follows { timeout.max(OUTAGE_MAX) } else { timeout };
+    let owners = Owners::ask(&mut target, tenant, outage_max).await?;
+    target.outage_max = outage_max;
+    let selection = Selection { prefixes: &redis.prefix, excepted: &redis.except_prefix };
+    let others = source.other_databases.iter().map(|(db, keys)| {
+        format!("Database {db} has {keys} keys, too. It needs an import of its own.")
+    });
+    let notes: Vec<String> = others.collect();
+
+    let (printout, is_success) = if redis.dry_run {
+        let (mut overview, mut scan) = (Overview::default(), Scan::new(selection));
+        while let Some(page) = scan.next_page(&mut source).await? {
+            page.keys.iter().for_each(|key| overview.add(key, &owners));
         }
-        if pass == 0 || counts != Counts::default() {
-            format.print_next(&counts.printout())?;
-        }
-        if redis.once {
-            return Ok(if refused.is_empty() { Exit::Ok } else { Exit::Refused });
-        }
-        if pass == 0 {
-            say("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
-        }
-        sleep(PAUSE).await;
-    }
-    Ok(Exit::Ok)
+        (overview.printout(!owners.rules.is_empty(), notes), overview.is_success())
+    } else {
+        let issued_at = redis.issued_at.unwrap_or_default();
+        let mut copier = Copier::new(source, target, owners, selection, issued_at);
+        let all = copy(&mut copier, follows, &notes, now, format).await.context(STOPPED)?;
+        all.conclude(&copier.compare().await?, notes)
+    };
+    format.print(&printout)?;
+    Ok(if is_success { Exit::Ok } else { Exit::Refused })
 }
 
-impl Counts {
-    fn printout(&self) -> Printout {
-        let Self { copied, there, extended, deleted, refused } = self;
-        let printout = Printout::default()
-            .cells([
-                format!("{copied} copied"),
-                format!("{there} there already"),
-                format!("{extended} extended"),
-                format!("{deleted} deleted"),
-            ])
-            .json("copied", *copied)
-            .json("there", *there)
-            .json("extended", *extended)
-            .json("deleted", *deleted)
-            .json("refused", refused.values().sum::<u64>());
-        printout.notes(refused.iter().map(|(why, count)| format!("{count} not copied: {why}")))
+/// Copies all keys. If it `follows`, it then copies changes until a signal comes, and once more
+/// after that. Returns the sum of all passes.
+async fn copy(
+    copier: &mut Copier<'_>,
+    follows: bool,
+    notes: &[String],
+    now: impl Fn() -> UnixMs,
+    format: Format,
+) -> anyhow::Result<Counts> {
+    let (mut all, mut signals) = (Counts::default(), UnixSignals::stopping()?);
+    copy_all(copier, &mut all, &now, &mut signals).await?;
+    if !follows {
+        return Ok(all);
+    }
+    format.print_next(&all.printout())?;
+    notes.iter().for_each(|note| say(note));
+    say("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
+    while timeout(PAUSE, signals.next()).await.is_err() {
+        let mut counts = copier.pass(now()).await?;
+        let is_repeated = counts.refused == all.refused;
+        all.add(&counts);
+        // Each pass tries them again, and each reason is printed once.
+        if is_repeated {
+            counts.refused.0.clear();
+        }
+        if counts != Counts::default() {
+            format.print_next(&counts.printout())?;
+        }
+    }
+    say("Copying the last changes.");
+    copy_all(copier, &mut all, &now, &mut signals).await?;
+    Ok(all)
+}
+
+/// Makes passes until one has seen all keys, unless a signal comes.
+async fn copy_all(
+    copier: &mut Copier<'_>,
+    all: &mut Counts,
+    now: impl Fn() -> UnixMs,
+    signals: &mut UnixSignals,
+) -> anyhow::Result<()> {
+    let passes = async {
+        all.add(&copier.pass(now()).await?);
+        let mut repeats = copier.has_lapsed_keys;
+        while std::mem::take(&mut repeats) || !copier.has_seen_all() {
+            all.add(&copier.pass(now()).await?);
+        }
+        Ok(())
+    };
+    tokio::select! {
+        done = passes => done,
+        signal = signals.next() => bail!("{signal} came before all keys were copied"),
     }
 }

@@ -1,15 +1,19 @@
 //! Prints the progress of long work to standard error, with an estimate of the remaining time.
 
 use std::convert::Infallible;
+use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use crate::output::say;
 
 /// Time between two messages. Shorter work prints none.
 const EVERY: Duration = Duration::from_secs(3);
+
+/// Time between two pictures of a bar.
+const REDRAW_EVERY: Duration = Duration::from_millis(200);
 
 /// Number of parts for work that runs as long as there is time.
 pub const ENDLESS: u32 = u32::MAX;
@@ -44,8 +48,12 @@ impl Progress {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Prints the progress every few seconds, until it is dropped.
+    /// Shows the progress until it is dropped: as a bar at a terminal, or else as a line every few
+    /// seconds.
     pub async fn print(&self, doing: &str) -> Infallible {
+        if self.parts != ENDLESS && self.until.is_none() && std::io::stderr().is_terminal() {
+            return self.draw(doing).await;
+        }
         let mut ticks = interval_at(Instant::now() + EVERY, EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut before, mut at) = (0, Instant::now());
@@ -57,6 +65,45 @@ impl Progress {
             (before, at) = (done, now);
         }
     }
+
+    async fn draw(&self, doing: &str) -> Infallible {
+        let (began, line) = (Instant::now(), TerminalLine);
+        loop {
+            sleep(REDRAW_EVERY).await;
+            line.replace(&bar(
+                doing,
+                self.done.load(Ordering::Relaxed),
+                self.parts,
+                began.elapsed(),
+            ));
+        }
+    }
+}
+
+/// The terminal's current line, which is empty again when this is dropped.
+struct TerminalLine;
+
+impl TerminalLine {
+    fn replace(&self, text: &str) {
+        let _ = write!(std::io::stderr(), "\r\x1b[K{text}");
+    }
+}
+
+impl Drop for TerminalLine {
+    fn drop(&mut self) {
+        self.replace("");
+    }
+}
+
+/// Formats the progress for a line of 80 columns.
+fn bar(doing: &str, done: u32, parts: u32, took: Duration) -> String {
+    let share = f64::from(done) / f64::from(parts.max(done).max(1));
+    let filled = "=".repeat((share * 20.0) as usize);
+    let mut text = format!("{doing} [{filled:<20}] {:.0}% {}", share * 100.0, grouped(done.into()));
+    if done > 0 {
+        text += &format!(", {:.0} s to go", took.as_secs_f64() * (1.0 - share) / share);
+    }
+    text
 }
 
 /// Formats the progress. Estimates the remaining time from the recent speed, unless the time is up
@@ -77,7 +124,7 @@ fn line(
         return format!("{text}, none recently");
     }
     let per_s = f64::from(lately) / within.as_secs_f64();
-    let left_s = f64::from(parts - done) / per_s;
+    let left_s = f64::from(parts.saturating_sub(done)) / per_s;
     let left_s = until.map_or(left_s, |until| left_s.min(until.as_secs_f64()));
     format!("{text}, {per_s:.0} a second, {left_s:.0} s to go")
 }
@@ -110,6 +157,12 @@ mod tests {
         assert_eq!(line(999, 1_000, 0, None), "families: 999 of 1,000, none recently");
         let printed = line(250_000, ENDLESS, 30_000, Some(7));
         assert_eq!(printed, "families: 250,000, 10000 a second, 7 s to go");
+    }
+
+    #[test]
+    fn a_bar_shows_the_share_that_is_done() {
+        let drawn = bar("tokens", 250_000, 1_000_000, Duration::from_secs(10));
+        assert_eq!(drawn, "tokens [=====               ] 25% 250,000, 30 s to go");
     }
 
     #[tokio::test(start_paused = true)]

@@ -54,7 +54,7 @@ async fn holders_go_on_with_their_tokens_and_a_second_run_changes_nothing() {
     // Lines that are wrong are named, and don't stop the others.
     lines.insert(1, "{\"refresh_token\": 5".to_owned());
     lines.push(json!({ "refresh_token": token(900), "client_id": "web" }).to_string());
-    lines.push(json!({ "token": token(901), "sub": "x", "client": "web", "exp": 1 }).to_string());
+    lines.push(json!({ "token": token(901), "sub": "x", "client": "web", "exp": 1e9 }).to_string());
     lines.push(json!({ "token": token(902), "sub": "x\u{7}", "client": "web" }).to_string());
     lines.push(json!({ "token": token(903), "sub": "new", "client": "web" }).to_string());
     let mixed = file(dir.path(), "mixed.jsonl", lines.join("\r\n").as_bytes());
@@ -92,4 +92,72 @@ async fn a_table_with_hashes_is_taken_as_a_spreadsheet_saves_it() {
     let rotate = "token rotate --client web - -o json";
     let rotated = parsed(&jeton_with(rotate, &at, "tGzv3JOkF0XG5Qx2TlKWIA").await);
     assert_eq!(rotated["result"], "ROTATED", "{rotated}");
+}
+
+/// Which of these tokens are active.
+async fn active(numbers: std::ops::Range<u32>, at: &str) -> Vec<u32> {
+    let mut active = Vec::new();
+    for number in numbers {
+        let validated = jeton_with("token validate -", at, &token(number)).await;
+        active.extend((code(&validated) == 0).then_some(number));
+    }
+    active
+}
+
+#[tokio::test]
+async fn an_import_revives_nothing_and_a_second_export_ends_what_was_revoked_in_between() {
+    let cluster = cluster(1).await;
+    let at = cluster.endpoints().join(",");
+    jeton("tenant create default", &at).await;
+    let dir = tempfile::tempdir().unwrap();
+    let import = |rows: &[(u32, &str)], flags: &str| {
+        let rows = rows.iter().map(|(number, rest)| format!("{},{rest}\n", token(*number)));
+        let table = format!("token,user_id,valid_until,revoked\n{}", rows.collect::<String>());
+        let name = format!("{}{flags}.csv", table.len());
+        format!("token import {} --client web {flags}", file(dir.path(), &name, table.as_bytes()))
+    };
+    let first = [(0, "ann,,f"), (1, "bob,,f"), (2, "cy,,t"), (3, "di,2020-01-01,f"), (4, "ed,,f")];
+    json("revoke --subject ed", &at).await;
+    let names = ["would_import", "revoked", "expired", "logged_out"];
+    let (dry, exit) = json(&import(&first, "--dry-run"), &at).await;
+    assert_eq!((exit, json!(names.map(|name| &dry[name]))), (0, json!([2, 1, 1, 1])), "{dry}");
+    assert_eq!(dry["columns"]["valid_until"], "expires_at");
+    assert_eq!(dry["first_rows"][1]["subject"], "bob");
+    assert!(!dry.to_string().contains("of-another-store") && active(0..5, &at).await.is_empty());
+    let (real, exit) = json(&import(&first, ""), &at).await;
+    assert_eq!((exit, &real["imported"], &real["logged_out"]), (0, &json!(2), &json!(1)), "{real}");
+    assert_eq!(active(0..5, &at).await, [0, 1]);
+
+    // Bob has logged out at the old server, and Ann has revoked a newer token at the new one.
+    jeton_with("token revoke --client web -", &at, &token(5)).await;
+    let second = [(0, "ann,,f"), (1, "bob,,t"), (5, "ann,,f"), (6, "ann,,f")];
+    let (report, exit) = json(&import(&second, ""), &at).await;
+    assert_eq!((exit, &report["ended"]), (0, &json!(1)), "{report}");
+    assert_eq!(active(0..7, &at).await, [0, 6]);
+    let (report, exit) = json(&import(&[(0, "ann,2020-01-01,f"), (6, "bob,,f")], ""), &at).await;
+    assert_eq!((exit, &report["problems"][0]["line"]), (1, &json!(3)), "it is Ann's: {report}");
+    assert_eq!(active(0..7, &at).await, [6]);
+}
+
+#[tokio::test]
+async fn result_and_exit_code_tell_whether_anything_was_imported() {
+    let cluster = cluster(1).await;
+    let at = cluster.endpoints().join(",");
+    jeton("tenant create default", &at).await;
+    let dir = tempfile::tempdir().unwrap();
+    for (rows, result, words) in [
+        ("", "EMPTY", "has no rows"),
+        ("$,7,2020-01-01\n", "NONE_ACTIVE", "no active refresh token"),
+        ("$,7,60000.5\n$,7,20640304\n$,12", "FAILED", "3 of 3 rows are wrong"),
+        ("$,7,2592000\n$,7,infinity\n", "INCOMPLETE", "1 of 2 rows are wrong"),
+    ] {
+        let table = format!("token,user_id,expires\n{}", rows.replace('$', &token(0)));
+        let path = file(dir.path(), result, table.as_bytes());
+        let output = jeton(&format!("token import {path} --client web"), &at).await;
+        let said = String::from_utf8_lossy(&output.stdout);
+        let (first, last) = (said.lines().next().unwrap(), said.lines().last().unwrap());
+        assert!(code(&output) == 1 && first.ends_with(result) && last.contains(words), "{said}");
+    }
+    let refused = jeton_with("token import - --client web", &at, "token,sub,ttl\nt,7,1\n").await;
+    assert!(code(&refused) == 2 && errors(&refused).contains("--ignore ttl"));
 }

@@ -1,205 +1,386 @@
 //! Copies what has changed in Redis since the last pass.
+//!
+//! | a key | its copy |
+//! |---|---|
+//! | is new | is created, unless the tenant has the key or its user has logged out there |
+//! | has changed | is replaced, unless it was deleted or logged out in the cluster |
+//! | has a later end | gets that end, or is created again if it has expired just before |
+//! | can't be copied | stays as it is |
+//! | is gone, and was due to expire | stays until its own end, which an app may have extended |
+//! | is gone, while Redis evicted or flushed | stays, and is counted |
+//! | is gone otherwise | is deleted: that is a logout |
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use jeton_client::{SubjectId, UnixMs};
 use jeton_core::command::RedisError;
+use jeton_core::limits::KEY_NAME_BYTES_MAX;
 use jeton_core::reply::RedisAnswer;
 use tokio::time::Instant;
 
-use super::source::{Key, RedisSource, Value};
+use super::keys::{Key, command};
+use super::owners::Owners;
+use super::report::{Comparison, Counts};
+use super::scan::{Page, Scan, Selection};
+use super::source::{Counters, RedisSource};
 use super::target::ClusterTarget;
+use super::write::{millis_until, words, write};
+use crate::runtime::progress::Progress;
 
-/// Times of the same end may differ by this much, since they are measured from here.
-const TOLERANCE: Duration = Duration::from_secs(1);
-
+/// Times of the same end may differ, since they are measured from here. An end has moved if it is
+/// this much later or earlier. To shorten a copy by mistake would undo what an app has extended.
+const LATER: Duration = Duration::from_millis(100);
+const EARLIER: Duration = Duration::from_secs(1);
 /// If so many keys vanish together, and none is left, Redis was emptied, and these are no logouts.
 const FLUSHED_MIN: usize = 10;
+/// Commands that are sent together.
+const BATCH: usize = 200;
 
-/// Writes a key that isn't a string, if its existence is as expected.
-const WRITE: &str = "\
-    if redis.call('EXISTS', KEYS[1]) ~= tonumber(ARGV[1]) then return false end \
-    redis.call('DEL', KEYS[1]) \
-    redis.call(ARGV[3], KEYS[1], unpack(ARGV, 4)) \
-    if ARGV[2] ~= '' then redis.call('PEXPIRE', KEYS[1], ARGV[2]) end \
-    return redis.status_reply('OK')";
-
-/// What a pass has done.
-#[derive(Default, PartialEq, Eq)]
-pub struct Counts {
-    pub copied: u64,
-    /// Keys that the tenant had before.
-    pub there: u64,
-    /// Keys whose lifetime was extended.
-    pub extended: u64,
-    pub deleted: u64,
-    /// How many keys were not copied, by reason.
-    pub refused: BTreeMap<String, u64>,
+/// What the cluster has of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CopyState {
+    Missing,
+    Copied,
+    /// The tenant had it before, or has ended it.
+    Foreign,
 }
 
-/// A key as it was copied.
-struct CopiedKey {
+/// A key of Redis, as it was last seen.
+#[derive(Clone, Copy)]
+struct KnownKey {
+    state: CopyState,
+    /// It is not older than this.
+    since: UnixMs,
+    /// Hashes of what was last written, and of its user.
     value: u64,
-    /// When it ends, or a little earlier.
+    subject: Option<u64>,
+    /// Its end in Redis, and the end that its copy was last given.
     ends: Option<Instant>,
-    /// How much later it may end. It is as long as the answer of Redis took.
-    unsure: Duration,
-    /// The tenant had it before.
-    foreign: bool,
-    /// The last pass that has seen it.
+    copy_ends: Option<Instant>,
+    shard: usize,
+    /// The first and the last pass that have seen it.
+    first_pass: u64,
     pass: u64,
+    /// Whether it has vanished, and its copy stays.
+    is_kept: bool,
+}
+
+impl KnownKey {
+    /// Whether the copy may have expired while its key went on in Redis.
+    fn may_have_lapsed(&self) -> bool {
+        self.state == CopyState::Copied && self.copy_ends.is_some_and(|ends| ends <= Instant::now())
+    }
+}
+
+/// A value to write.
+struct Change<'a> {
+    key: &'a Key,
+    value: u64,
+    subject: Option<SubjectId>,
+    /// Before this pass.
+    old: KnownKey,
 }
 
 /// Copies keys from Redis to the cluster, and remembers what it has copied.
-pub struct Copier {
+pub struct Copier<'a> {
     source: RedisSource,
     target: ClusterTarget,
-    copied: HashMap<Bytes, CopiedKey>,
+    owners: Owners,
+    selection: Selection<'a>,
+    known: HashMap<Bytes, KnownKey>,
     hashes: RandomState,
     pass: u64,
+    /// The counters of the shards, and the cluster's time, when the previous pass began.
+    earlier: (Vec<Counters>, UnixMs),
+    /// For how many passes in a row Redis has listed clearly fewer keys than it has.
+    short_passes: u32,
+    /// Whether the last pass has found copies that the next one will create again.
+    pub has_lapsed_keys: bool,
 }
 
-/// What a command was sent for.
-enum Purpose {
-    Write(Bytes),
-    Extend(Bytes),
-}
-
-impl Copier {
-    pub fn new(source: RedisSource, target: ClusterTarget) -> Self {
-        let (copied, hashes) = (HashMap::new(), RandomState::new());
-        Self { source, target, copied, hashes, pass: 0 }
+impl<'a> Copier<'a> {
+    /// `issued_at` is the earliest time at which the sessions in Redis may have begun.
+    pub fn new(
+        source: RedisSource,
+        target: ClusterTarget,
+        owners: Owners,
+        selection: Selection<'a>,
+        issued_at: UnixMs,
+    ) -> Self {
+        let (known, hashes, earlier) =
+            (HashMap::new(), RandomState::new(), (Vec::new(), issued_at));
+        Self {
+            source,
+            target,
+            owners,
+            selection,
+            known,
+            hashes,
+            pass: 0,
+            earlier,
+            short_passes: 0,
+            has_lapsed_keys: false,
+        }
     }
 
-    /// Compares all keys with what was copied, and copies the differences.
-    pub async fn pass(&mut self) -> Result<Counts> {
-        self.pass += 1;
-        let (mut counts, mut cursor) = (Counts::default(), Bytes::from_static(b"0"));
-        loop {
-            let (next, names) = self.source.names(&cursor).await?;
-            let asked = Instant::now();
-            let keys = self.source.keys(names).await?;
-            self.copy(keys, asked, &mut counts).await?;
-            cursor = next;
-            if cursor == b"0"[..] {
-                break;
+    /// Compares all keys with what was copied, and copies the differences. `now` is the cluster's
+    /// time.
+    pub async fn pass(&mut self, now: UnixMs) -> Result<Counts> {
+        (self.pass, self.has_lapsed_keys) = (self.pass + 1, false);
+        let (mut counts, before) = (Counts::default(), self.source.counters().await?);
+        let size = |counters: &[Counters]| counters.iter().map(|it| it.keys).sum::<u64>();
+        let progress = Progress::new(u32::try_from(size(&before)).unwrap_or(u32::MAX), None);
+        let (is_first, mut listed, mut scan) = (self.pass == 1, 0, Scan::new(self.selection));
+        let copying = async {
+            while let Some(page) = scan.next_page(&mut self.source).await? {
+                self.copy(&page, &mut counts).await?;
+                listed += page.listed;
+                (0..page.listed).for_each(|_| progress.done());
             }
+            anyhow::Ok(())
+        };
+        tokio::select! {
+            copied = copying => copied?,
+            never = progress.print("copying keys"), if is_first => match never {},
         }
-        self.delete(&mut counts).await?;
+        let after = self.source.counters().await?;
+        let has = size(&before).min(size(&after));
+        self.short_passes = if listed < has - has / 10 { self.short_passes + 1 } else { 0 };
+        ensure!(self.short_passes < 3, "Redis has {has} keys, but lists only {listed} of them");
+        let (earlier, _) = std::mem::replace(&mut self.earlier, (before.clone(), now));
+        let earlier = if is_first { before } else { earlier };
+        // A key that Redis has failed to list is no logout.
+        if self.has_seen_all() {
+            self.delete(&earlier, &after, &mut counts).await?;
+        } else {
+            self.earlier.0 = earlier;
+        }
         Ok(counts)
     }
 
-    async fn copy(&mut self, keys: Vec<Key>, asked: Instant, counts: &mut Counts) -> Result<()> {
-        let unsure = asked.elapsed();
-        let (mut purposes, mut commands) = (Vec::new(), Vec::new());
-        for Key { name, value, left } in keys {
-            let value = match value {
+    /// Whether the last pass has seen as many keys as Redis has.
+    pub fn has_seen_all(&self) -> bool {
+        self.short_passes == 0
+    }
+
+    async fn copy(&mut self, page: &Page, counts: &mut Counts) -> Result<()> {
+        let (mut changes, mut moves) = (Vec::new(), Vec::new());
+        for key in &page.keys {
+            let Some(old) = self.see(key, page.shard) else { continue };
+            moves.extend(movement(key, &old).map(|condition| (key, condition)));
+            let value = match &key.value {
                 Ok(value) => value,
                 Err(why) => {
-                    *counts.refused.entry(why).or_default() += 1;
+                    self.refuse(key, &why.to_string(), counts);
                     continue;
                 }
             };
-            let new = CopiedKey {
-                value: self.hashes.hash_one(&value),
-                ends: left.map(|left| asked + left),
-                unsure,
-                foreign: self.copied.get(&name).is_some_and(|old| old.foreign),
-                pass: self.pass,
-            };
-            let old = self.copied.insert(name.clone(), new);
-            let new = &self.copied[&name];
-            let is_same = old.as_ref().is_some_and(|old| {
-                old.value == new.value && old.ends.is_some() == new.ends.is_some()
-            });
-            if !is_same {
-                commands.push(write(&name, value, left, old.is_some()));
-                purposes.push(Purpose::Write(name.clone()));
+            let hash = self.hashes.hash_one((words(value), key.ends.is_some()));
+            if hash != old.value || old.state == CopyState::Missing {
+                let subject = self.owners.subject(&key.name, value);
+                changes.push(Change { key, value: hash, subject, old });
             }
-            let (Some(left), Some(ends)) = (left, new.ends) else { continue };
-            let when = match old.and_then(|old| Some((old.ends?, old.unsure))) {
-                Some((ended, _)) if ends + unsure + TOLERANCE < ended && !new.foreign => "LT",
-                Some((ended, unsure)) if ends <= ended + unsure + TOLERANCE => continue,
-                _ => "GT",
-            };
-            purposes.push(Purpose::Extend(name.clone()));
-            commands.push(vec!["PEXPIRE".into(), name, millis(left), when.into()]);
         }
-        if commands.is_empty() {
-            return Ok(());
+        self.leave_out_logouts(&mut changes, counts).await?;
+        self.move_ends(&moves, counts).await?;
+        self.write(&changes, counts).await
+    }
+
+    /// Notes a key. Returns what was known of it, unless this pass has seen it already.
+    fn see(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
+        let (pass, ends) = (self.pass, key.ends);
+        let known = self.known.entry(key.name.clone()).or_insert(KnownKey {
+            state: CopyState::Missing,
+            since: self.earlier.1,
+            value: 0,
+            subject: None,
+            ends,
+            copy_ends: None,
+            shard,
+            first_pass: pass,
+            pass: 0,
+            is_kept: false,
+        });
+        let old = std::mem::replace(known, KnownKey { ends, pass, is_kept: false, ..*known });
+        (old.pass < pass).then_some(old)
+    }
+
+    /// Gives copies the ends of their keys, each on a condition of `PEXPIRE`.
+    async fn move_ends(
+        &mut self,
+        moves: &[(&Key, &'static str)],
+        counts: &mut Counts,
+    ) -> Result<()> {
+        let set_end = |(key, condition): &(&Key, &'static str)| {
+            let left = millis_until(key.ends.unwrap_or_else(Instant::now));
+            vec!["PEXPIRE".into(), key.name.clone(), left, Bytes::from(*condition)]
+        };
+        let answers = self.target.numbers(&moves.iter().map(set_end).collect::<Vec<_>>()).await?;
+        for ((key, _), moved) in moves.iter().zip(answers) {
+            let Some(known) = self.known.get_mut(&key.name) else { continue };
+            if moved == 0 && known.may_have_lapsed() {
+                (known.state, self.has_lapsed_keys) = (CopyState::Missing, true);
+            }
+            known.copy_ends = key.ends;
+            counts.extended += moved;
         }
-        let mut written = None;
+        Ok(())
+    }
+
+    fn refuse(&self, key: &Key, why: &str, counts: &mut Counts) {
+        *counts.refused.of(&key.name, &self.owners.rules).entry(why.to_owned()).or_default() += 1;
+    }
+
+    fn settle(&mut self, change: &Change<'_>, state: CopyState) {
+        let subject = change.subject.as_ref().map(|subject| self.hashes.hash_one(subject));
+        if let Some(known) = self.known.get_mut(&change.key.name) {
+            let (value, copy_ends) = (change.value, change.key.ends);
+            *known = KnownKey { state, value, subject, copy_ends, ..*known };
+        }
+    }
+
+    /// Removes the changes that would undo a logout in the cluster.
+    async fn leave_out_logouts(
+        &mut self,
+        changes: &mut Vec<Change<'_>>,
+        counts: &mut Counts,
+    ) -> Result<()> {
+        let (mut new, mut sessions, mut saved, mut questions) = (vec![], vec![], vec![], vec![]);
+        for (place, Change { key, subject, old, .. }) in changes.iter().enumerate() {
+            match (subject, old.state) {
+                (Some(subject), CopyState::Missing) => {
+                    new.push(place);
+                    sessions.push((subject, old.since));
+                }
+                // An app that has moved may have logged out by saving the session without its user.
+                (Some(subject), _) if old.subject == Some(self.hashes.hash_one(subject)) => {
+                    saved.push(place);
+                    questions.push(command("JETON.OWNER", &key.name));
+                }
+                _ => {}
+            }
+        }
+        let revoked = new.into_iter().zip(self.owners.are_logged_out(&sessions).await?);
+        let has_no_user = |answer: RedisAnswer| {
+            let no_owner = RedisAnswer::Text("NO_OWNER".into());
+            matches!(answer, RedisAnswer::List(fields) if fields.get(1) == Some(&no_owner))
+        };
+        let saved =
+            saved.into_iter().zip(self.target.ask(&questions).await?.into_iter().map(has_no_user));
+        let mut ended: Vec<usize> = revoked.chain(saved).filter(|it| it.1).map(|it| it.0).collect();
+        ended.sort_unstable();
+        for place in ended.into_iter().rev() {
+            let change = changes.remove(place);
+            counts.logged_out += u64::from(change.old.state == CopyState::Missing);
+            self.settle(&change, CopyState::Foreign);
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, changes: &[Change<'_>], counts: &mut Counts) -> Result<()> {
+        let (mut commands, mut last_ones) = (Vec::new(), Vec::new());
+        for Change { key, old, .. } in changes {
+            let again = old.state != CopyState::Missing;
+            commands.extend(key.value.iter().flat_map(|it| write(&key.name, it, key.ends, again)));
+            last_ones.push(commands.len() - 1);
+        }
+        let (answers, mut extensions) = (self.target.ask(&commands).await?, Vec::new());
         let ended = RedisAnswer::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
-        for (purpose, answer) in purposes.into_iter().zip(self.target.ask(&commands).await?) {
-            match (purpose, answer) {
-                (Purpose::Write(name), RedisAnswer::Ok) => {
+        for (change, last) in changes.iter().zip(last_ones) {
+            let (key, is_new) = (change.key, change.old.state == CopyState::Missing);
+            let answer = match &answers[last] {
+                RedisAnswer::List(executed) => executed.last().unwrap_or(&RedisAnswer::NilList),
+                answer => answer,
+            };
+            match answer {
+                RedisAnswer::Ok => {
                     counts.copied += 1;
-                    written = Some(name);
+                    self.settle(change, if is_new { CopyState::Copied } else { change.old.state });
+                }
+                RedisAnswer::Nil if change.old.may_have_lapsed() => {
+                    self.has_lapsed_keys = true;
+                    self.settle(change, CopyState::Missing);
                 }
                 // A session that has ended in the cluster must not be tried until it is accepted.
-                (Purpose::Write(name), answer) if answer == RedisAnswer::Nil || answer == ended => {
+                answer if *answer == RedisAnswer::Nil || *answer == ended => {
                     counts.there += 1;
-                    self.copied.entry(name).and_modify(|copied| copied.foreign = true);
+                    self.settle(change, CopyState::Foreign);
+                    extensions.extend(key.ends.map(|_| (key, "GT")));
                 }
-                (Purpose::Write(name), answer) => {
-                    // The next pass tries again.
-                    self.copied.remove(&name);
-                    let why = match answer {
-                        RedisAnswer::Error(error) => error.to_string(),
-                        other => format!("the node answered {other:?}"),
-                    };
-                    *counts.refused.entry(why).or_default() += 1;
-                }
-                (Purpose::Extend(name), RedisAnswer::Int(1)) if written.as_ref() != Some(&name) => {
-                    counts.extended += 1;
-                }
-                (Purpose::Extend(_), _) => {}
+                // The next pass tries again.
+                RedisAnswer::Error(error) => self.refuse(key, &error.to_string(), counts),
+                other => self.refuse(key, &format!("the node answered {other:?}"), counts),
             }
         }
-        Ok(())
+        self.move_ends(&extensions, counts).await
     }
 
-    /// Deletes keys that were deleted in Redis before their end, as a logout does.
-    async fn delete(&mut self, counts: &mut Counts) -> Result<()> {
-        let (pass, soon) = (self.pass, Instant::now() + TOLERANCE);
-        let gone = self.copied.extract_if(|_, copied| copied.pass < pass);
-        let gone = gone.filter(|(_, copied)| copied.ends.is_none_or(|ends| ends > soon));
-        let gone: Vec<_> = gone.map(|(name, _)| vec!["DEL".into(), name]).collect();
-        ensure!(
-            gone.len() < FLUSHED_MIN || !self.copied.is_empty(),
-            "Redis lost all keys at once: Jeton keeps its copies"
-        );
-        for commands in gone.chunks(200) {
-            let answers = self.target.ask(commands).await?;
-            let deleted = answers.iter().filter(|answer| matches!(answer, RedisAnswer::Int(1)));
-            counts.deleted += deleted.count() as u64;
+    /// Deletes the copies of keys that a logout has removed from Redis.
+    async fn delete(
+        &mut self,
+        earlier: &[Counters],
+        now: &[Counters],
+        counts: &mut Counts,
+    ) -> Result<()> {
+        let (pass, passed) = (self.pass, Instant::now());
+        self.known.retain(|_, key| key.pass == pass || key.ends.is_none_or(|ends| ends > passed));
+        for (shard, (now, earlier)) in now.iter().zip(earlier).enumerate() {
+            let keys = || self.known.values().filter(|key| key.shard == shard && !key.is_kept);
+            let gone = keys().filter(|key| key.pass < pass).count();
+            let is_emptied = match now.has_flushed(earlier) {
+                true if now.keys < earlier.keys.div_ceil(2) => true,
+                true => gone > 0 && keys().all(|key| key.pass < pass || key.first_pass == pass),
+                false => gone >= FLUSHED_MIN && gone == keys().count(),
+            };
+            ensure!(!is_emptied, "Redis was emptied, which is no logout");
+        }
+        let mut deletions = Vec::new();
+        self.known.retain(|name, key| {
+            if key.pass == pass || key.is_kept {
+                return true;
+            }
+            let (now, earlier) = (&now[key.shard], &earlier[key.shard]);
+            key.is_kept =
+                now.has_flushed(earlier) || now.may_have_evicted(earlier, key.ends.is_some());
+            counts.kept += u64::from(key.is_kept && key.state != CopyState::Missing);
+            let is_logout = !key.is_kept && name.len() <= KEY_NAME_BYTES_MAX;
+            deletions.extend(is_logout.then(|| command("DEL", name)));
+            key.is_kept
+        });
+        for commands in deletions.chunks(BATCH) {
+            counts.deleted += self.target.numbers(commands).await?.iter().sum::<u64>();
         }
         Ok(())
     }
-}
 
-fn millis(left: Duration) -> Bytes {
-    // A lifetime of zero is an error.
-    left.as_millis().max(1).to_string().into()
-}
-
-/// Returns the command that writes a key: if the tenant doesn't have it, or if it was copied before
-/// and still exists.
-fn write(name: &Bytes, value: Value, left: Option<Duration>, again: bool) -> Vec<Bytes> {
-    let Value { words: mut parts } = value;
-    if parts[0] == b"SET"[..] {
-        parts.insert(1, name.clone());
-        parts.extend(left.into_iter().flat_map(|left| ["PX".into(), millis(left)]));
-        parts.push(if again { "XX" } else { "NX" }.into());
-        return parts;
+    /// Counts the keys that the last pass has seen, and those of them that the cluster has.
+    pub async fn compare(&mut self) -> Result<Comparison> {
+        let mut comparison = Comparison { in_redis: 0, in_jeton: 0 };
+        let is_current = |key: &KnownKey| {
+            key.pass == self.pass && key.ends.is_none_or(|ends| ends > Instant::now())
+        };
+        let mut names = self.known.iter().filter(|(_, key)| is_current(key)).peekable();
+        while names.peek().is_some() {
+            let batch: Vec<_> = names.by_ref().take(BATCH).collect();
+            let kept = batch.iter().filter(|(name, _)| name.len() <= KEY_NAME_BYTES_MAX);
+            let questions: Vec<_> = kept.map(|(name, _)| command("EXISTS", name)).collect();
+            comparison.in_redis += batch.len() as u64;
+            comparison.in_jeton += self.target.numbers(&questions).await?.iter().sum::<u64>();
+        }
+        Ok(comparison)
     }
-    let there = if again { "1" } else { "0" };
-    let left = left.map(millis).unwrap_or_default();
-    let mut script = vec!["EVAL".into(), WRITE.into(), "1".into(), name.clone()];
-    script.extend([there.into(), left]);
-    script.extend(parts);
-    script
+}
+
+/// If the end of a key has moved: the condition on which its copy follows.
+fn movement(key: &Key, old: &KnownKey) -> Option<&'static str> {
+    let (ends, copy_ends) = (key.ends?, old.copy_ends?);
+    match old.state {
+        CopyState::Missing => None,
+        _ if old.ends.is_some_and(|ended| ends + key.unsure + EARLIER < ended) => Some("LT"),
+        _ => (ends > copy_ends + LATER).then_some("GT"),
+    }
 }

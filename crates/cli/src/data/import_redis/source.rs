@@ -1,211 +1,223 @@
-//! Reads keys from a Redis, and never writes there.
+//! The Redis as a whole: its shards, and what else than logouts has removed keys from them.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result, bail};
-use bytes::Bytes;
-use jeton_client::{RedisConnection, Tls};
+use anyhow::{Context as _, Result, bail, ensure};
 use jeton_core::reply::RedisAnswer;
-use percent_encoding::percent_decode_str;
-use tokio::time::timeout;
-use tonic::transport::Uri;
+use tokio::time::{Duration, Instant, sleep};
 
-use crate::input::optional::with;
+use super::address::Address;
+use super::server::{Access, Info, RedisServer};
 
-/// What Jeton's answer to `INFO` contains.
-const VERSION: &[u8] = b"jeton_version:";
-/// Names that one `SCAN` asks for.
-const PAGE: &str = "200";
+/// The hash slots of a Redis Cluster.
+const SLOTS: i64 = 16_384;
 
-/// A Redis, its login and its database.
-#[derive(PartialEq, Eq)]
-pub struct Address {
-    host_port: String,
-    tls: bool,
-    login: Vec<String>,
-    pub db: u8,
+/// How long a replica may take to catch up.
+const LAG_MAX: Duration = Duration::from_secs(30);
+
+/// Ranges of slots, each with the host and port of its primary.
+type SlotMap = Vec<((i64, i64), String, u16)>;
+
+/// What a shard has counted until some moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Counters {
+    pub keys: u64,
+    /// `None`: it doesn't say.
+    evicted: Option<u64>,
+    flushes: u64,
+    /// Only a reset of the statistics lowers this.
+    commands: u64,
+    evicts_only_expiring: bool,
 }
 
-impl Address {
-    /// Parses a URL as the libraries of Redis do. The error never contains the password.
-    pub fn parse(url: &str) -> Result<Self, &'static str> {
-        let uri: Uri = url.trim().parse().map_err(|_| "can't be read")?;
-        let tls = match uri.scheme_str() {
-            Some("redis") => false,
-            Some("rediss") => true,
-            _ => return Err("begins with neither redis:// nor rediss://"),
-        };
-        let authority = uri.authority().ok_or("has no host")?.as_str();
-        let (login, _) = authority.rsplit_once('@').unwrap_or_default();
-        let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let login = [user, password].into_iter().filter(|it| !it.is_empty()).map(decode).collect();
-        let db = match uri.path().trim_matches('/') {
-            "" => 0,
-            db => db.parse().ok().filter(|db| *db < 16).ok_or("has no database from 0 to 15")?,
-        };
-        let host = uri.host().filter(|host| !host.is_empty()).ok_or("has no host")?;
-        let host_port = format!("{host}:{}", uri.port_u16().unwrap_or(6379));
-        Ok(Self { host_port, tls, login, db })
+impl Counters {
+    /// Whether a key may have been evicted since `earlier`.
+    pub fn may_have_evicted(&self, earlier: &Self, has_end: bool) -> bool {
+        let is_spared = !has_end && self.evicts_only_expiring && earlier.evicts_only_expiring;
+        self.commands < earlier.commands
+            || !is_spared && (self.evicted.is_none() || self.evicted != earlier.evicted)
+    }
+
+    /// Whether some database was emptied since `earlier`.
+    pub fn has_flushed(&self, earlier: &Self) -> bool {
+        self.flushes != earlier.flushes
     }
 }
 
-/// What a key contains.
-#[derive(Hash)]
-pub struct Value {
-    /// The command that writes it, without the key's name.
-    pub words: Vec<Bytes>,
+/// A server with a part of the keys.
+pub struct Shard {
+    pub server: RedisServer,
+    /// For a replica, which may lag, and which receives evictions like deletions.
+    primary: Option<RedisServer>,
+    /// Changes if the server gets other data. `None`: the user may not ask.
+    identity: Option<String>,
 }
 
-/// A key as it was at one moment.
-pub struct Key {
-    pub name: Bytes,
-    /// Or the reason why it can't be copied.
-    pub value: Result<Value, String>,
-    /// What is left of its lifetime.
-    pub left: Option<Duration>,
-}
-
-/// A connection to a Redis. If it breaks, the import ends: a Redis that comes back may have lost
-/// keys, and they would be deleted in the cluster.
+/// All shards.
 pub struct RedisSource {
-    connection: RedisConnection,
-    patience: Duration,
+    pub shards: Vec<Shard>,
+    /// Empty outside of a cluster.
+    slots: SlotMap,
+    /// The number of keys in the databases that are not imported.
+    pub other_databases: BTreeMap<u32, u64>,
 }
 
 impl RedisSource {
-    pub async fn connect(
-        address: &Address,
-        authorities: Option<PathBuf>,
-        patience: Duration,
-    ) -> Result<Self> {
-        let tls = address.tls.then(|| with!(Tls::new().or_1_2(), authorities = authorities));
-        let connecting = RedisConnection::connect(&address.host_port, tls);
-        let connection = timeout(patience, connecting).await.map_err(anyhow::Error::from);
-        let connection = connection.and_then(|connected| Ok(connected?));
-        let connection =
-            connection.with_context(|| format!("can't reach Redis at {}", address.host_port))?;
-        let mut source = Self { connection, patience };
-        let mut greeting = vec![vec!["SELECT".to_owned(), address.db.to_string()]];
-        if !address.login.is_empty() {
-            let auth = std::iter::once("AUTH".to_owned()).chain(address.login.iter().cloned());
-            greeting.insert(0, auth.collect());
+    /// Connects to all shards. To follow them, it needs their statistics.
+    pub async fn connect(address: Address, access: &Access, follows: bool) -> Result<Self> {
+        let mut first = RedisServer::connect(address.clone(), access).await?;
+        let mut source =
+            Self { shards: Vec::new(), slots: Vec::new(), other_databases: BTreeMap::new() };
+        let may_ask = !matches!(first.try_ask(&[vec!["INFO"]]).await?[..], [RedisAnswer::Error(_)]);
+        if !may_ask && !follows && first.is_plain_primary().await? {
+            source.shards.push(Shard { server: first, primary: None, identity: None });
+            return Ok(source);
         }
-        for answer in source.ask(&greeting).await? {
-            if let RedisAnswer::Error(error) = answer {
-                bail!("Redis refuses the connection: {error}");
-            }
+        if first.info().await?.text("cluster_enabled") != "1" {
+            source.add(first, access, follows).await?;
+            return Ok(source);
         }
-        // Apps may use the new URL already, and the variable with them.
-        if let Some(RedisAnswer::Text(info)) = source.ask(&[vec!["INFO", "server"]]).await?.pop()
-            && info.windows(VERSION.len()).any(|it| it == VERSION)
-        {
-            bail!("{} is Jeton, not Redis: name the Redis to import from", address.host_port);
+        source.slots = slots(&mut first).await?;
+        let mut places: Vec<_> = source.slots.iter().map(|it| (it.1.clone(), it.2)).collect();
+        places.sort();
+        places.dedup();
+        for (host, port) in places {
+            let server = RedisServer::connect(address.beside(&host, port), access).await;
+            let mut server = server.context("a shard of the cluster is missing")?;
+            // Keys of a migrating slot may be on a node that has no slots yet.
+            let nodes = server.ask(&["CLUSTER", "NODES"]).await?;
+            ensure!(
+                matches!(nodes, RedisAnswer::Text(it) if !it.contains(&b'>')),
+                "the cluster is being resharded: import when that has finished"
+            );
+            source.add(server, access, follows).await?;
         }
+        // Each node may name the others differently, so one of them is asked from now on.
+        source.slots = slots(&mut source.shards[0].server).await?;
         Ok(source)
     }
 
-    async fn ask<W: AsRef<[u8]>>(&mut self, commands: &[Vec<W>]) -> Result<Vec<RedisAnswer>> {
-        let answers = timeout(self.patience, self.connection.ask(commands)).await;
-        let answers = answers.map_err(anyhow::Error::from).and_then(|answers| Ok(answers?));
-        answers.context("lost the connection to Redis; start the import again to continue")
-    }
-
-    /// Reads the next names. Returns the next cursor, which is `0` after the last page.
-    pub async fn names(&mut self, cursor: &Bytes) -> Result<(Bytes, Vec<Bytes>)> {
-        let scan = vec![&b"SCAN"[..], cursor, b"COUNT", PAGE.as_bytes()];
-        let Some(RedisAnswer::List(answer)) = self.ask(&[scan]).await?.pop() else {
-            bail!("Redis doesn't answer SCAN");
+    async fn add(&mut self, mut server: RedisServer, access: &Access, follows: bool) -> Result<()> {
+        let info = server.info().await?;
+        for (db, keys) in info.databases().filter(|(db, _)| *db != u32::from(server.address.db)) {
+            *self.other_databases.entry(db).or_default() += keys;
+        }
+        let primary = match info.text("role") {
+            "slave" => match primary_of(&server, &info, access).await {
+                Err(_) if !follows => None,
+                found => Some(found.context(
+                    "only the primary knows which keys were evicted, and this replica's primary \
+                     can't be asked with the same login and TLS: name the primary in the URL",
+                )?),
+            },
+            _ => None,
         };
-        let Ok([RedisAnswer::Text(next), RedisAnswer::List(names)]) = <[_; 2]>::try_from(answer)
-        else {
-            bail!("Redis sent an unexpected answer to SCAN");
+        self.shards.push(Shard { server, primary, identity: Some(identity(&info)) });
+        Ok(())
+    }
+
+    /// Reads the counters of all shards. Fails if keys may be elsewhere than before.
+    pub async fn counters(&mut self) -> Result<Vec<Counters>> {
+        let mut all = Vec::new();
+        for shard in &mut self.shards {
+            all.push(shard.counters().await?);
+        }
+        ensure!(
+            self.slots.is_empty() || slots(&mut self.shards[0].server).await? == self.slots,
+            "the cluster was resharded, or has a new primary: import \
+             again when the cluster is stable"
+        );
+        Ok(all)
+    }
+}
+
+impl Shard {
+    /// Waits until a replica has all that its primary has now.
+    async fn catch_up(&mut self) -> Result<()> {
+        let Some(primary) = &mut self.primary else { return Ok(()) };
+        let (wanted, since) = (primary.info().await?.number("master_repl_offset"), Instant::now());
+        while self.server.info().await?.number("slave_repl_offset") < wanted {
+            let place = self.server.address.host_port();
+            ensure!(
+                since.elapsed() < LAG_MAX,
+                "Redis at {place} lags behind its primary: name the primary"
+            );
+            sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
+    }
+
+    async fn counters(&mut self) -> Result<Counters> {
+        self.catch_up().await?;
+        let RedisAnswer::Int(keys @ 0..) = self.server.ask(&["DBSIZE"]).await? else {
+            bail!("Redis sent an unexpected answer to DBSIZE");
         };
-        Ok((next, names.into_iter().filter_map(text).collect()))
-    }
-
-    /// Reads keys. Those that have ended meanwhile are missing.
-    pub async fn keys(&mut self, names: Vec<Bytes>) -> Result<Vec<Key>> {
-        let types: Vec<_> = names.iter().map(|name| vec![&b"TYPE"[..], name]).collect();
-        let types = self.ask(&types).await?;
-        let (mut asked, mut commands, mut keys) = (Vec::new(), Vec::new(), Vec::new());
-        for (name, kind) in names.into_iter().zip(types) {
-            let kind = if let RedisAnswer::Word(kind) = kind { kind } else { "none".into() };
-            let (read, write): (&[&'static [u8]], _) = match &*kind {
-                "none" => continue,
-                "string" => (&[b"GET"], "SET"),
-                "hash" => (&[b"HGETALL"], "HSET"),
-                "list" => (&[b"LRANGE", b"0", b"-1"], "RPUSH"),
-                "set" => (&[b"SMEMBERS"], "SADD"),
-                "zset" => (&[b"ZRANGE", b"0", b"-1", b"WITHSCORES"], "ZADD"),
-                other => {
-                    let value = Err(format!("Jeton keeps no keys of the type {other}"));
-                    keys.push(Key { name, value, left: None });
-                    continue;
-                }
-            };
-            let mut read: Vec<_> = read.iter().map(|word| Bytes::from_static(word)).collect();
-            read.insert(1, name.clone());
-            // Value and lifetime belong together.
-            commands.push(vec![Bytes::from_static(b"MULTI")]);
-            commands.push(read);
-            commands.push(vec![Bytes::from_static(b"PTTL"), name.clone()]);
-            commands.push(vec![Bytes::from_static(b"EXEC")]);
-            asked.push((name, write));
+        let keys = keys.cast_unsigned();
+        let Some(known) = &self.identity else {
+            return Ok(Counters { keys, ..Counters::default() });
+        };
+        let mut info = self.server.info().await?;
+        ensure!(
+            identity(&info) == *known,
+            "Redis at {} has restarted, changed its role or migrated keys, so a missing key need \
+             not be a logout",
+            self.server.address.host_port()
+        );
+        let calls = |name: &str| info.number(&format!("cmdstat_{name}")).unwrap_or(0);
+        let flushes = calls("flushall") + calls("flushdb") + calls("swapdb");
+        if let Some(primary) = &mut self.primary {
+            info = primary.info().await?;
         }
-        let answers = self.ask(&commands).await?;
-        for ((name, write), answers) in asked.into_iter().zip(answers.chunks_exact(4)) {
-            let RedisAnswer::List(executed) = &answers[3] else {
-                bail!("Redis refuses to read keys in a transaction: {:?}", answers[3]);
-            };
-            // Otherwise it has ended or changed its type meanwhile. The next pass will see.
-            if let [value, RedisAnswer::Int(left)] = &executed[..]
-                && let Some(value) = write_command(write, value.clone())
-                && *left != -2
-            {
-                let left = u64::try_from(*left).ok().map(Duration::from_millis);
-                keys.push(Key { name, value: Ok(value), left });
-            }
-        }
-        Ok(keys)
+        Ok(Counters {
+            keys,
+            evicted: info.number("evicted_keys"),
+            flushes,
+            commands: info.number("total_commands_processed").unwrap_or(0),
+            evicts_only_expiring: ["volatile", "noeviction"]
+                .iter()
+                .any(|policy| info.text("maxmemory_policy").starts_with(policy)),
+        })
     }
 }
 
-fn text(answer: RedisAnswer) -> Option<Bytes> {
-    if let RedisAnswer::Text(text) = answer { Some(text) } else { None }
+async fn primary_of(replica: &RedisServer, info: &Info, access: &Access) -> Result<RedisServer> {
+    let address =
+        replica.address.beside(info.text("master_host"), info.text("master_port").parse()?);
+    let mut primary = RedisServer::connect(address, access).await?;
+    let its = primary.info().await?;
+    let is_same = its.text("master_replid") == info.text("master_replid");
+    ensure!(is_same && its.text("role") == "master", "another server has answered");
+    Ok(primary)
 }
 
-/// Returns the command that writes what was read.
-fn write_command(command: &'static str, value: RedisAnswer) -> Option<Value> {
-    let mut words = vec![Bytes::from_static(command.as_bytes())];
-    match value {
-        RedisAnswer::Text(text) => words.push(text),
-        RedisAnswer::List(parts) => words.extend(parts.into_iter().filter_map(text)),
-        _ => return None,
-    }
-    if command == "ZADD" {
-        // It wants the score first.
-        words[1..].as_chunks_mut::<2>().0.iter_mut().for_each(|pair| pair.reverse());
-    }
-    (words.len() > 1).then_some(Value { words })
+fn identity(info: &Info) -> String {
+    let primary = if info.text("role") == "slave" { info.text("master_replid") } else { "" };
+    format!("{} {primary} {:?}", info.text("run_id"), info.number("cmdstat_migrate"))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn urls_mean_what_they_mean_to_libraries() {
-        let parse =
-            |url| Address::parse(url).ok().map(|it| (it.host_port, it.tls, it.login, it.db));
-        let login = |words: &[&str]| words.iter().map(ToString::to_string).collect();
-        let one = |host: &str, tls, words, db| Some((host.to_owned(), tls, login(words), db));
-        assert_eq!(parse("redis://localhost"), one("localhost:6379", false, &[], 0));
-        assert_eq!(parse("redis://:p%40ss@a:1/3"), one("a:1", false, &["p@ss"], 3));
-        assert_eq!(parse("rediss://me:it@[::1]:1/"), one("[::1]:1", true, &["me", "it"], 0));
-        for wrong in ["", "localhost:6379", "http://a:1", "redis://a:1/16", "redis://a:1/x"] {
-            assert_eq!(parse(wrong), None, "{wrong}");
-        }
-    }
+async fn slots(server: &mut RedisServer) -> Result<SlotMap> {
+    use RedisAnswer::{Int, List, Nil, Text};
+    let read = |range: &RedisAnswer| {
+        let List(range) = range else { return None };
+        let [Int(first), Int(last), List(primary), ..] = &range[..] else { return None };
+        let (host, port) = match &primary[..] {
+            [Text(host), Int(port), ..] => (String::from_utf8_lossy(host).into_owned(), port),
+            [Nil, Int(port), ..] => (String::new(), port),
+            _ => return None,
+        };
+        Some(((*first, *last), host, u16::try_from(*port).ok()?))
+    };
+    let slots: Option<SlotMap> = match server.ask(&["CLUSTER", "SLOTS"]).await? {
+        List(ranges) => ranges.iter().map(read).collect(),
+        _ => None,
+    };
+    let mut slots = slots.context("Redis sent an unexpected answer to CLUSTER SLOTS")?;
+    slots.sort();
+    let sizes = slots.iter().map(|((first, last), ..)| i128::from(*last) - i128::from(*first) + 1);
+    let served: i128 = sizes.sum();
+    ensure!(
+        served == SLOTS.into(),
+        "the cluster serves {served} of {SLOTS} slots: repair it first"
+    );
+    Ok(slots)
 }

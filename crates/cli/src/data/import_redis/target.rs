@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::bail;
+use bytes::Bytes;
 use jeton_client::{Config, RedisConnection, TenantId};
 use jeton_core::reply::RedisAnswer;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,13 +18,15 @@ pub struct ClusterTarget {
     config: Config,
     tenant: TenantId,
     db: u8,
+    /// How long one attempt may take, and all attempts together.
     patience: Duration,
+    pub outage_max: Duration,
     connection: Option<RedisConnection>,
 }
 
 impl ClusterTarget {
     pub fn new(config: Config, tenant: TenantId, db: u8, patience: Duration) -> Self {
-        Self { config, tenant, db, patience, connection: None }
+        Self { config, tenant, db, patience, outage_max: patience, connection: None }
     }
 
     /// Sends commands until a node has answered all of them. They may be executed more than once.
@@ -31,7 +34,10 @@ impl ClusterTarget {
         &mut self,
         commands: &[Vec<W>],
     ) -> anyhow::Result<Vec<RedisAnswer>> {
-        let until = Instant::now() + self.patience;
+        if commands.is_empty() {
+            return Ok(Vec::new());
+        }
+        let until = Instant::now() + self.outage_max;
         loop {
             let why = match timeout(self.patience, self.try_once(commands)).await {
                 Ok(Ok(answers)) => match answers.iter().find_map(transient_error) {
@@ -49,6 +55,16 @@ impl ClusterTarget {
         }
     }
 
+    /// Sends commands that must answer with numbers.
+    pub async fn numbers(&mut self, commands: &[Vec<Bytes>]) -> anyhow::Result<Vec<u64>> {
+        let number = |answer| match answer {
+            RedisAnswer::Int(number) => Ok(number.unsigned_abs()),
+            RedisAnswer::Error(error) => bail!("the cluster refused the keys: {error}"),
+            other => bail!("the node answered {other:?}"),
+        };
+        self.ask(commands).await?.into_iter().map(number).collect()
+    }
+
     async fn try_once<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
@@ -57,7 +73,10 @@ impl ClusterTarget {
             Some(connection) => connection,
             none => {
                 let mut new = RedisConnection::log_in(&self.config, &self.tenant).await?;
-                new.ask(&[vec!["SELECT".to_owned(), self.db.to_string()]]).await?;
+                let select = [vec!["SELECT".to_owned(), self.db.to_string()]];
+                if let Some(RedisAnswer::Error(error)) = new.ask(&select).await?.pop() {
+                    return Err(std::io::Error::other(error.to_string()));
+                }
                 none.insert(new)
             }
         };

@@ -1,53 +1,82 @@
 //! `jeton token import`: imports refresh tokens from another store, so that their holders can go on
 //! using them.
 //!
+//! ```text
+//!  source ─▶ rows ─▶ columns: what each means ─▶ entry: active or not ─▶ transfer ─▶ report
+//! ```
+//!
+//! The file is read several times, and never kept in memory. Nothing is written before all of it
+//! was checked.
+//!
 //! Each token becomes a family of opaque tokens. The family's id is derived from the token, so a
 //! repeated import finds the existing family. After a file was imported completely, the tenant
 //! stores the file's digest. Importing it again then changes nothing, even if some of its families
 //! were revoked and deleted meanwhile.
 
+use std::io::BufRead;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use jeton_client::{Consistency, Error, KeyDigest, NewRecord, Refusal, Tenant, TenantId, digest};
+use futures::{StreamExt as _, stream};
+use jeton_client::{Consistency, Error, KeyDigest, NewRecord, Refusal, Tenant, UnixMs};
+use jeton_core::level::Level;
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
 
+mod columns;
 mod csv;
+mod dates;
 mod entry;
+mod frameworks;
+mod lines;
+mod names;
+mod report;
 mod rows;
+mod source;
+#[cfg(test)]
+mod tests;
+mod transfer;
+mod values;
 
+use crate::input::connect;
 use crate::input::flags::Connection;
-use crate::input::{connect, secret_args};
 use crate::output::exit::{Exit, Usage};
-use crate::output::refusal::reason;
-use crate::output::{Format, Json, Printout, duration, escape, say};
+use crate::output::{Format, duration, time};
 use crate::runtime::parallel;
-use entry::{Defaults, Entry, RowResult};
-use rows::{Problem, Rows};
+use crate::runtime::progress::Progress;
+use columns::{Choices, Survey};
+use dates::DateOrder;
+use entry::{Reading, RowContent};
+use names::Field;
+use report::{Extent, ImportReport};
+use rows::{Problem, Row, Rows};
+use source::Source;
+use transfer::Transfer;
 
 /// The kind of records that store the digests of imported files.
 const TAKEN: &str = "jeton.import";
-/// How many wrong lines are printed one by one.
-const PRINTED_MAX: usize = 100;
 /// The least time limit for a token, since many others are being sent.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const EXAMPLES: &str = "\
 Examples:
   jeton token import tokens.jsonl --dry-run
-  jeton token import tokens.csv --client web
+  jeton token import tokens.csv --client web --lifetime 30d --column revoked=closed_at
   psql -c \"copy (select …) to stdout csv header\" | jeton token import -
 
 JSON Lines, a JSON array, or CSV with a header. Required, by any of their usual names:
   token or digest     the token's text; or its SHA-256, whole or the first 16 bytes
   subject, client     the user and the OAuth client; --client if all have the same one
 Optional:
-  expires_at          Unix seconds, milliseconds, or RFC 3339; without it: the tenant's maximum
-  issued_at           with --lifetime, instead
+  expires_at          a date and time, Unix seconds or milliseconds; default: the tenant's maximum
+  issued_at           compared with logouts; without expires_at, it needs --lifetime
+  revoked, active, status, …   rows that have ended are left out
   device, attribute.NAME
 
-Invalid lines are reported, and the others imported. You can import a file again: existing families
-stay as they are.";
+A column that may end tokens and is not understood stops the import: --column or --ignore decides.
+Wrong lines are reported, and the others imported. You can import a file again.";
 
 /// The arguments of `jeton token import`.
 #[derive(Debug, Args)]
@@ -59,28 +88,43 @@ pub struct ImportArgs {
     /// The OAuth client for tokens that name none.
     #[arg(long, value_name = "ID")]
     pub client: Option<String>,
-    /// The lifetime of tokens with an issue time but no expiry.
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    /// The lifetime of tokens without an expiry, from their time of issue; or "unlimited".
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
     pub lifetime: Option<Duration>,
+    /// Say what a column means, as in expires_at=good_for. Repeat it for several columns.
+    #[arg(long, value_name = "FIELD=COLUMN", value_parser = parse_column)]
+    pub column: Vec<(Field, String)>,
+    /// Don't read these columns.
+    #[arg(long, value_name = "COLUMN", value_delimiter = ',')]
+    pub ignore: Vec<String>,
+    /// When tokens without a time of issue were issued. Default: before every logout.
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    pub issued_at: Option<UnixMs>,
     /// Treat times without a time zone as UTC.
     #[arg(long)]
     pub utc: bool,
-    /// Import nothing, and print what would be imported.
+    /// How dates like 3/4/2027 are meant, if the file doesn't show it.
+    #[arg(long, value_name = "ORDER")]
+    pub date_order: Option<DateOrder>,
+    /// Import nothing, and print how the file is read and what would be imported.
     #[arg(long)]
     pub dry_run: bool,
     /// Import nothing if any line has an error.
     #[arg(long)]
     pub all_or_nothing: bool,
-    /// Import the file even if it was imported completely before, for example after a restore.
+    /// Import the file even if it was imported completely before.
     #[arg(long)]
     pub again: bool,
 }
 
-/// The result for one token.
-enum ImportResult {
-    Imported,
-    There,
-    Refused(Problem),
+fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    if text == "unlimited" { Ok(Duration::MAX) } else { duration::parse(text) }
+}
+
+fn parse_column(text: &str) -> Result<(Field, String), String> {
+    let named = text.split_once('=').filter(|(_, column)| !column.trim().is_empty());
+    let read = named.and_then(|(field, column)| Some((Field::parse(field)?, column.to_owned())));
+    read.ok_or_else(|| format!("write FIELD=COLUMN, with one of these fields: {}", Field::all()))
 }
 
 /// Runs the command.
@@ -90,178 +134,181 @@ pub async fn run(
     tenant: &str,
     format: Format,
 ) -> anyhow::Result<Exit> {
-    let name = args.file.to_string_lossy();
-    let text = secret_args::file(&name)?;
-    let file = Rows::read(&text).map_err(|why| Usage::error(format!("{name}: {why}")))?;
-    let key = key_of(args, &text);
-    drop(text);
+    let name = args.file.display();
+    let source = Source::open(&args.file);
+    let source = source.map_err(|error| Usage::error(format!("{name} can't be read: {error}")))?;
+    let mut file = ExportFile { args, source };
+    let mut reading = file.survey()?;
 
     let (client, timeout) = (connect::client(connection).await?, connection.timeout);
     let (admin, tenant) = (client.admin(), client.tenant(tenant)?);
     let settings = admin.get_tenant(tenant.id().as_str(), timeout).await?.settings;
-    let defaults = Defaults {
-        client: args.client.clone(),
-        lifetime: args.lifetime,
-        utc: args.utc,
-        tenant: TenantId::clone(tenant.id()),
-        now: admin.status(timeout).await?.clock,
-        lifetime_max: Duration::from_millis(settings.family_lifetime_max.0),
+    let (asked, status) = (Instant::now(), admin.status(timeout).await?);
+    reading.now = status.clock;
+    let mut report = file.check(&reading, reading.now.plus(settings.family_lifetime_max))?;
+    let key = file.key()?;
+    let extent = if args.all_or_nothing && report.wrong > 0 {
+        Extent::Stopped
+    } else if !args.again && report.wrong == 0 && was_imported(&tenant, key, timeout).await? {
+        Extent::Already
+    } else {
+        let transfer = Arc::new(Transfer {
+            tenant: tenant.clone(),
+            is_dry: args.dry_run,
+            knows_issue_times: status.level >= Level::OF_BUDGETS.0,
+            clock: (status.clock, asked),
+            lifetime_max: Duration::from_millis(settings.family_lifetime_max.0),
+            timeout: timeout.max(PATIENCE),
+        });
+        // Ended rows come last, so that they win if the file also shows their token as active.
+        file.send(&reading, &transfer, Pass::Active, &mut report).await?;
+        file.send(&reading, &transfer, Pass::Ended, &mut report).await?;
+        if args.dry_run { Extent::DryRun } else { Extent::Imported }
     };
-    let mut report = ImportReport::default();
-    let entries = report.keep_valid_rows(file, &defaults);
-    if !args.again && was_imported(&tenant, key, timeout).await? {
-        report.there_before = entries.len();
-        let again = "This file was imported before: nothing has changed. --again imports it once \
-                     more.";
-        format.print(&report.printout("ALREADY", Some(again)))?;
-        return Ok(Exit::Ok);
-    }
-    let stop = args.all_or_nothing && !report.problems.is_empty();
-    if args.dry_run || stop {
-        let result = if stop { "STOPPED" } else { "DRY_RUN" };
-        report.would_import = Some(entries.len());
-        return report.print(result, format);
-    }
-    report.import(&tenant, entries, timeout.max(PATIENCE)).await?;
-    if report.problems.is_empty() {
+    if extent == Extent::Imported && report.is_success() {
         let taken = NewRecord::new(TAKEN, key).value(format!("{} tokens", report.imported));
         tenant.put_record(taken, timeout).await?;
     }
-    report.print("IMPORTED", format)
-}
-
-/// Returns the key for a file and the options that affect how it is read.
-fn key_of(args: &ImportArgs, text: &str) -> KeyDigest {
-    let ImportArgs { client, lifetime, utc, .. } = args;
-    digest(format!("{client:?} {lifetime:?} {utc} {text}"))
+    report.print(extent, &reading.columns, format)
 }
 
 async fn was_imported(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> anyhow::Result<bool> {
     match tenant.get_record(TAKEN, key, Consistency::Linearizable, timeout).await {
         Ok(_) => Ok(true),
-        Err(Error::Refused(Refusal::NotFound)) => Ok(false),
+        // A restore ends such records.
+        Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
 
-async fn take(tenant: &Tenant, entry: &Entry, timeout: Duration) -> anyhow::Result<ImportResult> {
-    let line = entry.line;
-    let refused = |why: String| Ok(ImportResult::Refused(Problem { line, why }));
-    match tenant.import_opaque_family(entry.family.clone(), entry.digest, timeout).await {
-        Ok(_) => Ok(ImportResult::Imported),
-        Err(Error::Refused(Refusal::AlreadyExists | Refusal::DigestInUse)) => {
-            Ok(ImportResult::There)
-        }
-        Err(Error::Refused(refusal)) => {
-            let message = jeton_wire::refusal::message(&refusal);
-            refused(format!("it is refused ({}): {message}", reason(&refusal)))
-        }
-        Err(error @ Error::InvalidArgument { .. }) => refused(error.to_string()),
-        Err(error) => Err(anyhow::Error::new(error)
-            .context("some entries were not imported: run the command again to import the rest")),
+/// The rows that are sent together.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Active,
+    Ended,
+}
+
+/// The file, and the flags that say how to read it.
+struct ExportFile<'a> {
+    args: &'a ImportArgs,
+    source: Source,
+}
+
+impl ImportArgs {
+    fn choices(&self) -> Choices<'_> {
+        Choices { columns: &self.column, ignored: &self.ignore }
+    }
+
+    /// An error about the whole file.
+    fn refuse(&self, why: impl std::fmt::Display) -> anyhow::Error {
+        Usage::error(format!("{}: {why}", self.file.display()))
     }
 }
 
-/// The result for a file.
-#[derive(Debug, Default)]
-struct ImportReport {
-    imported: usize,
-    would_import: Option<usize>,
-    there_before: usize,
-    expired: usize,
-    /// How many of the good tokens end sooner than requested, because of the tenant's limit.
-    shortened: usize,
-    problems: Vec<Problem>,
-    /// Columns and members that have no meaning here.
-    not_taken: Vec<String>,
-}
-
-impl ImportReport {
-    /// Returns the good rows, and records the others.
-    fn keep_valid_rows(&mut self, file: Rows, defaults: &Defaults) -> Vec<Entry> {
-        self.not_taken = file.unknown.into_iter().collect();
-        let mut entries = Vec::with_capacity(file.rows.len());
-        for row in file.rows {
-            let judged = row.and_then(|row| {
-                let line = row.line;
-                defaults.check_row(&row).map_err(|why| Problem { line, why })
-            });
-            match judged {
-                Ok(RowResult::Good(entry)) => entries.push(*entry),
-                Ok(RowResult::Expired) => self.expired += 1,
-                Err(problem) => self.problems.push(problem),
-            }
-        }
-        self.shortened = entries.iter().filter(|entry| entry.shortened).count();
-        entries
-    }
-
-    async fn import(
+impl ExportFile<'_> {
+    fn rows(
         &mut self,
-        tenant: &Tenant,
-        entries: Vec<Entry>,
-        timeout: Duration,
-    ) -> anyhow::Result<()> {
-        let count = u32::try_from(entries.len())
-            .map_err(|_| Usage::error("the file has too many lines: split it"))?;
-        let (tenant, entries) = (tenant.clone(), std::sync::Arc::new(entries));
-        let one = move |place: u32| {
-            let (tenant, entries) = (tenant.clone(), std::sync::Arc::clone(&entries));
-            async move { take(&tenant, &entries[place as usize], timeout).await }
+    ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<Result<Row, Problem>>>> {
+        let args = self.args;
+        let rows = Rows::open(self.source.read()?, &|names| args.choices().is_header(names));
+        Ok(rows.map_err(|why| args.refuse(why))?.map(|row| row.map_err(|why| args.refuse(why))))
+    }
+
+    /// Finds out what the columns mean.
+    fn survey(&mut self) -> anyhow::Result<Reading> {
+        let (args, mut survey) = (self.args, Survey::default());
+        for row in self.rows()? {
+            if let Ok(row) = row? {
+                survey.add(&row, &args.choices()).map_err(|why| args.refuse(why))?;
+            }
+        }
+        let reading = Reading {
+            columns: survey.decide(&args.choices()).map_err(|why| args.refuse(why))?,
+            client: args.client.clone(),
+            lifetime: args.lifetime,
+            issued_at: args.issued_at,
+            utc: args.utc,
+            date_order: args.date_order,
+            now: time::now(),
         };
-        for taken in parallel::each("importing tokens", count, parallel::MANY, None, one).await? {
-            match taken {
-                ImportResult::Imported => self.imported += 1,
-                ImportResult::There => self.there_before += 1,
-                ImportResult::Refused(problem) => self.problems.push(problem),
-            }
-        }
-        self.problems.sort_by_key(|problem| problem.line);
-        Ok(())
+        reading.check_lifetime().map_err(|why| args.refuse(why))?;
+        Ok(reading)
     }
 
-    /// Prints the report. Errors in single lines go to standard error first.
-    fn print(self, result: &'static str, format: Format) -> anyhow::Result<Exit> {
-        if format == Format::Table {
-            for Problem { line, why } in self.problems.iter().take(PRINTED_MAX) {
-                say(&escape::line(&format!("line {line}: {why}")));
+    /// Counts the rows. No family may last beyond `end_max`.
+    fn check(&mut self, reading: &Reading, end_max: UnixMs) -> anyhow::Result<ImportReport> {
+        let mut report = ImportReport::default();
+        for row in self.rows()? {
+            let (line, content) = match row? {
+                Ok(row) => (row.line, reading.read(&row)),
+                Err(Problem { line, why }) => (line, Err(why)),
+            };
+            if let Ok(RowContent::Active(entry)) = &content {
+                report.shortened += usize::from(entry.expires_at.is_some_and(|end| end > end_max));
             }
-            if let Some(more @ 1..) = self.problems.len().checked_sub(PRINTED_MAX) {
-                say(&format!("… and {more} more: -o json lists all"));
-            }
+            report.add_row(line, content.as_ref().map_err(String::clone));
         }
-        let exit = if self.problems.is_empty() { Exit::Ok } else { Exit::Refused };
-        format.print(&self.printout(result, None))?;
-        Ok(exit)
+        Ok(report)
     }
 
-    fn printout(self, result: &'static str, note: Option<&str>) -> Printout {
-        let counts = [
-            ("would be imported", self.would_import),
-            ("imported", self.would_import.is_none().then_some(self.imported)),
-            ("there before", Some(self.there_before)),
-            ("expired", Some(self.expired)),
-            ("wrong", Some(self.problems.len())),
-        ];
-        let shortened = (self.shortened > 0).then_some(self.shortened);
-        let not_taken = (!self.not_taken.is_empty()).then(|| self.not_taken.join(", "));
-        let problem =
-            |it: Problem| Printout::default().json("line", it.line).json("reason", it.why);
-        Printout::result(result)
-            .rows(counts.into_iter().filter_map(|(name, it)| Some((name, it?.to_string()))))
-            .notes(note)
-            .notes(shortened.map(|count| {
-                format!(
-                    "{count} expire earlier than in the file: at the tenant's maximum lifetime."
-                )
-            }))
-            .notes(not_taken.map(|names| format!("Not imported: {names}")))
-            .json("imported", self.imported)
-            .json_if("would_import", self.would_import)
-            .json("there_before", self.there_before)
-            .json("expired", self.expired)
-            .json("shortened", self.shortened)
-            .json("problems", self.problems.into_iter().map(problem).collect::<Json>())
-            .json("not_taken", self.not_taken)
+    /// Returns the key for the file and the flags that affect how it is read.
+    fn key(&mut self) -> anyhow::Result<KeyDigest> {
+        let ImportArgs { client, lifetime, utc, column, ignore, issued_at, date_order, .. } =
+            self.args;
+        let mut hash = Sha256::new_with_prefix(format!("{client:?} {lifetime:?} {utc} "));
+        // Without these flags, the key is that of earlier releases.
+        if !column.is_empty() || !ignore.is_empty() || issued_at.is_some() || date_order.is_some() {
+            hash.update(format!("{column:?} {ignore:?} {issued_at:?} {date_order:?} "));
+        }
+        let mut text = self.source.read()?;
+        while let bytes @ [_, ..] = text.fill_buf()? {
+            hash.update(bytes);
+            let count = bytes.len();
+            text.consume(count);
+        }
+        Ok(KeyDigest(*hash.finalize().first_chunk().expect("a SHA-256 has 32 bytes")))
+    }
+
+    /// Sends some of the rows to the cluster, many at a time.
+    async fn send(
+        &mut self,
+        reading: &Reading,
+        transfer: &Arc<Transfer>,
+        pass: Pass,
+        report: &mut ImportReport,
+    ) -> anyhow::Result<()> {
+        let (count, doing) = match pass {
+            Pass::Active if transfer.is_dry => (report.active, "checking tokens"),
+            Pass::Active => (report.active, "importing tokens"),
+            Pass::Ended => (report.ending, "checking ended tokens"),
+        };
+        if count == 0 {
+            return Ok(());
+        }
+        let progress = Progress::new(u32::try_from(count).unwrap_or(u32::MAX), None);
+        let rows = self.rows()?.filter_map(|row| {
+            let read = |row: Row| Some((row.line, reading.read(&row).ok()?));
+            row.map(|row| row.ok().and_then(read)).transpose()
+        });
+        let rows = rows.filter(|row| match row {
+            Ok((_, RowContent::Active(_))) => pass == Pass::Active,
+            Ok((_, RowContent::LeftOut(_, digest))) => pass == Pass::Ended && digest.is_some(),
+            Err(_) => true,
+        });
+        let tasks = rows.map(|row| tokio::spawn(Arc::clone(transfer).send_row(row)));
+        let mut answers = stream::iter(tasks).buffer_unordered(parallel::MANY as usize);
+        let all = async {
+            while let Some(answer) = answers.next().await {
+                if let (line, Some(outcome)) = answer?? {
+                    report.add_outcome(line, outcome);
+                }
+                progress.done();
+            }
+            Ok(())
+        };
+        tokio::select! {
+            all = all => all,
+            never = progress.print(doing) => match never {},
+        }
     }
 }

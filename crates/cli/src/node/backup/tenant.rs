@@ -118,7 +118,8 @@ impl Selection {
                 Ok(found) if found.value.consumed_at.is_some() => Ok(Outcome::Ended),
                 Ok(_) if self.replace => Ok(Outcome::Replaced),
                 Ok(_) => Ok(Outcome::There),
-                // Kinds that count misses refuse this read, so any of their records may return.
+                Err(error @ Error::Refused(Refusal::TenantUnknown)) => Err(error),
+                // It is missing or has ended. Kinds that count misses refuse the read itself.
                 Err(Error::Refused(_) | Error::InvalidArgument { .. }) => Ok(Outcome::Restored),
                 Err(error) => Err(error),
             };

@@ -2,92 +2,103 @@
 //! semicolons or tabs, quoted cells that span several lines, lines above the header, and empty
 //! lines.
 
-/// The cells of a row, and the line in which it begins.
+use std::io::BufRead;
+
+use super::lines::{BYTES_MAX, Lines};
+
+/// A row of a table.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Cells {
+    /// The line in which it begins.
     pub line: usize,
     pub cells: Vec<String>,
+    /// Whether a line break follows it.
+    pub is_closed: bool,
 }
 
-/// Returns the separator that this header most likely uses.
-pub fn separator(header: &str) -> char {
-    let count = |separator: &char| header.chars().filter(|c| c == separator).count();
-    let separators = [',', ';', '\t', '|'];
-    // If there is none at all, this returns the comma.
-    separators.into_iter().rev().max_by_key(count).unwrap_or(',')
-}
-
-/// Returns all rows that are not empty. The error is the line of a quote that is never closed.
-pub fn rows(text: &str, separator: char) -> Result<Vec<Cells>, usize> {
-    let mut rows = Vec::new();
-    let (mut line, mut row) = (1, Cells { line: 1, cells: Vec::new() });
-    let (mut cell, mut quoted_since) = (String::new(), None);
-    let mut characters = text.chars().peekable();
-    while let Some(character) = characters.next() {
-        if character == '\n' {
-            line += 1;
-        }
-        match (quoted_since, character) {
-            (Some(_), '"') if characters.next_if_eq(&'"').is_some() => cell.push('"'),
-            (Some(_), '"') => quoted_since = None,
-            (Some(_), other) => cell.push(other),
-            (None, '"') if cell.trim().is_empty() => {
-                cell.clear();
-                quoted_since = Some(line);
-            }
-            (None, '\r') if characters.peek() == Some(&'\n') => {}
-            (None, '\n') => {
-                row.cells.push(std::mem::take(&mut cell));
-                let done = std::mem::replace(&mut row, Cells { line, cells: Vec::new() });
-                rows.extend(done.unless_blank());
-            }
-            (None, other) if other == separator => row.cells.push(std::mem::take(&mut cell)),
-            (None, other) => cell.push(other),
+/// Skips to the first line whose names `is_header` accepts. Returns its separator and its names.
+pub fn header(
+    lines: &mut Lines<impl BufRead>,
+    is_header: &dyn Fn(&[String]) -> bool,
+) -> Result<Option<(char, Vec<String>)>, String> {
+    while let Some(line) = lines.next_line()? {
+        let count = |separator: &char| line.matches(*separator).count();
+        // If there is none at all, this returns the comma.
+        let separator = ['|', '\t', ';', ','].into_iter().max_by_key(count).unwrap_or(',');
+        let mut row = OpenRow::default();
+        row.add(&line, separator);
+        let names: Vec<String> = row.close().iter().map(|name| name.trim().to_owned()).collect();
+        if is_header(&names) {
+            return Ok(Some((separator, names)));
         }
     }
-    if let Some(line) = quoted_since {
-        return Err(line);
-    }
-    row.cells.push(cell);
-    rows.extend(row.unless_blank());
-    Ok(rows)
+    Ok(None)
 }
 
-impl Cells {
-    fn unless_blank(self) -> Option<Self> {
-        self.cells.iter().any(|cell| !cell.trim().is_empty()).then_some(self)
+/// Returns the next row that has a content.
+pub fn next_row(lines: &mut Lines<impl BufRead>, separator: char) -> Result<Option<Cells>, String> {
+    let (mut row, mut line, mut bytes) = (OpenRow::default(), lines.number, 0);
+    while let Some(text) = lines.next_line()? {
+        row.add(&text, separator);
+        bytes += text.len();
+        if row.is_quoted && bytes > BYTES_MAX {
+            break;
+        }
+        if !row.is_quoted {
+            let cells = std::mem::take(&mut row).close();
+            if !is_decoration(&cells) {
+                return Ok(Some(Cells { line, cells, is_closed: text.ends_with('\n') }));
+            }
+            (line, bytes) = (lines.number, 0);
+        }
+    }
+    match row.is_quoted {
+        true => Err(format!("the quotation mark in line {line} is never closed")),
+        false => Ok(None),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Whether a row is empty, or one of the rules and footers that `psql` and `mysql` print.
+fn is_decoration(cells: &[String]) -> bool {
+    let is_rule = |cell: &String| cell.chars().all(|c| c.is_whitespace() || "-+".contains(c));
+    let is_count = |cell: &str| {
+        let count = cell.strip_prefix('(').and_then(|rest| rest.split_once(" row"));
+        count.is_some_and(|(count, _)| count.parse::<u64>().is_ok())
+    };
+    cells.iter().all(is_rule) || matches!(cells, [only] if is_count(only))
+}
 
-    fn read(text: &str) -> Vec<(usize, Vec<String>)> {
-        let rows = rows(text, separator(text.lines().next().unwrap_or_default())).unwrap();
-        rows.into_iter().map(|row| (row.line, row.cells)).collect()
+/// A row whose lines are still being read.
+#[derive(Default)]
+struct OpenRow {
+    cells: Vec<String>,
+    cell: String,
+    is_quoted: bool,
+}
+
+impl OpenRow {
+    fn add(&mut self, line: &str, separator: char) {
+        let mut characters = line.chars().peekable();
+        while let Some(character) = characters.next() {
+            match (self.is_quoted, character) {
+                (true, '"') if characters.next_if_eq(&'"').is_some() => self.cell.push('"'),
+                (true, '"') => self.is_quoted = false,
+                (true, other) => self.cell.push(other),
+                (false, '"') if self.cell.trim_end().is_empty() => {
+                    self.cell.clear();
+                    self.is_quoted = true;
+                }
+                (false, '\n') => {}
+                (false, other) if other == separator => {
+                    self.cells.push(std::mem::take(&mut self.cell));
+                }
+                (false, other) => self.cell.push(other),
+            }
+        }
     }
 
-    #[test]
-    fn cells_are_read_as_they_were_written() {
-        let text = "a,b\r\n\"x, \"\"y\"\"\nz\", 2 \r\n\r\n,,\r\n3,\"4\"";
-        let rows = read(text);
-        let found: Vec<(usize, Vec<&str>)> = rows
-            .iter()
-            .map(|(line, cells)| (*line, cells.iter().map(String::as_str).collect()))
-            .collect();
-        assert_eq!(
-            found,
-            [(1, vec!["a", "b"]), (2, vec!["x, \"y\"\nz", " 2 "]), (6, vec!["3", "4"])]
-        );
-        assert_eq!(read("a;b\n1;2")[1].1, ["1", "2"]);
-        assert_eq!(read("a\tb\n1\t2")[1].1, ["1", "2"]);
-        assert_eq!(read("a\n1")[1].1, ["1"]);
-        assert!(read("").is_empty());
-    }
-
-    #[test]
-    fn a_quote_that_is_never_closed_is_found() {
-        assert_eq!(rows("a,b\n1,\"2\n3,4\n", ','), Err(2));
+    fn close(mut self) -> Vec<String> {
+        self.cells.push(self.cell);
+        self.cells
     }
 }

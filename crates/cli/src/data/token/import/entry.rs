@@ -1,270 +1,306 @@
-//! Converts a row into the family that it becomes.
+//! Converts a row into the family that it becomes, or says why it doesn't.
 
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
-use jeton_client::{FamilyId, NewFamily, OpaqueDigest, OpaqueToken, TenantId, UnixMs};
-use jeton_core::text::hex;
-use sha2::{Digest as _, Sha256};
+use jeton_client::{ClientId, DeviceId, OPAQUE_BYTES_MIN, OpaqueDigest, SubjectId, UnixMs};
+use jeton_core::ids::{DurationMs, millis};
 
-use super::rows::{Field, Row};
-use crate::input::secret_args::bare_token;
-use crate::output::time;
+use super::columns::Columns;
+use super::dates::{self, DateOrder, FileTime, NEVER};
+use super::frameworks::Quirk;
+use super::names::Field;
+use super::rows::Row;
+use super::values::{self, LeftOut};
 
-/// Values for what rows don't contain.
-#[derive(Debug, Clone)]
-pub struct Defaults {
+/// How far a time zone is from UTC at most.
+const ZONE_MAX: DurationMs = DurationMs::from_secs(14 * 60 * 60);
+/// How far the old store's clock may be ahead.
+const AHEAD_MAX: DurationMs = DurationMs::from_secs(5 * 60);
+
+/// How the rows of one file are read.
+pub struct Reading {
+    pub columns: Columns,
+    /// For rows that name none.
     pub client: Option<String>,
-    /// For tokens with an issue time but no expiry.
+    /// For tokens without an expiry.
     pub lifetime: Option<Duration>,
+    /// For tokens without an issue time.
+    pub issued_at: Option<UnixMs>,
     /// Whether times without a time zone are UTC.
     pub utc: bool,
-    pub tenant: TenantId,
-    /// The cluster's clock.
+    pub date_order: Option<DateOrder>,
+    /// The cluster's clock when the command began.
     pub now: UnixMs,
-    /// The longest lifetime that the tenant allows.
-    pub lifetime_max: Duration,
 }
 
 /// A token to import.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    pub line: usize,
     pub digest: OpaqueDigest,
-    pub family: NewFamily,
-    /// Whether the family ends sooner than requested, because of the tenant's limit.
-    pub shortened: bool,
+    pub subject: SubjectId,
+    pub client: ClientId,
+    pub device: Option<DeviceId>,
+    pub attributes: Vec<(String, String)>,
+    /// The earliest time at which it may have been issued, if known.
+    pub issued_at: Option<UnixMs>,
+    /// `None`: it has no end of its own.
+    pub expires_at: Option<UnixMs>,
 }
 
-/// The result for a row.
+/// What a row says.
 #[derive(Debug)]
-pub enum RowResult {
-    Good(Box<Entry>),
-    /// The token has already expired.
-    Expired,
+pub enum RowContent {
+    Active(Box<Entry>),
+    /// With the digest of a token that an earlier export may have shown as active.
+    LeftOut(LeftOut, Option<OpaqueDigest>),
 }
 
-impl Defaults {
-    /// Checks a row. An error message never contains the token.
-    pub fn check_row(&self, row: &Row) -> Result<RowResult, String> {
-        let value = |field: Field| row.values.get(&field).map(String::as_str);
-        let digest = digest(value(Field::Token), value(Field::Digest))?;
-        let subject = value(Field::Subject).ok_or("it names no subject")?;
-        if is_shortened_number(subject) {
+/// A cell with a meaning.
+#[derive(Clone, Copy)]
+struct Cell<'a> {
+    column: &'a str,
+    field: &'a Field,
+    value: &'a str,
+}
+
+impl Reading {
+    /// Checks that the file says when its tokens expire, if it knows times at all.
+    pub fn check_lifetime(&self) -> Result<(), String> {
+        let issued = self.columns.fields.iter().find(|(_, field)| **field == Field::IssuedAt);
+        let is_known = self.columns.has_expiry() || self.columns.has(&Field::Lifetime);
+        match issued {
+            Some((column, _)) if !is_known && self.lifetime.is_none() => Err(format!(
+                "its column \"{column}\" says when tokens were issued, but none says when they \
+                 expire. Add their lifetime in the old server, as in --lifetime 30d, or --lifetime \
+                 unlimited"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads a row. An error never contains the token.
+    pub fn read(&self, row: &Row) -> Result<RowContent, String> {
+        let cells = row.cells.iter().filter_map(|(column, value)| {
+            Some(Cell { column, field: self.columns.fields.get(column)?, value })
+        });
+        let cells: Vec<Cell<'_>> = cells.collect();
+        if row.is_open && row.cells.last().is_some_and(|it| self.columns.fields.contains_key(&it.0))
+        {
+            return Err("the file ends before its last value: if it is not cut off, add a line \
+                        break at its end"
+                .to_owned());
+        }
+        let digest = self.digest(&cells);
+        if cells.iter().any(|it| *it.field == Field::Type && values::is_other_type(it.value))
+            || self.columns.has_access_tokens && matches!(digest, Ok(None))
+        {
+            return Ok(RowContent::LeftOut(LeftOut::NoRefreshToken, None));
+        }
+        let end = match self.end_by_state(&cells)? {
+            Err(why) => return Ok(RowContent::LeftOut(why, digest.ok().flatten())),
+            Ok(end) => end,
+        };
+        let issued_at = self.issued_at(&cells)?;
+        let mut entry =
+            self.entry(&cells, digest?.ok_or("it has neither a token nor a digest")?)?;
+        let end = end.min(self.expires_at(&cells, issued_at)?);
+        if end <= self.now {
+            // A mistyped `--lifetime` must not end what was imported before.
+            let is_stated =
+                self.lifetime.is_none() || filled(&cells, &Field::ExpiresAt).count() > 0;
+            return Ok(RowContent::LeftOut(LeftOut::Expired, is_stated.then_some(entry.digest)));
+        }
+        entry.expires_at = Some(end).filter(|end| *end != NEVER);
+        entry.issued_at = issued_at.map(|(_, at)| self.earliest(at));
+        Ok(RowContent::Active(Box::new(entry)))
+    }
+
+    fn digest(&self, cells: &[Cell<'_>]) -> Result<Option<OpaqueDigest>, String> {
+        let is_blob = self.columns.has_quirk(Quirk::Blobs);
+        match only(cells, &Field::Token)? {
+            Some(token) => values::of_token(&values::blob(token, is_blob)).map(Some),
+            None => only(cells, &Field::Digest)?.map(values::of_hash).transpose(),
+        }
+    }
+
+    /// The entry without its times.
+    fn entry(&self, cells: &[Cell<'_>], digest: OpaqueDigest) -> Result<Entry, String> {
+        let subject = only(cells, &Field::Subject)?;
+        let subject =
+            subject.ok_or("it names no subject: add a column, or --column subject=NAME")?;
+        let client = only(cells, &Field::Client)?.or(self.client.as_deref());
+        let client = client.ok_or("it names no client: add a column, or give --client")?;
+        if [subject, client].into_iter().any(values::is_mangled_number) {
             return Err(
-                "its subject is a number that a spreadsheet has rounded: export that column as text"
+                "its subject or client is a number that a spreadsheet or pandas has turned \
+                        into a fraction: export that column as text"
                     .to_owned(),
             );
         }
-        let client = value(Field::Client).or(self.client.as_deref());
-        let client = client.ok_or("it names no client: add a column, or give --client")?;
-        let mut family = NewFamily::new(subject, client).family(self.id_of(digest));
-        if let Some(device) = value(Field::Device) {
-            family = family.device(device);
-        }
-        for (field, value) in &row.values {
+        let device = only(cells, &Field::Device)?.map(DeviceId::new).transpose();
+        let mut attributes = Vec::new();
+        for Cell { field, .. } in cells {
             if let Field::Attribute(name) = field {
-                family = family.attribute(name, value);
+                attributes.extend(only(cells, field)?.map(|it| (name.clone(), it.to_owned())));
             }
         }
-        let mut shortened = false;
-        if let Some(ends) = self.ends(value(Field::ExpiresAt), value(Field::IssuedAt))? {
-            let Some(left) = ends.0.checked_sub(self.now.0).filter(|left| *left > 0) else {
-                return Ok(RowResult::Expired);
+        Ok(Entry {
+            digest,
+            subject: SubjectId::new(subject).map_err(|error| format!("its subject: {error}"))?,
+            client: ClientId::new(client).map_err(|error| format!("its client: {error}"))?,
+            device: device.map_err(|error| format!("its device: {error}"))?,
+            attributes,
+            issued_at: None,
+            expires_at: None,
+        })
+    }
+
+    /// Returns when the columns of state end the token, or why it has ended already.
+    fn end_by_state(&self, cells: &[Cell<'_>]) -> Result<Result<UnixMs, LeftOut>, String> {
+        let states = cells.iter().filter(|it| it.field.is_state()).map(|it| self.state(*it));
+        let states: Vec<_> = states.collect();
+        // A column that ends the token is enough, even if another one is not understood.
+        for why in [LeftOut::Revoked, LeftOut::Expired] {
+            if states.contains(&Ok(Err(why))) {
+                return Ok(Err(why));
+            }
+        }
+        let ends = states.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(Ok(ends.into_iter().flatten().min().unwrap_or(NEVER)))
+    }
+
+    fn state(&self, cell: Cell<'_>) -> Result<Result<UnixMs, LeftOut>, String> {
+        let Cell { column, field, value } = cell;
+        let ended = if *field == Field::Expired { LeftOut::Expired } else { LeftOut::Revoked };
+        let unknown = |hint: &str| {
+            // A short value can't be a token.
+            let value = if value.len() < OPAQUE_BYTES_MIN {
+                format!("\"{value}\"")
+            } else {
+                "a text".into()
             };
-            let left = Duration::from_millis(left);
-            shortened = left > self.lifetime_max;
-            family = family.lifetime(left.min(self.lifetime_max));
-        }
-        Ok(RowResult::Good(Box::new(Entry { line: row.line, digest, family, shortened })))
-    }
-
-    /// Returns when the token expires, if the row contains that.
-    fn ends(&self, ends: Option<&str>, issued: Option<&str>) -> Result<Option<UnixMs>, String> {
-        if let Some(ends) = ends {
-            return self
-                .parse_time(ends)
-                .map(Some)
-                .map_err(|why| format!("when it expires: {why}"));
-        }
-        let (Some(issued), Some(lifetime)) = (issued, self.lifetime) else { return Ok(None) };
-        let issued = self.parse_time(issued).map_err(|why| format!("when it was issued: {why}"))?;
-        let lifetime = jeton_core::ids::millis(lifetime);
-        Ok(Some(UnixMs(issued.0.saturating_add(lifetime))))
-    }
-
-    fn parse_time(&self, text: &str) -> Result<UnixMs, String> {
-        // Some programs write seconds with a fraction.
-        let whole = text.split_once('.').filter(|(number, fraction)| {
-            let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-            digits(number) && digits(fraction)
-        });
-        let text = whole.map_or(text, |(number, _)| number);
-        if text == "0" {
-            return Err("0 means 1970: leave it empty if it never expires".to_owned());
-        }
-        time::parse(text).or_else(|wrong| {
-            let utc = time::parse(&format!("{text}Z"));
-            match utc {
-                Ok(utc) if self.utc => Ok(utc),
-                Ok(_) => Err("it has no time zone: add --utc if it is in UTC".to_owned()),
-                Err(_) => Err(wrong),
-            }
-        })
-    }
-
-    /// Derives the family's id from the token, so that a second import finds the family of the
-    /// first.
-    fn id_of(&self, digest: OpaqueDigest) -> FamilyId {
-        let hash = Sha256::new()
-            .chain_update("jeton/import/1")
-            .chain_update(self.tenant.as_str())
-            .chain_update([0])
-            .chain_update(digest.expose())
-            .finalize();
-        let mut id = [0; 16];
-        id.copy_from_slice(&hash[..16]);
-        FamilyId(id)
-    }
-}
-
-fn digest(token: Option<&str>, hash: Option<&str>) -> Result<OpaqueDigest, String> {
-    match (token, hash) {
-        (Some(token), _) => {
-            let token = bare_token(token);
-            if token.contains(char::is_whitespace) {
-                return Err("its token contains a space or a line break".to_owned());
-            }
-            let token = OpaqueToken::new(token).map_err(|error| error.to_string())?;
-            Ok(OpaqueDigest::from(&token))
-        }
-        (None, Some(hash)) => first_of_hash(hash).ok_or_else(|| {
-            "its digest is no SHA-256: 64 hexadecimal digits or 44 characters of base64, or of its \
-             first 16 bytes 32 or 24"
-                .to_owned()
-        }),
-        (None, None) => Err("it has neither a token nor a digest".to_owned()),
-    }
-}
-
-/// Returns the first 16 bytes of a SHA-256, which may be written completely or only up to there.
-fn first_of_hash(text: &str) -> Option<OpaqueDigest> {
-    let text = text.trim_start_matches("sha256:").trim_start_matches("\\x");
-    let bytes = match text.len() {
-        64 | 32 => hex::decode(text)?,
-        _ => of_base64(text.trim_end_matches('='))?,
-    };
-    let whole = bytes.len() == 32 || bytes.len() == 16;
-    let first = bytes.first_chunk::<16>().filter(|_| whole)?;
-    Some(OpaqueDigest::new(*first))
-}
-
-/// Decodes either base64 alphabet (RFC 4648 §4 and §5), without padding.
-fn of_base64(text: &str) -> Option<Vec<u8>> {
-    STANDARD_NO_PAD.decode(text.replace('-', "+").replace('_', "/")).ok()
-}
-
-/// Returns whether a text is a number that a spreadsheet has shortened, like `1.23457E+15`.
-fn is_shortened_number(text: &str) -> bool {
-    let Some((number, power)) = text.split_once(['E', 'e']) else { return false };
-    let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let (whole, fraction) = number.split_once(['.', ',']).unwrap_or((number, "0"));
-    power.strip_prefix('+').is_some_and(digits) && digits(whole) && digits(fraction)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TOKEN: &str = "tGzv3JOkF0XG5Qx2TlKWIA";
-    const NOW: u64 = 1_800_000_000_000;
-
-    fn defaults() -> Defaults {
-        Defaults {
-            client: None,
-            lifetime: None,
-            utc: false,
-            tenant: TenantId::new("acme").unwrap(),
-            now: UnixMs(NOW),
-            lifetime_max: Duration::from_secs(400 * 86_400),
-        }
-    }
-
-    fn row(values: &[(Field, &str)]) -> Row {
-        let values = values.iter().map(|(field, value)| (field.clone(), (*value).to_owned()));
-        Row { line: 1, values: values.collect() }
-    }
-
-    fn judged(defaults: &Defaults, more: &[(Field, &str)]) -> Result<Option<Box<Entry>>, String> {
-        let who = [(Field::Subject, "alice"), (Field::Client, "web")];
-        defaults.check_row(&row(&[&who, more].concat())).map(|judged| match judged {
-            RowResult::Good(entry) => Some(entry),
-            RowResult::Expired => None,
-        })
-    }
-
-    #[test]
-    fn a_token_and_its_hash_are_the_same_however_that_is_written() {
-        let hash = Sha256::digest(TOKEN);
-        let hexadecimal: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
-        let token = judged(&defaults(), &[(Field::Token, TOKEN)]).unwrap().unwrap();
-        // Made by `printf %s TOKEN | openssl dgst -sha256 -binary | base64`.
-        for written in [
-            hexadecimal.clone(),
-            hexadecimal.to_uppercase(),
-            hexadecimal[..32].to_owned(),
-            format!("\\x{hexadecimal}"),
-            "AM9MeB3DcAP3x919TJpu8eD0xi2aKRqovDmHdOP+/TI=".to_owned(),
-        ] {
-            let entry = judged(&defaults(), &[(Field::Digest, &written)]).unwrap().unwrap();
-            assert_eq!(entry.digest, token.digest, "{written}");
-        }
-        for wrong in ["", "12", &hexadecimal[..40], &"g".repeat(64)] {
-            assert!(judged(&defaults(), &[(Field::Digest, wrong)]).is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn the_rest_of_a_life_is_taken_over() {
-        let ends = |defaults: &Defaults, field, text| {
-            judged(defaults, &[(Field::Token, TOKEN), (field, text)])
+            format!("\"{column}\" contains {value}, which is not understood: {hint}")
         };
-        let mut it = defaults();
-        for soon in ["1800000001", "1800000001000", "1800000001.75", "2027-01-15T08:00:01Z"] {
-            assert!(!ends(&it, Field::ExpiresAt, soon).unwrap().unwrap().shortened, "{soon}");
-        }
-        assert!(ends(&it, Field::ExpiresAt, "1799999999").unwrap().is_none(), "expired");
-        assert!(ends(&it, Field::ExpiresAt, "2030-01-01T00:00:00Z").unwrap().unwrap().shortened);
-        for (text, words) in [
-            ("2027-02-15 08:00:00", "--utc"),
-            ("0", "1970"),
-            ("15.02.27", "RFC"),
-            ("soon", "write"),
-        ] {
-            let why = ends(&it, Field::ExpiresAt, text).unwrap_err();
-            assert!(why.contains(words) || words == "RFC", "{text}: {why}");
-        }
-        it.utc = true;
-        assert!(ends(&it, Field::ExpiresAt, "2027-02-15 08:00:00").unwrap().is_some());
-        it.lifetime = Some(Duration::from_secs(10));
-        assert!(ends(&it, Field::IssuedAt, "1799999995").unwrap().is_some());
-        assert!(ends(&it, Field::IssuedAt, "1799999985").unwrap().is_none(), "expired");
+        let has_ended = match (field, values::truth(value)) {
+            (Field::Active, truth) => !truth.ok_or_else(|| unknown("write true or false"))?,
+            (Field::Status, _) => {
+                let hint = format!(
+                    "write active or revoked. If 1 means active, add --column active={column}. If \
+                     the column is about something else, add --ignore {column}"
+                );
+                let status = values::status(value).ok_or_else(|| unknown(&hint))?;
+                return Ok(status.map_or(Ok(NEVER), Err));
+            }
+            (Field::Type, _) => false,
+            (Field::Required, _) => value.is_empty(),
+            (_, Some(truth)) => truth,
+            _ if values::is_no_time(value) => false,
+            (Field::ReplacedBy, _) => true,
+            (Field::Expired, _) => return self.time(cell).map(Ok),
+            _ => match dates::parse(value, self.order()) {
+                // Some servers set a revocation ahead. A time zone can't make it seem so.
+                Ok(FileTime::Exact(at) | FileTime::Local(at)) if at > self.now.plus(ZONE_MAX) => {
+                    return self.time(cell).map(Ok);
+                }
+                read if read.is_ok() || dates::is_date(value) => true,
+                _ => {
+                    return Err(unknown(
+                        "write true, false or a time from 2001 on, or leave it empty",
+                    ));
+                }
+            },
+        };
+        Ok(if has_ended { Err(ended) } else { Ok(NEVER) })
     }
 
-    #[test]
-    fn missing_or_mangled_values_are_named_without_the_token() {
-        let it = defaults();
-        for (values, words) in [
-            (vec![(Field::Subject, "a"), (Field::Client, "b")], "neither a token nor a digest"),
-            (vec![(Field::Token, TOKEN), (Field::Client, "b")], "no subject"),
-            (vec![(Field::Token, TOKEN), (Field::Subject, "a")], "--client"),
-            (vec![(Field::Token, TOKEN), (Field::Subject, "1.23457E+15")], "spreadsheet"),
-            (vec![(Field::Token, "short"), (Field::Subject, "a")], "at least 22 bytes"),
-            (vec![(Field::Token, "jrt_0123456789012345678901")], "native"),
-        ] {
-            let why = it.check_row(&row(&values)).unwrap_err();
-            assert!(why.contains(words) && !why.contains(TOKEN), "{why}");
+    /// The earliest of the row's issue times, and its column.
+    fn issued_at<'a>(&self, cells: &[Cell<'a>]) -> Result<Option<(&'a str, FileTime)>, String> {
+        let mut times = Vec::new();
+        for Cell { column, value, .. } in filled(cells, &Field::IssuedAt) {
+            let at =
+                dates::parse(value, self.order()).map_err(|why| format!("\"{column}\" {why}"))?;
+            if self.earliest(at) > self.now.plus(AHEAD_MAX) {
+                return Err(format!("\"{column}\" is in the future: is its time zone right?"));
+            }
+            times.push((column, at));
         }
+        let first = times.into_iter().min_by_key(|(_, at)| self.earliest(*at));
+        Ok(first.or(self.issued_at.map(|at| ("--issued-at", FileTime::Exact(at)))))
+    }
+
+    fn expires_at(
+        &self,
+        cells: &[Cell<'_>],
+        issued_at: Option<(&str, FileTime)>,
+    ) -> Result<UnixMs, String> {
+        let ends = filled(cells, &Field::ExpiresAt).map(|cell| self.time(cell));
+        if let Some(end) = ends.collect::<Result<Vec<_>, _>>()?.into_iter().min() {
+            return Ok(end);
+        }
+        let own = only(cells, &Field::Lifetime)?.map(|seconds| match seconds.parse() {
+            Ok(seconds @ 1..=u32::MAX) => Ok(Duration::from_secs(seconds.into())),
+            _ => Err("its lifetime is no number of seconds above 0"),
+        });
+        let own = own.transpose()?;
+        let lifetime = own.or(self.lifetime).filter(|lifetime| *lifetime != Duration::MAX);
+        let Some(lifetime) = lifetime else { return Ok(NEVER) };
+        let from = match issued_at {
+            Some((column, at)) => self.exact(column, at)?,
+            None if own.is_some() || self.columns.has(&Field::IssuedAt) => {
+                return Err("it has a lifetime, but no time of issue: add --issued-at".to_owned());
+            }
+            None => self.now,
+        };
+        Ok(UnixMs(from.0.saturating_add(millis(lifetime))))
+    }
+
+    fn order(&self) -> Option<DateOrder> {
+        self.date_order.or(self.columns.date_order)
+    }
+
+    fn time(&self, Cell { column, value, .. }: Cell<'_>) -> Result<UnixMs, String> {
+        let at = dates::parse(value, self.order()).map_err(|why| format!("\"{column}\" {why}"))?;
+        self.exact(column, at)
+    }
+
+    fn exact(&self, column: &str, at: FileTime) -> Result<UnixMs, String> {
+        match at {
+            FileTime::Local(_) if !self.utc => {
+                Err(format!("\"{column}\" has no time zone: add --utc if it is in UTC"))
+            }
+            FileTime::Exact(at) | FileTime::Local(at) => Ok(at),
+        }
+    }
+
+    fn earliest(&self, at: FileTime) -> UnixMs {
+        match at {
+            FileTime::Local(at) if !self.utc => at.minus(ZONE_MAX),
+            FileTime::Exact(at) | FileTime::Local(at) => at,
+        }
+    }
+}
+
+fn filled<'a>(cells: &[Cell<'a>], field: &Field) -> impl Iterator<Item = Cell<'a>> {
+    cells.iter().copied().filter(move |cell| cell.field == field && !cell.value.is_empty())
+}
+
+/// The value of a field, on which all of its columns must agree.
+fn only<'a>(cells: &[Cell<'a>], field: &Field) -> Result<Option<&'a str>, String> {
+    let mut cells = filled(cells, field);
+    let Some(Cell { column, value, .. }) = cells.next() else { return Ok(None) };
+    let is_list =
+        || value.starts_with('[') && serde_json::from_str::<serde_json::Value>(value).is_ok();
+    match cells.find(|other| other.value != value).map(|other| other.column) {
+        Some(other) if other == column => {
+            Err(format!("\"{column}\" appears twice, with different values"))
+        }
+        Some(other) => Err(format!(
+            "\"{column}\" and \"{other}\" differ, and either may be the {field}: add --column \
+             {field}={column} or --column {field}={other}"
+        )),
+        None if !matches!(field, Field::Attribute(_)) && is_list() => {
+            Err(format!("\"{column}\" is neither text nor number"))
+        }
+        None => Ok(Some(value)),
     }
 }

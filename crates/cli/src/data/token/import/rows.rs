@@ -1,71 +1,25 @@
-//! Reads the rows of a file with tokens, in any of its formats: JSON Lines, a JSON array, or CSV.
+//! Reads the rows of an export one by one, in any of its formats: JSON Lines, a JSON array, or CSV.
+//! It doesn't know what the columns mean.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::io::BufRead;
+use std::sync::Arc;
 
-use serde_json::{Deserializer, Map, Value};
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::Value;
 
-use super::csv;
+use super::csv::{self, Cells};
+use super::lines::Lines;
 
-/// The meaning of a column or member.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Field {
-    /// The token's text.
-    Token,
-    /// The SHA-256 of the token's text.
-    Digest,
-    Subject,
-    Client,
-    Device,
-    /// When the token expires.
-    ExpiresAt,
-    /// When the token was issued.
-    IssuedAt,
-    /// An attribute with this name.
-    Attribute(String),
-}
-
-impl Field {
-    /// Finds a field by its name, in any spelling: `client_id`, `clientId`, `Client ID`.
-    fn named(name: &str) -> Option<Self> {
-        let trimmed = name.trim();
-        if let Some(attribute) = trimmed.strip_prefix("attribute.") {
-            return Some(Self::Attribute(attribute.to_owned()));
-        }
-        let letters = trimmed.chars().filter(char::is_ascii_alphanumeric);
-        let plain: String = letters.map(|letter| letter.to_ascii_lowercase()).collect();
-        Some(match plain.as_str() {
-            "token" | "refreshtoken" | "tokenvalue" | "refreshtokenvalue" => Self::Token,
-            "digest" | "sha256" | "tokendigest" | "tokensha256" | "tokenhash" | "hash"
-            | "refreshtokenhash" | "refreshtokensha256" => Self::Digest,
-            "subject" | "sub" | "user" | "userid" | "username" | "subjectid" | "accountid" => {
-                Self::Subject
-            }
-            "client" | "clientid" | "appid" | "applicationid" => Self::Client,
-            "device" | "deviceid" => Self::Device,
-            "expiresat"
-            | "expires"
-            | "exp"
-            | "expiration"
-            | "expirationtime"
-            | "expiry"
-            | "refreshtokenexpiresat" => Self::ExpiresAt,
-            "issuedat"
-            | "iat"
-            | "createdat"
-            | "created"
-            | "creationtime"
-            | "issued"
-            | "refreshtokenissuedat" => Self::IssuedAt,
-            _ => return None,
-        })
-    }
-}
-
-/// The values of a row, without empty ones.
+/// A row, with the names of its columns.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Row {
+    /// In a JSON array: its place.
     pub line: usize,
-    pub values: BTreeMap<Field, String>,
+    /// A missing value is an empty text. Nested members have names like `user.id`.
+    pub cells: Vec<(Arc<str>, String)>,
+    /// Whether the file ends within its last cell, so that this cell may be cut off.
+    pub is_open: bool,
 }
 
 /// A row with an error.
@@ -75,173 +29,195 @@ pub struct Problem {
     pub why: String,
 }
 
-/// The content of a file.
-#[derive(Debug, Default)]
-pub struct Rows {
-    pub rows: Vec<Result<Row, Problem>>,
-    /// Names that have no meaning here.
-    pub unknown: BTreeSet<String>,
+enum Layout {
+    JsonLines,
+    /// Objects of several lines each, one after the other.
+    JsonObjects,
+    JsonArray {
+        place: usize,
+        is_closed: bool,
+    },
+    Csv {
+        separator: char,
+        names: Vec<Arc<str>>,
+    },
 }
 
-impl Rows {
-    /// Reads a file. Returns an error if the whole file is unreadable.
-    pub fn read(text: &str) -> Result<Self, String> {
-        if text.contains('\r') && !text.contains('\n') {
-            // Old Mac programs end lines like this.
-            return Self::read(&text.replace('\r', "\n"));
-        }
-        let mut rows = Self::default();
-        match text.trim_start().chars().next() {
-            None => {}
-            Some('{') => rows.read_lines(text),
-            Some('[') => rows.read_array(text)?,
-            Some(_) => rows.read_csv(text)?,
-        }
-        Ok(rows)
-    }
+/// The rows of a file. After an error of the iterator itself, the rest of the file is unreadable.
+pub struct Rows<R> {
+    lines: Lines<R>,
+    layout: Layout,
+}
 
-    /// Reads one object per line. If objects span several lines, reads them one after the other.
-    fn read_lines(&mut self, text: &str) {
-        let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
-        let whole = |line: &str| serde_json::from_str::<Map<String, Value>>(line.trim());
-        if whole(first).is_err_and(|error| error.is_eof()) {
-            let mut objects = Deserializer::from_str(text).into_iter::<Map<String, Value>>();
-            let mut at = 0;
-            while let Some(object) = objects.next() {
-                let begins = text[at..].find('{').map_or(at, |brace| at + brace);
-                let line = text[..begins].matches('\n').count() + 1;
-                at = objects.byte_offset();
-                let failed = object.is_err();
-                self.push(line, object.map_err(|error| no_object(&error)));
-                if failed {
-                    // It is unknown where the next object begins.
-                    break;
-                }
+impl<R: BufRead> Rows<R> {
+    /// Detects the format. `is_header` finds the header of a table.
+    pub fn open(text: R, is_header: &dyn Fn(&[String]) -> bool) -> Result<Self, String> {
+        let mut lines = Lines::new(text)?;
+        // A header may begin with a tab, so blank space stays unread.
+        let first = lines.buffered()?.trim_ascii_start();
+        let layout = match first.first() {
+            None => Layout::JsonLines,
+            Some(b'{') if has_whole_lines(first) => Layout::JsonLines,
+            Some(b'{') => Layout::JsonObjects,
+            Some(b'[') => Layout::JsonArray { place: 0, is_closed: true },
+            Some(_) => {
+                let (separator, names) = csv::header(&mut lines, is_header)?.ok_or(
+                    "no line names a column \"token\" (or \"digest\"): a CSV file needs a header \
+                     with the columns token, subject and client. If the tokens are in another \
+                     column, add --column token=NAME",
+                )?;
+                Layout::Csv { separator, names: names.into_iter().map(Arc::from).collect() }
             }
-            return;
-        }
-        for (place, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
-            // Some people turn an array into lines and keep the commas.
-            let object = whole(line.trim_end().trim_end_matches(','));
-            self.push(place + 1, object.map_err(|error| no_object(&error)));
-        }
-    }
-
-    fn read_array(&mut self, text: &str) -> Result<(), String> {
-        let values: Vec<Value> = serde_json::from_str(text).map_err(|error| {
-            let (line, column) = (error.line(), error.column());
-            format!("it is not a valid JSON array from line {line}, column {column}")
-        })?;
-        // An array has no lines of its own, so its entries are counted.
-        for (place, value) in values.into_iter().enumerate() {
-            let object = match value {
-                Value::Object(object) => Ok(object),
-                _ => Err("it is not a JSON object".to_owned()),
-            };
-            self.push(place + 1, object);
-        }
-        Ok(())
-    }
-
-    fn push(&mut self, line: usize, object: Result<Map<String, Value>, String>) {
-        let row = object.and_then(|object| self.row_of(line, object));
-        self.rows.push(row.map_err(|why| Problem { line, why }));
-    }
-
-    fn row_of(&mut self, line: usize, object: Map<String, Value>) -> Result<Row, String> {
-        let mut row = Row { line, ..Row::default() };
-        for (name, value) in object {
-            if let ("attributes", Value::Object(attributes)) = (name.as_str(), &value) {
-                for (name, value) in attributes {
-                    row.add(Field::Attribute(name.clone()), name, text_of(value, name)?)?;
-                }
-                continue;
-            }
-            match Field::named(&name) {
-                Some(field) => row.add(field, &name, text_of(&value, &name)?)?,
-                None => drop(self.unknown.insert(name)),
-            }
-        }
-        Ok(row)
-    }
-
-    fn read_csv(&mut self, text: &str) -> Result<(), String> {
-        let is_header = |line: &&str| {
-            let separator = csv::separator(line);
-            let names = line.split(separator).map(|name| name.trim().trim_matches('"'));
-            let known: Vec<Field> = names.filter_map(Field::named).collect();
-            known.contains(&Field::Token) || known.contains(&Field::Digest)
         };
-        let header = text.lines().find(is_header).ok_or(
-            "no line names a column \"token\" (or \"digest\"): a CSV file needs a header with the \
-             columns token, subject and client",
-        )?;
-        let separator = csv::separator(header);
-        let mut rows = csv::rows(text, separator)
-            .map_err(|line| format!("the quotation mark in line {line} is never closed"))?
-            .into_iter()
-            .skip_while(|row| !is_header(&row.cells.join(&separator.to_string()).as_str()));
-        let names = rows.next().map(|row| row.cells).unwrap_or_default();
-        let fields: Vec<Option<Field>> = names.iter().map(|name| Field::named(name)).collect();
-        let unknown =
-            names.iter().zip(&fields).filter(|(name, it)| it.is_none() && !name.is_empty());
-        self.unknown.extend(unknown.map(|(name, _)| name.trim().to_owned()));
-        for cells in rows {
-            let line = cells.line;
-            let row = row_of_cells(cells, &names, &fields);
-            self.rows.push(row.map_err(|why| Problem { line, why }));
-        }
-        Ok(())
+        Ok(Self { lines, layout })
     }
-}
 
-fn row_of_cells(
-    cells: csv::Cells,
-    names: &[String],
-    fields: &[Option<Field>],
-) -> Result<Row, String> {
-    if cells.cells.len() > fields.len() {
-        let (cells, columns) = (cells.cells.len(), fields.len());
-        return Err(format!(
-            "it has {cells} cells, but the header has {columns}: is a quotation mark missing?"
-        ));
-    }
-    let mut row = Row { line: cells.line, ..Row::default() };
-    for ((value, field), name) in cells.cells.into_iter().zip(fields).zip(names) {
-        if let Some(field) = field {
-            row.add(field.clone(), name, value)?;
-        }
-    }
-    Ok(row)
-}
-
-impl Row {
-    fn add(&mut self, field: Field, name: &str, value: String) -> Result<(), String> {
-        let value = value.trim();
-        // Databases write these for a missing value.
-        if value.is_empty() || value.eq_ignore_ascii_case("null") || value == "\\N" {
-            return Ok(());
-        }
-        match self.values.insert(field, value.to_owned()) {
-            Some(other) if other != value => {
-                Err(format!("\"{name}\" appears twice, with different values"))
+    fn next_row(&mut self) -> Result<Option<Result<Row, Problem>>, String> {
+        let lines = &mut self.lines;
+        match &mut self.layout {
+            Layout::JsonLines => {
+                lines.skip(b"")?;
+                let line = lines.number;
+                Ok(lines.next_line()?.map(|text| of_json_line(line, &text)))
             }
-            _ => Ok(()),
+            Layout::JsonObjects if lines.skip(b",")?.is_none() => Ok(None),
+            Layout::JsonObjects => next_object(lines, lines.number, "JSON"),
+            Layout::JsonArray { place, is_closed } => loop {
+                match (lines.skip(b",")?, *is_closed) {
+                    (None, true) => return Ok(None),
+                    (Some(b'['), true) | (Some(b']'), false) => *is_closed = !*is_closed,
+                    _ => {
+                        *place += 1;
+                        return next_object(lines, *place, "a JSON array of objects");
+                    }
+                }
+                lines.skip_byte()?;
+            },
+            Layout::Csv { separator, names } => loop {
+                let Some(row) = csv::next_row(lines, *separator)? else { return Ok(None) };
+                // Files that were joined repeat their header.
+                let cells = row.cells.iter().map(|cell| cell.trim_start_matches('\u{feff}').trim());
+                if !cells.eq(names.iter().map(|name| &**name)) {
+                    return Ok(Some(of_cells(row, names)));
+                }
+            },
         }
     }
 }
 
-/// Describes the error in a text that is no object, without repeating the text.
-fn no_object(error: &serde_json::Error) -> String {
-    format!("it is not a valid JSON object from column {}", error.column())
+impl<R: BufRead> Iterator for Rows<R> {
+    type Item = Result<Result<Row, Problem>, String>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.next_row().transpose()
+    }
 }
 
-fn text_of(value: &Value, name: &str) -> Result<String, String> {
+/// Whether each object is on a line of its own, even if the first one is cut off.
+fn has_whole_lines(beginning: &[u8]) -> bool {
+    let mut lines = beginning.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
+    let first = serde_json::from_slice::<Members>(lines.next().unwrap_or_default());
+    !first.is_err_and(|error| error.is_eof()) || lines.next().is_none_or(|it| it.starts_with(b"{"))
+}
+
+fn of_json_line(line: usize, text: &str) -> Result<Row, Problem> {
+    // Some people turn an array into lines and keep the commas.
+    let error = match serde_json::from_str::<Members>(text.trim_end().trim_end_matches(',')) {
+        Ok(members) => return Ok(members.into_row(line)),
+        Err(error) => error,
+    };
+    // The error's own message may repeat a token.
+    let why = match error.is_eof() {
+        true => "it is not a valid JSON object: it is cut off".to_owned(),
+        false => format!("it is not a valid JSON object from column {}", error.column()),
+    };
+    Err(Problem { line, why })
+}
+
+fn next_object(
+    lines: &mut Lines<impl BufRead>,
+    line: usize,
+    expected: &str,
+) -> Result<Option<Result<Row, Problem>>, String> {
+    let read = Members::deserialize(&mut serde_json::Deserializer::from_reader(&mut *lines));
+    match read {
+        Ok(members) => Ok(Some(Ok(members.into_row(line)))),
+        Err(error) if error.is_eof() => {
+            Err(format!("it is not {expected}: it is cut off in line {}", lines.number))
+        }
+        Err(_) => Err(format!("it is not {expected} in UTF-8 from line {}", lines.number)),
+    }
+}
+
+fn of_cells(Cells { line, cells, is_closed }: Cells, names: &[Arc<str>]) -> Result<Row, Problem> {
+    let (found, columns) = (cells.len(), names.len());
+    if found != columns {
+        let guess = if found < columns { "is it cut off" } else { "is a quotation mark missing" };
+        let why = format!("it has {found} cells, but the header has {columns}: {guess}?");
+        return Err(Problem { line, why });
+    }
+    let is_open = !is_closed && cells.last().is_some_and(|last| last.trim().is_empty());
+    let cells = names.iter().cloned().zip(cells.iter().map(|cell| unless_missing(cell)));
+    Ok(Row { line, cells: cells.collect(), is_open })
+}
+
+fn unless_missing(value: &str) -> String {
+    let value = value.trim();
+    // Databases write these for a missing value.
+    let is_missing = value.eq_ignore_ascii_case("null") || value == "\\N";
+    if is_missing { String::new() } else { value.to_owned() }
+}
+
+/// The members of an object. Unlike a map, it keeps both values of a name that appears twice.
+struct Members(Vec<(String, Value)>);
+
+impl Members {
+    fn into_row(self, line: usize) -> Row {
+        let mut row = Row { line, ..Row::default() };
+        for (name, value) in self.0 {
+            flatten(&name, value, &mut row.cells);
+        }
+        row
+    }
+}
+
+fn flatten(name: &str, value: Value, cells: &mut Vec<(Arc<str>, String)>) {
     match value {
-        Value::Null => Ok(String::new()),
-        Value::String(text) => Ok(text.clone()),
-        Value::Number(_) | Value::Bool(_) => Ok(value.to_string()),
-        Value::Array(_) | Value::Object(_) => Err(format!("\"{name}\" is neither text nor number")),
+        Value::Object(members) => {
+            for (inner, value) in members {
+                match (name, inner.starts_with('$')) {
+                    // MongoDB wraps dates and ids: {"$date": …}.
+                    (_, true) => flatten(name, value, cells),
+                    // Django's `dumpdata` puts a row's columns there.
+                    ("fields", _) => flatten(&inner, value, cells),
+                    ("attributes", _) => flatten(&format!("attribute.{inner}"), value, cells),
+                    _ => flatten(&format!("{name}.{inner}"), value, cells),
+                }
+            }
+        }
+        Value::String(text) => cells.push((name.into(), unless_missing(&text))),
+        other => cells.push((name.into(), unless_missing(&other.to_string()))),
+    }
+}
+
+impl<'de> Deserialize<'de> for Members {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
     }
 }
 
@@ -249,66 +225,67 @@ fn text_of(value: &Value, name: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Vec<Result<(usize, String), (usize, String)>> {
-        let rows = Rows::read(text).unwrap().rows.into_iter();
-        let found = rows.map(|row| match row {
-            Ok(row) => Ok((row.line, row.values.into_values().collect::<Vec<_>>().join(" "))),
-            Err(problem) => Err((problem.line, problem.why)),
-        });
-        found.collect()
+    /// Each row as its line and its values, or its error.
+    fn read(text: &str) -> Result<Vec<String>, String> {
+        let rows = Rows::open(text.as_bytes(), &|names| names.contains(&"token".to_owned()))?;
+        let show = |row: Result<Row, Problem>| match row {
+            Ok(Row { line, cells, .. }) => {
+                let values: Vec<String> = cells.into_iter().map(|(_, value)| value).collect();
+                format!("{line} {}", values.join("/"))
+            }
+            Err(Problem { line, why }) => format!("{line} {why}"),
+        };
+        rows.map(|row| row.map(show)).collect()
     }
 
     #[test]
     fn one_table_is_the_same_in_every_form() {
-        let want = [Ok((1, "t1 alice web 5".to_owned())), Ok((2, "t2 bob web".to_owned()))];
-        let first = r#"{"refresh_token":"t1","sub":"alice","clientId":"web","exp":5,"x":1}"#;
-        let second = r#"{"refresh_token":"t2","sub":"bob","clientId":"web","exp":null}"#;
-        for text in [format!("{first}\n{second}\n"), format!("[{first},\n{second}]")] {
-            assert_eq!(read(&text), want, "{text}");
-        }
-        assert_eq!(read(&format!("{first},\r\n{second}"))[1], want[1]);
-        let pretty = first.replace('{', "{\n ").replace(',', ",\n ");
-        let lines: Vec<_> = read(&format!("{pretty}\n{pretty}"));
-        assert_eq!((&lines[0], lines[1].as_ref().unwrap().0), (&want[0], 7));
-
-        for csv in [
-            "Refresh Token,sub,client_id,exp,x\nt1,alice,web,5,1\nt2,bob,web,,\n",
-            "Refresh Token,sub,client_id,exp\rt1,alice,web,5\rt2,bob,web,\r",
-            "Export of 3 May\r\n\r\ntoken;subject;client;expires\r\n\
-             t1;alice;web;5\r\nt2;\"bob\";web;NULL",
+        let first = r#"{"token":"t1","sub":{"$oid":"alice"},"exp":5}"#;
+        let second = r#"{"token":"t2","sub":"bob","exp":null}"#;
+        let pretty = first.replace(',', ",\n ");
+        for (text, lines) in [
+            (format!("{first}\n{second}\n"), [1, 2]),
+            (format!("{first},\r\n\r\n{second}"), [1, 3]),
+            (format!(" [{first},\n\n{second}]\n"), [1, 2]),
+            (format!("[{first}]\n[{second}]"), [1, 2]),
+            (format!("{pretty}\n{second}"), [1, 4]),
+            ("token,sub,exp\nt1,alice,5\n,,\ntoken,sub,exp\nt2,bob,\n".into(), [2, 5]),
+            ("token\tsub\texp\rt1\talice\t5\rt2\tbob\t\\N\r".into(), [2, 3]),
+            ("Of 3\" May\r\n\r\ntoken;sub;exp\r\nt1;alice;5\r\nt2;\"bob\";NULL".into(), [4, 5]),
+            (" token | sub | exp\n--+--+--\n t1 | alice | 5\n t2 | bob |\n(2 rows)".into(), [3, 4]),
         ] {
-            let found: Vec<String> = read(csv).into_iter().map(|row| row.unwrap().1).collect();
-            assert_eq!(found, ["t1 alice web 5", "t2 bob web"], "{csv}");
+            let want = [format!("{} t1/alice/5", lines[0]), format!("{} t2/bob/", lines[1])];
+            assert_eq!(read(&text).unwrap(), want, "{text}");
         }
-        assert!(read(" \n").is_empty());
+        assert_eq!(read(" \n").unwrap(), [""; 0]);
+        let quoted = read("token,b\n\"x, \"\"y\"\"\nz\", 2 \n3,\"4\"").unwrap();
+        assert_eq!(quoted, ["2 x, \"y\"\nz/2", "4 3/4"]);
     }
 
     #[test]
     fn a_line_that_is_wrong_is_named_and_the_others_are_read() {
-        let found = read("{\"token\":\"t1\"}\n{\"token\":\n{\"token\":[1]}\n\n{\"token\":\"t2\"}");
-        assert_eq!(found[0], Ok((1, "t1".to_owned())));
-        assert!(
-            matches!(&found[1], Err((2, why)) if why.contains("not a valid JSON object")),
-            "{found:?}"
-        );
-        assert!(matches!(&found[2], Err((3, why)) if why.contains("\"token\"")), "{found:?}");
-        assert_eq!(found[3], Ok((5, "t2".to_owned())));
-        let found = read("token,subject\nt1,a,b\nt2,c");
-        assert!(matches!(&found[0], Err((2, why)) if why.contains("3 cells")), "{found:?}");
-        assert_eq!(found[1], Ok((3, "t2 c".to_owned())));
+        for (text, wrong) in [
+            ("{\"token\":\n{\"token\":\"t\"}", "1 it is not a valid JSON object: it is cut off"),
+            ("{}}\n{\"token\":\"t\"}", "1 it is not a valid JSON object from column 3"),
+            ("token\na,b\nt", "2 it has 2 cells, but the header has 1: is a quotation mark"),
+            ("a,token\nb\n,t", "2 it has 1 cells, but the header has 2: is it cut off?"),
+        ] {
+            let found = read(text).unwrap();
+            assert!(found[0].starts_with(wrong) && found[1].ends_with('t'), "{found:?}");
+        }
     }
 
     #[test]
-    fn a_file_that_is_none_of_these_is_an_error() {
+    fn a_file_whose_rest_is_unreadable_is_an_error() {
         for (text, words) in [
             ("t1\nt2\n", "needs a header"),
-            ("[{}", "JSON array"),
-            ("token,subject\n\"t1,a\n", "line 2"),
+            ("[{},\n{}", "cut off in line 2"),
+            ("[{},\n7]", "from line 2"),
+            ("{\n\"a\":1}\n{\n\"a\"", "cut off in line 4"),
+            ("token,subject\n\"t1,a\n", "line 2 is never closed"),
         ] {
-            let error = Rows::read(text).unwrap_err();
+            let error = read(text).unwrap_err();
             assert!(error.contains(words), "{text}: {error}");
         }
-        let names = Rows::read("token,Scope,subject\n").unwrap().unknown;
-        assert_eq!(names.into_iter().collect::<Vec<_>>(), ["Scope"]);
     }
 }

@@ -1,0 +1,100 @@
+//! The URL of a Redis, in the forms that its libraries accept.
+
+use percent_encoding::percent_decode_str;
+use tonic::transport::Uri;
+
+/// A Redis, its login and its database.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Address {
+    pub host: String,
+    pub port: u16,
+    pub tls: bool,
+    /// The words after `AUTH`.
+    pub login: Vec<String>,
+    pub db: u8,
+}
+
+impl Address {
+    /// Parses a URL. The error never contains the password.
+    pub fn parse(url: &str) -> Result<Self, &'static str> {
+        let url = url.trim().trim_matches(['"', '\'']);
+        let (scheme, _) = url.split_once("://").unwrap_or_default();
+        let mut tls = match &*scheme.to_ascii_lowercase() {
+            "redis" | "valkey" | "tcp" => false,
+            "rediss" | "valkeys" | "tls" => true,
+            "unix" | "redis+socket" | "redis+unix" => return Err("names a socket, not a port"),
+            _ => return Err("begins with neither redis:// nor rediss://"),
+        };
+        let unreadable = "can't be read, perhaps since its password is not percent-encoded";
+        let uri: Uri = url.parse().ok().filter(|_| !url.contains('#')).ok_or(unreadable)?;
+        let authority = uri.authority().ok_or("has no host")?.as_str();
+        let (login, place) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (mut user, mut password) = login.split_once(':').unwrap_or((login, ""));
+        let path = uri.path().trim_matches('/');
+        let mut databases: Vec<&str> = [path].into_iter().filter(|db| !db.is_empty()).collect();
+        for pair in uri.query().unwrap_or_default().split('&') {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            match &*name.to_ascii_lowercase() {
+                "db" | "database" | "dbindex" | "defaultdatabase" => databases.push(value),
+                "user" | "username" => user = value,
+                "password" | "auth" => password = value,
+                "ssl" | "tls" => tls |= value == "1" || value.eq_ignore_ascii_case("true"),
+                // The others are about timeouts and pools.
+                _ => {}
+            }
+        }
+        databases.dedup();
+        let db = match databases[..] {
+            [] => 0,
+            [db] => db.parse().ok().filter(|db| *db < 16).ok_or("has no database from 0 to 15")?,
+            _ => return Err("names two databases"),
+        };
+        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let login = [user, password].into_iter().filter(|it| !it.is_empty()).map(decode).collect();
+        let host = uri.host().filter(|host| !host.is_empty()).ok_or("has no host")?;
+        let port = match place.trim_end_matches(':') == host {
+            true => 6379,
+            false => uri.port_u16().ok_or("has no valid port")?,
+        };
+        Ok(Self { host: host.to_owned(), port, tls, login, db })
+    }
+
+    /// Another server with the same login. An empty host means the same one.
+    pub fn beside(&self, host: &str, port: u16) -> Self {
+        let host = match host {
+            "" => self.host.clone(),
+            host if host.contains(':') => format!("[{host}]"),
+            host => host.to_owned(),
+        };
+        Self { host, port, ..self.clone() }
+    }
+
+    pub fn host_port(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_mean_what_they_mean_to_libraries() {
+        for (url, want) in [
+            ("redis://localhost", "localhost:6379 false [] 0"),
+            ("redis://:p%40ss@a:1/3", "a:1 false [\"p@ss\"] 3"),
+            ("rediss://me:it@[::1]:1/", "[::1]:1 true [\"me\", \"it\"] 0"),
+            ("redis://a?db=2", "a:6379 false [] 2"),
+            ("\"valkey://a/2?db=2&socket_timeout=5&ssl=True\"", "a:6379 true [] 2"),
+            ("tcp://a:1?auth=it&database=4", "a:1 false [\"it\"] 4"),
+        ] {
+            let it = Address::parse(url).unwrap();
+            assert_eq!(format!("{} {} {:?} {}", it.host_port(), it.tls, it.login, it.db), want);
+        }
+        let wrong = "localhost:6379 http://a:1 redis://a:1/16 redis://a:1/x redis://a?db=x \
+                     redis://a/1?db=2 redis://a:x redis://a:70000 unix:///r.sock redis://:1#b@a";
+        for url in wrong.split(' ') {
+            assert!(Address::parse(url).is_err(), "{url}");
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Reads the keys of one server, and finds those that Jeton can't keep.
+
+use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
+use jeton_core::limits::{KEY_ELEMENT_BYTES, KEY_NAME_BYTES_MAX, KEY_VALUE_BYTES_MAX};
+use jeton_core::redis::{KeyType, KeyValue};
+use jeton_core::reply::RedisAnswer;
+use tokio::time::{Duration, Instant};
+
+use super::server::RedisServer;
+
+/// Names that one `SCAN` asks for.
+const PAGE: &str = "200";
+const TYPES: [KeyType; 5] =
+    [KeyType::Text, KeyType::Hash, KeyType::List, KeyType::Set, KeyType::Sorted];
+
+/// Why Jeton can't keep a key.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("a value has at most {KEY_VALUE_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("a name has at most {KEY_NAME_BYTES_MAX} bytes")]
+    NameTooLong,
+    #[error("Jeton keeps no keys of the type {0}")]
+    Type(String),
+    #[error("fields of the hash expire (HEXPIRE), and would stay for ever in Jeton")]
+    FieldLifetimes,
+}
+
+/// A key as it was read.
+pub struct Key {
+    pub name: Bytes,
+    pub value: Result<KeyValue, Obstacle>,
+    /// When it ends, or a little earlier.
+    pub ends: Option<Instant>,
+    /// How much later it may end. It is as long as the answer of Redis took.
+    pub unsure: Duration,
+}
+
+/// Reads the next names. Returns the next cursor, unless this was the last page.
+pub async fn names(server: &mut RedisServer, cursor: &str) -> Result<(Option<String>, Vec<Bytes>)> {
+    if let RedisAnswer::List(answer) = server.ask(&["SCAN", cursor, "COUNT", PAGE]).await?
+        && let Ok([RedisAnswer::Text(next), names]) = <[_; 2]>::try_from(answer)
+        && let Some(names) = texts(names)
+    {
+        return Ok(((next != "0").then(|| String::from_utf8_lossy(&next).into_owned()), names));
+    }
+    bail!("Redis sent an unexpected answer to SCAN")
+}
+
+/// Reads keys. Those that have ended meanwhile are missing.
+pub async fn read(server: &mut RedisServer, mut names: Vec<Bytes>) -> Result<Vec<Key>> {
+    let mut keys = Vec::new();
+    for _ in 0..5 {
+        names = read_once(server, names, &mut keys).await?;
+        if names.is_empty() {
+            find_field_lifetimes(server, &mut keys).await?;
+            return Ok(keys);
+        }
+    }
+    bail!("a key changes its type all the time: leave it out with --except-prefix")
+}
+
+/// Adds keys, and returns the names of those that have changed their type meanwhile.
+async fn read_once(
+    server: &mut RedisServer,
+    names: Vec<Bytes>,
+    keys: &mut Vec<Key>,
+) -> Result<Vec<Bytes>> {
+    let types = ask_each(server, names.iter().map(|name| command("TYPE", name))).await?;
+    let mut plans = Vec::new();
+    for (name, answer) in names.into_iter().zip(types) {
+        let Some(RedisAnswer::Word(word)) = answer else { bail!("Redis doesn't answer TYPE") };
+        let kind = TYPES.into_iter().find(|kind| kind.name() == &*word);
+        let kind = kind.ok_or_else(|| Obstacle::Type(word.to_string()));
+        let is_short = name.len() <= KEY_NAME_BYTES_MAX;
+        if &*word != "none" {
+            plans.push((name, if is_short { kind } else { Err(Obstacle::NameTooLong) }));
+        }
+    }
+    // Reading a huge key would stall Redis.
+    let lengths = commands_for(&plans, |kind| commands(kind).0);
+    let lengths = ask_each(server, lengths).await?;
+    for (plan, length) in plans.iter_mut().map(|it| &mut it.1).filter(|it| it.is_ok()).zip(lengths)
+    {
+        let each = if *plan == Ok(KeyType::Text) { 1 } else { KEY_ELEMENT_BYTES };
+        if matches!(length, Some(RedisAnswer::Int(it)) if it > (KEY_VALUE_BYTES_MAX / each) as i64)
+        {
+            *plan = Err(Obstacle::TooLarge);
+        }
+    }
+    let asked = Instant::now();
+    let reads = commands_for(&plans, |kind| commands(kind).1);
+    let reads = reads.chain(plans.iter().map(|(name, _)| command("PTTL", name)));
+    let mut values = ask_each(server, reads).await?;
+    let (unsure, mut changed) = (asked.elapsed(), Vec::new());
+    let lifetimes = values.split_off(values.len() - plans.len());
+    let mut values = values.into_iter();
+    for ((name, plan), lifetime) in plans.into_iter().zip(lifetimes) {
+        let value = match plan.map(|kind| (kind, values.next().flatten())) {
+            Ok((_, None)) => {
+                changed.push(name);
+                continue;
+            }
+            Ok((_, Some(RedisAnswer::Nil))) => continue,
+            Ok((_, Some(RedisAnswer::List(parts)))) if parts.is_empty() => continue,
+            Ok((kind, Some(answer))) => {
+                Ok(value(kind, answer).context("Redis sent a broken value")?)
+            }
+            Err(obstacle) => Err(obstacle),
+        };
+        let ends = match lifetime {
+            Some(RedisAnswer::Int(-2)) => continue,
+            Some(RedisAnswer::Int(-1)) => None,
+            Some(RedisAnswer::Int(left @ 0..)) => {
+                asked.checked_add(Duration::from_millis(left.cast_unsigned()))
+            }
+            _ => bail!("Redis doesn't answer PTTL"),
+        };
+        let is_large = value.as_ref().is_ok_and(|value| value.bytes() > KEY_VALUE_BYTES_MAX);
+        let value = if is_large { Err(Obstacle::TooLarge) } else { value };
+        keys.push(Key { name, value, ends, unsure });
+    }
+    Ok(changed)
+}
+
+/// From Redis 7.4 and Valkey 9 on, each field of a hash can have a lifetime.
+async fn find_field_lifetimes(server: &mut RedisServer, keys: &mut [Key]) -> Result<()> {
+    let (mut hashes, mut commands) = (Vec::new(), Vec::new());
+    for key in keys {
+        let Ok(KeyValue::Hash(hash)) = &key.value else { continue };
+        let head = command(&format!("HPTTL FIELDS {}", hash.len()), &key.name);
+        commands.push(head.into_iter().chain(hash.keys().cloned()).collect::<Vec<_>>());
+        hashes.push(key);
+    }
+    for (key, answer) in hashes.into_iter().zip(server.try_ask(&commands).await?) {
+        match answer {
+            RedisAnswer::List(lifetimes) => {
+                if lifetimes.iter().any(|it| !matches!(it, RedisAnswer::Int(..0))) {
+                    key.value = Err(Obstacle::FieldLifetimes);
+                }
+            }
+            RedisAnswer::Error(error) => match error.to_string() {
+                error if error.starts_with("ERR unknown command") => {}
+                error if error.starts_with("WRONGTYPE") => {}
+                error => return Err(server.refusal("HPTTL", &error)),
+            },
+            _ => bail!("Redis doesn't answer HPTTL"),
+        }
+    }
+    Ok(())
+}
+
+/// The commands that measure and that read a key of this type.
+pub fn commands(kind: KeyType) -> (&'static str, &'static str) {
+    match kind {
+        KeyType::Text => ("STRLEN", "GET"),
+        KeyType::Hash => ("HLEN", "HGETALL"),
+        KeyType::List => ("LLEN", "LRANGE 0 -1"),
+        KeyType::Set => ("SCARD", "SMEMBERS"),
+        KeyType::Sorted => ("ZCARD", "ZRANGE 0 -1 WITHSCORES"),
+    }
+}
+
+fn commands_for(
+    plans: &[(Bytes, Result<KeyType, Obstacle>)],
+    words: fn(KeyType) -> &'static str,
+) -> impl Iterator<Item = Vec<Bytes>> {
+    plans.iter().filter_map(move |(name, plan)| Some(command(words(*plan.as_ref().ok()?), name)))
+}
+
+/// A command with the key's name as its second word.
+pub fn command(words: &str, name: &Bytes) -> Vec<Bytes> {
+    let mut words: Vec<Bytes> = words.split(' ').map(|word| word.to_owned().into()).collect();
+    words.insert(1, name.clone());
+    words
+}
+
+/// Sends commands on keys. An answer is `None` if its key has another type.
+async fn ask_each(
+    server: &mut RedisServer,
+    commands: impl Iterator<Item = Vec<Bytes>>,
+) -> Result<Vec<Option<RedisAnswer>>> {
+    let commands: Vec<_> = commands.collect();
+    let answers = server.try_ask(&commands).await?;
+    let check = |(answer, command): (RedisAnswer, Vec<Bytes>)| match answer {
+        RedisAnswer::Error(error) if error.to_string().starts_with("WRONGTYPE") => Ok(None),
+        RedisAnswer::Error(error) => {
+            Err(server.refusal(&String::from_utf8_lossy(&command[0]), &error.to_string()))
+        }
+        answer => Ok(Some(answer)),
+    };
+    answers.into_iter().zip(commands).map(check).collect()
+}
+
+fn texts(answer: RedisAnswer) -> Option<Vec<Bytes>> {
+    let RedisAnswer::List(parts) = answer else { return None };
+    let text = |part| if let RedisAnswer::Text(text) = part { Some(text) } else { None };
+    parts.into_iter().map(text).collect()
+}
+
+fn value(kind: KeyType, answer: RedisAnswer) -> Option<KeyValue> {
+    if let (KeyType::Text, RedisAnswer::Text(text)) = (kind, &answer) {
+        return Some(KeyValue::Text(text.clone()));
+    }
+    let parts = texts(answer)?;
+    let (pairs, rest) = parts.as_chunks::<2>();
+    let scored = |[member, score]: &[Bytes; 2]| {
+        Some((member.clone(), std::str::from_utf8(score).ok()?.parse().ok()?))
+    };
+    Some(match (kind, rest) {
+        (KeyType::List, _) => KeyValue::List(parts.into()),
+        (KeyType::Set, _) => KeyValue::Set(parts.into_iter().collect()),
+        (KeyType::Hash, []) => KeyValue::Hash(pairs.iter().cloned().map(Into::into).collect()),
+        (KeyType::Sorted, []) => KeyValue::Sorted(pairs.iter().map(scored).collect::<Option<_>>()?),
+        _ => return None,
+    })
+}

@@ -1,0 +1,108 @@
+//! What the passes have done, and what is true at the end.
+
+use std::collections::BTreeMap;
+
+use super::overview::ByPrefix;
+use crate::output::Printout;
+
+/// What one or more passes have done.
+#[derive(Default, Clone, PartialEq, Eq)]
+pub struct Counts {
+    pub copied: u64,
+    /// Keys that the tenant had before.
+    pub there: u64,
+    /// Keys whose lifetime was extended.
+    pub extended: u64,
+    pub deleted: u64,
+    /// Sessions that were left out, because their users have logged out in the cluster.
+    pub logged_out: u64,
+    /// Copies that stay, because their keys may have vanished by something else than a logout.
+    pub kept: u64,
+    /// How many keys the last pass has not copied, by prefix and reason.
+    pub refused: ByPrefix<BTreeMap<String, u64>>,
+}
+
+/// The keys of both sides at the end.
+pub struct Comparison {
+    /// The selected keys that Redis has.
+    pub in_redis: u64,
+    /// How many of them the cluster has.
+    pub in_jeton: u64,
+}
+
+impl Counts {
+    /// Adds a later pass.
+    pub fn add(&mut self, later: &Self) {
+        self.copied += later.copied;
+        self.there += later.there;
+        self.extended += later.extended;
+        self.deleted += later.deleted;
+        self.logged_out += later.logged_out;
+        self.kept += later.kept;
+        self.refused.clone_from(&later.refused);
+    }
+
+    fn refused_keys(&self) -> u64 {
+        self.refused.0.values().flat_map(BTreeMap::values).sum()
+    }
+
+    pub fn printout(&self) -> Printout {
+        let Self { copied, there, extended, deleted, logged_out, kept, refused } = self;
+        let refusals = refused.0.iter().flat_map(|(prefix, reasons)| {
+            reasons.iter().map(move |(why, count)| format!("{count} not copied ({prefix}): {why}"))
+        });
+        let left_out = format!(
+            "{logged_out} sessions were left out: their users were revoked in Jeton, and they may \
+             be older than that"
+        );
+        let doubted = format!(
+            "{kept} keys vanished while Redis evicted keys or emptied a database. Jeton keeps \
+             them, although some may be logouts. Raise maxmemory, and flush nothing during the move"
+        );
+        Printout::default()
+            .cells([
+                format!("{copied} copied"),
+                format!("{there} there already"),
+                format!("{extended} extended"),
+                format!("{deleted} deleted"),
+            ])
+            .json("copied", *copied)
+            .json("there", *there)
+            .json("extended", *extended)
+            .json("deleted", *deleted)
+            .json("refused", self.refused_keys())
+            .json("logged_out", *logged_out)
+            .json("kept", *kept)
+            .notes(refusals)
+            .notes((*logged_out > 0).then_some(left_out))
+            .notes((*kept > 0).then_some(doubted))
+    }
+
+    /// The last printout of a run, and whether the run has succeeded. `notes` come before its last
+    /// line.
+    pub fn conclude(&self, comparison: &Comparison, notes: Vec<String>) -> (Printout, bool) {
+        let (Comparison { in_redis, in_jeton }, refused) = (comparison, self.refused_keys());
+        let compared = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
+        let (result, last_line) = if refused > 0 {
+            (
+                "INCOMPLETE",
+                format!(
+                    "The import is incomplete: {refused} keys are missing or outdated. {compared}."
+                ),
+            )
+        } else if self.kept > 0 {
+            ("UNCERTAIN", format!("{compared}, but may have missed up to {} logouts.", self.kept))
+        } else if *in_redis + self.copied + self.there == 0 {
+            ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
+        } else if *in_jeton == 0 && self.copied == 0 {
+            ("NONE_ACTIVE", format!("Nothing was imported: {compared}."))
+        } else if in_jeton < in_redis {
+            ("IMPORTED", format!("{compared}. The others have ended in Jeton."))
+        } else {
+            ("IMPORTED", format!("{compared}."))
+        };
+        let printout = self.printout().json("result", result);
+        let printout = printout.json("in_redis", *in_redis).json("in_jeton", *in_jeton);
+        (printout.notes(notes).note(last_line), result == "IMPORTED")
+    }
+}

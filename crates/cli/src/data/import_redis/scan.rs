@@ -1,0 +1,58 @@
+//! Visits the selected keys of all shards once, a page at a time.
+
+use anyhow::Result;
+use bytes::Bytes;
+
+use super::keys::{self, Key};
+use super::source::RedisSource;
+
+/// What `--prefix` and `--except-prefix` select.
+#[derive(Clone, Copy)]
+pub struct Selection<'a> {
+    pub prefixes: &'a [String],
+    pub excepted: &'a [String],
+}
+
+impl Selection<'_> {
+    fn contains(self, name: &Bytes) -> bool {
+        let begins = |prefix: &String| name.starts_with(prefix.as_bytes());
+        (self.prefixes.is_empty() || self.prefixes.iter().any(begins))
+            && !self.excepted.iter().any(begins)
+    }
+}
+
+/// Some keys of one shard.
+pub struct Page {
+    pub shard: usize,
+    pub keys: Vec<Key>,
+    /// How many names Redis has listed, selected or not.
+    pub listed: u64,
+}
+
+/// The place of a pass over all keys. Redis may return a key more than once.
+pub struct Scan<'a> {
+    selection: Selection<'a>,
+    shard: usize,
+    cursor: Option<String>,
+}
+
+impl<'a> Scan<'a> {
+    pub fn new(selection: Selection<'a>) -> Self {
+        Self { selection, shard: 0, cursor: None }
+    }
+
+    pub async fn next_page(&mut self, source: &mut RedisSource) -> Result<Option<Page>> {
+        let shard = self.shard;
+        let Some(server) = source.shards.get_mut(shard).map(|it| &mut it.server) else {
+            return Ok(None);
+        };
+        let (next, mut names) = keys::names(server, self.cursor.as_deref().unwrap_or("0")).await?;
+        self.shard += usize::from(next.is_none());
+        self.cursor = next;
+        let listed = names.len() as u64;
+        names.retain(|name| self.selection.contains(name));
+        names.sort();
+        names.dedup();
+        Ok(Some(Page { shard, keys: keys::read(server, names).await?, listed }))
+    }
+}

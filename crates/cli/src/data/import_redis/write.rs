@@ -1,0 +1,76 @@
+//! The commands that write a key to the cluster: all of it, or nothing.
+
+use bytes::Bytes;
+use jeton_core::redis::KeyValue;
+use tokio::time::Instant;
+
+use super::keys::{command, commands};
+
+/// Words of a collection in one command. Lua can pass 8,000.
+const WORDS_MAX: usize = 4_000;
+/// A collection is built under this name. No command ever sees it.
+const DRAFT: &str = "jeton:import:draft";
+
+/// Replaces a key by the draft, if that is complete and the key's existence is as expected.
+const REPLACE: &str = "\
+    local draft, is_expected = KEYS[2], redis.call('EXISTS', KEYS[1]) == tonumber(ARGV[1]) \
+    local added = redis.pcall(ARGV[5], draft, unpack(ARGV, 6)) \
+    if is_expected and redis.call(ARGV[3], draft) == tonumber(ARGV[4]) then \
+      if ARGV[2] ~= '' then redis.call('PEXPIRE', draft, ARGV[2]) end \
+      return redis.call('RENAME', draft, KEYS[1]) \
+    end \
+    redis.call('DEL', draft) \
+    if not is_expected then return false end \
+    return type(added) == 'table' and added or redis.error_reply('ERR the copy is incomplete')";
+
+/// The time until an end, as an argument.
+pub fn millis_until(end: Instant) -> Bytes {
+    // A lifetime of zero is an error.
+    end.duration_since(Instant::now()).as_millis().max(1).to_string().into()
+}
+
+/// The command that creates a value, and its words after the key's name.
+pub fn words(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
+    match value {
+        KeyValue::Text(text) => ("SET", vec![text.clone()]),
+        KeyValue::List(list) => ("RPUSH", list.iter().cloned().collect()),
+        KeyValue::Set(set) => ("SADD", set.iter().cloned().collect()),
+        KeyValue::Hash(hash) => ("HSET", hash.iter().flat_map(|(a, b)| [a, b]).cloned().collect()),
+        KeyValue::Sorted(sorted) => {
+            let pairs = sorted.iter().map(|(member, score)| {
+                [format!("{score:?}").trim_end_matches(".0").to_owned().into(), member.clone()]
+            });
+            ("ZADD", pairs.flatten().collect())
+        }
+    }
+}
+
+/// Returns the commands that write a key: if the tenant doesn't have it, or, with `again`, if it
+/// still does. The last answer is `OK` or nil, or a list that ends with that.
+pub fn write(
+    name: &Bytes,
+    value: &KeyValue,
+    ends: Option<Instant>,
+    again: bool,
+) -> Vec<Vec<Bytes>> {
+    let ((add, words), left) = (words(value), ends.map(millis_until));
+    let count = match value {
+        KeyValue::Text(_) => {
+            let left = left.into_iter().flat_map(|left| ["PX".into(), left]);
+            let set = command(add, name).into_iter().chain(words).chain(left);
+            return vec![set.chain([if again { "XX" } else { "NX" }.into()]).collect()];
+        }
+        KeyValue::List(_) | KeyValue::Set(_) => words.len(),
+        KeyValue::Hash(_) | KeyValue::Sorted(_) => words.len() / 2,
+    };
+    let mut parts: Vec<&[Bytes]> = words.chunks(WORDS_MAX).collect();
+    let mut script: Vec<Bytes> = vec!["EVAL".into(), REPLACE.into(), "2".into(), name.clone()];
+    script.extend([DRAFT.into(), u8::from(again).to_string().into(), left.unwrap_or_default()]);
+    script.extend([commands(value.kind()).0.into(), count.to_string().into(), add.into()]);
+    script.extend_from_slice(parts.pop().unwrap_or_default());
+    if parts.is_empty() {
+        return vec![script];
+    }
+    let parts = parts.into_iter().map(|part| [&command(add, &DRAFT.into()), part].concat());
+    [vec!["MULTI".into()]].into_iter().chain(parts).chain([script, vec!["EXEC".into()]]).collect()
+}

@@ -1,0 +1,71 @@
+//! Reads a text by lines or by bytes, and counts its lines.
+
+use std::io::{self, BufRead, Read};
+
+/// The longest line, or row of several lines.
+pub const BYTES_MAX: usize = 16 << 20;
+
+/// A text that is being read. Errors are messages about the whole file.
+pub struct Lines<R> {
+    text: R,
+    /// The byte that ends a line.
+    end: u8,
+    /// The number of the line that is read next.
+    pub number: usize,
+}
+
+impl<R: BufRead> Lines<R> {
+    pub fn new(mut text: R) -> Result<Self, String> {
+        let first = text.fill_buf().map_err(|error| error.to_string())?;
+        // Old Mac programs end lines with a carriage return alone.
+        let end = if first.contains(&b'\r') && !first.contains(&b'\n') { b'\r' } else { b'\n' };
+        Ok(Self { text, end, number: 1 })
+    }
+
+    /// Returns the next line. It ends with `\n`, unless the text ends without a line break.
+    pub fn next_line(&mut self) -> Result<Option<String>, String> {
+        let (mut line, number) = (Vec::new(), self.number);
+        let mut limited = self.text.by_ref().take(BYTES_MAX as u64);
+        match limited.read_until(self.end, &mut line).map_err(|error| error.to_string())? {
+            0 => return Ok(None),
+            BYTES_MAX => return Err(format!("line {number} has more than 16 MiB")),
+            _ => {}
+        }
+        if line.pop_if(|last| *last == self.end).is_some() {
+            line.pop_if(|last| *last == b'\r');
+            line.push(b'\n');
+            self.number += 1;
+        }
+        let wrong = |_| format!("line {number} is not UTF-8: save the file as UTF-8");
+        String::from_utf8(line).map(Some).map_err(wrong)
+    }
+
+    /// Skips blank space and these bytes. Returns the byte after them, which stays unread.
+    pub fn skip(&mut self, skipped: &[u8]) -> Result<Option<u8>, String> {
+        loop {
+            match self.buffered()?.first().copied() {
+                Some(byte) if byte.is_ascii_whitespace() || skipped.contains(&byte) => {
+                    self.skip_byte()?;
+                }
+                next => return Ok(next),
+            }
+        }
+    }
+
+    pub fn skip_byte(&mut self) -> Result<(), String> {
+        self.read_exact(&mut [0]).map_err(|error| error.to_string())
+    }
+
+    /// The next bytes, which stay unread.
+    pub fn buffered(&mut self) -> Result<&[u8], String> {
+        self.text.fill_buf().map_err(|error| error.to_string())
+    }
+}
+
+impl<R: BufRead> Read for Lines<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let count = self.text.read(into)?;
+        self.number += into[..count].iter().filter(|byte| **byte == self.end).count();
+        Ok(count)
+    }
+}

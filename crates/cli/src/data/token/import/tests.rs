@@ -1,0 +1,219 @@
+//! Whole files, from their text to what each row says.
+
+use clap::Parser;
+
+use super::*;
+
+const TOKEN: &str = "tGzv3JOkF0XG5Qx2TlKWIA";
+/// 2027-01-15T08:00:00Z
+const NOW: UnixMs = UnixMs(1_800_000_000_000);
+
+#[derive(Parser)]
+struct Command {
+    #[command(flatten)]
+    args: ImportArgs,
+}
+
+/// What the rows say, or why the file is refused. `$` stands for a token.
+fn read(text: &str, flags: &str) -> String {
+    let words = ["import", "file", "--client", "web"].into_iter().chain(flags.split_whitespace());
+    let args = &Command::parse_from(words).args;
+    let text = std::io::Cursor::new(text.replace('$', TOKEN));
+    let mut file = ExportFile { args, source: Source::of(Box::new(text)).unwrap() };
+    let reading = match file.survey() {
+        Ok(reading) => Reading { now: NOW, ..reading },
+        Err(error) => return format!("refused: {error}"),
+    };
+    let show =
+        |row: Result<Row, Problem>| match row.map_err(|it| it.why).and_then(|it| reading.read(&it))
+        {
+            Ok(RowContent::Active(entry)) => {
+                assert_eq!(Ok(entry.digest), values::of_token(TOKEN));
+                let end = time::show(entry.expires_at.map_or(u64::MAX, |at| at.0));
+                format!(
+                    "{} at {} until {}",
+                    entry.subject,
+                    entry.client,
+                    end.split('T').next().unwrap()
+                )
+            }
+            Ok(RowContent::LeftOut(why, _)) => format!("{why:?}"),
+            Err(why) => format!("wrong: {why}"),
+        };
+    let said: Vec<_> = file.rows().unwrap().map(|row| show(row.unwrap())).collect();
+    assert!(!said.concat().contains(TOKEN));
+    said.join("; ")
+}
+
+/// The same for one row with one more column.
+fn with(column: &str, value: &str, flags: &str) -> String {
+    let csv = read(&format!("token;user_id;{column}\n$;7;{value}\n"), flags);
+    let json = serde_json::json!({ "token": "$", "user_id": 7, column: value });
+    assert_eq!(read(&json.to_string(), flags), csv);
+    csv
+}
+
+const ENDLESS: &str = "7 at web until never";
+
+#[test]
+fn a_column_of_state_decides() {
+    for (column, active, ended) in [
+        ("revoked", "f;0;false;;NULL;None;\\0;FALSCH", "t;1;TRUE;yes;\u{1};2026-12-02 10:00:00+00"),
+        ("revoked_at", ";0;0000-00-00 00:00:00", "1790000000;2027-01-15 18:00:00;3/4/2026"),
+        ("isDeleted", "no", "Y"),
+        ("used", "false", "true"),
+        ("ReplacedByToken", "", "another"),
+        ("active", "true;1", "false;0"),
+        ("Status", "ACTIVE;valid", "revoked;Redeemed;logged_out"),
+    ] {
+        for (values, want) in [(active, ENDLESS), (ended, "Revoked")] {
+            for value in values.split(';') {
+                assert_eq!(with(column, value, ""), want, "{column}: {value}");
+            }
+        }
+    }
+    assert_eq!(with("status", "expired", ""), "Expired");
+    assert_eq!(with("is_expired", "t", ""), "Expired");
+    assert_eq!(with("type", "access_token", ""), "NoRefreshToken");
+    assert_eq!(with("token_type", "Bearer", ""), ENDLESS);
+    assert_eq!(with("revoked_at", "2027-03-04T00:00Z", ""), "7 at web until 2027-03-04");
+    let twice = r#"{"token":"$","sub":"7","revoked":true,"revoked":false}"#;
+    assert_eq!(read(twice, ""), "Revoked");
+}
+
+#[test]
+fn a_state_that_is_not_understood_is_an_error() {
+    for (column, value) in [
+        ("revoked", "maybe"),
+        ("revoked", "2"),
+        ("revoked_at", "1970-01-01 00:00:00+00"),
+        ("active", ""),
+        ("status", "1"),
+    ] {
+        assert!(with(column, value, "").contains("not understood"), "{column}: {value}");
+    }
+    assert_eq!(with("status", "0", "--column active=status"), "Revoked");
+    assert_eq!(with("state", "Ohio", "--ignore state"), ENDLESS);
+}
+
+#[test]
+fn a_column_that_may_end_tokens_needs_a_decision() {
+    for (column, value) in [
+        ("rotated_at", "1"),
+        ("ablauf", "2020-01-01"),
+        ("lifecycle", "revoked"),
+        ("meta", r#"{"revoked":1}"#),
+        ("expires_in", "3600"),
+    ] {
+        let said = with(column, value, "");
+        assert!(
+            said.starts_with("refused") && said.contains(&format!("--ignore {column}")),
+            "{said}"
+        );
+        assert_eq!(with(column, value, &format!("--ignore {column}")), ENDLESS);
+    }
+    assert_eq!(with("ablauf", "2020-01-01", "--column expires_at=ablauf"), "Expired");
+    let two = "token,sub,expires_at,idle_until\n$,7,2020-01-01,2028-01-01\n";
+    assert_eq!(read(two, "--column expires_at=idle_until"), "Expired");
+    assert!(with("a", "1", "--column revoked=b").contains("no column \"b\""));
+    let nested = r#"{"token":"$","sub":"7","meta":{"revoked":true}}"#;
+    assert!(read(nested, "").starts_with("refused"));
+    assert_eq!(read(nested, "--column revoked=meta.revoked"), "Revoked");
+    assert_eq!(read(nested, "--ignore meta"), ENDLESS);
+    let marked = "token,sub,exp,purged\n$,7,1900000000,\n$,7,1900000000,2026-01-01\n";
+    assert!(read(marked, "").starts_with("refused"));
+}
+
+#[test]
+fn a_file_without_times_or_states_needs_no_flag() {
+    for (column, value) in
+        [("scope", "read"), ("id", "1"), ("last_used_at", "2026-01-01"), ("rotated_at", "")]
+    {
+        assert_eq!(with(column, value, ""), ENDLESS);
+    }
+    let local = "token,sub,created,exp,synced\n$,7,2026-01-01 10:00,2027-03-04,2026-01-01";
+    assert_eq!(read(local, ""), "7 at web until 2027-03-04");
+}
+
+#[test]
+fn a_token_gets_no_lifetime_that_its_file_does_not_give_it() {
+    for column in ["expiry_date", "valid_until", "ExpirationDate", "expired_at"] {
+        assert_eq!(with(column, "2020-01-01T00:00:00Z", ""), "Expired");
+        assert_eq!(with(column, "2027-03-04 10:00:00 UTC", ""), "7 at web until 2027-03-04");
+        assert_eq!(with(column, "infinity", ""), ENDLESS);
+        assert!(with(column, "2027-03-04 10:00:00", "").contains("--utc"));
+        assert!(with(column, "60000.5", "").contains("before 2001"));
+    }
+    assert!(with("created_at", "2015-01-01", "").contains("--lifetime 30d"));
+    assert_eq!(with("created_at", "2015-01-01", "--lifetime 30d"), "Expired");
+    assert_eq!(with("created_at", "2015-01-01", "--lifetime unlimited"), ENDLESS);
+    assert_eq!(with("created_at", "2027-01-01", "--lifetime 30d"), "7 at web until 2027-01-31");
+    assert!(with("created_at", "2028-01-01", "--lifetime 30d").contains("in the future"));
+    assert!(with("created_at", "", "--lifetime 30d").contains("no time of issue"));
+    assert_eq!(with("id", "1", "--lifetime 1d"), "7 at web until 2027-01-16");
+    let dates = "token,sub,exp\n$,7,3/4/2027\n$,7,3/25/2027\n";
+    assert_eq!(read(dates, ""), "7 at web until 2027-03-04; 7 at web until 2027-03-25");
+}
+
+#[test]
+fn an_id_that_was_taken_for_a_fraction_is_an_error() {
+    for subject in ["7.0", "1.23457E+15"] {
+        assert!(read(&format!("token,sub\n$,{subject}\n"), "").contains("as text"));
+    }
+}
+
+#[test]
+fn a_line_that_is_cut_off_is_an_error() {
+    for last in ["$,12", "$,12,", "$,12,2026-1"] {
+        let said = read(&format!("token,user_id,revoked\n{last}"), "");
+        assert!(said.starts_with("wrong"), "{said}");
+    }
+}
+
+#[test]
+fn of_two_columns_for_one_field_the_exact_one_counts_or_a_flag_decides() {
+    let users = "token,user_id,username\n$,7,alice\n";
+    assert!(read(users, "").contains("--column subject=user_id or --column subject=username"));
+    assert_eq!(read(users, "--column subject=username"), "alice at web until never");
+    assert_eq!(read("token,sub,username,application_id,client_id\n$,7,a,1,web", ""), ENDLESS);
+    let omitted =
+        "{\"token\":\"a\",\"refresh_token\":\"$\",\"sub\":7}\n{\"token\":\"$\",\"sub\":7}";
+    assert_eq!(read(omitted, ""), format!("{ENDLESS}; NoRefreshToken"));
+}
+
+#[test]
+fn the_tables_of_frameworks_are_read_or_explained() {
+    let doorkeeper = "id,resource_owner_id,token,refresh_token,expires_in,revoked_at,created_at\n";
+    let rows =
+        "1,7,a,$,7200,,2020-01-01 10:00:00\n2,7,b,$,7200,2020-01-02 10:00:00,\n3,,$,,7200,,\n";
+    assert_eq!(
+        read(&format!("{doorkeeper}{rows}"), ""),
+        format!("{ENDLESS}; Revoked; NoRefreshToken")
+    );
+    let hashed = format!("{doorkeeper}1,7,a,{},7200,,\n", "ab".repeat(32));
+    assert!(read(&hashed, "").contains("--column digest=refresh_token"));
+
+    let django = "token,access_token_id,application_id,user_id,revoked\n$,1,web,7,\n$,,web,7,\n";
+    assert_eq!(read(django, ""), format!("{ENDLESS}; Revoked"));
+
+    let hex = |text: &str| jeton_core::text::hex::encode(text.as_bytes());
+    let spring = |invalidated: bool| {
+        let (token, metadata) =
+            (hex(TOKEN), format!(r#"{{"metadata.token.invalidated":{invalidated}}}"#));
+        let header = "registered_client_id,principal_name,state,access_token_expires_at,\
+                      refresh_token_value,refresh_token_expires_at,refresh_token_metadata";
+        let row =
+            format!("web,7,xyz,2020-01-01,0x{token},2027-03-04 10:00:00,0x{}", hex(&metadata));
+        read(&format!("{header}\n{row}\n"), "--utc")
+    };
+    assert_eq!([spring(false), spring(true)], ["7 at web until 2027-03-04", "Revoked"]);
+
+    for (header, words) in [
+        ("id,access_token_id,revoked,expires_at", "Laravel Passport. Its clients hold encrypted"),
+        ("token_id,token,authentication,more", "serialized Java objects"),
+        ("signature,request_id,requested_at,client_id", "HMAC"),
+    ] {
+        assert!(read(&format!("{header}\n$,$,0,1\n"), "").contains(words), "{header}");
+    }
+    assert!(read("token,sub\npbkdf2_sha256_600000_salt_hash,7\n", "").contains("salted hash"));
+}
