@@ -1,4 +1,4 @@
-# Installs packages of PyPI and npm below target/, once for each list of packages. Source this file in the repository's root.
+# Installs packages of PyPI, npm and conda-forge below target/, once for each list. Source this file in the repository's root.
 
 # Prints the folder for a list of packages: package_folder NAME PACKAGE...
 package_folder() {
@@ -32,4 +32,17 @@ install_node() {
     touch "$folder/installed"
   fi
   cp "$module" "$folder/" && echo "$folder/${module##*/}"
+}
+
+# Prints the folder of a package of conda-forge, whose programs are in its bin/: install_conda PACKAGE
+install_conda() {
+  local folder
+  folder=$(package_folder conda "$1")
+  if [ ! -e "$folder/installed" ]; then
+    rm -rf "$folder"
+    micromamba create --quiet --yes --prefix "$folder" --channel conda-forge "$1" >&2 ||
+      { echo "could not install $1: it needs micromamba and conda-forge" >&2; return 1; }
+    touch "$folder/installed"
+  fi
+  echo "$folder"
 }
