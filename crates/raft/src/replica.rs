@@ -189,6 +189,11 @@ impl Replica {
     }
 
     pub(crate) fn stamps(&self) -> &Stamps {
+        let from = &self.progress.clock_set_back_from;
+        if from.load(Ordering::Acquire) != 0 {
+            self.stamps
+                .follow_set_back(UnixMs(from.swap(0, Ordering::AcqRel)), self.machine_clock());
+        }
         &self.stamps
     }
 
@@ -225,7 +230,7 @@ impl Replica {
             let leadership = self.leadership.borrow();
             (Arc::clone(&leadership.configs), leadership.term)
         };
-        self.stamps.report(self.id(), self.clock.wall(), now);
+        self.stamps().report(self.id(), self.clock.wall(), now);
         // A new leader may have applied a jump, and not yet the entry that undoes it. If its stamps
         // followed that state, the clock would jump again.
         let seen = match self.progress.term.load(Ordering::Acquire) < term {

@@ -149,7 +149,10 @@ impl Applier {
     fn publish(&self, index: u64) {
         let meta = self.machine.meta();
         self.progress.base.store(meta.base, Ordering::Release);
-        self.progress.clock.store(meta.clock.0, Ordering::Release);
+        let before = self.progress.clock.swap(meta.clock.0, Ordering::AcqRel);
+        if meta.clock.0 < before {
+            self.progress.clock_set_back_from.store(before, Ordering::Release);
+        }
         self.progress.lease_clock.store(meta.lease_clock.0, Ordering::Release);
         self.progress.position.store(meta.position.0, Ordering::Release);
         if let Some(level) = self.machine.level() {

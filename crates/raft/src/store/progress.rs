@@ -26,6 +26,8 @@ pub(crate) struct Progress {
     pub(crate) base: AtomicU64,
     /// The machine's clock.
     pub(crate) clock: AtomicU64,
+    /// What that showed before it was set back, until this node's stamps have followed; else 0.
+    pub(crate) clock_set_back_from: AtomicU64,
     /// Position of the last applied command.
     pub(crate) position: AtomicU64,
     /// Commands applied since the start.

@@ -31,6 +31,9 @@ const FRESH: Duration = Duration::from_secs(3);
 /// leader.
 const REPORTS_WAIT: Duration = Duration::from_secs(1);
 
+/// A member that keeps up applies an entry within this time of the stamp before it.
+const APPLIED_WITHIN: DurationMs = DurationMs::from_secs(30);
+
 /// The clocks of the machine that the node runs on.
 pub trait Clock: Send + Sync {
     /// The wall clock, as the machine's owner has set it. Never used to order anything.
@@ -257,6 +260,23 @@ impl Stamps {
         inner.last_stamp = UnixMs(0);
         inner.setting_back = true;
         true
+    }
+
+    /// Follows an applied entry that has set the machine's clock back. The leader's next answer
+    /// would do that, too, but this node may become leader first, and would repeat the jump.
+    pub(crate) fn follow_set_back(&self, from: UnixMs, to: UnixMs) {
+        let uptime = self.clock.uptime();
+        let mut inner = self.inner.lock();
+        let halfway = to.plus(DurationMs(from.since(to).0 / 2));
+        // If this node applies the entry much later, its time is right already.
+        let is_jumped = |time: UnixMs| halfway < time && time <= from.plus(APPLIED_WITHIN);
+        if inner.cluster.is_some_and(|cluster| is_jumped(cluster.now(uptime))) {
+            let walls = inner.median.map_or(to, |median| median.carried_to(uptime));
+            inner.cluster = Some(ClusterClock::received(to, walls, uptime));
+        }
+        if is_jumped(inner.last_stamp) {
+            inner.last_stamp = UnixMs(0);
+        }
     }
 
     /// Ends setting the clock back: the machine's clock has followed, or never will.
@@ -488,6 +508,25 @@ mod tests {
         (1..=3).for_each(|node| group.start(node));
         group.lead(2);
         assert_eq!(group.stamp(), group.right());
+    }
+
+    #[test]
+    fn a_leader_that_takes_over_right_after_the_clock_was_set_back_does_not_repeat_the_jump() {
+        // Node 1 has led and stamped during the jump, and node 3 has only received its time.
+        for next in [1, 3] {
+            let mut group = Group::new(3);
+            group.put_off(&[1, 2, 3], i64::try_from(DAYS_40.0).unwrap());
+            (1..=3).for_each(|node| group.start(node));
+            group.lead(1);
+            group.lead(2);
+            let (from, to) = (group.stamp(), group.right());
+            assert!(group.nodes[&2].set_back(to));
+            group.seen = to;
+            group.nodes.values().for_each(|stamps| stamps.follow_set_back(from, to));
+            group.nodes[&2].go_on();
+            group.lead(next);
+            assert_eq!(group.stamp(), to, "under node {next}");
+        }
     }
 
     #[test]
