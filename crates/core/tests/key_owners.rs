@@ -284,6 +284,19 @@ fn a_session_that_only_seemed_expired_when_it_ended_stays_ended() {
 }
 
 #[test]
+fn a_jump_of_the_clock_opens_no_closed_name() {
+    let ends: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
+    for (entries, end) in [PLAIN, PREFIXED].into_iter().flat_map(|it| ends.map(|end| (it, end))) {
+        let mut app = App::new(entries);
+        app.run("SET s @alice EX 3600");
+        end(&mut app);
+        app.state.now = app.state.now.plus(DurationMs(40 * DAY.0));
+        app.run("DEL s");
+        assert_eq!(app.run("SET s @alice EX 3600").late, 1, "{entries:?}");
+    }
+}
+
+#[test]
 fn a_logout_alone_does_not_close_the_name() {
     let mut app = App::new(PREFIXED);
     app.revoke();

@@ -179,7 +179,10 @@ pub struct PutArgs {
     /// made apply to the new one, too, and the new one takes over its grant.
     #[arg(long, value_names = ["KIND", "KEY"], num_args = 2)]
     pub made_from: Vec<String>,
-    /// The family that the record is about.
+    /// The record ends with this family, as a reference token must.
+    #[arg(long, value_name = "FAMILY", value_parser = family_id)]
+    pub family_root: Option<FamilyId>,
+    /// The family that the record is about. The record doesn't end with it: see `--family-root`.
     #[arg(long, value_name = "FAMILY", value_parser = family_id)]
     pub family: Option<FamilyId>,
     /// A precondition that the consumer must present; may be repeated, at most 8 times.
@@ -409,6 +412,7 @@ fn new_record(args: &PutArgs) -> Result<NewRecord> {
         client = &args.client,
         session = &args.session,
         device = &args.device,
+        family_root = args.family_root,
         family = args.family
     );
     if let [kind, key] = &args.made_from[..] {

@@ -82,3 +82,19 @@ async fn what_is_made_from_a_code_ends_with_its_grant_on_the_command_line() {
     let gone = jeton("record get token t", &at).await;
     assert_eq!(code(&gone), 1, "{}", errors(&gone));
 }
+
+#[tokio::test]
+async fn a_record_ends_with_the_family_that_is_its_root() {
+    let cluster = cluster(1).await;
+    let at = cluster.endpoints().join(",");
+    json("tenant create default", &at).await;
+    let (created, _) = json("token create --subject alice --client web", &at).await;
+    let family = created["family"].as_str().expect("an id");
+    for flag in ["family", "family-root"] {
+        json(&format!("record put token {flag} --value v --lifetime 1h --{flag} {family}"), &at)
+            .await;
+    }
+    json(&format!("revoke --family {family}"), &at).await;
+    assert_eq!(code(&jeton("record get token family", &at).await), 0);
+    assert_eq!(code(&jeton("record get token family-root", &at).await), 1);
+}

@@ -134,7 +134,7 @@ impl<T: ReadTables> Assignment<'_, T> {
         let DatabaseRows { rows, db, .. } = self.rows;
         if is_new {
             let ended = EndedKey::load(rows, db, name, head.as_ref())?;
-            if ended.is_late(name, subject.as_ref(), has_unique_name, rows.now) {
+            if ended.is_late(rows, name, subject.as_ref(), has_unique_name)? {
                 return Ok(false);
             }
             if let Some(subject) = &subject
@@ -159,7 +159,7 @@ impl<T: ReadTables> Assignment<'_, T> {
         let state = head.as_ref().map(|head| self.rows.state_of_head(head)).transpose()?;
         let DatabaseRows { rows, db, .. } = self.rows;
         Ok(state != Some(KeyState::Exists)
-            && EndedKey::load(rows, db, name, head.as_ref())?.is_late(name, None, false, rows.now))
+            && EndedKey::load(rows, db, name, head.as_ref())?.is_late(rows, name, None, false)?)
     }
 
     fn pay(&self, work: Work) -> Result<(), RedisError> {

@@ -65,15 +65,28 @@ impl EndedKey {
     /// rules say now, so that an operator can correct them.
     pub(super) fn is_late(
         &self,
+        rows: TenantRows<'_, impl ReadTables>,
         name: &[u8],
         subject: Option<&SubjectId>,
         has_unique_name: bool,
-        now: UnixMs,
-    ) -> bool {
-        let revoked = self.sessions.iter().filter(|it| it.logged_out.is_none());
-        let in_force = revoked.filter(|it| now < it.until(has_unique_name));
-        let mut owners = in_force.map(|session| session.owner);
-        owners.any(|owner| subject.is_none_or(|subject| owner == digest(name, subject)))
+    ) -> RowsResult<bool> {
+        let revoked = self.in_force(rows, has_unique_name)?.filter(|it| it.logged_out.is_none());
+        let mut owners = revoked.map(|session| session.owner);
+        Ok(owners.any(|owner| subject.is_none_or(|subject| owner == digest(name, subject))))
+    }
+
+    /// The sessions whose name is still closed. A doubted jump of the clock opens none.
+    fn in_force(
+        &self,
+        rows: TenantRows<'_, impl ReadTables>,
+        has_unique_name: bool,
+    ) -> RowsResult<impl Iterator<Item = &EndedSession>> {
+        let surely =
+            if self.sessions.is_empty() { rows.now } else { clock::surely(rows.tables, rows.now)? };
+        let now = rows.now;
+        // A session that has ended since the jump has a time after it.
+        let now_for = move |session: &EndedSession| if session.at <= surely { surely } else { now };
+        Ok(self.sessions.iter().filter(move |it| now_for(it) < it.until(has_unique_name)))
     }
 
     /// Whether the app has just logged this user's session out, and the user was revoked since.
@@ -83,8 +96,7 @@ impl EndedKey {
         name: &[u8],
         subject: &SubjectId,
     ) -> RowsResult<bool> {
-        let recent = self.sessions.iter().filter(|it| rows.now < it.until(false));
-        let own = recent.filter(|it| it.owner == digest(name, subject));
+        let own = self.in_force(rows, false)?.filter(|it| it.owner == digest(name, subject));
         let Some(since) = own.filter_map(|it| it.logged_out).min() else { return Ok(false) };
         let owner = KeyOwner { subject: subject.clone(), since, has_unique_name: false };
         Ok(revoked_by(rows, &owner)?.is_some())
@@ -176,11 +188,12 @@ pub(in crate::redis) fn mark_if_ended<T: Tables>(
         None => EndedSession::logged_out(ctx.rows_of(&tenant), name, head)?,
         revoked => revoked,
     };
-    let Some(session) = session.filter(|it| ctx.now < it.until(true)) else { return Ok(()) };
+    let surely = clock::surely(ctx.tables, ctx.now)?;
+    let Some(session) = session.filter(|it| surely < it.until(true)) else { return Ok(()) };
     let key = keys::redis::ended(&id, db, name);
     let old = ctx.tables.get(&key)?;
     let mut mark: EndedKey = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
-    mark.sessions.retain(|older| ctx.now < older.until(true));
+    mark.sessions.retain(|older| surely < older.until(true));
     mark.sessions.insert(0, session);
     // Logouts must not displace what was revoked.
     mark.sessions.sort_by_key(|it| it.logged_out.is_some());

@@ -61,6 +61,6 @@ pub fn report<T: ReadTables>(
         return Ok(OwnerReport::Stored { subject, is_suspended, finding });
     }
     let ended = EndedKey::load(database.rows, db, name, database.head(name)?.as_ref())?;
-    let is_ended = ended.is_late(name, None, rules.has_unique_name(None), now);
+    let is_ended = ended.is_late(database.rows, name, None, rules.has_unique_name(None))?;
     Ok(if is_ended { OwnerReport::Ended } else { OwnerReport::Absent })
 }
