@@ -155,19 +155,35 @@ class Move(unittest.TestCase):
         self.assertEqual(values, [None, None, None, *kept])
         self.assertEqual((report["in_redis"], report["in_jeton"]), (19, 16))
 
-    def test_a_session_that_is_renewed_outlasts_its_copy_and_a_dropped_connection(self):
-        old = self.server()
-        old.set("sess:1", session("ann"), ex=HOUR)
+    def test_of_the_copies_that_expire_before_their_renewal_no_session_returns(self):
+        old, values = self.server(), {"sess:1": session("ann"), "counter": 1}
+        old.mset(values)
         run = self.follow(old)
-        old.expire("sess:1", 3)
-        until(lambda: self.new.ttl("sess:1") < 10)
+        for name in values:
+            old.expire(name, 5)
+        until(lambda: all(self.new.ttl(name) != -1 for name in values))
         run.send_signal(signal.SIGSTOP)
-        old.set("sess:1", session("ann"), ex=HOUR)
+        for name, value in values.items():
+            old.set(name, value, ex=HOUR)
         old.client_kill_filter(_type="normal", skipme=True)
-        until(lambda: not self.new.exists("sess:1"))
+        until(lambda: not self.new.exists(*values))
+        run.send_signal(signal.SIGCONT)
+        self.assertEqual(self.ends(run, "UNCERTAIN", stop=True)["lapsed"], 1)
+        self.assertEqual(self.new.keys(), [b"counter"])
+
+    def test_a_change_of_user_on_either_side_is_not_undone(self):
+        old = self.server()
+        old.mset({"sess:a": session(None), "sess:b": session(None), "sess:c": session("cy")})
+        run = self.follow(old)
+        run.send_signal(signal.SIGSTOP)
+        old.set("sess:a", session("ann"))
+        self.jeton("revoke", "--tenant", self.tenant, "--subject", "ann")
+        self.new.mset({"sess:b": session("bob"), "sess:c": session("di")})
+        old.mset({"sess:b": session(None, cart=1), "sess:c": session("cy", cart=1)})
         run.send_signal(signal.SIGCONT)
         self.ends(run, "IMPORTED", stop=True)
-        self.assertGreater(self.new.ttl("sess:1"), HOUR / 2)
+        values = self.new.mget("sess:a", "sess:b", "sess:c")
+        self.assertEqual([json.loads(value)["user"] for value in values], [None, "bob", "di"])
 
     def test_a_replica_that_lags_is_waited_for(self):
         primary = self.server("--repl-diskless-sync-delay", 0)

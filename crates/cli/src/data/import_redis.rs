@@ -64,8 +64,8 @@ Examples:
 3. Press Ctrl-C when no app uses Redis any more. It copies the last changes, and compares counts.
 
 It reads Redis, or all shards of a Redis Cluster, and changes nothing there. Its user needs
-~* +@read +@connection +info +cluster|slots +cluster|nodes. Keys that the tenant already has are
-left as they are. So it can be started again, but sessions that were deleted only in Jeton return.";
+~* +@read +@connection +info +cluster|slots +cluster|nodes. Keys that the tenant already has stay
+until they change in Redis. It can be started again, but sessions deleted only in Jeton then return.";
 
 /// The stores to import from.
 #[derive(Debug, Subcommand)]

@@ -3,14 +3,14 @@
 //! | a key | its copy |
 //! |---|---|
 //! | is new | is created, unless the tenant has the key or its user has logged out there |
-//! | has changed | is replaced, unless it was deleted or logged out in the cluster |
-//! | has a later end | gets that end, or is created again if it has expired just before |
+//! | has changed | is replaced, unless the cluster has deleted it or given it another user |
+//! | has a later end | gets that end. If it has expired, only what is no session is created again |
 //! | can't be copied | stays as it is |
 //! | is gone, and was due to expire | stays until its own end, which an app may have extended |
 //! | is gone, while Redis evicted or flushed | stays, and is counted |
 //! | is gone otherwise | is deleted: that is a logout |
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
@@ -67,13 +67,6 @@ struct KnownKey {
     pass: u64,
     /// Whether it has vanished, and its copy stays.
     is_kept: bool,
-}
-
-impl KnownKey {
-    /// Whether the copy may have expired while its key went on in Redis.
-    fn may_have_lapsed(&self) -> bool {
-        self.state == CopyState::Copied && self.copy_ends.is_some_and(|ends| ends <= Instant::now())
-    }
 }
 
 /// A value to write.
@@ -186,8 +179,10 @@ impl<'a> Copier<'a> {
             }
         }
         self.leave_out_logouts(&mut changes, counts).await?;
-        self.move_ends(&moves, counts).await?;
-        self.write(&changes, counts).await
+        self.write(&changes, counts).await?;
+        // A write sets the end, too.
+        moves.retain(|(key, _)| !changes.iter().any(|change| change.key.name == key.name));
+        self.move_ends(&moves, counts).await
     }
 
     /// Notes a key. Returns what was known of it, unless this pass has seen it already.
@@ -219,13 +214,13 @@ impl<'a> Copier<'a> {
             let left = millis_until(key.ends.unwrap_or_else(Instant::now));
             vec!["PEXPIRE".into(), key.name.clone(), left, Bytes::from(*condition)]
         };
-        let answers = self.target.numbers(&moves.iter().map(set_end).collect::<Vec<_>>()).await?;
-        for ((key, _), moved) in moves.iter().zip(answers) {
-            let Some(known) = self.known.get_mut(&key.name) else { continue };
-            if moved == 0 && known.may_have_lapsed() {
-                (known.state, self.has_lapsed_keys) = (CopyState::Missing, true);
-            }
-            known.copy_ends = key.ends;
+        let commands =
+            moves.iter().map(set_end).chain(moves.iter().map(|it| command("EXISTS", &it.0.name)));
+        let answers = self.target.numbers(&commands.collect::<Vec<_>>()).await?;
+        for (((key, _), moved), exists) in moves.iter().zip(&answers).zip(&answers[moves.len()..]) {
+            let Some(old) = self.known.get(&key.name).copied() else { continue };
+            let state = if *exists == 0 { self.miss(&old, counts) } else { old.state };
+            self.known.insert(key.name.clone(), KnownKey { state, copy_ends: key.ends, ..old });
             counts.extended += moved;
         }
         Ok(())
@@ -236,49 +231,71 @@ impl<'a> Copier<'a> {
     }
 
     fn settle(&mut self, change: &Change<'_>, state: CopyState) {
-        let subject = change.subject.as_ref().map(|subject| self.hashes.hash_one(subject));
+        let subject =
+            change.subject.as_ref().map(|it| self.hashes.hash_one(it.as_str().as_bytes()));
         if let Some(known) = self.known.get_mut(&change.key.name) {
             let (value, copy_ends) = (change.value, change.key.ends);
             *known = KnownKey { state, value, subject, copy_ends, ..*known };
         }
     }
 
-    /// Removes the changes that would undo a logout in the cluster.
+    /// Removes the changes that would undo a logout or a login in the cluster.
     async fn leave_out_logouts(
         &mut self,
         changes: &mut Vec<Change<'_>>,
         counts: &mut Counts,
     ) -> Result<()> {
-        let (mut new, mut sessions, mut saved, mut questions) = (vec![], vec![], vec![], vec![]);
+        let (mut new, mut logins, mut saved, mut questions) = (vec![], vec![], vec![], vec![]);
         for (place, Change { key, subject, old, .. }) in changes.iter().enumerate() {
-            match (subject, old.state) {
-                (Some(subject), CopyState::Missing) => {
-                    new.push(place);
-                    sessions.push((subject, old.since));
-                }
-                // An app that has moved may have logged out by saving the session without its user.
-                (Some(subject), _) if old.subject == Some(self.hashes.hash_one(subject)) => {
-                    saved.push(place);
-                    questions.push(command("JETON.OWNER", &key.name));
-                }
-                _ => {}
+            let is_new = old.state == CopyState::Missing;
+            if let Some(subject) = subject.as_ref().filter(|it| {
+                is_new || old.subject != Some(self.hashes.hash_one(it.as_str().as_bytes()))
+            }) {
+                new.push(place);
+                logins.push((subject, if is_new { old.since } else { self.earlier.1 }));
+            }
+            if !is_new && !self.owners.rules.is_empty() {
+                saved.push(place);
+                questions.push(command("JETON.OWNER", &key.name));
             }
         }
-        let revoked = new.into_iter().zip(self.owners.are_logged_out(&sessions).await?);
-        let has_no_user = |answer: RedisAnswer| {
-            let no_owner = RedisAnswer::Text("NO_OWNER".into());
-            matches!(answer, RedisAnswer::List(fields) if fields.get(1) == Some(&no_owner))
-        };
-        let saved =
-            saved.into_iter().zip(self.target.ask(&questions).await?.into_iter().map(has_no_user));
-        let mut ended: Vec<usize> = revoked.chain(saved).filter(|it| it.1).map(|it| it.0).collect();
-        ended.sort_unstable();
-        for place in ended.into_iter().rev() {
+        let revoked = new.into_iter().zip(self.owners.are_logged_out(&logins).await?);
+        let mut left_out: BTreeSet<usize> = revoked.filter(|it| it.1).map(|it| it.0).collect();
+        counts.logged_out += left_out.len() as u64;
+        for (place, answer) in saved.into_iter().zip(self.target.ask(&questions).await?) {
+            let RedisAnswer::List(fields) = answer else { continue };
+            // The answer's state and subject. A key that is absent has no other user.
+            let owner = match &fields[..] {
+                [_, _, _, RedisAnswer::Text(subject), ..] => {
+                    Some(self.hashes.hash_one(&subject[..]))
+                }
+                [_, RedisAnswer::Text(state), ..] if state == "NO_OWNER" => None,
+                _ => continue,
+            };
+            let Change { subject, old, .. } = &changes[place];
+            let named = subject.as_ref().map(|it| self.hashes.hash_one(it.as_str().as_bytes()));
+            left_out.extend((owner != old.subject && owner != named).then_some(place));
+        }
+        for place in left_out.into_iter().rev() {
             let change = changes.remove(place);
-            counts.logged_out += u64::from(change.old.state == CopyState::Missing);
             self.settle(&change, CopyState::Foreign);
         }
         Ok(())
+    }
+
+    /// Decides about a copy that was not there to be changed. `old` is from before this pass.
+    fn miss(&mut self, old: &KnownKey, counts: &mut Counts) -> CopyState {
+        let has_expired = old.copy_ends.is_some_and(|ends| ends <= Instant::now());
+        if old.state != CopyState::Copied || !has_expired {
+            CopyState::Foreign
+        } else if old.subject.is_none() && !self.owners.rules.is_empty() {
+            self.has_lapsed_keys = true;
+            CopyState::Missing
+        } else {
+            // An app may have logged it out before that, so it must not return.
+            counts.lapsed += 1;
+            CopyState::Foreign
+        }
     }
 
     async fn write(&mut self, changes: &[Change<'_>], counts: &mut Counts) -> Result<()> {
@@ -301,9 +318,10 @@ impl<'a> Copier<'a> {
                     counts.copied += 1;
                     self.settle(change, if is_new { CopyState::Copied } else { change.old.state });
                 }
-                RedisAnswer::Nil if change.old.may_have_lapsed() => {
-                    self.has_lapsed_keys = true;
-                    self.settle(change, CopyState::Missing);
+                RedisAnswer::Nil if !is_new => {
+                    let state = self.miss(&change.old, counts);
+                    counts.there += 1;
+                    self.settle(change, state);
                 }
                 // A session that has ended in the cluster must not be tried until it is accepted.
                 answer if *answer == RedisAnswer::Nil || *answer == ended => {

@@ -18,6 +18,8 @@ pub struct Counts {
     pub logged_out: u64,
     /// Copies that stay, because their keys may have vanished by something else than a logout.
     pub kept: u64,
+    /// Copies of what may be sessions, which expired just before Redis renewed their keys.
+    pub lapsed: u64,
     /// How many keys the last pass has not copied, by prefix and reason.
     pub refused: ByPrefix<BTreeMap<String, u64>>,
 }
@@ -39,6 +41,7 @@ impl Counts {
         self.deleted += later.deleted;
         self.logged_out += later.logged_out;
         self.kept += later.kept;
+        self.lapsed += later.lapsed;
         self.refused.clone_from(&later.refused);
     }
 
@@ -47,7 +50,7 @@ impl Counts {
     }
 
     pub fn printout(&self) -> Printout {
-        let Self { copied, there, extended, deleted, logged_out, kept, refused } = self;
+        let Self { copied, there, extended, deleted, logged_out, kept, lapsed, refused } = self;
         let refusals = refused.0.iter().flat_map(|(prefix, reasons)| {
             reasons.iter().map(move |(why, count)| format!("{count} not copied ({prefix}): {why}"))
         });
@@ -73,9 +76,11 @@ impl Counts {
             .json("refused", self.refused_keys())
             .json("logged_out", *logged_out)
             .json("kept", *kept)
+            .json("lapsed", *lapsed)
             .notes(refusals)
             .notes((*logged_out > 0).then_some(left_out))
             .notes((*kept > 0).then_some(doubted))
+            .notes((*lapsed > 0).then(|| format!("{lapsed} copies expired before their renewal")))
     }
 
     /// The last printout of a run, and whether the run has succeeded. `notes` come before its last
@@ -92,10 +97,14 @@ impl Counts {
             )
         } else if self.kept > 0 {
             ("UNCERTAIN", format!("{compared}, but may have missed up to {} logouts.", self.kept))
+        } else if self.lapsed > 0 {
+            ("UNCERTAIN", format!("{compared}, and may have lost up to {} sessions.", self.lapsed))
         } else if *in_redis + self.copied + self.there == 0 {
             ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
         } else if *in_jeton == 0 && self.copied == 0 {
             ("NONE_ACTIVE", format!("Nothing was imported: {compared}."))
+        } else if in_jeton + self.logged_out < in_redis / 10 {
+            ("UNCERTAIN", format!("{compared}. Has the cluster lost its data, or was it flushed?"))
         } else if in_jeton < in_redis {
             ("IMPORTED", format!("{compared}. The others have ended in Jeton."))
         } else {

@@ -175,6 +175,15 @@ impl Survey {
                  hash_token_secrets is on, add --column digest={column}. If not, add --column \
                  token={column}"
             )),
+            (Some(Framework { name, quirk: Some(Quirk::EndsElsewhere), .. }), _)
+                if self.columns.len() == 6 =>
+            {
+                Err(format!(
+                    "it looks like a table of {name}, which keeps revocations in a second table. \
+                 Export both with the query in docs/reference/import.md. If no token was revoked, \
+                 add --column token=token"
+                ))
+            }
             (_, None) => {
                 Err("it has no column \"token\" or \"digest\": add --column token=NAME".into())
             }
@@ -212,7 +221,8 @@ impl Column {
                 orders.extend(DateOrder::shown_by(value));
             }
             Meaning::Unknown => {
-                self.has_dates |= dates::is_date(value);
+                let names_end = value.starts_with('{') && value.contains("\"exp");
+                self.has_dates |= names_end || dates::is_date(value);
                 let is_state = value.len() < 16 && values::status(value).flatten().is_some();
                 let names_state = |name| value.to_ascii_lowercase().contains(name);
                 self.has_states |= is_state

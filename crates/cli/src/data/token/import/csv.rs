@@ -22,9 +22,12 @@ pub fn header(
     is_header: &dyn Fn(&[String]) -> bool,
 ) -> Result<Option<(char, Vec<String>)>, String> {
     while let Some(line) = lines.next_line()? {
+        if line.starts_with("-[ RECORD") || line.starts_with("*****") && line.contains(" 1. row ") {
+            return Err("it has a line for each value: export it as CSV".to_owned());
+        }
         let count = |separator: &char| line.matches(*separator).count();
         // If there is none at all, this returns the comma.
-        let separator = ['|', '\t', ';', ','].into_iter().max_by_key(count).unwrap_or(',');
+        let separator = ['│', '|', '\t', ';', ','].into_iter().max_by_key(count).unwrap_or(',');
         let mut row = OpenRow::default();
         row.add(&line, separator);
         let names: Vec<String> = row.close().iter().map(|name| name.trim().to_owned()).collect();
@@ -60,7 +63,8 @@ pub fn next_row(lines: &mut Lines<impl BufRead>, separator: char) -> Result<Opti
 
 /// Whether a row is empty, or one of the rules and footers that `psql` and `mysql` print.
 fn is_decoration(cells: &[String]) -> bool {
-    let is_rule = |cell: &String| cell.chars().all(|c| c.is_whitespace() || "-+".contains(c));
+    let is_rule =
+        |cell: &String| cell.chars().all(|c| c.is_whitespace() || "-+─┼├┤└┴┘".contains(c));
     let is_count = |cell: &str| {
         let count = cell.strip_prefix('(').and_then(|rest| rest.split_once(" row"));
         count.is_some_and(|(count, _)| count.parse::<u64>().is_ok())

@@ -47,7 +47,9 @@ impl DateOrder {
 
 /// Whether a text begins with a date from 2001 on.
 pub fn is_date(text: &str) -> bool {
-    let numbers = numbers(split(text).0, &['-', '/', '.']);
+    // Versions have dots, too, but no leading zeros.
+    let numbers =
+        numbers(split(text).0, if text.len() < 10 { &['-', '/'] } else { &['-', '/', '.'] });
     matches!(numbers, Some([2_001..3_000, 1..=12, 1..=31] | [1..=31, 1..=31, 2_001..3_000]))
 }
 

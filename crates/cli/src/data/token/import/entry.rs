@@ -103,7 +103,8 @@ impl Reading {
         let issued_at = self.issued_at(&cells)?;
         let mut entry =
             self.entry(&cells, digest?.ok_or("it has neither a token nor a digest")?)?;
-        let end = end.min(self.expires_at(&cells, issued_at)?);
+        let own = only(&cells, &Field::Token)?.and_then(values::own_expiry).unwrap_or(NEVER);
+        let end = end.min(own).min(self.expires_at(&cells, issued_at)?);
         if end <= self.now {
             // A mistyped `--lifetime` must not end what was imported before.
             let is_stated =

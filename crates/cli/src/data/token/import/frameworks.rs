@@ -23,12 +23,20 @@ pub enum Quirk {
     Blobs,
     /// They end when their access token is deleted.
     NeedsAccessToken,
+    /// A second table lists those that have ended.
+    EndsElsewhere,
 }
 
 const PLAIN: Framework =
     Framework { name: "", marks: "", harmless: &[], obstacle: None, quirk: None };
 
-static FRAMEWORKS: [Framework; 9] = [
+static FRAMEWORKS: [Framework; 10] = [
+    Framework {
+        name: "Simple JWT",
+        marks: "id jti token userid createdat expiresat",
+        quirk: Some(Quirk::EndsElsewhere),
+        ..PLAIN
+    },
     Framework {
         name: "django-oauth-toolkit",
         marks: "token accesstokenid applicationid userid revoked",

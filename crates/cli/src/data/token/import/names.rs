@@ -68,9 +68,9 @@ const FIELDS: [(Field, &str, &str); 15] = [
     (Field::Expired, "expired", "expired ended"),
     (Field::ReplacedBy, "replaced_by", "replacedby replacedbytoken replacedbyid replacedbytokenid"),
     (Field::Required, "required", ""),
-    (Field::Active, "active", "active enabled valid alive"),
+    (Field::Active, "active", "active enabled valid alive live current"),
     (Field::Status, "status", "status state"),
-    (Field::Type, "type", "type kind"),
+    (Field::Type, "type", "type kind tokentype tokenuse purpose context"),
 ];
 const BEFORE: [&str; 7] = ["", "token", "is", "was", "has", "hasbeen", "date"];
 const AFTER: [&str; 8] = ["at", "on", "date", "time", "datetime", "timestamp", "ts", "flag"];
@@ -88,7 +88,10 @@ const TELLING_PARTS: &str = "revok revoc expir delet invalid disabl blacklist de
 /// The same for what is also a part of harmless words.
 const TELLING_WORDS: &str = "active valid validity state used spent enabled blocked locked banned \
     archived rotated replaced removed until till ttl exp nbf end ends ended dead deadline timeout \
-    current closed void voided del latest retired denied killed purged obsolete stale";
+    closed void voided del latest retired denied killed purged obsolete stale reused burned usable \
+    uses child";
+/// What databases call a computed column without a name. It may be any test.
+const UNNAMED: [&str; 5] = ["column", "exists", "case", "bool", "coalesce"];
 
 /// How well a name fits its field. Of the columns of one row, only the best ones count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -172,6 +175,7 @@ pub fn meaning(name: &str) -> Meaning {
         None if begins(&OTHER_TOKENS) => Meaning::Harmless,
         None if begins(&OF_USE) && !has_telling_part(&plain) => Meaning::Harmless,
         None if has_telling_part(&plain) || has_telling_word(name) => Meaning::Telling,
+        None if UNNAMED.contains(&&*plain) => Meaning::Telling,
         None => Meaning::Unknown,
     }
 }
@@ -189,7 +193,7 @@ fn listed(plain: &str) -> Option<Field> {
         .collect();
     let is_named = |(field, _, names): &(Field, &str, &str)| {
         let fits = |name| name == plain || has_forms(field) && forms.contains(&name);
-        names.split_whitespace().any(fits) || *field == Field::Type && plain == "tokentype"
+        names.split_whitespace().any(fits)
     };
     FIELDS.into_iter().find(is_named).map(|(field, ..)| field)
 }
@@ -228,7 +232,11 @@ mod tests {
             ("type", "Type,token_type"),
             ("Harmless", "access_token_expires_at,last_used_at,updated,lastActive"),
             ("Telling", "rotated_at,expires_in,ttl,meta.revoked,not_revoked,lifecycleState"),
-            ("Telling", "idle_expires_at,last_revoked,first_used_at,valid_from,userstatus"),
+            (
+                "Telling",
+                "idle_expires_at,last_revoked,first_used_at,valid_from,userstatus,?column?",
+            ),
+            ("Unknown", "current_ip"),
             ("Unknown", "id,scope,consumer_key,real_estate,user_agent,interactive,user_date"),
         ] {
             for name in names.split(',') {

@@ -235,7 +235,10 @@ impl ImportReport {
             ),
         );
         let are = if is_dry { "would be" } else { "are now" };
-        note(*ended > 0, format!("{ended} tokens of an earlier import {are} revoked here, too."));
+        note(
+            *ended > 0,
+            format!("{ended} imported tokens {are} revoked, since the file shows them as ended."),
+        );
         note(
             self.logged_out > 0 && self.lacks_times,
             "Tokens without a time of issue count as older than every logout. --issued-at gives \

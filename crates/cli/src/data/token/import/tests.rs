@@ -104,6 +104,8 @@ fn a_column_that_may_end_tokens_needs_a_decision() {
         ("lifecycle", "revoked"),
         ("meta", r#"{"revoked":1}"#),
         ("expires_in", "3600"),
+        ("payload", r#"{"expires_at":1}"#),
+        ("exists", "t"),
     ] {
         let said = with(column, value, "");
         assert!(
@@ -151,6 +153,11 @@ fn a_token_gets_no_lifetime_that_its_file_does_not_give_it() {
     assert!(with("created_at", "2028-01-01", "--lifetime 30d").contains("in the future"));
     assert!(with("created_at", "", "--lifetime 30d").contains("no time of issue"));
     assert_eq!(with("id", "1", "--lifetime 1d"), "7 at web until 2027-01-16");
+    // Its payload is {"exp":1600000000}.
+    assert_eq!(
+        read("token,sub\neyJhbGciOiJIUzI1NiJ9.eyJleHAiOjE2MDAwMDAwMDB9.x,7\n", ""),
+        "Expired"
+    );
     let dates = "token,sub,exp\n$,7,3/4/2027\n$,7,3/25/2027\n";
     assert_eq!(read(dates, ""), "7 at web until 2027-03-04; 7 at web until 2027-03-25");
 }
@@ -215,5 +222,8 @@ fn the_tables_of_frameworks_are_read_or_explained() {
     ] {
         assert!(read(&format!("{header}\n$,$,0,1\n"), "").contains(words), "{header}");
     }
+    let outstanding = "id,token,created_at,expires_at,user_id,jti\n1,$,,,7,a\n";
+    assert!(read(outstanding, "").contains("in a second table"));
+    assert!(read("-[ RECORD 1 ]\ntoken | $\n", "").ends_with("export it as CSV"));
     assert!(read("token,sub\npbkdf2_sha256_600000_salt_hash,7\n", "").contains("salted hash"));
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use jeton_client::{OpaqueDigest, OpaqueToken};
+use jeton_client::{OpaqueDigest, OpaqueToken, UnixMs};
 use jeton_core::text::hex;
 use serde_json::Value;
 
@@ -102,6 +102,15 @@ pub fn of_token(token: &str) -> Result<OpaqueDigest, String> {
         "its token is {kept}: export the text that clients hold, or let the old server serve it \
          until it expires"
     ))
+}
+
+/// The expiry in the text of a JWT. Its signature doesn't matter, since it can only shorten a life.
+pub fn own_expiry(token: &str) -> Option<UnixMs> {
+    let payload = bare_token(token).strip_prefix("eyJ")?.split('.').nth(1)?;
+    let claims: Value = serde_json::from_slice(&of_base64(payload)?).ok()?;
+    // Keycloak writes 0 into tokens that never expire.
+    let seconds = claims.get("exp")?.as_f64().filter(|seconds| *seconds > 0.0)?;
+    Some(UnixMs((seconds * 1_000.0) as u64))
 }
 
 /// Returns the first 16 bytes of a SHA-256, which may be written completely or only up to there.
