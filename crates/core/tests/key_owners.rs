@@ -297,6 +297,17 @@ fn a_jump_of_the_clock_opens_no_closed_name() {
 }
 
 #[test]
+fn logouts_under_a_name_do_not_displace_its_revoked_session() {
+    let mut app = App::new(PREFIXED);
+    app.run("SET s @alice");
+    app.revoke();
+    for line in ["SET s @bob", "DEL s"].repeat(10) {
+        app.run(line);
+    }
+    assert_eq!(app.run("SET s @alice").late, 1);
+}
+
+#[test]
 fn a_logout_alone_does_not_close_the_name() {
     let mut app = App::new(PREFIXED);
     app.revoke();

@@ -8,14 +8,15 @@ use bytes::Bytes;
 use jeton_core::access::AccessClaims;
 use jeton_core::backup::{self, CredentialKind, Header, Plan, RestoreError, Survey};
 use jeton_core::command::{
-    Acquire, Command, CreateSession, CreateTenant, Entry, KeyMaterial, Operation, Precondition,
-    PutRecord, PutWhen, RecordRoots, RequestName, SeenOnce, SetIssuer, TenantSettings,
-    TouchSession, TrackAccessToken,
+    Acquire, Command, CreateFamily, CreateSession, CreateTenant, Entry, KeyMaterial, Operation,
+    Precondition, PutRecord, PutWhen, RecordRoots, RequestName, SeenOnce, SetIssuer,
+    TenantSettings, TouchSession, TrackAccessToken,
 };
 use jeton_core::identity::{self, Identity, SetIdentity};
 use jeton_core::ids::{
-    ClusterId, DurationMs, HolderId, IdentityName, IssuerId, KeyDigest, LockName, LogIndex,
-    Position, RecordKind, RequestId, SessionId, SubjectId, TenantId, UnixMs,
+    ClientId, ClusterId, DurationMs, FamilyId, HolderId, IdentityName, IssuerId, KeyDigest,
+    LockName, LogIndex, Position, RecordKind, RequestId, SecretDigest, SessionId, SubjectId,
+    TenantId, UnixMs,
 };
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
 use jeton_core::level::Level;
@@ -370,5 +371,19 @@ fn places_in_a_list_are_not_given_twice_over_a_restore() {
         assert_eq!(denied, STATUS_LIST_LEN as u32 - u32::from(keep));
         let is_denied = first.bits()[known as usize / 8] & (1 << (known % 8)) != 0;
         assert_eq!(is_denied, !keep);
+    }
+}
+
+#[test]
+fn a_token_from_before_a_restore_is_not_imported_after_it_unless_logins_were_kept() {
+    for (keep, after_ms, is_imported) in [(false, 0, false), (true, 0, true), (false, 1, true)] {
+        let mut world = World::new();
+        world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
+        let mut world = world.restore(keep);
+        let (subject, client) = (SubjectId::new("alice").unwrap(), ClientId::new("web").unwrap());
+        let new = CreateFamily::new(FamilyId([1; 16]), SecretDigest([1; 16]), subject, client);
+        let issued_at = Some(world.now.plus(DurationMs(after_ms)));
+        let answer = world.ask(3, 0, CreateFamily { opaque: true, issued_at, ..new }.into());
+        assert_eq!(answer.is_ok(), is_imported, "{keep}, {after_ms}: {answer:?}");
     }
 }

@@ -282,7 +282,12 @@ pub(crate) fn decide(
     }
     let decided = decide_at(rows, shown)?;
     // A family that only seems expired is active again if the clock is set back. Theft ends it.
-    if let RotationDecision::Refused(Refusal::Expired { .. } | Refusal::NotFound) = decided.1
+    let has_expired = match &decided.1 {
+        RotationDecision::Refused(Refusal::Expired { .. } | Refusal::NotFound) => true,
+        RotationDecision::Refused(Refusal::Revoked(by)) => by.is_by_clock(),
+        _ => false,
+    };
+    if has_expired
         && let Some(now) = clock::without_doubted_jump(rows.tables, rows.now)?
         && let theft @ (_, RotationDecision::Reuse(_)) =
             decide_at(rows.tenant.rows(rows.tables, now), &Presentation { now, ..*shown })?
