@@ -145,7 +145,8 @@ impl User {
     }
 
     pub fn redis_key(&self) -> String {
-        format!("sess:{}", self.name)
+        // A name with the subject as one of its parts would be closed for only ten seconds.
+        format!("sess:of-{}", self.name)
     }
 
     fn record(&self, thing: Thing) -> Result<&Record> {

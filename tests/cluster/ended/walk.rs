@@ -8,7 +8,9 @@ use futures::future::try_join_all;
 use jeton_client::admin::{IssuerChange, SettingsChange};
 use jeton_client::{ClientId, SubjectId, Suspendable};
 use jeton_core::clock::DOUBTED;
+use jeton_core::limits::KEY_ENDED_REUSED;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::node::{Node, until};
 use super::table::{Event, Thing, Way};
@@ -24,6 +26,8 @@ struct Pair {
     way: Way,
     victim: User,
     bystander: User,
+    /// A moment before the end.
+    ending: Instant,
 }
 
 /// Ends everything in every way on a node of the `first` program, and lets an event follow.
@@ -64,10 +68,11 @@ impl Pair {
         if way == Way::Expire {
             victim.expire_from_the_start(node).await?;
         }
-        Ok(Self { way, victim, bystander })
+        Ok(Self { way, victim, bystander, ending: Instant::now() })
     }
 
     async fn end(&mut self, node: &Node) -> Result<()> {
+        self.ending = Instant::now();
         self.victim.end(node, self.way).await.with_context(|| format!("{:?}", self.way))?;
         if self.way.hits_everybody() {
             let tenant = &self.victim.tenant;
@@ -99,7 +104,11 @@ impl Pair {
         }
         for thing in ended.into_iter().filter(|_| event.has_late_writes()) {
             let works = self.victim.writes_late(node, thing).await?;
-            let may_return = way.ends(thing) && thing.returns_by_a_late_write(way, event);
+            // Released programs close the name of a Redis session only for a short time.
+            let is_open = (event, thing) == (Event::Upgrade, Thing::RedisSession)
+                && self.ending.elapsed() >= Duration::from_millis(KEY_ENDED_REUSED.0);
+            let may_return =
+                is_open || way.ends(thing) && thing.returns_by_a_late_write(way, event);
             compare("after a late write, the victim's", thing, works && !may_return, false);
         }
         // A bystander who has logged in after the backup is not in it.
