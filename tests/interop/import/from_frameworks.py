@@ -1,8 +1,9 @@
-"""Fills the tables of five frameworks in PostgreSQL, and imports them whole and by the queries in
+"""Fills the tables of six frameworks in PostgreSQL, and imports them whole and by the queries in
 the manual. Afterwards exactly the active tokens must work.
 
-django-oauth-toolkit and Authlib create their own tables, and django-oauth-toolkit also judges which
-tokens are active. The tables of Doorkeeper, Spring and Passport have the columns of their releases.
+django-oauth-toolkit, Simple JWT and Authlib create their own tables, and the first also judges
+which tokens are active. The tables of Doorkeeper, Spring and Passport are written here, with the
+names of their columns.
 """
 
 import getpass
@@ -48,7 +49,13 @@ def fill_django(_):
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres"}
     settings.configure(
         DATABASES={"default": database | {"HOST": "127.0.0.1", "PORT": PORT}},
-        INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "oauth2_provider"],
+        INSTALLED_APPS=[
+            "django.contrib.auth",
+            "django.contrib.contenttypes",
+            "oauth2_provider",
+            "rest_framework_simplejwt.token_blacklist",
+        ],
+        SECRET_KEY=secrets.token_hex(32),
         OAUTH2_PROVIDER={"REFRESH_TOKEN_EXPIRE_SECONDS": 30 * 86400},
         USE_TZ=True,
     )
@@ -57,7 +64,7 @@ def fill_django(_):
     from django.contrib.auth.models import User
     from oauth2_provider import models, oauth2_validators
 
-    user = User.objects.create(id=7, username="alice")
+    user = User.objects.create(id=700, username="alice")
     client, tokens = models.Application.objects.create(client_id="web"), {}
     for state in (*STATES, "orphaned"):
         owners = {"user": user, "application": client}
@@ -72,6 +79,20 @@ def fill_django(_):
         validate = oauth2_validators.OAuth2Validator().validate_refresh_token
         assert validate(tokens[state], client, SimpleNamespace()) == (state == "active"), state
     return tokens
+
+
+def fill_simple_jwt(_):
+    from django.contrib.auth.models import User
+    from rest_framework_simplejwt.token_blacklist.models import OutstandingToken
+    from rest_framework_simplejwt.tokens import RefreshToken
+
+    users = {state: User.objects.create(username=state) for state in (*STATES, "disabled")}
+    tokens = {state: RefreshToken.for_user(user) for state, user in users.items()}
+    tokens["revoked"].blacklist()
+    tokens["spent"].blacklist()
+    OutstandingToken.objects.filter(user=users["expired"]).update(expires_at=NOW - DAY)
+    User.objects.filter(username="disabled").update(is_active=False)
+    return {state: token["jti"] for state, token in tokens.items()}
 
 
 def fill_authlib(_):
@@ -149,9 +170,10 @@ def fill_passport(database):
     return tokens
 
 
-# The heading in the manual, the table, and the flags that the whole table needs.
+# The heading in the manual, the table, and the flags that the whole table needs, if it can move.
 FRAMEWORKS = [
     ("django-oauth-toolkit", fill_django, "oauth2_provider_refreshtoken", "--lifetime 30d"),
+    ("Simple JWT", fill_simple_jwt, "token_blacklist_outstandingtoken", None),
     ("Authlib", fill_authlib, "oauth2_token", "--lifetime 30d"),
     ("Doorkeeper", fill_doorkeeper, "oauth_access_tokens", "--utc"),
     ("Spring Authorization Server", fill_spring, "oauth2_authorization", "--utc"),
@@ -176,11 +198,11 @@ def export_and_import(query, output, flags):
 def check(name, tokens, table, flags):
     manual = Path("docs/reference/import.md").read_text()
     query = re.search(rf"### {name}\n.*?```sql\n(.*?)```", manual, re.DOTALL)[1]
-    exports = [(query, "--csv", "--lifetime 30d" if name == "Authlib" else "")]
+    exports = [(query, "--csv", "--lifetime 30d" if name == "Authlib" else "--client web")]
     if flags is None:
         _, run = export_and_import(f"select * from {table}", "--csv", "")
         assert run.returncode == 2, run
-        assert "encrypted" in run.stderr, run
+        assert f"table of {name}" in run.stderr, run
     else:
         exports += [
             (f"select * from {table}", "--csv", flags),
