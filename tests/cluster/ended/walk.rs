@@ -232,10 +232,14 @@ async fn jump(node: &mut Node, by: Duration) -> Result<()> {
 /// Lets time pass, and waits until the sweep has left fewer than so many rows of a kind.
 async fn forget(node: &mut Node, time: Duration, kind: &str, rows: u64) -> Result<()> {
     jump(node, time).await?;
-    // The sweep rests for a while after a jump. Steps below a minute are no jumps.
-    let step = Duration::from_secs(55);
-    for _ in 0..=DOUBTED.0 / step.as_millis() as u64 {
+    // The sweep rests for a while after a jump. A step is no jump if it stays below a minute,
+    // together with its restart. A slow restart makes the rest begin again.
+    let step = Duration::from_secs(45);
+    for _ in 0..3 * DOUBTED.0 / step.as_millis() as u64 {
         jump(node, step).await?;
+        if node.client().admin().status(PATIENCE).await?.clock_jump.0 == 0 {
+            break;
+        }
     }
     let is_swept = async || {
         let kinds = node.back_up("count").await?["kinds"].take();
