@@ -65,7 +65,7 @@ Examples:
 
 It reads Redis, or all shards of a Redis Cluster, and changes nothing there. Its user needs
 ~* +@read +@connection +info +cluster|slots +cluster|nodes. Keys that the tenant already has stay
-until they change in Redis. It can be started again, but sessions deleted only in Jeton then return.";
+until they change in Redis. It can be started again, but what was deleted only in Jeton returns.";
 
 /// The stores to import from.
 #[derive(Debug, Subcommand)]
