@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use jeton_client::{SubjectId, UnixMs};
 use jeton_core::command::RedisError;
@@ -263,7 +263,9 @@ impl<'a> Copier<'a> {
         let mut left_out: BTreeSet<usize> = revoked.filter(|it| it.1).map(|it| it.0).collect();
         counts.logged_out += left_out.len() as u64;
         for (place, answer) in saved.into_iter().zip(self.target.ask(&questions).await?) {
-            let RedisAnswer::List(fields) = answer else { continue };
+            let RedisAnswer::List(fields) = answer else {
+                bail!("the node doesn't say whose a key is: {answer:?}");
+            };
             // The answer's state and subject. A key that is absent has no other user.
             let owner = match &fields[..] {
                 [_, _, _, RedisAnswer::Text(subject), ..] => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use bytes::Bytes;
 use jeton_client::{Access, Basis, Claims, Consistency, SubjectId, Tenant, UnixMs};
 use jeton_core::budget::{Budget, Work};
@@ -28,13 +28,15 @@ impl Owners {
         tenant: Tenant,
         timeout: Duration,
     ) -> Result<Self> {
+        let entries = match target.ask(&[vec!["JETON.SUBJECTS"]]).await?.pop() {
+            Some(RedisAnswer::List(entries)) => entries,
+            Some(RedisAnswer::Error(it)) if it.to_string().contains("unknown command") => vec![],
+            other => bail!("the node doesn't name its redis_subjects: {other:?}"),
+        };
         let mut rules = Vec::new();
-        if let Some(RedisAnswer::List(entries)) = target.ask(&[vec!["JETON.SUBJECTS"]]).await?.pop()
-        {
-            for entry in entries {
-                let RedisAnswer::Text(entry) = entry else { continue };
-                rules.push(OwnerRule::parse(&String::from_utf8_lossy(&entry))?.1);
-            }
+        for entry in entries {
+            let RedisAnswer::Text(entry) = entry else { bail!("the node answered {entry:?}") };
+            rules.push(OwnerRule::parse(&String::from_utf8_lossy(&entry))?.1);
         }
         Ok(Self { rules, tenant, timeout })
     }
