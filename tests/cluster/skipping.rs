@@ -24,14 +24,13 @@ const POLL: Duration = Duration::from_millis(25);
 /// The id in the manual's examples.
 const EXAMPLE: &str = "4711-3-2-1-9f2c41d0";
 
-/// The block of the manual's section that begins with these words.
+/// The block of the manual's page that begins with these words.
 fn block(begins: &str) -> Result<String> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/skip-a-command.md");
     let page = std::fs::read_to_string(page)?;
-    let section = page.split("\n## ").find(|it| it.starts_with("A command stops every node"));
-    let mut blocks = section.context("the page has no such section")?.split("\n\n    ").skip(1);
+    let mut blocks = page.split("\n```sh\n").skip(1);
     let block = blocks.find(|block| block.starts_with(begins)).context("no such block")?;
-    Ok(block.split("\n\n").next().unwrap_or_default().to_owned())
+    Ok(block.split("\n```").next().unwrap_or_default().to_owned())
 }
 
 /// A program that runs `binary` with little memory.

@@ -24,9 +24,9 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// The blocks of the section of the page, in order.
 fn blocks() -> Result<Vec<String>> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/tls.md");
     let page = std::fs::read_to_string(page)?;
-    let section = page.split("\n### ").find(|it| it.starts_with("Three nodes with TLS"));
+    let section = page.split("\n## ").find(|it| it.starts_with("Three nodes with TLS"));
     let section = section.context("the page has no such section")?;
     let fenced = section.split("\n```").skip(1).step_by(2);
     Ok(fenced.map(|block| block.split_once('\n').map_or("", |(_, text)| text).to_owned()).collect())
