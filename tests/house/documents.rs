@@ -74,8 +74,8 @@ fn paths_in_the_documents_exist() {
 #[test]
 fn what_lists_of_steps_name_as_examples_stands_in_each_of_their_files() {
     let root = super::root();
-    let text =
-        std::fs::read_to_string(root.join("docs/contributors/extending.md")).expect("a readable document");
+    let text = std::fs::read_to_string(root.join("docs/contributors/extending.md"))
+        .expect("a readable document");
     let lists: Vec<&str> = text.split("\n## How to add ").skip(1).collect();
     assert!(lists.len() >= 4, "{} lists: has the notation changed?", lists.len());
     for list in lists {
