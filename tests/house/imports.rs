@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// Ours, and which of ours each may use at run time. A new arrow needs a page in `docs/decisions/`.
+/// Ours, and which of ours each may use at run time. A new arrow needs a recorded decision.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("jeton-core", &[]),
     ("jeton-wire", &["jeton-core"]),
@@ -72,7 +72,7 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     ("openraft-rt-tokio", &["jeton-raft"]),
     ("openraft-macros", &["jeton-raft"]),
     ("clap", &["jeton"]),
-    // Seals of tokens and values; files under a passphrase (docs/decisions/0012).
+    // Seals of tokens and values; files under a passphrase (decision 12).
     ("chacha20poly1305", &["jeton-seal", "jeton-storage"]),
     ("scrypt", &["jeton-storage"]),
     ("rustls", &["jeton-tls"]),

@@ -4,6 +4,8 @@
 mod argv_tests;
 #[cfg(test)]
 mod completion_tests;
+#[cfg(test)]
+mod reference_tests;
 
 use clap::{Parser, Subcommand};
 use jeton_core::release;

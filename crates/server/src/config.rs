@@ -121,7 +121,7 @@ settings! {
     /// shell command that prints the key. Default []: nothing is encrypted. Make keys random
     /// (openssl rand -base64 32). To replace a key, put the new one first; to turn encryption off,
     /// put "off" first. Remove the old key once `jeton cluster status` shows no files left to
-    /// replace. See docs/encryption.md.
+    /// replace. See docs/operate/encryption.md.
     encryption_keys: Vec<String> = Vec::new();
 
     /// Whether the node refuses to start if data_dir has files that are not encrypted, which anyone
@@ -363,7 +363,7 @@ settings! {
 
     /// Where the node sends traces of calls whose `traceparent` header asks for that: the address
     /// of a collector that accepts OTLP as JSON, such as "http://localhost:4318/v1/traces". Default
-    /// "": nowhere. See docs/operations.md.
+    /// "": nowhere. See docs/operate/monitor.md.
     trace_collector: String = String::new();
 
     /// Whether the node serves its console at /console: pages that show the cluster and who is
@@ -422,7 +422,7 @@ settings! {
 
     /// Commands that this node never applies, because they stop every node: their ids, as the log
     /// prints them. Set the same on all nodes. Default []. A node remembers them for good, and
-    /// their changes are lost. See "A command stops every node" in docs/operations.md.
+    /// their changes are lost. See docs/operate/skip-a-command.md.
     skip_commands: Vec<String> = Vec::new();
 
     /// For chaos tests only, never in production: a file with the error of this node's wall clock,

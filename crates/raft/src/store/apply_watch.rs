@@ -161,8 +161,8 @@ impl ApplyWatch {
     ) -> Option<CommandId> {
         let id = CommandId::new(self.cluster, entry, place);
         CommandSummary::of(id, core.commands.get(place)?).log(format_args!(
-            "a command may stop this node: {why}. If the other nodes stop at it too, see \"A \
-             command stops every node\" in docs/operations.md"
+            "a command may stop this node: {why}. If the other nodes stop at it too, see \
+             docs/operate/skip-a-command.md"
         ));
         Some(id)
     }

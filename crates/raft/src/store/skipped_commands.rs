@@ -94,7 +94,7 @@ impl SkippedCommands {
                     "skip_commands names {id}, but this node has already applied entry {}, and \
                      can't undo that. If other nodes skip the command, replace this node. If none \
                      does, or if this node received the entry after they had skipped the command, \
-                     remove the id. See \"A command stops every node\" in docs/operations.md",
+                     remove the id. See docs/operate/skip-a-command.md",
                     id.index
                 )));
             }

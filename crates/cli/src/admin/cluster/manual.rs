@@ -6,20 +6,26 @@ const ALL: &str = "docs/reference/health.md#problems";
 /// Returns the page for a kind of problem.
 pub fn page(kind: &str) -> &'static str {
     match kind {
-        "no_leader" | "no_majority" | "leader_alone" => "docs/operations.md#a-lost-majority",
-        "no_answer" => "docs/operators.md#at-3-am",
-        "not_started" => "docs/operations.md#three-nodes",
-        "stopping" => "docs/operations.md#stop-a-node",
+        "no_leader" | "no_majority" | "leader_alone" => {
+            "docs/operate/lost-majority.md#a-lost-majority"
+        }
+        "no_answer" => "docs/operate/at-3-am.md",
+        "not_started" => "docs/operate/start-a-cluster.md#three-nodes",
+        "stopping" => "docs/operate/configure.md#stop-a-node",
         "failed" | "fenced" | "leader_silent" | "member_silent" => {
-            "docs/operations.md#replace-a-node"
+            "docs/operate/members.md#replace-a-node"
         }
-        "removed" | "host_stalls" | "few_voters" => "docs/operations.md#add-or-remove-a-node",
-        "behind" | "writes_refused" | "disk_full" | "disk_low" => "docs/operations.md#full-disks",
-        "member_behind" => "docs/operations.md#slow-disks",
+        "removed" | "host_stalls" | "few_voters" => "docs/operate/members.md#add-or-remove-a-node",
+        "behind" | "writes_refused" | "disk_full" | "disk_low" => {
+            "docs/operate/resources.md#full-disks"
+        }
+        "member_behind" => "docs/operate/resources.md#slow-disks",
         "certificate_ended" | "certificate_ends" | "certificate_address" => {
-            "docs/operations.md#renew-certificates"
+            "docs/operate/tls.md#renew-certificates"
         }
-        "older_cluster" | "other_cluster" => "docs/operations.md#two-clusters-where-one-should-be",
+        "older_cluster" | "other_cluster" => {
+            "docs/operate/lost-majority.md#two-clusters-where-one-should-be"
+        }
         "catching_up" => "docs/reference/health.md#readiness",
         "connections_exhausted" => "docs/reference/health.md#a-node-full-of-clients",
         "clock_skewed" | "member_clock" | "clocks_apart" => {
@@ -45,12 +51,10 @@ mod tests {
         let mut checked = 0;
         for row in rows {
             let kind = row.split('`').nth(1).expect("a row begins with the problem's name");
-            let (file, heading) = page(kind).split_once('#').expect("a page and its heading");
-            let link = match file.rsplit_once('/').expect("a file of the manual") {
-                (_, "health.md") => format!("](#{heading})"),
-                ("docs", name) => format!("](../{name}#{heading})"),
-                (_, name) => format!("]({name}#{heading})"),
-            };
+            let link = format!("]({})", page(kind))
+                .replace("docs/reference/health.md", "")
+                .replace("docs/reference/", "")
+                .replace("docs/", "../");
             assert!(page(kind) != ALL && row.contains(&link), "{kind}: {link} is not in {row}");
             checked += 1;
         }

@@ -98,22 +98,24 @@ fn live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine]) -> Str
         // Writing to a String can't fail.
         let _ = writeln!(text, "   {:<8} {:<10} {applied}", node.name, node.role);
     }
-    text + &plain(elapsed, totals, rate)
+    // A line that wraps could not be erased, so each half of the counts gets its own.
+    let [refreshes, others] = counts(totals, rate);
+    format!("{text}{} {refreshes},\n{:9} {others}\n", clock(elapsed), "")
 }
 
 fn plain(elapsed: Duration, totals: Totals, rate: u64) -> String {
-    format!(
-        "{} {} rotated ({rate}/s), {} replayed, {} thefts caught, {} revocations, \
-         {} refused as revoked, {} codes, {} locks\n",
-        clock(elapsed),
-        totals.rotated,
-        totals.replayed,
-        totals.reused,
-        totals.revoked,
-        totals.refused_dead,
-        totals.codes,
-        totals.grants,
-    )
+    format!("{} {}\n", clock(elapsed), counts(totals, rate).join(", "))
+}
+
+fn counts(totals: Totals, rate: u64) -> [String; 2] {
+    let Totals { rotated, replayed, reused, revoked, refused_dead, codes, grants, .. } = totals;
+    [
+        format!("{rotated} rotated ({rate}/s), {replayed} replayed, {reused} thefts caught"),
+        format!(
+            "{revoked} revocations, {refused_dead} refused as revoked, {codes} codes, \
+             {grants} locks"
+        ),
+    ]
 }
 
 fn rate(count: u64, time: Duration) -> u64 {
@@ -141,9 +143,19 @@ mod tests {
         assert_eq!(view.erase(), "");
         let nodes = [NodeLine { name: "node-1".into(), role: "leader", applied: Some(9) }];
         view.update(Totals::default(), &nodes);
-        assert_eq!(view.drawn, 2);
-        assert_eq!(view.erase(), "\x1b[2A\x1b[J");
+        assert_eq!(view.drawn, 3);
+        assert_eq!(view.erase(), "\x1b[3A\x1b[J");
         assert_eq!(view.erase(), "");
+    }
+
+    #[test]
+    fn the_live_lines_fit_80_columns() {
+        let (rotated, replayed, reused, revoked) = (9_999_999, 999_999, 9_999, 9_999);
+        let (refused_dead, codes, grants) = (99_999, 99_999, 99_999);
+        let totals = Totals { rotated, replayed, reused, revoked, ..Totals::default() };
+        let totals = Totals { refused_dead, codes, grants, ..totals };
+        let lines = live(Duration::from_secs(600), totals, 99_999, &[]);
+        assert!(lines.lines().all(|line| line.len() <= 80), "{lines}");
     }
 
     #[test]
