@@ -15,30 +15,20 @@ const prelude = `package manual
 import (
 	"context"
 	"errors"
-	"net/http"
 	"time"
 
-	"github.com/zitadel/oidc/v3/pkg/op"
-
 	jeton "github.com/jeton-store/jeton/packages/go"
-	"github.com/jeton-store/jeton/packages/go/opstorage"
 )
 
 var (
-	ctx       context.Context
-	err       error
-	acme      *jeton.Tenant
-	token     jeton.Token
-	next      jeton.IssuedToken
-	key       jeton.Digest
-	nodes     []string
-	secret    []byte
-	issuer    string
-	directory opstorage.Directory
-	storage   *opstorage.Storage
-	provider  *op.Provider
-	w         http.ResponseWriter
-	r         *http.Request
+	ctx    context.Context
+	err    error
+	acme   *jeton.Tenant
+	token  jeton.Token
+	next   jeton.IssuedToken
+	key    jeton.Digest
+	nodes  []string
+	secret []byte
 
 	_ = errors.Is
 	_ time.Duration
@@ -50,23 +40,50 @@ func reindex(context.Context, uint64) error                      { return nil }
 func askTokenEndpoint(context.Context, string) (*jeton.Grant, error) { return nil, nil }
 `
 
-// TestTheManualCompiles checks each example of the manual but the first, which try-outside runs.
+// TestTheManualCompiles checks each example of the client's page but the first, which try-outside runs.
 func TestTheManualCompiles(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it compiles a program")
+	program := strings.Builder{}
+	program.WriteString(prelude)
+	for number, example := range examplesOf(t, "clients/go.md", 10)[1:] {
+		_, _ = fmt.Fprintf(&program, "\nfunc example%d() error {\n%s\nreturn nil\n}\n", number, example)
 	}
-	manual, err := os.ReadFile("../../docs/clients/go.md")
+	for line := range strings.Lines(compilerErrors(t, program.String())) {
+		if !strings.HasPrefix(line, "#") && !strings.Contains(line, "declared and not used") {
+			t.Error(line)
+		}
+	}
+}
+
+// TestTheManualsProviderCompiles checks the page about zitadel/oidc, whose examples are the files of one program.
+func TestTheManualsProviderCompiles(t *testing.T) {
+	if output := compilerErrors(t, examplesOf(t, "frameworks/zitadel.md", 3)...); output != "" {
+		t.Error(output)
+	}
+}
+
+// examplesOf returns the Go code on a page of the manual.
+func examplesOf(t *testing.T, page string, atLeast int) []string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join("../../docs", page))
 	if err != nil {
 		t.Fatal(err)
 	}
-	program := strings.Builder{}
-	program.WriteString(prelude)
-	count := 0
-	for _, part := range strings.Split(string(manual), "```go\n")[2:] {
+	var examples []string
+	for _, part := range strings.Split(string(text), "```go\n")[1:] {
 		example, _, _ := strings.Cut(part, "```")
-		count++
-		example = strings.ReplaceAll(example, "acme.Vault(key)", "acme.Vault(secret)")
-		_, _ = fmt.Fprintf(&program, "\nfunc example%d() error {\n%s\nreturn nil\n}\n", count, example)
+		examples = append(examples, example)
+	}
+	if len(examples) < atLeast {
+		t.Fatalf("%s has only %d examples", page, len(examples))
+	}
+	return examples
+}
+
+// compilerErrors builds these files as one package, and returns what the compiler objects to.
+func compilerErrors(t *testing.T, files ...string) string {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("it compiles a program")
 	}
 	// In the module, so that its packages are found.
 	folder, err := os.MkdirTemp("testdata", "manual")
@@ -74,16 +91,17 @@ func TestTheManualCompiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = os.RemoveAll(folder) }()
-	if err := os.WriteFile(filepath.Join(folder, "manual.go"), []byte(program.String()), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	output, _ := exec.Command("go", "build", "-gcflags=-e", "./"+folder).CombinedOutput()
-	for line := range strings.Lines(string(output)) {
-		if !strings.HasPrefix(line, "#") && !strings.Contains(line, "declared and not used") {
-			t.Error(line)
+	for number, file := range files {
+		if err := os.WriteFile(filepath.Join(folder, fmt.Sprintf("example%d.go", number)), []byte(file), 0o600); err != nil {
+			t.Fatal(err)
 		}
 	}
-	if count < 10 {
-		t.Errorf("only %d examples were found", count)
+	output, err := exec.Command("go", "build", "-gcflags=-e", "-o", os.DevNull, "./"+folder).CombinedOutput()
+	if err == nil {
+		return ""
 	}
+	if len(output) == 0 {
+		t.Fatal(err)
+	}
+	return string(output)
 }

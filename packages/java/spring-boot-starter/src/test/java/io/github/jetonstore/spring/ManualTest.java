@@ -27,7 +27,8 @@ import org.junit.jupiter.api.io.TempDir;
 
 /** The manual's examples work when pasted. */
 class ManualTest {
-  private static final Path MANUAL = Path.of("../../../docs/clients/java.md");
+  private static final Path DOCS = Path.of("../../../docs");
+  private static final List<String> PAGES = List.of("clients/java.md", "frameworks/spring.md");
   private static final Pattern BLOCK = Pattern.compile("```java\n(.*?)```", Pattern.DOTALL);
 
   /** What the manual says that its examples have. */
@@ -36,6 +37,7 @@ class ManualTest {
       import io.github.jetonstore.*;
       import java.nio.file.Path;
       import java.time.*;
+      import java.util.Base64;
       import java.util.List;
       import org.springframework.context.annotation.Bean;
       import org.springframework.data.redis.serializer.*;
@@ -65,10 +67,14 @@ class ManualTest {
   @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
   void itsExamplesCompileAndTheFirstOneRuns(@TempDir Path classes) throws Exception {
     try (DevNode node = new DevNode()) {
-      String manual = Files.readString(MANUAL).replace("127.0.0.1:7401", node.address());
       List<Source> sources = new ArrayList<>();
-      for (Matcher block = BLOCK.matcher(manual); block.find(); ) {
-        sources.add(source("Example" + sources.size(), block.group(1)));
+      for (String page : PAGES) {
+        String text = Files.readString(DOCS.resolve(page));
+        assertTrue(BLOCK.matcher(text).find(), page + " has no examples");
+        Matcher block = BLOCK.matcher(text.replace("127.0.0.1:7401", node.address()));
+        while (block.find()) {
+          sources.add(source("Example" + sources.size(), block.group(1)));
+        }
       }
       assertTrue(sources.size() > 8, "only " + sources.size() + " examples");
       compile(sources, classes);
