@@ -7,21 +7,26 @@ import asyncio
 import inspect
 import re
 import secrets
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from nodes import dev_node, pki
 
 import jeton
+import jeton.sync
 
 ROOT = Path(__file__).resolve().parents[3]
-MANUAL = ROOT / "docs/clients/python.md"
+CLIENT_PAGE = "docs/clients/python.md"
 
 
-def blocks(document: Path) -> list[str]:
-    return re.findall(r"```python\n(.*?)```", document.read_text(), re.DOTALL)
+def blocks(page: str, language: str = "python") -> list[str]:
+    found = re.findall(rf"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+    assert found, f"{page} has no block of {language}"
+    return found
 
 
 @pytest.fixture(scope="module")
@@ -31,15 +36,44 @@ def endpoint() -> Iterator[str]:
         yield address
 
 
-def test_the_first_lines_work(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
-    exec(blocks(MANUAL)[0].replace("127.0.0.1:7401", endpoint), {})
-    assert "REVOKED" in capsys.readouterr().out
+@asynccontextmanager
+async def examples(
+    page: str, endpoint: str, *, skip: int = 0, **given: Any
+) -> AsyncIterator[dict[str, Any]]:
+    """Runs a page's examples in order, and yields the names that they define.
+
+    `given` has what the page leaves to its reader. The page's clients are closed afterwards.
+    """
+    names = dict(given)
+    clients: set[jeton.Client | jeton.sync.Client] = set()
+    try:
+        for block in blocks(page)[skip:]:
+            source = block.replace("127.0.0.1:7401", endpoint)
+            flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+            result = eval(compile(source, page, "exec", flags, dont_inherit=True), names)
+            if inspect.isawaitable(result):
+                await result
+            clients.update(
+                it for it in names.values() if isinstance(it, jeton.Client | jeton.sync.Client)
+            )
+        yield names
+    finally:
+        for client in clients:
+            if inspect.isawaitable(closing := client.close()):
+                await closing
+
+
+def test_the_first_program_prints_what_the_page_shows(
+    endpoint: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    exec(blocks(CLIENT_PAGE)[0].replace("127.0.0.1:7401", endpoint), {})
+    assert capsys.readouterr().out == blocks(CLIENT_PAGE, "text")[0]
 
 
 def test_the_example_of_the_package_works(
     endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    exec(blocks(ROOT / "packages/python/README.md")[0].replace("127.0.0.1:7401", endpoint), {})
+    exec(blocks("packages/python/README.md")[0].replace("127.0.0.1:7401", endpoint), {})
     assert "110 characters" in capsys.readouterr().out
 
 
@@ -51,44 +85,88 @@ async def token_endpoint(**form: str) -> dict[str, Any]:
     return {"access_token": f"new for {form['refresh_token']}", "expires_in": 600}
 
 
-async def make_report(lease: jeton.Lease) -> bytes:
-    return b"report"
-
-
-def test_the_rest_of_the_manual_works(
+def test_the_rest_of_the_client_page_works(
     endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pytest.importorskip("authlib")
     monkeypatch.chdir(tmp_path)
     pki(tmp_path, "authority")
     pki(tmp_path, "client", "web.example.com", "--to", "web")
     (tmp_path / "web.key").write_text("jkey_web")
-    results: list[Any] = []
-    names: dict[str, Any] = {
-        "respond": results.append,
-        "use": results.append,
+    given: dict[str, Any] = {
         "reindex": reindex,
         "token_endpoint": token_endpoint,
-        "make_report": make_report,
-        "code": secrets.token_urlsafe(),
-        "code2": secrets.token_urlsafe(),
-        "code3": secrets.token_urlsafe(),
-        "opaque": secrets.token_urlsafe(),
         "key": secrets.token_bytes(32),
         "secret": secrets.token_bytes(32),
-        "token": "jrt_nobody knows this one",
     }
 
     async def run() -> None:
-        for block in blocks(MANUAL)[1:]:
-            source = block.replace("127.0.0.1:7401", endpoint)
-            code = compile(source, str(MANUAL), "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-            result = eval(code, names)
-            if inspect.isawaitable(result):
-                await result
-        await names["client"].close()
+        async with examples(CLIENT_PAGE, endpoint, skip=1, **given) as names:
+            assert await names["exchange"]("jrt_an unknown token") == {"error": "invalid_grant"}
+            assert "refresh_token" in await names["exchange"](names["issued"].token.expose())
+            assert names["headers"] == {"Authorization": "Bearer new for …"}
+            assert names["landed"].result == b"the report"
+            assert all(names[name] for name in ("own_next", "consumed", "found", "login"))
+            assert len(names["done"].answers) == 2
 
     asyncio.run(run())
-    assert results == ["invalid_grant", "new for …", b"report"]
-    assert names["grant"].access_token == "new for …"
-    assert names["next"] and names["login"] and len(names["done"].answers) == 2
+
+
+@pytest.mark.parametrize(
+    ("page", "framework"),
+    [
+        ("docs/develop/guard.md", "fastapi"),
+        ("docs/develop/refresh-once.md", "fastapi"),
+        ("docs/frameworks/mcp.md", "fastmcp"),
+        ("docs/frameworks/python-sessions.md", "fastapi"),
+    ],
+)
+def test_the_set_up_of_a_framework_works(
+    page: str, framework: str, endpoint: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pytest.importorskip(framework)
+    monkeypatch.setenv("STORAGE_SECRET", secrets.token_urlsafe())
+
+    async def run() -> None:
+        async with examples(page, endpoint):
+            pass
+
+    asyncio.run(run())
+
+
+def test_the_authlib_server_logs_in_refreshes_and_revokes(endpoint: str) -> None:
+    pytest.importorskip("authlib")
+
+    async def run() -> None:
+        async with examples("docs/frameworks/authlib.md", endpoint) as names:
+            names["sign_in"] = lambda: names["users"]["alice"]
+            browser, site = names["app"].test_client(), "https://id.example.com"
+
+            def post(path: str, **form: str) -> Any:
+                return browser.post(site + path, data=form, auth=("web", "a long random secret"))
+
+            verifier = secrets.token_urlsafe(48)
+            query = {"client_id": "web", "response_type": "code", "scope": "notes"}
+            query |= {"code_challenge": verifier, "code_challenge_method": "plain"}
+            assert browser.get(f"{site}/authorize").status_code == 400
+            back = browser.get(f"{site}/authorize", query_string=query).location
+            [code] = parse_qs(urlsplit(back).query)["code"]
+            grant = {"grant_type": "authorization_code", "code": code, "code_verifier": verifier}
+            tokens = post("/token", **grant).json
+            bearer = {"authorization": f"Bearer {tokens['access_token']}"}
+            assert browser.get(f"{site}/notes", headers=bearer).json == {"user": "alice"}
+
+            refresh = {"grant_type": "refresh_token", "refresh_token": tokens["refresh_token"]}
+            [successor] = {post("/token", **refresh).json["refresh_token"] for _ in range(2)}
+            assert post("/introspect", token=successor).json["active"]
+            assert post("/revoke", token=successor).status_code == 200
+            assert browser.get(f"{site}/notes", headers=bearer).status_code == 401
+
+    asyncio.run(run())
+
+
+def test_the_page_about_tests_works(endpoint: str) -> None:
+    async def run() -> None:
+        async with examples("docs/develop/test.md", endpoint) as names:
+            names["test_a_logout_revokes_the_refresh_token"](endpoint, "default")
+
+    asyncio.run(run())

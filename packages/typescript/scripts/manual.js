@@ -1,21 +1,39 @@
 /**
- * Makes modules of the examples in docs/clients/typescript.md, so that they are compiled and run with the
- * tests. Those that don't connect by themselves are given the tenant that the page speaks of.
+ * Makes a module of each `ts` example in the manual's pages about this client, so that the examples are compiled and
+ * run with the tests. An example that doesn't connect by itself is given the `tenant` that its page speaks of.
  */
 
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { basename } from "node:path";
 import { URL } from "node:url";
 
-const page = readFileSync(new URL("../../../docs/clients/typescript.md", import.meta.url), "utf8");
+const PAGES = [
+  "clients/typescript.md",
+  "develop/guard.md",
+  "develop/refresh-once.md",
+  "develop/storage-secrets.md",
+  "develop/vault.md",
+  "frameworks/better-auth.md",
+  "frameworks/node-sessions.md",
+  "frameworks/oidc-provider.md",
+];
+const TENANT = 'import { tenant } from "../support/manual-tenant.js";\n';
+
 const folder = new URL("../test/manual/", import.meta.url);
 
 rmSync(folder, { recursive: true, force: true });
 mkdirSync(folder);
-for (const [place, [, example]] of [...page.matchAll(/```ts\n(.*?)```/gsu)].entries()) {
-  const connects = example.includes("connect(");
-  const code = example
-    .replaceAll(/"jeton-client(\/[a-z-]+)?"/gu, (_, part = "") => `"../../src${part}/index.js"`)
-    .replaceAll('"127.0.0.1:7401"', 'process.env["ADDRESS"] ?? ""');
-  const acme = 'import { acme } from "../support/acme.js";\n';
-  writeFileSync(new URL(`${String(place + 1)}.ts`, folder), (connects ? "" : acme) + code);
+for (const page of PAGES) {
+  const text = readFileSync(new URL(`../../../docs/${page}`, import.meta.url), "utf8");
+  const examples = [...text.matchAll(/```ts\n(.*?)```/gsu)];
+  if (examples.length === 0) {
+    throw new Error(`docs/${page} has no example in TypeScript`);
+  }
+  for (const [place, [, example]] of examples.entries()) {
+    const code = example
+      .replaceAll(/"jeton-client(\/[a-z-]+)?"/gu, (_, part = "") => `"../../src${part}/index.js"`)
+      .replaceAll('"127.0.0.1:7401"', 'process.env["ADDRESS"] ?? ""');
+    const file = new URL(`${basename(page, ".md")}-${String(place + 1)}.ts`, folder);
+    writeFileSync(file, (example.includes("connect(") ? "" : TENANT) + code);
+  }
 }

@@ -1,4 +1,4 @@
-/** Runs the examples of docs/clients/typescript.md, each as a program of its own, beside `jeton dev`. */
+/** Runs the examples of the pages that scripts/manual.js names, each as a program of its own, beside `jeton dev`. */
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -20,24 +20,35 @@ after(async () => {
   await node.stop();
 });
 
+/** The first program, whose output the manual shows. */
+const FIRST = "typescript-1.js";
+const SECRETS = [
+  "STORAGE_SECRET",
+  "STORAGE_SECRETS",
+  "COOKIE_SECRET",
+  "BETTER_AUTH_SECRET",
+  "WEB_SECRET",
+  "VAULT_KEY",
+];
+
 const folder = new URL("../manual/", import.meta.url);
 const examples = readdirSync(folder).filter((file) => file.endsWith(".js"));
 
-test("the page has examples", () => {
-  assert(examples.length >= 7);
+test("the pages have examples", () => {
+  assert(examples.length >= 20);
+  assert(examples.includes(FIRST));
 });
 
 for (const file of examples) {
   test(`example ${file.replace(".js", "")} works, and ends by itself`, async () => {
     const program = fileURLToPath(new URL(file, folder));
-    const names = ["STORAGE_SECRET", "COOKIE_SECRET", "BETTER_AUTH_SECRET", "WEB_SECRET"];
-    const secrets = names.map((name) => [name, randomBytes(32).toString("base64")] as const);
+    const secrets = SECRETS.map((name) => [name, randomBytes(32).toString("base64")] as const);
     const env = { ...process.env, ADDRESS: node.address, ...Object.fromEntries(secrets) };
     const { stdout } = await promisify(execFile)(process.execPath, [program], {
       env,
       timeout: 30_000,
     });
-    if (file === "1.js") {
+    if (file === FIRST) {
       assert.equal(stdout, "the next refresh token has 110 characters\n");
     }
   });
