@@ -2,7 +2,7 @@
 //! and single nodes' clocks are wrong: fences only grow, a holder's own deadline comes before the
 //! next grant, no two overlap, and the record that a lock guards takes no write that comes late.
 //!
-//! Longer, with another seed (see `docs/performance.md`):
+//! Longer, with another seed (see `CONTRIBUTING.md`):
 //! `JETON_LOCK_GRANTS=10000 JETON_LOCK_SEED=7`.
 
 mod holder;

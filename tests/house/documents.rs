@@ -127,6 +127,43 @@ fn links_in_the_documents_lead_somewhere() {
     assert!(checked >= 50, "only {checked} headings are linked: has the notation changed?");
 }
 
+/// Addresses below `docs/` that the messages, help and comments of a release name.
+const RELEASED_ADDRESSES: &str = include_str!("released_addresses.txt");
+
+#[test]
+fn pages_that_programs_name_can_be_found() {
+    let root = super::root();
+    let read = |path: &Path| std::fs::read_to_string(path).expect("a readable text");
+    let sources: String =
+        super::files(&root.join("crates"), "rs").iter().map(|it| read(it)).collect();
+    let is_part = |c: char| c.is_ascii_alphanumeric() || "/-_.#".contains(c);
+    let words = sources.split(|c| !is_part(c)).map(|word| word.trim_end_matches('.'));
+    let current = words.filter_map(|word| word.strip_prefix("docs/"));
+    for address in current.filter(|it| it.contains(".md")).chain(RELEASED_ADDRESSES.lines()) {
+        let (page, heading) = address.split_once('#').unwrap_or((address, ""));
+        let page = root.join("docs").join(page);
+        assert!(page.exists(), "a program names docs/{address}");
+        let text = read(&page);
+        let mut headings = prose(&text).filter(|line| line.starts_with('#')).map(anchor);
+        assert!(heading.is_empty() || headings.any(|it| it == heading), "docs/{address} is gone");
+    }
+}
+
+#[test]
+fn only_the_table_of_releases_names_commits() {
+    for document in super::files(&super::root(), "md") {
+        let text = std::fs::read_to_string(&document).expect("a readable document");
+        let is_commit = |word: &String| {
+            (7..=8).contains(&word.len())
+                && word.chars().all(|c| c.is_ascii_hexdigit())
+                && word.parse::<u32>().is_err()
+        };
+        let commits: Vec<String> = quoted(&text).into_iter().filter(is_commit).collect();
+        let is_table = document.ends_with("docs/reference/releases.md");
+        assert_eq!(!commits.is_empty(), is_table, "{}: {commits:?}", super::shown(&document));
+    }
+}
+
 #[test]
 fn every_reason_of_a_failure_is_in_the_reference() {
     let root = super::root();
