@@ -58,7 +58,7 @@ def of_rounds(row: Any, figure: str) -> float:
 
 
 def rotation(session: Session) -> str:
-    run = session.peers("--in-flight 1 16 256 --seconds 2 --warmup 1 --rounds 3")
+    run = session.peers("--in-flight 1 16 256 --seconds 2 --warmup 3 --rounds 3")
     ours = {row["in_flight"]: row for row in run["results"] if row["store"] == "jeton"}
     session.headlines += [
         ["one refresh at a time, in the median", f"{number(of_rounds(ours[1], 'p50_ms'))} ms"],
@@ -97,7 +97,7 @@ def settings(session: Session) -> str:
     variants = {
         "": "",
         "with TLS": " --tls",
-        "with encrypted disks": " --set 'encryption_keys=[\"env:DISK_KEY\"]'",
+        "with encrypted disks": " --set encryption_keys=env:DISK_KEY",
         "without the history of logins": " --set login_history_days=0",
     }
     speeds: dict[str, list[float]] = {name: [] for name in variants}
