@@ -37,7 +37,9 @@ fn item(arg: &Arg) -> String {
     let mut text = format!("- {short}`{arg}`: {}", help.replace("\n\n", " ").replace('\n', " "));
     let defaults: Vec<_> = arg.get_default_values().iter().map(|it| it.to_string_lossy()).collect();
     if arg.get_action().takes_values() && !arg.is_hide_default_value_set() && !defaults.is_empty() {
-        text += &format!(" Default: `{}`.", defaults.join(" "));
+        let default = defaults.join(" ");
+        let quote = if default.parse::<u64>().is_ok() { "" } else { "`" };
+        text += &format!(" Default: {quote}{default}{quote}.");
     }
     if let Some(variable) = arg.get_env().filter(|_| !arg.is_hide_env_set()) {
         text += &format!(" Variable: `{}`.", variable.to_string_lossy());
