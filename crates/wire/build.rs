@@ -98,7 +98,10 @@ fn table(all: &[Parts]) -> String {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
+    // `proto` is a symbolic link, which puts the files into the package. Git on Windows may check
+    // it out as a plain file.
+    let here = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
+    let root = here.join(if here.join("proto").is_dir() { "proto" } else { "../../proto" });
     println!("cargo:rerun-if-changed={}", root.display());
     let files = [
         "jeton/v1/types.proto",
