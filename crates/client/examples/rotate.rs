@@ -17,7 +17,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let endpoints = std::env::var("JETON_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:7401".into());
-    let client = Client::connect(Config::new(endpoints.split(','))).await?;
+    let client = Client::connect(Config::new([endpoints])).await?;
 
     // A tenant is made once; that it is there already is fine.
     match client.admin().create_tenant("example", SettingsChange::new(), DEADLINE).await {
@@ -25,7 +25,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => println!("the tenant is there"),
         Err(error) => return Err(error.into()),
     }
-    let tenant = client.tenant("example")?;
+    let tenant = client.tenant("example")?.strict();
 
     let new = NewFamily::new("alice", "web").device("laptop").attribute("region", "eu");
     let first = tenant.create_family(new, DEADLINE).await?;

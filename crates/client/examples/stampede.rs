@@ -45,7 +45,7 @@ async fn tenants() -> Result<Vec<Tenant>, Box<dyn std::error::Error>> {
     let endpoints = std::env::var("JETON_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:7401".into());
     let mut tenants = Vec::new();
     for process in 0..PROCESSES {
-        let client = Client::connect(Config::new(endpoints.split(','))).await?;
+        let client = Client::connect(Config::new([&endpoints])).await?;
         if process == 0 {
             // A tenant is made once; that it is there already is fine.
             match client.admin().create_tenant("example", SettingsChange::new(), DEADLINE).await {
@@ -53,7 +53,7 @@ async fn tenants() -> Result<Vec<Tenant>, Box<dyn std::error::Error>> {
                 Err(error) => return Err(error.into()),
             }
         }
-        tenants.push(client.tenant("example")?);
+        tenants.push(client.tenant("example")?.strict());
     }
     Ok(tenants)
 }

@@ -11,7 +11,7 @@ use jeton_wire::revocation::check_access;
 use crate::answer::{Read, Revoked};
 use crate::builder::Checks;
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, done, read, revoked};
+use crate::client::tenant::{Tenant, done, positioned, read, revoked};
 use crate::error::Error;
 use crate::id::{IntoId, checked};
 
@@ -71,8 +71,7 @@ impl Tenant {
         let subject = checked("subject", subject)?;
         let (event, details) = (event.into(), details.into());
         let signal = Signal { subject: Some(subject), stream: None, event, details };
-        let ((), position) = done(self.change(self.header(None)?, &signal, deadline).await?)?;
-        Ok(position)
+        positioned(self.change(self.header(None)?, &signal, deadline).await?)
     }
 
     /// Checks by their claims whether access tokens may still be used, 1 to 256 at once. Returns
@@ -101,6 +100,16 @@ impl Tenant {
             return Err(Error::protocol("there is not one answer for each access token"));
         }
         Ok(read)
+    }
+
+    /// Returns the cluster's current position. Read it before you check a user's credentials, and
+    /// pass it to [`crate::NewFamily::authenticated_at`].
+    ///
+    /// # Errors
+    /// As [`Tenant::check_access`].
+    pub async fn position(&self, deadline: impl Into<Deadline>) -> Result<Position, Error> {
+        let nothing = [Claims::default()];
+        Ok(self.check_access(&nothing, Consistency::Linearizable, deadline).await?.position)
     }
 }
 

@@ -10,8 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use jeton_core::ids::{RequestId, TenantId};
-use jeton_wire::pb::v1::operation::Request;
-use jeton_wire::pb::v1::operation_result::Response;
 use tokio::time::Instant;
 
 use crate::client::renewer::Renewer;
@@ -21,7 +19,7 @@ use crate::error::Error;
 use crate::id::{IntoId, checked};
 use crate::transport::call::{Attempt, CallError, Stamp};
 use crate::transport::node::Node;
-use crate::transport::retry::{Next, Repeat, Retry, RetryDecision};
+use crate::transport::retry::{Next, Repeat, Retry};
 use crate::transport::router::{Router, Toward};
 use crate::transport::unary;
 
@@ -72,7 +70,7 @@ impl From<Instant> for Deadline {
 /// whole process, and call it from as many tasks as you like.
 #[derive(Clone)]
 pub struct Client {
-    router: Arc<Router>,
+    pub(crate) router: Arc<Router>,
     /// The task that renews this client's leases.
     pub(crate) renewer: Arc<Renewer>,
 }
@@ -97,12 +95,13 @@ impl Client {
         })
     }
 
-    /// Returns the operations of one tenant. Doesn't check whether the tenant exists.
+    /// Returns the operations of one tenant. Doesn't check whether the tenant exists. Call
+    /// [`Tenant::strict`] on the result.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the name is not valid for a tenant.
     pub fn tenant(&self, tenant: impl IntoId<TenantId>) -> Result<Tenant, Error> {
-        Ok(Tenant { client: self.clone(), tenant: checked("tenant", tenant)? })
+        Ok(Tenant { client: self.clone(), tenant: checked("tenant", tenant)?, is_strict: false })
     }
 
     /// Returns the configuration.
@@ -127,44 +126,6 @@ impl Client {
         Ok(bytes)
     }
 
-    /// Sends one operation through the pipeline, and repeats it as far as that is safe. `make`
-    /// builds the same request each time.
-    pub(crate) fn call<'a>(
-        &'a self,
-        repeat: Repeat,
-        deadline: Deadline,
-        make: impl Fn() -> Request + Send + Sync + 'a,
-    ) -> Calling<'a, Response> {
-        self.call_paced(repeat, self.attempt_timeout(), deadline, make)
-    }
-
-    /// Like [`Self::call`], but the first attempt may take `pace`.
-    pub(crate) fn call_paced<'a>(
-        &'a self,
-        repeat: Repeat,
-        pace: Duration,
-        deadline: Deadline,
-        make: impl Fn() -> Request + Send + Sync + 'a,
-    ) -> Calling<'a, Response> {
-        let retry = Retry::new(self.config(), repeat, pace, deadline.0);
-        self.operate(retry, deadline, Box::new(make))
-    }
-
-    fn operate<'a>(
-        &'a self,
-        retry: Retry<'a>,
-        deadline: Deadline,
-        make: Box<dyn Fn() -> Request + Send + Sync + 'a>,
-    ) -> Calling<'a, Response> {
-        Box::pin(async move {
-            let attempt = |node: Arc<Node>, attempt: Attempt| {
-                let request = make();
-                async move { node.call(request, attempt).await }
-            };
-            self.repeat(Toward::Any, retry, deadline, attempt).await
-        })
-    }
-
     /// Calls a method outside the pipeline, and repeats the call as far as that is safe. `toward`
     /// is the destination of the first attempt, and `make` builds the message of each one.
     pub(crate) fn ask<'a>(
@@ -175,28 +136,23 @@ impl Client {
         deadline: Deadline,
         make: Make<'a>,
     ) -> Calling<'a, Bytes> {
-        let retry = Retry::new(self.config(), repeat, self.attempt_timeout(), deadline.0);
         Box::pin(async move {
             let attempt = |node: Arc<Node>, attempt: Attempt| {
                 let stamp = attempt.stamp_now();
                 let message = make(stamp);
                 async move { unary::ask(&node.channel, path, message, stamp.left, attempt).await }
             };
-            self.repeat(toward, retry, deadline, attempt).await
+            self.repeat(toward, repeat, self.config().attempt_timeout, deadline, attempt).await
         })
     }
 
-    /// Returns the time limit of an operation's first attempt.
-    pub(crate) fn attempt_timeout(&self) -> Duration {
-        self.router.config().attempt_timeout
-    }
-
     /// Repeats `attempt` on one node after the other, as far as that is safe, until it is answered
-    /// or the deadline passes. `toward` is the destination of the first attempt.
+    /// or the deadline passes. The first attempt goes `toward` a node, and may take `pace`.
     async fn repeat<T, F, A>(
         &self,
         toward: Toward,
-        mut retry: Retry<'_>,
+        repeat: Repeat,
+        pace: Duration,
         deadline: Deadline,
         attempt: F,
     ) -> Result<T, Error>
@@ -204,6 +160,7 @@ impl Client {
         F: Fn(Arc<Node>, Attempt) -> A,
         A: Future<Output = Result<T, CallError>>,
     {
+        let mut retry = Retry::new(self.config(), repeat, pace, deadline.0);
         let first = Instant::now();
         let mut now = first;
         let mut place = self.router.first(toward);
@@ -225,8 +182,7 @@ impl Client {
                 Err(error) => error,
             };
             tracing::debug!(?error, "an attempt gave no answer");
-            let decision = retry.decide_retry(error, Instant::now());
-            let (leader, pause) = self.turn(&mut retry, decision, node.as_ref(), deadline).await?;
+            let (leader, pause) = self.turn(&mut retry, error, node.as_ref(), deadline).await?;
             place = leader;
             tokio::time::sleep(pause).await;
             now = Instant::now();
@@ -238,16 +194,18 @@ impl Client {
     async fn turn(
         &self,
         retry: &mut Retry<'_>,
-        decision: RetryDecision,
+        error: CallError,
         node: Option<&Arc<Node>>,
         deadline: Deadline,
     ) -> Result<(Option<Arc<str>>, Duration), Error> {
+        let why = error.to_string();
+        let decision = retry.decide_retry(error, Instant::now());
         if let (Some(hop), Some(node)) = (decision.hop, node)
             && let Some(leader) = self.router.follow(&hop.address, node, deadline.0).await
         {
             retry.followed();
             if hop.leave {
-                self.router.leave(node);
+                self.router.leave(node, &why);
             }
             return Ok((Some(leader), hop.pause));
         }
@@ -255,7 +213,7 @@ impl Client {
             Next::Stop(error) => Err(self.router.explain(error)),
             Next::Again { pause, elsewhere } => {
                 if let Some(node) = node.filter(|_| elsewhere) {
-                    self.router.leave(node);
+                    self.router.leave(node, &why);
                 }
                 Ok((None, pause))
             }

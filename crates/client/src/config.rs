@@ -13,7 +13,7 @@ use crate::entropy::{Entropy, OsEntropy};
 use crate::error::{Error, Violation};
 use crate::tls::Tls;
 
-/// Most endpoints that a client keeps, including those that it learned.
+/// Most endpoints that a client is given, and most that it learns.
 pub(crate) const ENDPOINTS_MAX: usize = 64;
 
 /// Which addresses a client may connect to.
@@ -30,8 +30,8 @@ pub enum Reach {
     Configured,
 }
 
-/// How to reach a cluster. Every node serves everything, so one endpoint is enough. With several
-/// endpoints, the client switches to another one when its node fails.
+/// How to reach a cluster. Every node serves everything, so one endpoint is enough to connect. When
+/// its node fails, the client switches to another endpoint, or to a member that it has learned.
 ///
 /// ```
 /// use std::time::Duration;
@@ -54,6 +54,7 @@ pub struct Config {
     pub(crate) reach: Reach,
     pub(crate) hint_lifetime: Duration,
     pub(crate) entropy: Arc<dyn Entropy>,
+    pub(crate) clock: fn() -> Duration,
     pub(crate) network: Option<Arc<dyn Network>>,
     tls: Option<Tls>,
     /// The TLS settings after they were checked.
@@ -63,14 +64,15 @@ pub struct Config {
 
 impl Config {
     /// A client of the cluster that these nodes belong to. Give at least one address of a client
-    /// port, as `host:port`.
+    /// port, as `host:port`. A text may have several, with commas between them.
     pub fn new<I, S>(endpoints: I) -> Self
     where
         I: IntoIterator<Item = S>,
         S: Into<String>,
     {
+        let split = |text: String| Vec::from_iter(text.split(',').map(|it| it.trim().to_owned()));
         Self {
-            endpoints: endpoints.into_iter().map(Into::into).collect(),
+            endpoints: endpoints.into_iter().map(Into::into).flat_map(split).collect(),
             connect_timeout: Duration::from_secs(1),
             attempt_timeout: Duration::from_secs(3),
             keep_alive: Duration::from_secs(1),
@@ -81,6 +83,7 @@ impl Config {
             reach: Reach::Members,
             hint_lifetime: Duration::from_secs(5),
             entropy: Arc::new(OsEntropy),
+            clock: crate::clock::now,
             network: None,
             tls: None,
             secured: None,
@@ -182,6 +185,9 @@ setters!(self: Config {
 
     /// Sets the source of secrets, ids, nonces and jitter. Default [`OsEntropy`].
     pub fn entropy(entropy: Arc<dyn Entropy>) => self.entropy = entropy;
+
+    /// Replaces the clock by which views age. It must never go back. For tests only.
+    pub fn clock(now: fn() -> Duration) => self.clock = now;
 
     /// Connects through a simulated network instead of TCP, without TLS. For tests only.
     pub fn network(network: Arc<dyn Network>) => self.network = Some(network);

@@ -6,18 +6,20 @@
 use std::time::Duration;
 
 use jeton_core::reply::Refusal;
+use jeton_seal::SealError;
 pub use jeton_wire::Violation;
 
 use crate::entropy::EntropyError;
-use crate::messages;
-use jeton_seal::SealError;
 
 /// Why a call returned no answer.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The request itself is wrong and had no effect. Correct it: repeating won't help.
-    #[error("the request is invalid: {}", messages::list(violations))]
+    #[error(
+        "the request is invalid: {}",
+        violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    )]
     InvalidArgument {
         /// Every wrong field that was found.
         violations: Vec<Violation>,
@@ -28,7 +30,7 @@ pub enum Error {
     /// The deadline passed before an answer arrived.
     #[error(
         "the deadline passed after {attempts} attempts{}; {}",
-        messages::last(last.as_deref()),
+        last.as_ref().map_or(String::new(), |last| format!(" (the last one: {last})")),
         if *outcome_unknown {
             "whether it had an effect is unknown: repeat it under the same request id, or read"
         } else {
@@ -50,7 +52,10 @@ pub enum Error {
         why: String,
     },
     /// The request exceeds a rate limit and had no effect. Try again later.
-    #[error("{message}{}", messages::retry_after(*retry_after))]
+    #[error(
+        "{message}{}",
+        retry_after.map_or(String::new(), |it| format!("; try again in {} ms", it.as_millis()))
+    )]
     RateLimited {
         /// How long to wait, if the cluster named a time.
         retry_after: Option<Duration>,
@@ -74,7 +79,7 @@ pub enum Error {
     },
     /// The cluster processed the request, and it failed or was rejected for another reason.
     /// Repeating alone won't help.
-    #[error("{message} ({code}{})", messages::reason(reason))]
+    #[error("{message} ({code}{}{reason})", if reason.is_empty() { "" } else { ", " })]
     Failed {
         /// The gRPC code's name: `NOT_FOUND`, `INTERNAL`, …
         code: &'static str,
@@ -91,9 +96,9 @@ pub enum Error {
         /// What is wrong with the answer.
         what: String,
     },
-    /// The successor that another caller stored can't be opened. The presented token is spent. Its
-    /// successor exists, but only that caller has it.
-    #[error("the stored successor can't be opened")]
+    /// What another caller stored can't be opened: the result of a single flight, or a successor.
+    /// After a rotation the presented token is spent, and only that caller has its successor.
+    #[error("what another caller stored can't be opened")]
     Seal(#[from] SealError),
     /// The system provided no randomness, so the client could not mint secrets.
     #[error("no token could be generated")]
@@ -125,6 +130,12 @@ impl Error {
 
     pub(crate) fn protocol(what: impl ToString) -> Self {
         Self::Protocol { what: what.to_string() }
+    }
+
+    /// A refusal that is caused by the caller's own setup, and says nothing about a user.
+    pub(crate) fn own_trouble(reason: &str, message: String) -> Self {
+        let (reason, outcome_unknown) = (reason.to_owned(), reason == "STALE_REQUEST");
+        Self::Failed { code: "FAILED_PRECONDITION", reason, message, outcome_unknown }
     }
 
     pub(crate) fn violation(field: &str, problem: impl Into<String>) -> Self {

@@ -3,25 +3,23 @@
 use jeton_core::command::{CreateFamily, Losers, RevokeFamily, RevokeToken, Rotate, Touch};
 use jeton_core::ids::{ClientId, FamilyId, Mac, Position, RequestId};
 use jeton_core::read::FamilyView;
-use jeton_core::token::Secret;
+use jeton_core::token::{NativeToken, Secret};
 use jeton_seal as seal;
 use jeton_seal::{NONCE_BYTES, SECRET_BYTES, SealContext};
 use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode;
-use jeton_wire::pb::v1::operation::Request;
-use jeton_wire::token::{create_family, get_family, rotate, validate};
+use jeton_wire::token::{get_family, rotate, validate};
 use zeroize::Zeroizing;
 
 use crate::answer::{Read, Revoked, Rotation, Updated, Validation};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, decoded, first, positioned, read, revoked, split, updated};
+use crate::client::tenant::{Tenant, positioned, read, revoked, split, updated};
 use crate::error::Error;
 use crate::family::{Check, FamilyUpdate, NewFamily, RotateContext};
 use crate::id::{IntoId, checked};
 use crate::opaque::Token;
 use crate::token::{Issued, RefreshToken};
-use crate::transport::retry::Repeat;
 
 impl Tenant {
     /// Creates a family and issues its first token.
@@ -37,7 +35,7 @@ impl Tenant {
     ) -> Result<Issued, Error> {
         let (create, secret) = self.native_family(new)?;
         let answered = self.change(self.header(None)?, &create, deadline).await?;
-        self.first_token(create.family, secret, answered)
+        Issued::first(create.family, answered, |it, at| Issued::new(self.id(), secret, it, at))
     }
 
     /// Builds the command that creates a family of native tokens, and the secret of its first
@@ -48,19 +46,6 @@ impl Tenant {
         let (secret, random) = mint(&random[..]);
         let create = new.command(FamilyId(split(random).0), secret.digest(), false)?;
         Ok((create, secret))
-    }
-
-    /// Builds the first token of a new family from the answer.
-    pub(crate) fn first_token(
-        &self,
-        family: FamilyId,
-        secret: Secret,
-        answered: WriteOutcome<create_family::Created>,
-    ) -> Result<Issued, Error> {
-        let (created, position) = first(family, answered)?;
-        let issued = Issued::new(&self.tenant, secret, &created.token, position)
-            .ok_or_else(|| Error::protocol("a native token has no mac"))?;
-        Ok(Issued { evicted: created.evicted, over_soft_quota: created.over_soft_quota, ..issued })
     }
 
     /// Exchanges a token for its successor. If several callers present the same token at once, one
@@ -92,12 +77,7 @@ impl Tenant {
             return Err(Error::violation("losers", problem.to_owned()));
         }
         let native = token.native();
-        let place = SealContext {
-            tenant: &self.tenant,
-            family: native.family,
-            generation: native.generation,
-            client: &client,
-        };
+        let place = self.seal_place(native, &client);
         let mut random = Zeroizing::new([0; SECRET_BYTES + NONCE_BYTES + 16]);
         self.client.fill(&mut random[..])?;
         let (successor, random) = mint(&random[..]);
@@ -119,6 +99,11 @@ impl Tenant {
         Ok(NativeRotation { rotate, mac, request, minted })
     }
 
+    fn seal_place<'a>(&'a self, token: &NativeToken, client: &'a ClientId) -> SealContext<'a> {
+        let NativeToken { family, generation, .. } = *token;
+        SealContext { tenant: &self.tenant, family, generation, client }
+    }
+
     /// Builds the result of a rotation from the answer.
     pub(crate) fn rotation(
         &self,
@@ -128,18 +113,12 @@ impl Tenant {
         let WriteOutcome { position, outcome } = answered;
         let NativeRotationParts { token, client, successor } = minted;
         let native = token.native();
-        let place = SealContext {
-            tenant: &self.tenant,
-            family: native.family,
-            generation: native.generation,
-            client: &client,
-        };
+        let place = self.seal_place(native, &client);
         let issued = |secret: Secret, issued: &answer::Issued| {
             if (issued.family, issued.generation) != (native.family, native.generation.next()) {
                 return Err(Error::protocol("the successor is not of the next generation"));
             }
             Issued::new(&self.tenant, secret, issued, position)
-                .ok_or_else(|| Error::protocol("a native token has no mac"))
         };
         Ok(match outcome {
             Ok(rotate::Rotated::Rotated(token)) => Rotation::Rotated(issued(successor, &token)?),
@@ -172,20 +151,13 @@ impl Tenant {
     ) -> Result<Validation, Error> {
         check.checks.done()?;
         let (token, mac) = token.shown();
-        let make = || {
-            let token = encode::presented(&token, mac.as_ref());
-            let (client, binding) = (check.client.as_ref(), &check.binding);
-            let consistency = check.consistency;
-            Request::Validate(validate::encode(self.id(), token, client, binding, consistency))
-        };
-        let response = self.client.call(Repeat::Read, deadline.into(), make).await?;
-        let seen = decoded!(response, Validate, validate::answer)?;
-        Ok(match seen.outcome {
-            Ok(value) => {
-                Validation::Active(Box::new(Read { value, position: seen.position, age: seen.age }))
-            }
-            Err(refusal) => Validation::Refused(refusal),
-        })
+        let token = || encode::presented(&token, mac.as_ref());
+        let (client, binding, fresh) = (check.client.as_ref(), &check.binding, check.consistency);
+        match read!(self, Validate by validate(token(), client, binding, fresh), deadline) {
+            Ok(read) => Ok(Validation::Active(Box::new(read))),
+            Err(Error::Refused(refusal)) => Ok(Validation::Refused(refusal)),
+            Err(error) => Err(error),
+        }
     }
 
     /// Confirms that the OAuth client received a token. After `settle` (5 s), the cluster no longer

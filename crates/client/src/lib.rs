@@ -6,7 +6,7 @@
 //!
 //! # async fn run() -> Result<(), jeton_client::Error> {
 //! let client = Client::connect(Config::new(["10.0.0.1:7401", "10.0.0.2:7401"])).await?;
-//! let acme = client.tenant("acme")?;
+//! let acme = client.tenant("acme")?.strict();
 //! let deadline = Duration::from_secs(5);
 //!
 //! let new = NewFamily::new("alice", "web").device("laptop");
@@ -40,10 +40,10 @@
 // Errors and basic values.
 mod answer;
 mod builder;
+mod clock;
 mod entropy;
 mod error;
 mod id;
-mod messages;
 mod token;
 
 // How the client reaches nodes.

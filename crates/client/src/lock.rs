@@ -36,7 +36,7 @@ const OLD_PART: u32 = 10;
 #[derive(Debug, Clone)]
 pub struct NewLease {
     checks: Checks,
-    lock: LockName,
+    pub(crate) lock: LockName,
     holder: Option<HolderId>,
     ttl: Duration,
     wait: Duration,
@@ -111,7 +111,7 @@ impl Drop for Withdrawal {
             return;
         };
         runtime.spawn(async move {
-            if let Err(error) = tenant.withdraw(lock, acquire, WITHDRAW_DEADLINE).await {
+            if let Err(error) = tenant.withdraw(lock, acquire).await {
                 tracing::debug!(%error, "a cancelled request for a lock was not withdrawn");
             }
         });
@@ -138,7 +138,7 @@ impl Tenant {
         let lock = new.lock;
         let holder = match new.holder {
             Some(holder) => holder,
-            None => self.random_holder()?,
+            None => checked("holder", self.client.new_request_id()?.to_string())?,
         };
         let ends = Instant::now() + new.wait;
         let deadline = Deadline::from(deadline.into().at() + new.wait);
@@ -186,20 +186,15 @@ impl Tenant {
         let name = self.name(None)?;
         let armed = Some((self.clone(), acquire.lock.clone(), name.id));
         let mut withdrawal = Withdrawal { armed };
-        let make = || acquire.request(Header::new(self.id(), name));
+        let make = Box::new(|| acquire.request(Header::new(self.id(), name)));
         // An attempt lasts as long as the wait: a repetition would only find the same place in the
         // queue.
-        let pace = wait + self.client.attempt_timeout();
-        let response = self.client.call_paced(Repeat::Named, pace, deadline, make).await;
+        let pace = wait + self.client.config().attempt_timeout;
+        let response = self.call_paced(Repeat::Named, pace, deadline, make).await;
         if !response.as_ref().is_err_and(Error::outcome_unknown) {
             withdrawal.armed = None;
         }
         answer_to::<Acquire>(response?)
-    }
-
-    fn random_holder(&self) -> Result<HolderId, Error> {
-        let id = self.client.new_request_id()?;
-        HolderId::new(&id.to_string()).map_err(Error::protocol)
     }
 
     /// Renews leases for another full duration from now, at most 256 at once. Returns the indexes
@@ -212,7 +207,7 @@ impl Tenant {
         leases: &[LeaseName],
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<usize>, Error> {
-        let pace = self.client.attempt_timeout();
+        let pace = self.client.config().attempt_timeout;
         self.renew_paced(leases, pace, deadline.into()).await
     }
 
@@ -229,14 +224,9 @@ impl Tenant {
     }
 
     /// Withdraws an acquisition by its request id.
-    async fn withdraw(
-        &self,
-        lock: LockName,
-        acquire: RequestId,
-        deadline: impl Into<Deadline>,
-    ) -> Result<(), Error> {
+    async fn withdraw(&self, lock: LockName, acquire: RequestId) -> Result<(), Error> {
         let withdraw = Withdraw { lock, acquire, asked: None };
-        unless_refused(self.change(self.header(None)?, &withdraw, deadline).await?)
+        unless_refused(self.change(self.header(None)?, &withdraw, WITHDRAW_DEADLINE).await?)
     }
 
     /// Publishes a sealed result, at most 64 KiB, to all callers that wait for it, for `ttl` (at
@@ -277,8 +267,8 @@ impl Tenant {
             let asked = FlightQuery { lock: lock.clone(), after, wait };
             Request::Await(r#await::encode(self.id(), &asked, Consistency::Linearizable))
         };
-        let pace = wait + self.client.attempt_timeout();
-        let response = self.client.call_paced(Repeat::Read, pace, deadline, make).await?;
+        let pace = wait + self.client.config().attempt_timeout;
+        let response = self.call_paced(Repeat::Read, pace, deadline, Box::new(make)).await?;
         let seen = decoded!(response, Await, r#await::answer)?;
         Ok(match seen.outcome.map_err(Error::Refused)? {
             Flight::Landed { fence, sealed } => Awaited::Landed { fence, sealed },

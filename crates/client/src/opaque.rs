@@ -15,12 +15,12 @@ use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode;
 use jeton_wire::pb::v1::operation::Request;
-use jeton_wire::token::{create_family, get_family, rotate};
+use jeton_wire::token::{get_family, rotate};
 use zeroize::Zeroizing;
 
 use crate::answer::Read;
 use crate::client::Deadline;
-use crate::client::tenant::{self, Tenant, decoded};
+use crate::client::tenant::{Tenant, decoded};
 use crate::error::Error;
 use crate::family::{NewFamily, RotateContext};
 use crate::token::{Issued, RefreshToken};
@@ -99,6 +99,14 @@ impl OpaqueToken {
     /// Returns the first 16 bytes of the text's SHA-256, by which the cluster finds the token.
     pub(crate) fn digest(&self) -> SecretDigest {
         opaque_digest(&self.0).expect("its length was checked")
+    }
+
+    /// Combines the token with the cluster's answer.
+    pub(crate) fn issued(&self, it: &answer::Issued, at: Position) -> Result<Issued<Self>, Error> {
+        if it.key.is_some() {
+            return Err(Error::protocol("an opaque token has a mac"));
+        }
+        Ok(Issued::of(self.clone(), it, at))
     }
 }
 
@@ -214,7 +222,7 @@ impl Tenant {
     ) -> Result<Issued<OpaqueToken>, Error> {
         let create = self.opaque_family(new, first.into())?;
         let answered = self.change(self.header(None)?, &create, deadline).await?;
-        self.first_opaque_token(create.family, first, answered)
+        Issued::first(create.family, answered, |it, at| first.issued(it, at))
     }
 
     /// Creates a family of opaque tokens whose first token another store has issued. The OAuth
@@ -232,9 +240,7 @@ impl Tenant {
     ) -> Result<Issued<()>, Error> {
         let create = self.opaque_family(new, first)?;
         let answered = self.change(self.header(None)?, &create, deadline).await?;
-        let (created, position) = tenant::first(create.family, answered)?;
-        let issued = Issued::of((), &created.token, position);
-        Ok(Issued { evicted: created.evicted, over_soft_quota: created.over_soft_quota, ..issued })
+        Issued::first(create.family, answered, |it, at| Ok(Issued::of((), it, at)))
     }
 
     /// Builds the command that creates a family of opaque tokens.
@@ -244,18 +250,6 @@ impl Tenant {
         first: OpaqueDigest,
     ) -> Result<CreateFamily, Error> {
         new.command(FamilyId(self.client.random()?), first.0, true)
-    }
-
-    /// Builds the first token of a new family from the answer.
-    pub(crate) fn first_opaque_token(
-        &self,
-        family: FamilyId,
-        first: &OpaqueToken,
-        answered: WriteOutcome<create_family::Created>,
-    ) -> Result<Issued<OpaqueToken>, Error> {
-        let (created, position) = tenant::first(family, answered)?;
-        let issued = self.issued(first, &created.token, position)?;
-        Ok(Issued { evicted: created.evicted, over_soft_quota: created.over_soft_quota, ..issued })
     }
 
     /// Exchanges an opaque token for `successor`, which the caller has minted. If several callers
@@ -309,7 +303,7 @@ impl Tenant {
     ) -> Result<OpaqueRotation, Error> {
         let WriteOutcome { position, outcome } = answered;
         let OpaqueRotationParts { token, successor, client, losers } = brought;
-        let issued = |token: &OpaqueToken, issued| self.issued(token, issued, position);
+        let issued = |token: &OpaqueToken, issued| token.issued(issued, position);
         Ok(match outcome {
             Ok(rotate::Rotated::Rotated(it)) => OpaqueRotation::Rotated(issued(successor, &it)?),
             Ok(rotate::Rotated::Adopted(it)) if *losers == Losers::Adopt => {
@@ -350,7 +344,7 @@ impl Tenant {
             let token = encode::presented(&token, mac.as_ref());
             Request::GetFamily(get_family::encode_of(self.id(), token, consistency))
         };
-        let response = self.client.call(Repeat::Read, deadline.into(), make).await?;
+        let response = self.call(Repeat::Read, deadline.into(), make).await?;
         Read::of(decoded!(response, GetFamily, get_family::answer)?)
     }
 
@@ -361,18 +355,6 @@ impl Tenant {
     ) -> seal::TextSealContext<'a> {
         let presented = token.expose().as_bytes();
         seal::TextSealContext { tenant: self.id(), presented, digest: token.digest(), client }
-    }
-
-    fn issued(
-        &self,
-        token: &OpaqueToken,
-        issued: &answer::Issued,
-        position: Position,
-    ) -> Result<Issued<OpaqueToken>, Error> {
-        if issued.key.is_some() {
-            return Err(Error::protocol("an opaque token has a mac"));
-        }
-        Ok(Issued::of(token.clone(), issued, position))
     }
 }
 

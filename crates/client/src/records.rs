@@ -7,18 +7,16 @@ use jeton_core::ids::{IssuerId, KeyDigest, Position, RecordKind, UnixMs};
 use jeton_core::limits;
 use jeton_core::reply::{RecordView, Refusal};
 use jeton_wire::decode::Consistency;
-use jeton_wire::operation::Mutation as _;
 use jeton_wire::record::{find_records, get_record};
 
 use crate::answer::{Read, Updated};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, answer_to, positioned, read, unless_refused, updated};
+use crate::client::tenant::{Tenant, positioned, read, unless_refused, updated};
 use crate::error::Error;
 use crate::id::{IntoId, checked};
 use crate::record::{
     Collected, Consumed, Consumption, NewRecord, RecordPage, RecordUpdate, Seen, digest,
 };
-use crate::transport::retry::Repeat;
 
 impl Tenant {
     /// Creates or replaces a record.
@@ -191,13 +189,10 @@ impl Tenant {
         let collect = CollectExpired { kind, before, rows_max: limits::COLLECT_ROWS_MAX };
         let mut count = 0;
         loop {
-            let header = self.header(None)?;
-            let make = || collect.request(header);
-            let response = match self.client.call(Repeat::Named, deadline, make).await {
+            let some = match self.change(self.header(None)?, &collect, deadline).await {
                 Err(_) if count > 0 => return Ok(Collected { count, more: true }),
-                response => response?,
+                answered => unless_refused(answered?)?,
             };
-            let some = unless_refused(answer_to::<CollectExpired>(response)?)?;
             count += u64::from(some.count);
             if !some.more {
                 return Ok(Collected { count, more: false });

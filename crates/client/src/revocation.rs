@@ -102,14 +102,6 @@ impl Cut {
         self
     }
 
-    /// Spares this session, if it is active, and everything bound to it.
-    #[must_use]
-    pub fn except_session(mut self, session: impl IntoId<SessionId>) -> Self {
-        let session = self.checks.id("except_sessions", session);
-        self.revoke.except.sessions.extend(session);
-        self
-    }
-
     /// Returns the revocation of a grant, if the cut names one.
     fn of_grant_alone(&self) -> Result<Option<RevokeGrant>, Error> {
         let Some(grant) = &self.grant else { return Ok(None) };
@@ -146,6 +138,10 @@ setters!(self: Cut {
     /// session. At most 16 families and sessions together.
     pub fn except_family(family: FamilyId) => self.revoke.except.families.push(family);
 
+    /// Spares this session, if it is active, and everything bound to it.
+    pub fn except_session(session: impl IntoId<SessionId>) =>
+        self.revoke.except.sessions.extend(self.checks.id("except_sessions", session));
+
     /// Sets the reason, which events and refusals contain; at most 256 bytes.
     pub fn reason(reason: &str) => self.revoke.reason = Some(reason.into());
 });
@@ -166,6 +162,22 @@ pub struct RevokedMatching {
 }
 
 impl Tenant {
+    /// Logs a user out everywhere: revokes everything of the subject. Events and refusals contain
+    /// the reason, at most 256 bytes. Returns the position from which the logout is in force.
+    ///
+    /// # Errors
+    /// The errors of any call on a [strict](Tenant::strict) tenant.
+    pub async fn log_out(
+        &self,
+        subject: impl IntoId<SubjectId>,
+        reason: Option<&str>,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        let mut cut = Cut::of_subject(subject);
+        cut.revoke.reason = reason.map(Into::into);
+        self.strict().revoke_where(cut, deadline).await
+    }
+
     /// Revokes everything that matches and was made before, in one step, however much it is.
     /// Returns the position from which the revocation is in force.
     ///
@@ -196,7 +208,7 @@ impl Tenant {
                 None => revoke_where::encode(header, &cut.revoke),
             })
         };
-        let response = self.client.call(Repeat::Named, deadline.into(), make).await?;
+        let response = self.call(Repeat::Named, deadline.into(), make).await?;
         let (Hit { revoked, matched }, revocation) = done(answer_to::<RevokeWhere>(response)?)?;
         let RevokedWhere { predicate, kept } = revoked;
         Ok(RevokedMatching { revocation, predicate, kept, matched })
@@ -219,7 +231,7 @@ impl Tenant {
         let RevokeWhere { matching, except, .. } = &cut.revoke;
         let make =
             || Request::RevokeWhere(revoke_where::encode_dry_run(self.id(), matching, except));
-        let response = self.client.call(Repeat::Read, deadline.into(), make).await?;
+        let response = self.call(Repeat::Read, deadline.into(), make).await?;
         let hit = unless_refused(answer_to::<RevokeWhere>(response)?)?;
         hit.matched.ok_or_else(|| Error::protocol("a dry run was answered without a count"))
     }

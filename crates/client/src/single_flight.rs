@@ -10,11 +10,11 @@
 //! The cluster distributes the result but can't read it. The key comes from a secret that only the
 //! permitted callers know, for example the expired token that all of them hold.
 
+use std::sync::Once;
 use std::time::Duration;
 
-use bytes::Bytes;
 use jeton_core::ids::{Fence, LockName, TenantId};
-use jeton_seal::{NONCE_BYTES, SealError, Sealer, named};
+use jeton_seal::{Sealer, named};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
@@ -28,12 +28,13 @@ use crate::lock::{Acquisition, Awaited, NewLease};
 
 const VERSION: u8 = 1;
 const INFO: &[u8] = b"jeton/flight/1";
+/// The cluster could guess a shorter secret.
+const SECRET_BYTES_MIN: usize = 16;
 
 /// The settings of a single flight.
 #[derive(Clone)]
 pub struct SingleFlight {
     lease: NewLease,
-    lock: Result<LockName, jeton_core::ids::IdError>,
     secret: Zeroizing<Vec<u8>>,
     result_ttl: Duration,
     after: Fence,
@@ -52,20 +53,20 @@ impl std::fmt::Debug for SingleFlight {
 
 impl SingleFlight {
     /// A flight under this lock. `secret` must be known to exactly those callers that may have the
-    /// result: at least 128 bits that nobody can guess.
+    /// result: at least 16 bytes that nobody can guess. A [strict](Tenant::strict) tenant rejects
+    /// a shorter one.
     pub fn new(lock: impl IntoId<LockName>, secret: &[u8]) -> Self {
-        let lock = lock.into_id();
-        let lease = match &lock {
-            Ok(lock) => NewLease::new(lock),
-            Err(_) => NewLease::new(""),
-        };
         Self {
-            lease,
-            lock,
+            lease: NewLease::new(lock),
             secret: Zeroizing::new(secret.to_vec()),
             result_ttl: Duration::from_secs(30),
             after: Fence(0),
         }
+    }
+
+    fn sealer(&self, tenant: &TenantId, fence: Fence) -> Sealer {
+        let place = named(&[tenant.as_str(), self.lease.lock.as_str()]);
+        Sealer::new(&self.secret, INFO, place, &fence.0.to_be_bytes())
     }
 }
 
@@ -131,16 +132,19 @@ impl Tenant {
     /// lease that it is given is lost; the client drops it then.
     ///
     /// # Errors
-    /// [`FlightError`].
+    /// [`FlightError`]. A result of more than 65,495 bytes is [`Error::InvalidArgument`].
     pub async fn single_flight<E>(
         &self,
         flight: &SingleFlight,
         deadline: impl Into<Deadline>,
         work: impl AsyncFnOnce(&Lease) -> Result<Vec<u8>, E>,
     ) -> Result<Landed, FlightError<E>> {
-        let deadline = deadline.into();
-        let lock = flight.lock.as_ref();
-        let lock = lock.map_err(|error| Error::violation("lock", error.to_string()))?;
+        static LOGGED: Once = Once::new();
+        if flight.secret.len() < SECRET_BYTES_MIN {
+            let problem = format!("is too short: give at least {SECRET_BYTES_MIN} random bytes");
+            self.fail_if_strict(Error::violation("secret", problem), &LOGGED)?;
+        }
+        let (lock, deadline) = (&flight.lease.lock, deadline.into());
         loop {
             match self.acquire(flight.lease.clone(), deadline).await? {
                 Acquisition::Granted(lease) => {
@@ -150,9 +154,9 @@ impl Tenant {
                     if let Awaited::Landed { fence, sealed } = seen.await? {
                         // The lock is released in the background: the result is what matters.
                         drop(lease);
-                        return Ok(self.open(lock, flight, fence, &sealed)?);
+                        return Ok(self.open(flight, fence, &sealed)?);
                     }
-                    return self.fly(lock, flight, lease, deadline, work).await;
+                    return self.fly(flight, lease, deadline, work).await;
                 }
                 Acquisition::Held { .. } => {
                     let left = deadline.at().saturating_duration_since(Instant::now());
@@ -161,7 +165,7 @@ impl Tenant {
                     let now = Deadline::after(left - wait);
                     match self.await_result(lock, flight.after, wait, now).await? {
                         Awaited::Landed { fence, sealed } => {
-                            return Ok(self.open(lock, flight, fence, &sealed)?);
+                            return Ok(self.open(flight, fence, &sealed)?);
                         }
                         Awaited::Grounded if Instant::now() < deadline.at() => {}
                         Awaited::Grounded | Awaited::Flying { .. } => {
@@ -176,7 +180,6 @@ impl Tenant {
     /// Does the work, and publishes its result.
     async fn fly<E>(
         &self,
-        lock: &LockName,
         flight: &SingleFlight,
         lease: Lease,
         deadline: Deadline,
@@ -189,87 +192,56 @@ impl Tenant {
         };
         let fence = lease.fence();
         let nonce = self.client.random()?;
-        let sealed = seal(&flight.secret, self.id(), lock, fence, &done, &nonce);
+        let sealed = flight.sealer(self.id(), fence).seal_as(VERSION, &nonce, &done);
         let name = lease.name().clone();
         // The others need the result, even if the work took longer than this caller's deadline.
         let deadline = deadline.max(Deadline::after(PUBLISH_TIME));
         let published = self.publish_result(name, sealed, flight.result_ttl, true, deadline).await;
         match published {
             Ok(true) => drop(lease.into_name()),
+            // No other caller could ever get such a result.
+            Err(error @ Error::InvalidArgument { .. }) => return Err(error.into()),
             // The work is done and its result is good. Only the other callers did not get it.
             Ok(false) => tracing::debug!("the lease had ended before the result was published"),
-            Err(error) => tracing::debug!(%error, "the result was not published"),
+            Err(error) => tracing::warn!(?error, "the result was not published"),
         }
         Ok(Landed { result: done, fence, shared: false })
     }
 
-    fn open(
-        &self,
-        lock: &LockName,
-        flight: &SingleFlight,
-        fence: Fence,
-        sealed: &[u8],
-    ) -> Result<Landed, Error> {
-        let result = open(&flight.secret, self.id(), lock, fence, sealed)?;
+    fn open(&self, flight: &SingleFlight, fence: Fence, sealed: &[u8]) -> Result<Landed, Error> {
+        let result = flight.sealer(self.id(), fence).open_as(VERSION, .., sealed)?;
         Ok(Landed { result, fence, shared: true })
     }
 }
 
-fn seal(
-    secret: &[u8],
-    tenant: &TenantId,
-    lock: &LockName,
-    fence: Fence,
-    result: &[u8],
-    nonce: &[u8; NONCE_BYTES],
-) -> Bytes {
-    sealer(secret, tenant, lock, fence).seal_as(VERSION, nonce, result)
-}
-
-fn open(
-    secret: &[u8],
-    tenant: &TenantId,
-    lock: &LockName,
-    fence: Fence,
-    seal: &[u8],
-) -> Result<Zeroizing<Vec<u8>>, SealError> {
-    sealer(secret, tenant, lock, fence).open_as(VERSION, .., seal)
-}
-
-fn sealer(secret: &[u8], tenant: &TenantId, lock: &LockName, fence: Fence) -> Sealer {
-    let place = named(&[tenant.as_str(), lock.as_str()]);
-    Sealer::new(secret, INFO, place, &fence.0.to_be_bytes())
-}
-
 #[cfg(test)]
 mod tests {
-    use jeton_seal::OVERHEAD_BYTES;
+    use jeton_seal::{NONCE_BYTES, OVERHEAD_BYTES, SealError};
 
     use super::*;
 
     #[test]
     fn a_result_opens_only_for_those_who_know_the_secret_and_in_its_place() {
-        let tenant = |name| TenantId::new(name).unwrap();
-        let lock = |name| LockName::new(name).unwrap();
-        let (acme, refresh, fence) = (tenant("acme"), lock("refresh"), Fence(7));
-        let sealed = seal(b"secret", &acme, &refresh, fence, b"result", &[9; NONCE_BYTES]);
+        let sealer = |secret: &str, tenant: &str, lock: &str, fence: u64| {
+            let flight = SingleFlight::new(lock, secret.as_bytes());
+            flight.sealer(&TenantId::new(tenant).unwrap(), Fence(fence))
+        };
+        let own = sealer("secret", "acme", "refresh", 7);
+        let sealed = own.seal_as(VERSION, &[9; NONCE_BYTES], b"result");
         assert_eq!(sealed.len(), b"result".len() + OVERHEAD_BYTES);
-        let opened = open(b"secret", &acme, &refresh, fence, &sealed).unwrap();
-        assert_eq!(&opened[..], b"result");
+        assert_eq!(&own.open_as(VERSION, .., &sealed).unwrap()[..], b"result");
         let others = [
-            open(b"secreT", &acme, &refresh, fence, &sealed),
-            open(b"secret", &tenant("acm"), &lock("erefresh"), fence, &sealed),
-            open(b"secret", &acme, &lock("refres"), fence, &sealed),
-            open(b"secret", &acme, &refresh, Fence(8), &sealed),
-            open(b"secret", &acme, &refresh, fence, &[&sealed[..], &[0]].concat()),
+            sealer("secreT", "acme", "refresh", 7).open_as(VERSION, .., &sealed),
+            sealer("secret", "acm", "erefresh", 7).open_as(VERSION, .., &sealed),
+            sealer("secret", "acme", "refres", 7).open_as(VERSION, .., &sealed),
+            sealer("secret", "acme", "refresh", 8).open_as(VERSION, .., &sealed),
+            own.open_as(VERSION, .., &[&sealed[..], &[0]].concat()),
         ];
         assert!(others.iter().all(|other| *other == Err(SealError::Authentication)), "{others:?}");
         let newer = [&[2][..], &sealed[1..]].concat();
-        let newer = open(b"secret", &acme, &refresh, fence, &newer);
-        assert_eq!(newer, Err(SealError::Version { version: 2 }));
+        assert_eq!(own.open_as(VERSION, .., &newer), Err(SealError::Version { version: 2 }));
         for short in [&sealed[..0], &sealed[..40]] {
-            let short = open(b"secret", &acme, &refresh, fence, short);
-            assert!(matches!(short, Err(SealError::Length { .. })));
+            assert!(matches!(own.open_as(VERSION, .., short), Err(SealError::Length { .. })));
         }
     }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use jeton_core::ids::{FamilyId, Generation, Position, TenantId, UnixMs};
 use jeton_core::token::{NativeToken, Secret, TokenError, TokenText, tenant_tag};
-use jeton_wire::answer;
+use jeton_wire::answer::{self, WriteOutcome};
+use jeton_wire::token::create_family::Created;
+
+use crate::error::Error;
 
 /// A refresh token. Its holder can continue the authorization that it stands for.
 ///
@@ -98,15 +101,14 @@ pub struct Issued<T = RefreshToken> {
 }
 
 impl Issued {
-    /// Builds a native token from its secret and the cluster's answer. Returns `None` if the answer
-    /// has no mac.
+    /// Builds a native token from its secret and the cluster's answer. The answer must have a mac.
     pub(crate) fn new(
         tenant: &TenantId,
         secret: Secret,
         issued: &answer::Issued,
         position: Position,
-    ) -> Option<Self> {
-        let key = issued.key?;
+    ) -> Result<Self, Error> {
+        let key = issued.key.ok_or_else(|| Error::protocol("a native token has no mac"))?;
         let native = NativeToken {
             kid: key.kid,
             tenant_tag: tenant_tag(tenant),
@@ -115,11 +117,25 @@ impl Issued {
             secret,
             mac: key.mac,
         };
-        Some(Self::of(RefreshToken(Arc::new(native)), issued, position))
+        Ok(Self::of(RefreshToken(Arc::new(native)), issued, position))
     }
 }
 
 impl<T> Issued<T> {
+    /// Returns the result of a creation, which must describe a first token of `family`.
+    pub(crate) fn first(
+        family: FamilyId,
+        answered: WriteOutcome<Created>,
+        issue: impl FnOnce(&answer::Issued, Position) -> Result<Self, Error>,
+    ) -> Result<Self, Error> {
+        let Created { token, evicted, over_soft_quota } =
+            answered.outcome.map_err(Error::Refused)?;
+        if (token.generation.0, token.family) != (0, family) {
+            return Err(Error::protocol("the first token is of another family or generation"));
+        }
+        Ok(Self { evicted, over_soft_quota, ..issue(&token, answered.position)? })
+    }
+
     /// Combines a token with the cluster's answer.
     pub(crate) fn of(token: T, issued: &answer::Issued, position: Position) -> Self {
         Self {

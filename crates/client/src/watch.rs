@@ -11,6 +11,7 @@
 //! look fresh.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::feed::FeedEntry;
@@ -18,16 +19,18 @@ use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_client::WatchServiceClient;
 use jeton_wire::watch::FeedPlace;
-use jeton_wire::{Failure, watch as wire};
+use jeton_wire::{Failure, Violation, watch as wire};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 use v1::watch_response::Response;
 
+use crate::admin::is_denied;
 use crate::api_key::KeyedChannel;
 use crate::client::tenant::Tenant;
 use crate::entropy;
+use crate::error::Error;
 use crate::transport::node;
 
 /// Longest pause after a node that could not be watched. It doubles with every round of all nodes.
@@ -84,6 +87,8 @@ pub struct Watcher {
     snapshot: bool,
     probe_every: Duration,
     silence_max: Duration,
+    /// The endpoint that it tried last.
+    uri: Arc<str>,
     /// The endpoint to try next.
     next: usize,
     /// How many nodes it has left since the last message.
@@ -92,13 +97,15 @@ pub struct Watcher {
     warn_at: Option<Instant>,
     open: Option<OpenStream>,
     why: Option<String>,
+    /// When the newest echoed probe was sent, by [`crate::Config::clock`].
+    pub(crate) confirmed: Duration,
 }
 
 struct OpenStream {
     requests: mpsc::Sender<v1::WatchRequest>,
     responses: Streaming<v1::WatchResponse>,
-    /// Probes without an echo.
-    sent: VecDeque<(u64, Instant)>,
+    /// Probes without an echo: the nonce, and when each was sent by both clocks.
+    sent: VecDeque<(u64, Instant, Duration)>,
     nonce: u64,
     probe_at: Instant,
     /// When the node last sent anything.
@@ -120,11 +127,13 @@ impl Tenant {
             snapshot: begin == Begin::Snapshot,
             probe_every,
             silence_max,
+            uri: Arc::default(),
             next: 0,
             left: 0,
             warn_at: None,
             open: None,
             why: None,
+            confirmed: Duration::ZERO,
         }
     }
 }
@@ -142,9 +151,23 @@ impl Watcher {
         self.why.as_deref()
     }
 
-    /// Returns the next notice. It never gives up: while no node can be watched, it tries one after
-    /// the other. Dropping the future loses nothing.
+    /// Returns the next notice, like [`Self::try_next`]. But it waits, and only logs a warning,
+    /// while the tenant is unknown or the cluster rejects the client.
     pub async fn next(&mut self) -> Notice {
+        loop {
+            if let Ok(notice) = self.try_next().await {
+                return notice;
+            }
+        }
+    }
+
+    /// Returns the next notice. While no node can be watched, it tries one after the other.
+    /// Dropping the future loses nothing.
+    ///
+    /// # Errors
+    /// [`Error::Failed`] with the reason `TENANT_UNKNOWN`, and [`Error::Denied`]. Another call
+    /// tries again.
+    pub async fn try_next(&mut self) -> Result<Notice, Error> {
         loop {
             let reached = match self.open {
                 None => self.reopen().await,
@@ -155,88 +178,84 @@ impl Watcher {
                     if !matches!(notice, Notice::Snapshot { .. }) {
                         (self.left, self.warn_at) = (0, None);
                     }
-                    return notice;
+                    return Ok(notice);
                 }
                 Ok(None) => {}
-                Err(why) => self.leave(why).await,
+                Err(status) => self.leave(status.into()).await?,
             }
         }
     }
 
-    /// Leaves a node, and pauses before the next one.
-    async fn leave(&mut self, why: String) {
-        tracing::debug!(%why, "the watch moves to another node");
+    /// Leaves a node, and pauses before the next one. Fails if other nodes would answer the same.
+    async fn leave(&mut self, failure: Failure) -> Result<(), Error> {
+        let router = &self.tenant.client.router;
+        if self.open.take().is_some() {
+            router.log_leaving(&self.uri, &failure.message);
+        }
+        // Without the watcher's place, the next stream begins with a snapshot.
+        self.snapshot |= [reason::COMPACTED, reason::WRONG_CLUSTER].contains(&&*failure.reason);
+        let why = format!("{}: {}", self.uri, failure.message);
+        tracing::debug!(?why, "the watch moves to another node");
         let now = Instant::now();
         if now >= *self.warn_at.get_or_insert(now + WARN_AFTER) {
-            tracing::warn!(%why, "no node can be watched for revocations: trying on");
+            tracing::warn!(?why, "no node can be watched for revocations: trying on");
             self.warn_at = Some(now + WARN_EVERY);
         }
-        (self.open, self.why) = (None, Some(why));
-        let config = self.tenant.client.config();
-        let rounds = self.left / config.endpoints.len() as u32;
+        self.why = Some(why);
+        let rounds = self.left / router.hints.endpoints().len() as u32;
         self.left = self.left.saturating_add(1);
         let bound = PAUSE * (1 << rounds.min(DOUBLINGS_MAX));
         // Random, so that the watchers of a failed node don't return together.
-        let part = entropy::below(&*config.entropy, bound.as_micros() as u64 / 2);
+        let part = entropy::below(&*router.config().entropy, bound.as_micros() as u64 / 2);
         tokio::time::sleep(bound / 2 + Duration::from_micros(part)).await;
+        match failure.code {
+            Code::NotFound => Err(Error::own_trouble("TENANT_UNKNOWN", failure.message.into())),
+            _ if is_denied(&failure) => Err(Error::Denied { message: failure.message.into() }),
+            _ => Ok(()),
+        }
     }
 
     /// Tries the next endpoint. Returns a snapshot if one was needed: the watch begins after it, at
     /// the same node if possible.
-    async fn reopen(&mut self) -> Result<Option<Notice>, String> {
-        let config = self.tenant.client.config().clone();
-        let this = self.next % config.endpoints.len();
-        let uri = config.endpoints[this].clone();
-        self.next = (this + 1) % config.endpoints.len();
-        let opened = async {
-            let channel = timeout(config.connect_timeout, node::channel(&uri, &config));
-            let channel = channel.await.map_err(|_| "it did not answer in time".to_owned())??;
-            let mut client = WatchServiceClient::new(channel);
-            if self.snapshot {
-                let (entries, place) = timeout(SNAPSHOT_TIME, self.take_snapshot(&mut client))
+    async fn reopen(&mut self) -> Result<Option<Notice>, Status> {
+        let router = Arc::clone(&self.tenant.client.router);
+        let (config, endpoints) = (router.config(), router.hints.endpoints());
+        let this = self.next % endpoints.len();
+        (self.uri, self.next) = (Arc::clone(&endpoints[this]), this + 1);
+        let channel = timeout(config.connect_timeout, node::channel(&self.uri, config)).await;
+        let channel = channel.map_err(|_| Status::unavailable("it did not answer in time"))?;
+        let mut client = WatchServiceClient::new(channel.map_err(Status::unavailable)?);
+        if self.snapshot {
+            let (entries, place) =
+                timeout(SNAPSHOT_TIME, self.take_snapshot(&mut client))
                     .await
-                    .map_err(|_| "the snapshot did not come in time".to_owned())??;
-                (self.place, self.snapshot, self.next) = (Some(place), false, this);
-                return Ok(Some(Notice::Snapshot { entries, place }));
-            }
-            let open = timeout(self.silence_max, self.start(&mut client)).await;
-            let open = open.map_err(|_| "it did not begin in time".to_owned())?;
-            self.open = Some(open.map_err(|status| self.why(&status))?);
-            Ok::<_, String>(None)
-        };
-        opened.await.map_err(|why| format!("{uri}: {why}"))
-    }
-
-    /// Returns why a stream ended, or never began. Without the watcher's place, the next one begins
-    /// with a snapshot.
-    fn why(&mut self, status: &Status) -> String {
-        let failure = Failure::from(status);
-        if failure.reason == reason::COMPACTED || failure.reason == reason::WRONG_CLUSTER {
-            self.snapshot = true;
+                    .map_err(|_| Status::unavailable("the snapshot did not come in time"))??;
+            (self.place, self.snapshot, self.next) = (Some(place), false, this);
+            return Ok(Some(Notice::Snapshot { entries, place }));
         }
-        failure.message.into_owned()
+        let open = timeout(self.silence_max, self.start(&mut client)).await;
+        self.open = Some(open.map_err(|_| Status::unavailable("it did not begin in time"))??);
+        router.start_scout();
+        Ok(None)
     }
 
     async fn take_snapshot(
         &self,
         client: &mut WatchServiceClient<KeyedChannel>,
-    ) -> Result<(Vec<FeedEntry>, FeedPlace), String> {
+    ) -> Result<(Vec<FeedEntry>, FeedPlace), Status> {
         let tenant = self.tenant.tenant.as_str().to_owned();
         let request = v1::SnapshotRevocationsRequest { tenant };
-        let words = |status: Status| status.message().to_owned();
-        let mut parts = client.snapshot_revocations(request).await.map_err(words)?.into_inner();
+        let mut parts = client.snapshot_revocations(request).await?.into_inner();
         let mut entries = Vec::new();
-        while let Some(part) = parts.message().await.map_err(words)? {
+        while let Some(part) = parts.message().await? {
             for event in part.events {
-                let (_, entry) = wire::event_from(event).map_err(|error| error.to_string())?;
-                entries.push(entry);
+                entries.push(wire::event_from(event).map_err(garbled)?.1);
             }
             if let Some(place) = part.complete_at {
-                let place = wire::place_from("complete_at", &place);
-                return place.map(|place| (entries, place)).map_err(|error| error.to_string());
+                return Ok((entries, wire::place_from("complete_at", &place).map_err(garbled)?));
             }
         }
-        Err("the snapshot was cut off".to_owned())
+        Err(Status::unavailable("the snapshot was cut off"))
     }
 
     async fn start(
@@ -250,25 +269,22 @@ impl Watcher {
         // The channel is new, so it has room, and its receiver still exists.
         let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
         let mut responses = client.watch(ReceiverStream::new(queued)).await?.into_inner();
-        let garbled = || Status::internal("the node began with something else than a place");
-        match responses.message().await?.and_then(|message| message.response) {
-            Some(Response::Started(place)) => {
-                let place = wire::place_from("started", &place).map_err(|_| garbled())?;
-                self.place = Some(place);
-            }
-            _ => return Err(garbled()),
-        }
+        let first = responses.message().await?.and_then(|message| message.response);
+        let Some(Response::Started(place)) = first else {
+            return Err(Status::internal("the node began with something else than a place"));
+        };
+        self.place = Some(wire::place_from("started", &place).map_err(garbled)?);
         let now = Instant::now();
         let sent = VecDeque::new();
         Ok(OpenStream { requests, responses, sent, nonce: 0, probe_at: now, last_message_at: now })
     }
 
     /// Waits for the next message, and sends probes meanwhile.
-    async fn listen(&mut self) -> Result<Option<Notice>, String> {
+    async fn listen(&mut self) -> Result<Option<Notice>, Status> {
         let (probe_every, silence_max) = (self.probe_every, self.silence_max);
         let Some(open) = self.open.as_mut() else { return Ok(None) };
         if Instant::now() >= open.probe_at {
-            open.probe(probe_every);
+            open.probe(probe_every, (self.tenant.client.config().clock)());
         }
         let silent_at = open.last_message_at + silence_max;
         let message = tokio::select! {
@@ -276,14 +292,9 @@ impl Watcher {
             message = timeout_at(silent_at, open.responses.message()) => message,
             () = sleep_until(open.probe_at) => return Ok(None),
         };
-        let response = match message {
-            Err(_) => return Err(format!("it sent nothing for {silence_max:?}")),
-            Ok(Ok(Some(message))) => message.response,
-            Ok(Ok(None)) => return Err("it ended the stream".to_owned()),
-            Ok(Err(status)) => return Err(self.why(&status)),
-        };
-        let garbled = |error: jeton_wire::Violation| error.to_string();
-        match response {
+        let silent = |_| Status::unavailable(format!("it sent nothing for {silence_max:?}"));
+        let message = message.map_err(silent)??;
+        match message.ok_or_else(|| Status::unavailable("it ended the stream"))?.response {
             Some(Response::Event(event)) => {
                 let (cluster, entry) = wire::event_from(event).map_err(garbled)?;
                 let (position, at) = (entry.position, entry.at);
@@ -292,20 +303,25 @@ impl Watcher {
                 Ok(Some(Notice::Changed(entry)))
             }
             Some(Response::Echo(echo)) => {
-                let place = echo.at.as_ref().map(|at| wire::place_from("echo.at", at));
-                let place = place.ok_or("an echo without a place")?.map_err(garbled)?;
+                let place = echo.at.ok_or_else(|| Status::internal("an echo without a place"))?;
+                let place = wire::place_from("echo.at", &place).map_err(garbled)?;
                 self.place = Some(place);
-                let sent = open.echoed(echo.nonce);
-                Ok(sent.map(|sent| Notice::Fresh { sent, place }))
+                let Some((_, sent, clock)) = open.echoed(echo.nonce) else { return Ok(None) };
+                self.confirmed = clock;
+                Ok(Some(Notice::Fresh { sent, place }))
             }
-            Some(Response::Started(_)) | None => Err("it sent an unknown message".to_owned()),
+            _ => Err(Status::internal("it sent an unknown message")),
         }
     }
 }
 
+fn garbled(wrong: Violation) -> Status {
+    Status::internal(wrong.to_string())
+}
+
 impl OpenStream {
     /// Sends a probe, unless too many are without an echo.
-    fn probe(&mut self, every: Duration) {
+    fn probe(&mut self, every: Duration, clock: Duration) {
         let now = Instant::now();
         self.probe_at = now + every;
         if self.sent.len() >= PROBES_MAX {
@@ -314,15 +330,15 @@ impl OpenStream {
         self.nonce += 1;
         let probe = v1::watch_request::Request::Probe(v1::WatchProbe { nonce: self.nonce });
         if self.requests.try_send(v1::WatchRequest { request: Some(probe) }).is_ok() {
-            self.sent.push_back((self.nonce, now));
+            self.sent.push_back((self.nonce, now, clock));
         }
     }
 
-    /// Returns when the probe was sent. Earlier probes need no echo any more.
-    fn echoed(&mut self, nonce: u64) -> Option<Instant> {
+    /// Returns the probe. Earlier probes need no echo any more.
+    fn echoed(&mut self, nonce: u64) -> Option<(u64, Instant, Duration)> {
         self.last_message_at = Instant::now();
-        let found = self.sent.iter().position(|(sent, _)| *sent == nonce)?;
-        self.sent.drain(..=found).next_back().map(|(_, at)| at)
+        let found = self.sent.iter().position(|(sent, ..)| *sent == nonce)?;
+        self.sent.drain(..=found).next_back()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Operators' calls: the cluster, its members, its tenants.
 //!
 //! Most calls about the whole cluster may go to any node. `status`, `init` and `checkpoint` concern
-//! the node that answers: to choose that node, connect to it alone.
+//! the node that answers: to choose that node, connect to it alone, with `Reach::Configured`.
 //!
 //! Only the leader changes members and transfers leadership. You may send these calls to any node:
 //! the client finds the leader from the nodes' answers (see [`Reach`](crate::Reach)) and remembers
@@ -174,8 +174,8 @@ impl Admin {
         Ok(self.lead(deadline, asked).await?.node_id)
     }
 
-    /// Makes a learner a voter.
     /// Promotes a learner to a voter.
+    ///
     /// # Errors
     /// [`Error::Failed`] if that isn't possible now, and the errors of any call.
     pub async fn promote_member(
@@ -332,6 +332,6 @@ async fn next_part<T>(parts: &mut Streaming<T>, silence_max: Duration) -> Result
     part.map_err(|status| unavailable(&Failure::from(&status).message))
 }
 
-fn is_denied(failure: &Failure) -> bool {
+pub(crate) fn is_denied(failure: &Failure) -> bool {
     matches!(failure.code, Code::PermissionDenied | Code::Unauthenticated)
 }

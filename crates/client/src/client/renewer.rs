@@ -136,8 +136,8 @@ impl Tenant {
     ) -> Result<Vec<usize>, Error> {
         let renew = Renew { leases: leases.to_vec() };
         let header = self.header(None)?;
-        let make = || renew.request(header);
-        let response = self.client.call_paced(Repeat::Named, pace, deadline, make).await?;
+        let make = Box::new(|| renew.request(header));
+        let response = self.call_paced(Repeat::Named, pace, deadline, make).await?;
         let lost = unless_refused(answer_to::<Renew>(response)?)?;
         Ok(lost.into_iter().map(|place| place as usize).collect())
     }

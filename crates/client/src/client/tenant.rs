@@ -1,19 +1,25 @@
 //! The handle of one tenant, and what all its operations share. The operations are in the files of
 //! their topics.
 
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
 use jeton_core::command::RequestName;
-use jeton_core::ids::{DurationMs, FamilyId, Position, RequestId, TenantId};
+use jeton_core::ids::{DurationMs, Position, RequestId, TenantId};
 use jeton_wire::Violation;
 use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::encode::Header;
-use jeton_wire::operation::Mutation;
+use jeton_wire::operation::{self, Mutation};
+use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
-use jeton_wire::token::create_family;
+use jeton_wire::pb::v1::refusal::Code;
 
 use crate::answer::{Revoked, Updated};
-use crate::client::{Client, Deadline};
+use crate::client::{Calling, Client, Deadline};
 use crate::error::Error;
+use crate::transport::node::Node;
 use crate::transport::retry::Repeat;
+use crate::transport::router::Toward;
 
 /// Decodes the response `$variant`. Any other response is a protocol error.
 macro_rules! decoded {
@@ -36,7 +42,7 @@ macro_rules! read {
             jeton_wire::pb::v1::operation::Request::$variant(request)
         };
         let repeat = crate::transport::retry::Repeat::Read;
-        let response = $tenant.client.call(repeat, $deadline.into(), make).await?;
+        let response = $tenant.call(repeat, $deadline.into(), make).await?;
         let seen = crate::client::tenant::decoded!(response, $variant, $module::answer);
         seen.and_then(crate::answer::Read::of)
     }};
@@ -68,6 +74,7 @@ pub(crate) fn answer_to<M: Mutation>(response: Response) -> Result<M::Answer, Er
 pub struct Tenant {
     pub(crate) client: Client,
     pub(crate) tenant: TenantId,
+    pub(crate) is_strict: bool,
 }
 
 impl Tenant {
@@ -75,6 +82,64 @@ impl Tenant {
     #[must_use]
     pub fn id(&self) -> &TenantId {
         &self.tenant
+    }
+
+    /// Returns the same tenant in its strict form, which new programs should use.
+    ///
+    /// The refusals `TenantUnknown`, `NameReused` and `StaleRequest` are your server's own trouble,
+    /// and no reason to end a user's login. A strict tenant returns them as [`Error::Failed`], with
+    /// the reasons `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`. It also rejects a single
+    /// flight whose secret is too short. Any other tenant only logs a warning.
+    #[must_use]
+    pub fn strict(&self) -> Self {
+        Self { is_strict: true, ..self.clone() }
+    }
+
+    /// Fails with `error` if the tenant is strict. Otherwise logs it, unless that was `logged`.
+    pub(crate) fn fail_if_strict(&self, error: Error, logged: &Once) -> Result<(), Error> {
+        if self.is_strict {
+            return Err(error);
+        }
+        let (tenant, why) = (&self.tenant, error.to_string());
+        logged.call_once(|| tracing::warn!(%tenant, ?why, "call Tenant::strict to get an error"));
+        Ok(())
+    }
+
+    /// Sends one operation through the pipeline, and repeats it as far as that is safe. `make`
+    /// builds the same request each time.
+    pub(crate) fn call<'a>(
+        &'a self,
+        repeat: Repeat,
+        deadline: Deadline,
+        make: impl Fn() -> Request + Send + Sync + 'a,
+    ) -> Calling<'a, Response> {
+        self.call_paced(repeat, self.client.config().attempt_timeout, deadline, Box::new(make))
+    }
+
+    /// Like [`Self::call`], but the first attempt may take `pace`. All responses pass here.
+    pub(crate) fn call_paced<'a>(
+        &'a self,
+        repeat: Repeat,
+        pace: Duration,
+        deadline: Deadline,
+        make: Box<dyn Fn() -> Request + Send + Sync + 'a>,
+    ) -> Calling<'a, Response> {
+        static LOGGED: Once = Once::new();
+        Box::pin(async move {
+            let attempt = |node: Arc<Node>, attempt| {
+                let request = make();
+                async move { node.call(request, attempt).await }
+            };
+            let response = self.client.repeat(Toward::Any, repeat, pace, deadline, attempt).await?;
+            self.client.router.start_scout();
+            if let Some((_, Some(refusal))) = operation::outcome(&response)
+                && let Code::TenantUnknown | Code::NameReused | Code::StaleRequest = refusal.code()
+            {
+                let reason = refusal.code().as_str_name().trim_start_matches("CODE_");
+                self.fail_if_strict(Error::own_trouble(reason, refusal.message.clone()), &LOGGED)?;
+            }
+            Ok(response)
+        })
     }
 
     /// Sends one mutation, and repeats it under the request id in its header.
@@ -85,7 +150,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<M::Answer, Error> {
         let make = || mutation.request(header);
-        answer_to::<M>(self.client.call(Repeat::Named, deadline.into(), make).await?)
+        answer_to::<M>(self.call(Repeat::Named, deadline.into(), make).await?)
     }
 
     /// Builds the header of a mutation, with a new request id if none is given.
@@ -98,18 +163,6 @@ impl Tenant {
         let id = given.map_or_else(|| self.client.new_request_id(), Ok)?;
         Ok(RequestName { id, age: DurationMs(0) })
     }
-}
-
-/// Returns the result of a creation, after checking that it describes a first token of `family`.
-pub(crate) fn first(
-    family: FamilyId,
-    answered: WriteOutcome<create_family::Created>,
-) -> Result<(create_family::Created, Position), Error> {
-    let (created, position) = done(answered)?;
-    if (created.token.generation.0, created.token.family) != (0, family) {
-        return Err(Error::protocol("the first token is of another family or generation"));
-    }
-    Ok((created, position))
 }
 
 /// Splits off the first `N` random bytes. Returns them with the remaining ones.

@@ -79,11 +79,12 @@ fn performed(
 ) -> Result<Performed, Error> {
     Ok(match (expected, answer) {
         (AnswerContext::Family(family, secret), PartAnswer::CreateFamily(answered)) => {
-            let issued = tenant.first_token(family, secret, answered)?;
-            Performed::FamilyCreated(Box::new(issued))
+            let first =
+                Issued::first(family, answered, |it, at| Issued::new(tenant.id(), secret, it, at));
+            Performed::FamilyCreated(Box::new(first?))
         }
         (AnswerContext::OpaqueFamily(family, first), PartAnswer::CreateFamily(answered)) => {
-            let issued = tenant.first_opaque_token(family, &first, answered)?;
+            let issued = Issued::first(family, answered, |it, at| first.issued(it, at))?;
             Performed::OpaqueFamilyCreated(Box::new(issued))
         }
         (AnswerContext::Rotation(minted), PartAnswer::Rotate(answered)) => {
@@ -116,19 +117,10 @@ fn plain(answer: PartAnswer) -> Result<Performed, Error> {
             Performed::RecordPut { version: unless_refused(it)? }
         }
         PartAnswer::DeleteRecord(it) => Performed::RecordDeleted { existed: unless_refused(it)? },
-        PartAnswer::DeleteRecords(it) => {
-            unless_refused(it)?;
-            Performed::RecordsDeleted
-        }
+        PartAnswer::DeleteRecords(it) => unless_refused(it).map(|()| Performed::RecordsDeleted)?,
         PartAnswer::Consume(it) => Performed::Consumed(Box::new(unless_refused(it)?)),
-        PartAnswer::SeenOnce(it) => {
-            unless_refused(it)?;
-            Performed::Fresh
-        }
-        PartAnswer::Touch(it) => {
-            unless_refused(it)?;
-            Performed::Touched
-        }
+        PartAnswer::SeenOnce(it) => unless_refused(it).map(|()| Performed::Fresh)?,
+        PartAnswer::Touch(it) => unless_refused(it).map(|()| Performed::Touched)?,
         PartAnswer::UpdateFamily(it) => Performed::FamilyUpdated { version: unless_refused(it)? },
         PartAnswer::RevokeFamily(it) => Performed::FamilyRevoked(unless_refused(it)?),
         PartAnswer::CreateSession(it) => Performed::SessionCreated(SessionMade::of(it)?),
@@ -148,18 +140,7 @@ pub(super) fn stopped(answer: PartAnswer) -> Result<StoppedBy, Error> {
             outcome => outcome.err(),
         },
         PartAnswer::CreateFamily(it) => it.outcome.err(),
-        PartAnswer::PutRecord(it) | PartAnswer::UpdateRecord(it) | PartAnswer::UpdateFamily(it) => {
-            it.outcome.err()
-        }
-        PartAnswer::DeleteRecord(it) => it.outcome.err(),
-        PartAnswer::DeleteRecords(it) | PartAnswer::SeenOnce(it) | PartAnswer::Touch(it) => {
-            it.outcome.err()
-        }
-        PartAnswer::Consume(it) => it.outcome.err(),
-        PartAnswer::RevokeFamily(it) => it.outcome.err(),
-        PartAnswer::CreateSession(it) => it.outcome.err(),
-        PartAnswer::TouchSession(it) => it.outcome.err(),
-        PartAnswer::EndSession(it) => it.outcome.err(),
+        other => plain(other).err().and_then(|error| error.refusal().cloned()),
     };
     let refusal = refusal.ok_or_else(|| Error::protocol("a step that took effect stopped others"));
     refusal.map(StoppedBy::Refused)

@@ -53,24 +53,30 @@ pub(crate) struct Stamp {
 }
 
 /// Why an attempt got no answer.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     /// The operation was never sent.
+    #[error("{0}")]
     NotSent(Arc<str>),
     /// The operation was sent, and then its connection broke.
+    #[error("{0}")]
     Lost(Arc<str>),
     /// The attempt timed out.
+    #[error("no answer in time")]
     TimedOut {
         /// Whether the operation was sent.
         sent: bool,
     },
     /// Too many operations are outstanding to send another one.
+    #[error("{max} operations are outstanding")]
     Full {
         /// The limit.
         max: usize,
     },
     /// The cluster answered with a failure.
+    #[error("{0}")]
     Failed(Failure),
     /// The answer can't be decoded.
+    #[error("{0}")]
     Garbled(String),
 }

@@ -36,7 +36,8 @@ pub(crate) enum HintDecision {
 
 /// The last known leader, and the addresses that the client may follow, as URIs.
 pub(crate) struct Hints {
-    configured: Vec<String>,
+    /// How many of the endpoints are configured.
+    configured: usize,
     reach: Reach,
     lifetime: Duration,
     state: Mutex<State>,
@@ -44,8 +45,8 @@ pub(crate) struct Hints {
 
 #[derive(Default)]
 struct State {
-    /// The members' addresses in the newest status.
-    members: Vec<String>,
+    /// The configured addresses, and then those of the other members in the newest status.
+    endpoints: Vec<Arc<str>>,
     /// When the client last asked for a status because of a hint.
     asked: Option<Instant>,
     leader: Option<KnownLeader>,
@@ -67,11 +68,12 @@ struct Unreachable {
 impl Hints {
     /// Starts without any hint.
     pub fn new(config: &Config) -> Self {
+        let endpoints = config.endpoints.iter().map(|uri| uri.as_str().into()).collect();
         Self {
-            configured: config.endpoints.clone(),
+            configured: config.endpoints.len(),
             reach: config.reach,
             lifetime: config.hint_lifetime,
-            state: Mutex::default(),
+            state: Mutex::new(State { endpoints, ..State::default() }),
         }
     }
 
@@ -82,7 +84,7 @@ impl Hints {
         if state.unreachable.get(uri).is_some_and(|failed| now < failed.until) {
             return HintDecision::Pass;
         }
-        if self.vouched(&state, uri) {
+        if state.endpoints.iter().any(|known| **known == *uri) {
             return HintDecision::Follow;
         }
         let asked_lately =
@@ -94,24 +96,23 @@ impl Hints {
         HintDecision::Ask
     }
 
-    fn vouched(&self, state: &State, uri: &str) -> bool {
-        let named = || self.reach == Reach::Members && state.members.iter().any(|it| it == uri);
-        self.configured.iter().any(|it| it == uri) || named()
-    }
-
-    /// Returns whether an address was configured, or is a member's in the newest status.
-    pub fn knows(&self, uri: &str) -> bool {
-        self.vouched(&self.state.lock(), uri)
+    /// Returns all addresses that the client may connect to.
+    pub fn endpoints(&self) -> Vec<Arc<str>> {
+        self.state.lock().endpoints.clone()
     }
 
     /// Replaces the members' addresses with those of a new status. Forgets the leader if it is not
     /// among them.
     pub fn name_members(&self, uris: impl Iterator<Item = String>) {
         let mut state = self.state.lock();
-        state.members = uris.take(ENDPOINTS_MAX).collect();
-        if state.leader.as_ref().is_some_and(|known| !self.vouched(&state, &known.uri)) {
-            state.leader = None;
+        let State { endpoints, leader, .. } = &mut *state;
+        endpoints.truncate(self.configured);
+        for uri in uris.take(ENDPOINTS_MAX).map(Arc::<str>::from) {
+            if self.reach == Reach::Members && !endpoints.contains(&uri) {
+                endpoints.push(uri);
+            }
         }
+        leader.take_if(|known| !endpoints.contains(&known.uri));
     }
 
     /// Remembers which node leads.
@@ -128,10 +129,7 @@ impl Hints {
 
     /// Forgets that the node at `uri` leads.
     pub fn forget(&self, uri: &str) {
-        let mut state = self.state.lock();
-        if state.leader.as_ref().is_some_and(|known| *known.uri == *uri) {
-            state.leader = None;
-        }
+        self.state.lock().leader.take_if(|known| *known.uri == *uri);
     }
 
     /// Records that nobody answered at `uri`, the leader's reported address.
@@ -209,12 +207,13 @@ mod tests {
         let (hints, now) = (hints(Reach::Members), Instant::now());
         hints.name_members([OTHER.to_owned()].into_iter());
         hints.learn(&OTHER.into(), now);
-        assert!(hints.knows(OTHER) && hints.leader(now).is_some());
+        assert_eq!(hints.endpoints(), [OWN, OTHER].map(Arc::<str>::from));
+        assert!(hints.leader(now).is_some());
         hints.name_members(std::iter::empty());
-        assert!(!hints.knows(OTHER) && hints.leader(now).is_none());
+        assert!(hints.endpoints() == [Arc::<str>::from(OWN)] && hints.leader(now).is_none());
         hints.learn(&OWN.into(), now);
         hints.name_members(std::iter::empty());
-        assert!(hints.knows(OWN) && hints.leader(now).is_some(), "it was configured");
+        assert!(hints.leader(now).is_some(), "it was configured");
     }
 
     #[test]

@@ -91,13 +91,13 @@ impl Node {
         Ok(Self { uri: Arc::clone(uri), channel, way })
     }
 
-    /// Returns whether operations can still be sent. Channels of unary calls reconnect by
-    /// themselves.
-    pub fn is_open(&self) -> bool {
+    /// Returns why no more operations can be sent, if that is so. Channels of unary calls reconnect
+    /// by themselves.
+    pub fn why_closed(&self) -> Option<Arc<str>> {
         match &self.way {
-            Route::Unary => true,
-            Route::Piped(piped) => piped.pipe.is_open(),
-            Route::Closed(_) => false,
+            Route::Unary => None,
+            Route::Piped(piped) => piped.pipe.why_broken(),
+            Route::Closed(failure) => Some(failure.message.as_ref().into()),
         }
     }
 

@@ -100,9 +100,9 @@ impl Pipe {
         (Self { shared: Arc::clone(&shared) }, outbox, Inbox { shared })
     }
 
-    /// Returns whether operations can still be sent.
-    pub fn is_open(&self) -> bool {
-        self.shared.0.lock().broken.is_none()
+    /// Returns why no more operations can be sent, if that is so.
+    pub fn why_broken(&self) -> Option<Arc<str>> {
+        self.shared.0.lock().broken.clone()
     }
 
     /// Sends one operation and waits for its answer, until the attempt's deadline.

@@ -143,25 +143,21 @@ impl<'a> Retry<'a> {
         // A node reports that the time is over a little before the attempt has to end.
         let late = matches!(&error, CallError::Failed(it) if it.code == Code::DeadlineExceeded);
         self.timeouts += u32::from(late || now >= self.end);
+        let why = error.to_string();
         let next = match error {
-            CallError::NotSent(why) => self.again(None, true, why.to_string(), now),
-            CallError::Lost(why) => {
+            CallError::NotSent(_) => self.again(None, true, why, now),
+            CallError::Lost(_) | CallError::TimedOut { sent: true } => {
                 self.may_have_happened();
-                self.again(None, true, why.to_string(), now)
+                self.again(None, true, why, now)
             }
-            CallError::TimedOut { sent } => {
+            CallError::TimedOut { sent: false } => {
                 self.reached = true;
-                if sent {
-                    self.may_have_happened();
-                }
-                self.again(None, true, "no answer in time".to_owned(), now)
+                self.again(None, true, why, now)
             }
             CallError::Full { max } if !self.unknown => {
                 Next::Stop(Error::TooManyOutstanding { max })
             }
-            CallError::Full { max } => {
-                self.again(None, false, format!("{max} operations are outstanding"), now)
-            }
+            CallError::Full { .. } => self.again(None, false, why, now),
             CallError::Garbled(what) => Next::Stop(Error::Protocol { what }),
             CallError::Failed(failure) => return self.judge_failure(failure, now),
         };

@@ -9,9 +9,11 @@
 //! Without `prefer_leader`, only the operation that failed goes to the named leader, so that
 //! clients stay spread over all nodes.
 //!
-//! A learned endpoint is kept as long as the newest status lists a member there.
+//! The scout also learns the members' addresses, which are endpoints as long as the newest status
+//! lists them. Operators' calls don't start it: some of them concern the one node that was named.
 
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
 use jeton_wire::pb::admin_v1::cluster_service_client::ClusterServiceClient;
@@ -22,12 +24,16 @@ use tokio::time::Instant;
 
 use super::hints::{HintDecision, Hints};
 use super::node::Node;
-use crate::config::{Config, ENDPOINTS_MAX, uri};
+use crate::config::{Config, Reach, uri};
 use crate::entropy;
 use crate::error::Error;
 
 /// How often the scout asks which node leads.
 const SCOUT_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause of a scout that only learns the members.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(30);
+/// How often it may be logged that the client leaves one node.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The destination of an operation's first attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,21 +47,19 @@ pub(crate) enum Toward {
 /// The endpoints of one cluster, and the connections to them.
 pub(crate) struct Router {
     config: Config,
-    hints: Hints,
+    pub hints: Hints,
     current: RwLock<Option<Arc<Node>>>,
     /// Locked while a connection is made, so that one task connects for all that wait.
     pool: Mutex<Pool>,
+    scout: Once,
+    /// When it was last logged that the client leaves a node.
+    logged: parking_lot::Mutex<BTreeMap<Arc<str>, Instant>>,
 }
 
 struct Pool {
-    endpoints: Vec<Endpoint>,
+    nodes: BTreeMap<Arc<str>, Arc<Node>>,
     /// The endpoint to try next.
     next: usize,
-}
-
-struct Endpoint {
-    uri: Arc<str>,
-    node: Option<Arc<Node>>,
 }
 
 impl Router {
@@ -64,21 +68,27 @@ impl Router {
     /// # Errors
     /// The message of each endpoint.
     pub async fn connect(config: Config) -> Result<Arc<Self>, String> {
-        let endpoints: Vec<_> = config
-            .endpoints
-            .iter()
-            .map(|uri| Endpoint { uri: uri.as_str().into(), node: None })
-            .collect();
-        let next = usize::try_from(entropy::below(&*config.entropy, endpoints.len() as u64))
-            .unwrap_or_default();
-        let pool = Mutex::new(Pool { endpoints, next });
-        let hints = Hints::new(&config);
-        let router = Arc::new(Self { config, hints, current: RwLock::new(None), pool });
+        let next = entropy::below(&*config.entropy, config.endpoints.len() as u64) as usize;
+        let router = Arc::new(Self {
+            hints: Hints::new(&config),
+            config,
+            current: RwLock::default(),
+            pool: Mutex::new(Pool { nodes: BTreeMap::new(), next }),
+            scout: Once::new(),
+            logged: parking_lot::Mutex::default(),
+        });
         router.switch().await?;
         if router.config.prefer_leader {
-            tokio::spawn(scout(Arc::downgrade(&router)));
+            router.start_scout();
         }
         Ok(router)
+    }
+
+    /// Starts the scout, unless it runs already or has nothing to find.
+    pub fn start_scout(self: &Arc<Self>) {
+        if self.config.prefer_leader || self.config.reach == Reach::Members {
+            self.scout.call_once(|| drop(tokio::spawn(scout(Arc::downgrade(self)))));
+        }
     }
 
     pub fn config(&self) -> &Config {
@@ -155,16 +165,25 @@ impl Router {
     }
 
     /// Switches to another node, if `node` is still the current one.
-    pub fn leave(&self, node: &Arc<Node>) {
+    pub fn leave(&self, node: &Arc<Node>, why: &str) {
         self.hints.forget(&node.uri);
-        let mut current = self.current.write();
-        if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, node)) {
-            *current = None;
+        if self.current.write().take_if(|current| Arc::ptr_eq(current, node)).is_some() {
+            self.log_leaving(&node.uri, why);
+        }
+    }
+
+    /// Logs that calls or a watch leave a node, if there is another one to go to.
+    pub fn log_leaving(&self, node: &Arc<str>, why: &str) {
+        let (mut logged, now) = (self.logged.lock(), Instant::now());
+        logged.retain(|_, at| now < *at + LOG_INTERVAL);
+        if !logged.contains_key(node) && self.hints.endpoints().len() > 1 {
+            logged.insert(Arc::clone(node), now);
+            tracing::warn!(%node, ?why, "the client leaves a node, and tries another one");
         }
     }
 
     fn open_current(&self) -> Option<Arc<Node>> {
-        self.current.read().as_ref().filter(|node| node.is_open()).cloned()
+        self.current.read().as_ref().filter(|node| node.why_closed().is_none()).cloned()
     }
 
     /// Makes the next endpoint that answers the current one. A node that waits for its cluster is
@@ -175,24 +194,28 @@ impl Router {
         if let Some(node) = self.open_current() {
             return Ok(node);
         }
+        if let Some(broken) = self.current.write().take() {
+            self.log_leaving(&broken.uri, &broken.why_closed().unwrap_or_default());
+        }
         if self.config.prefer_leader
             && let Some(leader) = self.hints.leader(Instant::now())
             && let Some(node) = self.open_in(&mut pool, &leader).await
         {
             return Ok(node);
         }
-        pool.drop_gone(&self.hints);
+        let endpoints = self.hints.endpoints();
+        pool.nodes.retain(|uri, _| endpoints.contains(uri));
         let (mut whys, mut waiting) = (Vec::new(), None);
-        for _ in 0..pool.endpoints.len() {
-            let place = pool.next % pool.endpoints.len();
+        for _ in 0..endpoints.len() {
+            let place = pool.next % endpoints.len();
             pool.next = place + 1;
-            match pool.endpoints[place].open(&self.config).await {
+            match pool.open(&endpoints[place], &self.config).await {
                 Ok(node) if node.waits() => waiting = Some(node),
                 Ok(node) => {
                     *self.current.write() = Some(Arc::clone(&node));
                     return Ok(node);
                 }
-                Err(why) => whys.push(format!("{}: {why}", pool.endpoints[place].uri)),
+                Err(why) => whys.push(format!("{}: {why}", endpoints[place])),
             }
         }
         waiting.ok_or_else(|| whys.join("; "))
@@ -209,7 +232,6 @@ impl Router {
     }
 
     async fn open_in(&self, pool: &mut Pool, leader: &Arc<str>) -> Option<Arc<Node>> {
-        pool.drop_gone(&self.hints);
         let opened = pool.open(leader, &self.config).await;
         // A client with a working node stays there.
         let opened = opened.and_then(|node| match node.is_full() {
@@ -218,7 +240,7 @@ impl Router {
         });
         let node = opened
             .map_err(|why| {
-                tracing::debug!(%leader, why, "the leader that was named can't be reached");
+                tracing::debug!(%leader, ?why, "the leader that was named can't be reached");
                 self.hints.unreachable(leader, why, Instant::now());
             })
             .ok()?;
@@ -242,12 +264,14 @@ impl Router {
         Some(status)
     }
 
-    /// Asks the current node which node leads, and switches to that one.
-    async fn seek_leader(&self) {
-        let Some(node) = self.open_current() else { return };
-        let deadline = Instant::now() + self.config.connect_timeout;
+    /// Asks the current node for the members. Switches to the leader if the client prefers it.
+    async fn explore(&self) {
+        let soon = || Instant::now() + self.config.connect_timeout;
+        // A node that waits for its cluster knows no members.
+        let Some(node) = self.node(soon()).await.ok().filter(|node| !node.waits()) else { return };
+        let deadline = soon();
         let Some(status) = self.status_of(&node, deadline).await else { return };
-        if status.leader_id == 0 || status.leader_id == status.node_id {
+        if !self.config.prefer_leader || [0, status.node_id].contains(&status.leader_id) {
             return;
         }
         let leader = status.members.iter().find(|member| member.node_id == status.leader_id);
@@ -261,67 +285,27 @@ impl Router {
 }
 
 impl Pool {
-    /// Drops learned endpoints that are no longer a member's address.
-    fn drop_gone(&mut self, hints: &Hints) {
-        self.endpoints.retain(|endpoint| hints.knows(&endpoint.uri));
-    }
-
-    /// Returns the connection to `uri`, and makes one if necessary. A learned endpoint that has
-    /// answered is kept as a spare.
+    /// Returns the connection to `uri`, and makes one if necessary.
     async fn open(&mut self, uri: &Arc<str>, config: &Config) -> Result<Arc<Node>, String> {
-        if let Some(known) = self.endpoints.iter_mut().find(|endpoint| endpoint.uri == *uri) {
-            return known.open(config).await;
-        }
-        if self.endpoints.len() >= ENDPOINTS_MAX {
-            return Err(format!("{ENDPOINTS_MAX} endpoints are known already"));
-        }
-        let mut learned = Endpoint { uri: Arc::clone(uri), node: None };
-        let node = learned.open(config).await?;
-        self.endpoints.push(learned);
-        Ok(node)
-    }
-}
-
-impl Endpoint {
-    /// Returns the connection, and makes one if necessary.
-    async fn open(&mut self, config: &Config) -> Result<Arc<Node>, String> {
-        if let Some(node) = self.node.as_ref().filter(|node| node.is_open()) {
+        if let Some(node) = self.nodes.get(uri).filter(|node| node.why_closed().is_none()) {
             return Ok(Arc::clone(node));
         }
-        self.node = None;
-        let node = Arc::new(Node::connect(&self.uri, config).await?);
-        self.node = Some(Arc::clone(&node));
+        self.nodes.remove(uri);
+        let node = Arc::new(Node::connect(uri, config).await?);
+        self.nodes.insert(Arc::clone(uri), Arc::clone(&node));
         Ok(node)
     }
 }
 
-/// Follows the leader until the client is dropped.
+/// Follows the members and the leader until the client is dropped.
 async fn scout(router: Weak<Router>) {
+    let mut pause = SCOUT_INTERVAL;
     loop {
-        match router.upgrade() {
-            Some(router) => router.seek_leader().await,
-            None => return,
-        }
-        tokio::time::sleep(SCOUT_INTERVAL).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_endpoint_of_a_removed_member_is_dropped_and_configured_ones_stay() {
-        let hints = Hints::new(&Config::new(["10.0.0.1:7401"]).checked().unwrap());
-        let endpoint = |uri: &str| Endpoint { uri: uri.into(), node: None };
-        let learned = ["http://10.0.0.1:7401", "http://10.0.0.2:7401", "http://10.0.0.3:7401"];
-        let mut pool = Pool { endpoints: learned.map(endpoint).into(), next: 2 };
-        hints.name_members(learned[1..].iter().map(|uri| (*uri).to_owned()));
-        pool.drop_gone(&hints);
-        assert_eq!(pool.endpoints.len(), 3, "they are members");
-        hints.name_members(std::iter::once(learned[2].to_owned()));
-        pool.drop_gone(&hints);
-        let left: Vec<&str> = pool.endpoints.iter().map(|endpoint| &*endpoint.uri).collect();
-        assert_eq!(left, [learned[0], learned[2]]);
+        let Some(router) = router.upgrade() else { return };
+        router.explore().await;
+        let longest = if router.config.prefer_leader { SCOUT_INTERVAL } else { MEMBERS_INTERVAL };
+        drop(router);
+        tokio::time::sleep(pause).await;
+        pause = longest.min(pause * 2);
     }
 }

@@ -2,9 +2,9 @@
 //! never waits.
 //!
 //! A task updates the view through a [`crate::Watcher`]: first a snapshot, then every event. The
-//! view's age is the age of the newest probe that a node has echoed, by this process's monotonic
-//! clock. If it is older than [`ViewOptions::max_staleness`], the view reports no token as active,
-//! unless it is configured to.
+//! view's age is the age of the newest probe that a node has echoed, by a clock that goes on while
+//! the machine is suspended. If it is older than [`ViewOptions::max_staleness`], the view reports
+//! no token as active, unless it is configured to.
 
 mod marks;
 mod table;
@@ -18,8 +18,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use jeton_core::access::{self, Access, Claims, Denied};
 use jeton_core::ids::Position;
+use jeton_core::limits::ID_BYTES_MAX;
 use jeton_wire::decode::Consistency;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -35,10 +36,10 @@ const FORGET_EVERY: Duration = Duration::from_secs(60);
 /// What a view does when it is too old.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnStale {
-    /// Reports no token as active.
+    /// Reports no token as active. [`RevocationView::check_or_ask`] asks the cluster.
     #[default]
     Deny,
-    /// The same, but [`RevocationView::check_or_ask`] asks the cluster.
+    /// The same as [`OnStale::Deny`].
     Ask,
     /// Keeps answering from its last state. A server that is cut off then accepts revoked tokens.
     Allow,
@@ -75,8 +76,8 @@ pub enum Verdict {
     Active,
     /// The token must not be used.
     Denied(Denied),
-    /// The view is too old to report the token as active. Don't use the token without asking the
-    /// cluster. Contains the view's age; `None` before the first snapshot.
+    /// The view is too old to report the token as active, or a claim is no valid id. Don't use the
+    /// token without asking the cluster. Contains the view's age; `None` before the first snapshot.
     Stale(Option<Duration>),
 }
 
@@ -98,11 +99,13 @@ pub struct RevocationView {
 
 struct Shared {
     marks: ArcSwap<Marks>,
-    began: Instant,
-    /// When the newest echoed probe was sent, in nanoseconds since `began`, plus one; 0 if there
-    /// was none.
+    clock: fn() -> Duration,
+    /// When the newest echoed probe was sent, in nanoseconds of `clock`, plus one; 0 if there was
+    /// none.
     fresh: AtomicU64,
     received: watch::Sender<Position>,
+    /// The watch's errors before the first load.
+    errors: broadcast::Sender<Error>,
 }
 
 impl Shared {
@@ -114,9 +117,8 @@ impl Shared {
 
     /// Returns when the newest echoed probe was sent. The marks contain everything that was
     /// acknowledged before.
-    fn confirmed(&self) -> Option<Instant> {
-        let fresh = self.fresh.load(Ordering::Acquire).checked_sub(1)?;
-        Some(self.began + Duration::from_nanos(fresh))
+    fn confirmed(&self) -> Option<Duration> {
+        self.fresh.load(Ordering::Acquire).checked_sub(1).map(Duration::from_nanos)
     }
 }
 
@@ -130,13 +132,14 @@ impl Tenant {
         let seed = u64::from_le_bytes(self.client.random()?);
         let shared = Arc::new(Shared {
             marks: ArcSwap::from_pointee(Marks::new(seed)),
-            began: Instant::now(),
+            clock: self.client.config().clock,
             fresh: AtomicU64::new(0),
             received: watch::Sender::new(Position(0)),
+            errors: broadcast::Sender::new(16),
         });
         let keeping = keep(self.clone(), Arc::clone(&shared), options, seed);
         let task = tokio::spawn(keeping).abort_handle();
-        Ok(RevocationView { shared, tenant: self.clone(), options, task })
+        Ok(RevocationView { shared, tenant: self.strict(), options, task })
     }
 }
 
@@ -150,26 +153,32 @@ async fn keep(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, seed: u
     let mut watcher = tenant.watch(Begin::Snapshot, options.probe_every, options.silence_max);
     let mut forget_at = Instant::now() + FORGET_EVERY;
     loop {
-        let position = match watcher.next().await {
-            Notice::Snapshot { entries, place } => {
+        let position = match watcher.try_next().await {
+            Ok(Notice::Snapshot { entries, place }) => {
                 shared.marks.store(Arc::new(Marks::of(seed, &entries)));
                 place.position
             }
-            Notice::Changed(entry) => {
+            Ok(Notice::Changed(entry)) => {
                 let grown = shared.marks.load().take(&entry);
                 shared.replace(grown);
                 entry.position
             }
-            Notice::Fresh { sent, place } => {
-                let since = sent.saturating_duration_since(shared.began).as_nanos();
-                let since = u64::try_from(since).unwrap_or(u64::MAX - 1);
-                shared.fresh.fetch_max(since + 1, Ordering::Release);
+            Ok(Notice::Fresh { place, .. }) => {
+                shared.fresh.store(watcher.confirmed.as_nanos() as u64 + 1, Ordering::Release);
                 if Instant::now() >= forget_at {
                     forget_at = Instant::now() + FORGET_EVERY;
                     let fewer = shared.marks.load().forget(place.at);
                     shared.replace(fewer);
                 }
                 place.position
+            }
+            // The tenant or the key may still come, so the view keeps trying.
+            Err(error) => {
+                if shared.confirmed().is_none() {
+                    // No task may be waiting.
+                    let _ = shared.errors.send(error);
+                }
+                continue;
             }
         };
         // Also if the position is unchanged: tasks that wait for freshness must check again.
@@ -190,17 +199,20 @@ impl RevocationView {
         if let Access::Denied(denied) = access {
             return Verdict::Denied(denied);
         }
+        let names = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
+        if !names.into_iter().flatten().all(is_id) {
+            return Verdict::Stale(self.staleness());
+        }
         if self.options.on_stale == OnStale::Allow {
             return Verdict::Active;
         }
-        match confirmed.map(|at| Instant::now().saturating_duration_since(at)) {
+        match confirmed.map(|at| (self.shared.clock)().saturating_sub(at)) {
             Some(age) if age <= self.options.max_staleness => Verdict::Active,
             age => Verdict::Stale(age),
         }
     }
 
-    /// Checks like [`Self::check`], but asks the cluster if the view is stale and [`OnStale::Ask`]
-    /// is set.
+    /// Checks like [`Self::check`], but asks the cluster if the view is stale.
     ///
     /// # Errors
     /// The errors of [`Tenant::check_access`]. Don't use the token then.
@@ -210,7 +222,7 @@ impl RevocationView {
         deadline: impl Into<Deadline>,
     ) -> Result<Verdict, Error> {
         let verdict = self.check(claims);
-        if !matches!(verdict, Verdict::Stale(_)) || self.options.on_stale != OnStale::Ask {
+        if !matches!(verdict, Verdict::Stale(_)) {
             return Ok(verdict);
         }
         let asked = [*claims];
@@ -226,8 +238,7 @@ impl RevocationView {
     /// confirmed.
     #[must_use]
     pub fn staleness(&self) -> Option<Duration> {
-        let confirmed = self.shared.confirmed()?;
-        Some(Instant::now().saturating_duration_since(confirmed))
+        self.shared.confirmed().map(|at| (self.shared.clock)().saturating_sub(at))
     }
 
     /// Returns the position up to which the view has received all events.
@@ -257,29 +268,37 @@ impl RevocationView {
     /// Waits until the view is fresh and contains everything up to `position`.
     ///
     /// # Errors
-    /// [`Error::DeadlineExceeded`].
+    /// [`Error::DeadlineExceeded`]. Before the first load, also the errors of
+    /// [`crate::Watcher::try_next`].
     pub async fn fresh(
         &self,
         position: Position,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
         let mut received = self.shared.received.subscribe();
+        let mut errors = self.shared.errors.subscribe();
         let is_fresh = |received: &Position| {
             let age = self.staleness();
             *received >= position && age.is_some_and(|age| age <= self.options.max_staleness)
         };
-        let waited =
-            tokio::time::timeout_at(deadline.into().at(), received.wait_for(is_fresh)).await;
-        match waited {
-            Ok(Ok(_)) => Ok(()),
+        tokio::select! {
+            biased;
             // The sender lives in `self.shared`, so it can't be closed here.
-            Ok(Err(_)) | Err(_) => Err(Error::DeadlineExceeded {
+            _ = received.wait_for(is_fresh) => Ok(()),
+            Ok(error) = errors.recv() => Err(error),
+            () = tokio::time::sleep_until(deadline.into().at()) => Err(Error::DeadlineExceeded {
                 outcome_unknown: false,
                 attempts: 1,
                 last: Some("the view did not become fresh".to_owned()),
             }),
         }
     }
+}
+
+/// Returns whether a revocation could name this text. Most ids are plain ASCII, and pass quickly.
+fn is_id(text: &str) -> bool {
+    let is_plain = text.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
+    (1..=ID_BYTES_MAX).contains(&text.len()) && (is_plain || !text.contains(char::is_control))
 }
 
 impl std::fmt::Debug for RevocationView {

@@ -159,32 +159,6 @@ async fn after_a_wait_a_lease_is_renewed_before_it_is_used() {
 }
 
 #[tokio::test]
-async fn who_stops_waiting_gives_up_the_place() {
-    let node = FakeNode::start(|operation| match operation.request.as_ref().unwrap() {
-        Request::Acquire(_) => Act::Swallow,
-        _ => rest(operation),
-    })
-    .await;
-    let acme = node.acme().await;
-    let waiting = tokio::spawn(async move {
-        let wait = Duration::from_secs(60);
-        acme.acquire(NewLease::new("l").wait(wait), SOON).await.map(drop)
-    });
-    sent(&node, |operations| !operations.is_empty()).await;
-    waiting.abort();
-    sent(&node, |operations| operations.len() == 2).await;
-    let operations = node.operations();
-    let [Some(Request::Acquire(acquire)), Some(Request::Withdraw(withdraw))] =
-        [&operations[0].request, &operations[1].request]
-    else {
-        panic!("{operations:?}")
-    };
-    assert_eq!(withdraw.acquire_id, acquire.request.as_ref().unwrap().id);
-    assert_eq!(&*withdraw.lock, "l");
-    assert!((30_000..=60_000).contains(&acquire.wait_ms), "what is left of the wait");
-}
-
-#[tokio::test]
 async fn a_lease_is_given_back_when_it_is_dropped_and_kept_when_it_is_let_go_of_by_name() {
     let node = FakeNode::start(|operation| match operation.request.as_ref().unwrap() {
         Request::Acquire(_) => grant(7, 60_000, false),

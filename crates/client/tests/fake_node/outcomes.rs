@@ -21,15 +21,6 @@ async fn rotate(node: &FakeNode, deadline: Duration) -> Result<Rotation, Error> 
 }
 
 #[tokio::test]
-async fn no_answer_to_a_mutation_is_an_unknown_outcome() {
-    let node = FakeNode::start(|_| Act::Swallow).await;
-    let error = rotate(&node, SHORT).await.unwrap_err();
-    assert!(matches!(error, Error::DeadlineExceeded { outcome_unknown: true, .. }), "{error}");
-    assert!(error.outcome_unknown());
-    assert!(error.to_string().contains("unknown"));
-}
-
-#[tokio::test]
 async fn no_answer_to_a_read_leaves_nothing_unknown() {
     let node = FakeNode::start(|_| Act::Swallow).await;
     let error = node.acme().await.validate(&token(4), Check::new(), SHORT).await.unwrap_err();

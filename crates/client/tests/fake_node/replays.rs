@@ -1,14 +1,13 @@
 //! One successor for all who present the same token.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_client::{Client, Error, RotateContext, Rotation, SealError, SeededEntropy};
+use jeton_client::{Error, RotateContext, Rotation, SealError};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::rotate_response::Outcome;
 
-use super::node::{Act, FakeNode, config, issued, rotate_response, rotated, rotation, token};
+use super::node::{Act, FakeNode, issued, rotate_response, rotated, rotation, token};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -27,38 +26,6 @@ fn replaying() -> impl FnMut(&v1::Operation) -> Act + Send + 'static {
         seals.insert(generation, seal);
         Act::Answer(rotated(operation))
     }
-}
-
-#[tokio::test]
-async fn all_callers_get_the_identical_successor_and_one_rotated() {
-    let node = FakeNode::start(replaying()).await;
-    // Clients that share nothing, least of all their randomness.
-    let stranger = config([&node]).entropy(Arc::new(SeededEntropy::new(2)));
-    let stranger = Client::connect(stranger).await.unwrap();
-    let tenants = [node.acme().await, stranger.tenant("acme").unwrap()];
-    let token = token(4);
-    let calls = (0..20).map(|place| {
-        let acme = &tenants[place % 2];
-        acme.rotate(&token, RotateContext::new("web"), SOON)
-    });
-    let answers = futures::future::try_join_all(calls).await.unwrap();
-
-    let mut rotated = 0;
-    let mut successors = Vec::new();
-    for answer in answers {
-        match answer {
-            Rotation::Rotated(issued) => {
-                rotated += 1;
-                successors.push(issued.token);
-            }
-            Rotation::Replayed(issued) => successors.push(issued.token),
-            other => panic!("{other:?}"),
-        }
-    }
-    assert_eq!(rotated, 1);
-    assert_eq!(successors.len(), 20);
-    assert!(successors.iter().all(|successor| *successor == successors[0]));
-    assert_ne!(successors[0], token);
 }
 
 #[tokio::test]

@@ -1,23 +1,28 @@
-//! A watch of revocations at a node that fails while it begins.
+//! Watches and views at a node that fails while they begin, and on a machine that is suspended.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
-use jeton_client::{Begin, Notice};
+use jeton_client::{Begin, Claims, Client, Error, Notice, Position, Verdict, ViewOptions};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_server::WatchService;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::node::{Act, FakeNode};
+use super::node::{Act, FakeNode, config};
 
-/// Sends a snapshot, but never begins a watch. Refuses watches of unknown tenants.
+/// Sends a snapshot, but never begins a watch. Refuses watches of the tenants `unknown` and
+/// `foreign`, and echoes the first probe of the tenant `brief`.
 pub struct Stuck;
 
 static REFUSED: AtomicU32 = AtomicU32::new(0);
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+fn place() -> v1::FeedPosition {
+    v1::FeedPosition { cluster_id: vec![7; 16].into(), position: 9, at_unix_ms: 1 }
+}
 
 #[tonic::async_trait]
 impl WatchService for Stuck {
@@ -34,6 +39,16 @@ impl WatchService for Stuck {
                 REFUSED.fetch_add(1, Ordering::Relaxed);
                 Err(Status::not_found("there is no such tenant"))
             }
+            Some(v1::watch_request::Request::Start(start)) if start.tenant == "foreign" => {
+                Err(Status::unauthenticated("this key is unknown"))
+            }
+            Some(v1::watch_request::Request::Start(start)) if start.tenant == "brief" => {
+                let started = v1::watch_response::Response::Started(place());
+                let echo = v1::WatchEcho { nonce: 1, at: Some(place()) };
+                let answers = [started, v1::watch_response::Response::Echo(echo)];
+                let answers = answers.map(|it| Ok(v1::WatchResponse { response: Some(it) }));
+                Ok(Response::new(stream::iter(answers).chain(stream::pending()).boxed()))
+            }
             _ => std::future::pending().await,
         }
     }
@@ -42,8 +57,8 @@ impl WatchService for Stuck {
         &self,
         _: Request<v1::SnapshotRevocationsRequest>,
     ) -> Result<Response<Self::SnapshotRevocationsStream>, Status> {
-        let place = v1::FeedPosition { cluster_id: vec![7; 16].into(), position: 9, at_unix_ms: 1 };
-        let all = v1::SnapshotRevocationsResponse { complete_at: Some(place), events: Vec::new() };
+        let complete_at = Some(place());
+        let all = v1::SnapshotRevocationsResponse { complete_at, events: Vec::new() };
         Ok(Response::new(stream::iter([Ok(all)]).boxed()))
     }
 }
@@ -69,4 +84,25 @@ async fn a_refused_watch_names_the_reason_and_keeps_no_node_busy() {
     assert!((1..10).contains(&REFUSED.load(Ordering::Relaxed)), "{REFUSED:?}");
     let why = watcher.why_left().expect("it was refused");
     assert!(why.contains("no such tenant"), "{why}");
+}
+
+#[tokio::test]
+async fn a_rejected_key_is_an_error_of_the_first_load() {
+    let node = FakeNode::start(|_| Act::Swallow).await;
+    let view = node.client().await.tenant("foreign").unwrap().view(ViewOptions::default()).unwrap();
+    let loaded = view.fresh(Position(0), Duration::from_secs(30)).await;
+    assert!(matches!(loaded, Err(Error::Denied { .. })), "{loaded:?}");
+}
+
+#[tokio::test]
+async fn a_view_ages_while_the_machine_is_suspended() {
+    static SLEPT_S: AtomicU64 = AtomicU64::new(0);
+    let node = FakeNode::start(|_| Act::Swallow).await;
+    let config = config([&node]).clock(|| Duration::from_secs(SLEPT_S.load(Ordering::Relaxed)));
+    let tenant = Client::connect(config).await.unwrap().tenant("brief").unwrap();
+    let view = tenant.view(ViewOptions::default()).unwrap();
+    view.fresh(Position(0), Duration::from_secs(30)).await.unwrap();
+    assert_eq!(view.check(&Claims::default()), Verdict::Active);
+    SLEPT_S.store(60, Ordering::Relaxed);
+    assert_eq!(view.check(&Claims::default()), Verdict::Stale(Some(Duration::from_secs(60))));
 }

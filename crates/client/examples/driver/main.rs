@@ -1,0 +1,73 @@
+//! Lets `conformance/run` perform its stories with this client: see `conformance/README.md`.
+//!
+//! It passes each argument on as it came, so that the stories test the client's own checks. An
+//! argument that Rust's types rule out is `untypable`, and so is a handle that was dropped.
+
+mod handles;
+mod operations;
+mod question;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use jeton_client::{Config, Error, Reach};
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::task::{LocalSet, spawn_local};
+
+use handles::{Connection, Handles};
+use question::{NoResult, Question};
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
+    let config = Config::new([std::env::var("JETON_ENDPOINTS")?]).reach(Reach::Configured);
+    let handles = Rc::new(Handles::new(Connection::open(config, Duration::from_secs(30)).await?));
+    let (sender, mut lines) = mpsc::unbounded_channel();
+    #[expect(clippy::disallowed_methods, reason = "a driver runs in no simulation")]
+    std::thread::spawn(move || {
+        std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+    });
+    let serving = async {
+        while let Some(line) = lines.recv().await {
+            let question: Value = serde_json::from_str(&line)?;
+            spawn_local(respond(Rc::clone(&handles), question));
+        }
+        Ok(())
+    };
+    LocalSet::new().run_until(serving).await
+}
+
+/// Makes the call in a task of its own, which may panic or be cancelled.
+async fn respond(handles: Rc<Handles>, question: Value) {
+    let (id, own) = (question["id"].clone(), Rc::clone(&handles));
+    let call = spawn_local(async move { own.perform(Question(&question)).await });
+    handles.running.borrow_mut().insert(id.to_string(), call.abort_handle());
+    let ended = call.await.unwrap_or_else(|error| Err(NoResult::Other(error.to_string())));
+    handles.running.borrow_mut().remove(&id.to_string());
+    let mut response = ended.unwrap_or_else(describe);
+    response["id"] = id;
+    println!("{response}");
+}
+
+fn describe(why: NoResult) -> Value {
+    match why {
+        NoResult::Untypable => json!({"outcome": "untypable"}),
+        NoResult::Unsupported => json!({"outcome": "unsupported"}),
+        NoResult::Other(why) => json!({"outcome": "error", "why": why}),
+        NoResult::Client(Error::Refused(refusal)) => {
+            let code = jeton_wire::refusal::encode(refusal).unwrap_or_default().code();
+            json!({"outcome": code.as_str_name().trim_start_matches("CODE_")})
+        }
+        NoResult::Client(error) => {
+            let reason = match &error {
+                Error::InvalidArgument { .. } => "INVALID_REQUEST",
+                Error::Seal(_) => "SEAL_UNREADABLE",
+                Error::Failed { reason, .. } => reason.as_str(),
+                _ => "",
+            };
+            let (known, why) = (!error.outcome_unknown(), error.to_string());
+            json!({"outcome": "error", "reason": reason, "outcome_known": known, "why": why})
+        }
+    }
+}

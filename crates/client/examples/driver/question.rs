@@ -1,0 +1,121 @@
+//! Reads the fields of a question as the types that the client takes.
+
+use std::time::Duration;
+
+use jeton_client::{
+    Claims, Error, FamilyId, KeyDigest, Position, RefreshToken, Refusal, UnixMs, digest,
+};
+use serde_json::Value;
+
+/// Why a question has no result.
+pub enum NoResult {
+    Untypable,
+    Unsupported,
+    Client(Error),
+    Other(String),
+}
+
+impl From<Error> for NoResult {
+    fn from(error: Error) -> Self {
+        Self::Client(error)
+    }
+}
+
+impl From<Refusal> for NoResult {
+    fn from(refusal: Refusal) -> Self {
+        Self::Client(Error::Refused(refusal))
+    }
+}
+
+pub type Result<T> = std::result::Result<T, NoResult>;
+
+/// A question, or a part of it. A `null` becomes the empty text or zero.
+#[derive(Clone, Copy)]
+pub struct Question<'a>(pub &'a Value);
+
+impl<'a> Question<'a> {
+    pub fn part(self, name: &str) -> Self {
+        Self(&self.0[name])
+    }
+
+    /// Returns the items of a list.
+    pub fn items(self, name: &str) -> impl Iterator<Item = Self> {
+        self.0[name].as_array().into_iter().flatten().map(Self)
+    }
+
+    /// Reads a field with `read`, if the question has it.
+    pub fn given<T>(self, name: &str, read: fn(Self, &str) -> Result<T>) -> Result<Option<T>> {
+        self.0.get(name).map(|_| read(self, name)).transpose()
+    }
+
+    pub fn as_text(self) -> Result<&'a str> {
+        if self.0.is_null() { Ok("") } else { self.0.as_str().ok_or(NoResult::Untypable) }
+    }
+
+    pub fn text(self, name: &str) -> Result<&'a str> {
+        self.part(name).as_text()
+    }
+
+    /// Returns the members of an object of texts.
+    pub fn pairs(self, name: &str) -> Result<Vec<(&'a str, &'a str)>> {
+        let members = self.0[name].as_object().into_iter().flatten();
+        members.map(|(name, value)| Ok((name.as_str(), Self(value).as_text()?))).collect()
+    }
+
+    pub fn number(self, name: &str) -> Result<u64> {
+        let value = &self.0[name];
+        if value.is_null() { Ok(0) } else { value.as_u64().ok_or(NoResult::Untypable) }
+    }
+
+    pub fn duration(self, name: &str) -> Result<Duration> {
+        self.number(name).map(Duration::from_millis)
+    }
+
+    pub fn time(self, name: &str) -> Result<UnixMs> {
+        self.number(name).map(UnixMs)
+    }
+
+    pub fn position(self, name: &str) -> Result<Position> {
+        self.number(name).map(Position)
+    }
+
+    pub fn key(self, name: &str) -> Result<KeyDigest> {
+        self.text(name).map(digest)
+    }
+
+    pub fn family(self, name: &str) -> Result<FamilyId> {
+        let bytes = jeton_core::text::hex::decode_array(self.text(name)?);
+        bytes.map(FamilyId).ok_or(NoResult::Untypable)
+    }
+
+    /// The manual responds with `invalid_grant` to a text that is no token.
+    pub fn token(self) -> Result<RefreshToken> {
+        RefreshToken::parse(self.text("token")?).map_err(|_| Refusal::NotFound.into())
+    }
+
+    pub fn claims(self) -> Result<Claims<'a>> {
+        let claims = self.part("claims");
+        Ok(Claims {
+            jti: claims.given("jti", Self::text)?,
+            subject: claims.given("subject", Self::text)?,
+            client: claims.given("client", Self::text)?,
+            device: claims.given("device", Self::text)?,
+            session: claims.given("session", Self::text)?,
+            family: claims.given("family", Self::family)?,
+            position: claims.given("position", Self::position)?,
+            issued_at: claims.given("issued_at_ms", Self::time)?,
+        })
+    }
+}
+
+/// Calls a builder's method for each of these fields that the question has.
+macro_rules! with {
+    ($builder:expr, $asked:expr, $($method:ident = $read:ident($name:literal)),*) => {{
+        let (mut builder, asked) = ($builder, $asked);
+        $(if asked.0.get($name).is_some() {
+            builder = builder.$method(asked.$read($name)?);
+        })*
+        builder
+    }};
+}
+pub(crate) use with;

@@ -1,0 +1,17 @@
+//! The default of [`crate::Config::clock`]: time that goes on while the machine is suspended.
+
+use std::time::Duration;
+
+/// Returns the time since the machine started.
+#[cfg(target_os = "linux")]
+pub(crate) fn now() -> Duration {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    Duration::try_from(now).expect("the time since the start is not negative")
+}
+
+/// Returns monotonic time. Whether it includes a suspension depends on the system.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn now() -> Duration {
+    static START: std::sync::OnceLock<tokio::time::Instant> = std::sync::OnceLock::new();
+    START.get_or_init(tokio::time::Instant::now).elapsed()
+}
