@@ -145,10 +145,12 @@ impl Lease {
     /// # Errors
     /// The errors of any call. The lease then ends by itself.
     pub async fn release(self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
-        self.releases.store(false, Ordering::Release);
         // From here on nobody may act on the lease, however long the release takes.
         self.hold.lose();
-        self.hold.tenant.release_lease(self.hold.name.clone(), deadline).await
+        let released = self.hold.tenant.release_lease(self.hold.name.clone(), deadline).await;
+        // Only now: if the caller stops waiting, dropping the lease releases the lock.
+        self.releases.store(false, Ordering::Release);
+        released
     }
 
     /// Gives up the lease without releasing the lock, for callers that continue with its name. The
