@@ -1,9 +1,12 @@
 package jeton
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"iter"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -39,12 +42,14 @@ func change[A any](ctx context.Context, t *Tenant, it step[A]) (A, error) {
 
 // call sends a request whose response needs no further checks.
 func call[R proto.Message](ctx context.Context, t *Tenant, request proto.Message) (R, error) {
-	response, err := t.send(ctx, request, 0)
-	if err != nil {
-		var none R
-		return none, err
-	}
-	return response.(R), nil
+	return paced[R](ctx, t, request, 0)
+}
+
+// paced is call with the time for the first attempt.
+func paced[R proto.Message](ctx context.Context, t *Tenant, request proto.Message, pace time.Duration) (R, error) {
+	response, err := t.send(ctx, request, pace)
+	typed, _ := response.(R)
+	return typed, err
 }
 
 // ReadOption says how fresh a read must be. By default, it sees everything that was acknowledged before the call.
@@ -58,7 +63,7 @@ func AtLeast(position uint64) ReadOption {
 // MaxAge lets any node answer by itself, from data of at most this age: up to a minute.
 func MaxAge(age time.Duration) ReadOption {
 	return func(it *pb.Consistency) {
-		it.Level = &pb.Consistency_BoundedMaxAgeMs{BoundedMaxAgeMs: uint64(max(0, age.Milliseconds()))}
+		it.Level = &pb.Consistency_BoundedMaxAgeMs{BoundedMaxAgeMs: uint64(age.Milliseconds())}
 	}
 }
 
@@ -96,28 +101,40 @@ func pages[T any](fetch func(pageToken string) ([]T, string, error)) iter.Seq2[T
 // send performs a request of the pipeline for the tenant, and returns refusals as errors. The first attempt has `pace`, or
 // the configured time if that is 0.
 func (t *Tenant) send(ctx context.Context, request proto.Message, pace time.Duration) (proto.Message, error) {
-	id, ok := ctx.Value(requestIDKey{}).([16]byte)
+	name, ok := ctx.Value(requestIDKey{}).(*requestID)
 	if !ok {
-		_, _ = rand.Read(id[:]) // It never fails.
+		name = new(requestID)
+		_, _ = rand.Read(name.id[:]) // It never fails.
 	}
-	o, err := encodeRequest(t.name, request, id)
+	o, err := encodeRequest(t.name, request, name.id)
 	if err != nil {
 		return nil, err
 	}
 	if parent := t.client.config.Traceparent; parent != nil {
-		o.traceparent = parent(ctx)
+		o.Traceparent = strings.ToValidUTF8(parent(ctx), "")
 	}
 	response, err := t.client.call(ctx, o, pace)
-	if failed, ok := err.(*Error); ok && o.named != 0 {
-		failed.RequestID = id
+	if err == nil {
+		err = refusalIn(response)
+		if isReused := errors.Is(err, ErrNameReused); isReused && name.decided.Load() {
+			// The context has outlived the change that it named. Only the cluster can tell a repetition from another change.
+			return t.send(unnamed(ctx), request, pace)
+		} else if !isReused && o.name != nil {
+			name.decided.Store(true)
+		}
+	}
+	if it, ok := err.(*Refusal); ok && (it.Code == ErrTenantUnknown || it.Code == ErrNameReused || it.Code == ErrStaleRequest) {
+		if t.rejects(&warnedOfRefusal, it) {
+			err = &Error{Code: it.Code, Message: it.Message, OutcomeKnown: it.Code != ErrStaleRequest}
+		}
+	}
+	if failed, ok := err.(*Error); ok && o.name != nil {
+		failed.RequestID = name.id
 	}
 	if err != nil {
 		return nil, err
 	}
-	if response == nil || fieldOf(new(pb.OperationResult), "response", response).Number() != o.field {
-		return nil, malformed("it is that of another operation")
-	}
-	return response, refusalIn(response)
+	return response, nil
 }
 
 // encodeRequest completes a request. Reads have no id.
@@ -125,18 +142,14 @@ func encodeRequest(tenant string, request proto.Message, id [16]byte) (*operatio
 	message := request.ProtoReflect()
 	fields := message.Descriptor().Fields()
 	message.Set(fields.ByName("tenant"), protoreflect.ValueOfString(tenant))
-	o := &operation{field: fieldOf(new(pb.Operation), "request", request).Number(), began: monotonic()}
+	o := &operation{Operation: new(pb.Operation), began: monotonic()}
 	if name := fields.ByName("request"); name != nil {
-		o.named = name.Number()
-		message.Set(name, protoreflect.ValueOfMessage((&pb.RequestName{Id: id[:]}).ProtoReflect()))
+		o.name = &pb.RequestName{Id: id[:]}
+		message.Set(name, protoreflect.ValueOfMessage(o.name.ProtoReflect()))
 	}
-	var err error
-	if o.body, err = proto.Marshal(request); err != nil {
+	wrap(o.Operation, "request", request)
+	if _, err := o.encode(0, 0); err != nil {
 		return nil, invalid(Violation{string(message.Descriptor().Name()), err.Error()})
-	}
-	if len(o.body) > operationBytesMax {
-		failed := tooLarge(len(o.body))
-		return nil, &Error{Code: failed.reason, Message: failed.message, OutcomeKnown: true}
 	}
 	return o, nil
 }
@@ -145,13 +158,14 @@ func encodeRequest(tenant string, request proto.Message, id [16]byte) (*operatio
 func (c *Client) call(ctx context.Context, o *operation, pace time.Duration) (response proto.Message, err error) {
 	ctx, cancel := c.withDeadline(ctx, 0)
 	defer cancel()
-	if pace == 0 {
-		pace = c.config.AttemptTimeout
-	}
-	err = c.try(ctx, o.named == 0, pace, func(ctx context.Context, n *node) (failed *failure) {
+	err = c.try(ctx, o.name == nil, cmp.Or(pace, c.config.AttemptTimeout), func(ctx context.Context, n *node) (failed *failure) {
 		response, failed = n.pipe.call(ctx, o)
 		return failed
 	})
+	asked := fieldOf(o.Operation, "request", unwrap(o.Operation, "request")).Number()
+	if err == nil && (response == nil || fieldOf(new(pb.OperationResult), "response", response).Number() != asked) {
+		return nil, malformed("it is that of another operation")
+	}
 	return response, err
 }
 

@@ -89,4 +89,11 @@ access_operators = ["admin.example.com"]
 	if !errors.Is(err, jeton.ErrUnauthenticated) || !strings.Contains(err.Error(), "key") {
 		t.Errorf("a stranger: %v", err)
 	}
+	unknown := jeton.Config{Endpoints: []string{address}, TLS: jeton.TLSFiles(ca, "", ""), APIKey: "unknown", Timeout: 20 * time.Second}
+	stranger := must[*jeton.Client](t)(jeton.New(unknown))
+	defer stranger.Close()
+	view := stranger.Tenant("acme").View(jeton.ViewOptions{})
+	if err := view.Fresh(t.Context(), 0); !errors.Is(err, jeton.ErrUnauthenticated) {
+		t.Errorf("a view with an unknown key: %v", err)
+	}
 }

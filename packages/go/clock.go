@@ -1,6 +1,7 @@
 package jeton
 
 import (
+	"context"
 	"sync"
 	"time"
 )
@@ -30,4 +31,13 @@ func monotonic() time.Duration {
 	}
 	clock.ahead = ahead
 	return running + clock.suspended
+}
+
+// sleep pauses, and returns false if the context has ended first.
+func sleep(ctx context.Context, pause time.Duration) bool {
+	select {
+	case <-time.After(pause):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
 }

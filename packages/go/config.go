@@ -23,8 +23,8 @@ const (
 
 // Config says how to reach a cluster. Only Endpoints is required.
 type Config struct {
-	// Endpoints are client addresses of nodes, as host:port. Any node serves everything: with several, the client switches
-	// to another one when its node fails.
+	// Endpoints are client addresses of nodes, as host:port. One text may have several, separated by commas. Any node serves
+	// everything. When its node fails, the client switches to another one, or to a member of which it has learned.
 	Endpoints []string
 	// TLS returns the settings of a new connection, for example [TLSFiles]. The client calls it for each connection. Nil: no
 	// encryption, or the system's authorities if an endpoint begins with https://.
@@ -94,6 +94,7 @@ func TLSFiles(ca, cert, key string) func() (*tls.Config, error) {
 // error names everything that is wrong.
 func (c Config) checked() (Config, error) {
 	var wrong []Violation
+	c.Endpoints = strings.FieldsFunc(strings.Join(c.Endpoints, ","), func(it rune) bool { return it == ',' || it == ' ' })
 	if c.TLS == nil && slices.ContainsFunc(c.Endpoints, func(it string) bool {
 		return strings.HasPrefix(strings.ToLower(it), "https://")
 	}) {
@@ -102,7 +103,6 @@ func (c Config) checked() (Config, error) {
 	if count := len(c.Endpoints); count == 0 || count > endpointsMax {
 		wrong = append(wrong, Violation{"Endpoints", fmt.Sprintf("has %d addresses: give 1 to %d", count, endpointsMax)})
 	}
-	origins := make([]string, len(c.Endpoints))
 	for i, endpoint := range c.Endpoints {
 		origin, err := originOf(endpoint, c.TLS != nil)
 		if err == nil {
@@ -111,9 +111,8 @@ func (c Config) checked() (Config, error) {
 		if err != nil {
 			wrong = append(wrong, Violation{fmt.Sprintf("Endpoints[%d]", i), fmt.Sprintf("%q: %v", endpoint, err)})
 		}
-		origins[i] = origin
+		c.Endpoints[i] = origin
 	}
-	c.Endpoints = origins
 	if c.TLS != nil {
 		if _, err := c.TLS(); err != nil {
 			wrong = append(wrong, Violation{"TLS", err.Error()})

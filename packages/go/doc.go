@@ -4,7 +4,7 @@
 // One [Client] serves the whole process. A [Tenant] has the operations:
 //
 //	client, err := jeton.New(jeton.Config{Endpoints: []string{"127.0.0.1:7401"}})
-//	tenant := client.Tenant("default")
+//	tenant := client.Tenant("default").Strict()
 //	login, err := tenant.CreateFamily(ctx, jeton.NewFamily{Subject: "alice", Client: "web"})
 //	next, err := tenant.Refresh(ctx, login.Token, jeton.Presenter{Client: "web"})
 //

@@ -2,6 +2,8 @@ package jeton
 
 import (
 	"fmt"
+	"log/slog"
+	"runtime/debug"
 	"strings"
 	"time"
 
@@ -212,6 +214,22 @@ func invalid(violations ...Violation) *Error {
 	return &Error{
 		Code: ErrInvalidRequest, Message: strings.Join(words, "; "), OutcomeKnown: true, Violations: violations,
 	}
+}
+
+// closed is the error of what was not begun because the client or the view is closed.
+func closed(what string) *Error {
+	return &Error{Code: ErrClosed, Message: what + " was closed", OutcomeKnown: true}
+}
+
+// guarded calls a function of the application, and returns its panic as an error.
+func guarded[T any](do func() (T, error)) (result T, err error) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("jeton: the function has panicked: %v", cause)
+			slog.Error("jeton: a function of the application has panicked", "stack", string(debug.Stack()))
+		}
+	}()
+	return do()
 }
 
 func malformed(what string) *Error {

@@ -118,19 +118,31 @@ type FamilyFilter struct {
 	Attributes map[string]string
 	// IncludeDead also selects suspended families, and for 24 hours those that were revoked or have expired.
 	IncludeDead bool
+	// AnySubject confirms that Subject is left empty on purpose. A strict tenant requires one of the two.
+	AnySubject bool
 }
 
-func (f FamilyFilter) wire() *pb.FamilyFilter {
+func (f FamilyFilter) wire(t *Tenant) (*pb.FamilyFilter, error) {
+	if f.Subject == "" && !f.AnySubject {
+		mistake := invalid(Violation{"Subject", "is empty, and would match all users: set AnySubject if you mean that"})
+		if t.rejects(&warnedOfFilter, mistake) {
+			return nil, mistake
+		}
+	}
 	return &pb.FamilyFilter{
 		Subject: f.Subject, Client: f.Client, Device: f.Device, Session: f.Session, Grant: f.Grant,
 		Attributes: f.Attributes, IncludeDead: f.IncludeDead,
-	}
+	}, nil
 }
 
 // ListFamilies iterates over families, in the order of their creation and without payloads.
 func (t *Tenant) ListFamilies(ctx context.Context, filter FamilyFilter, options ...ReadOption) iter.Seq2[Family, error] {
 	return pages(func(token string) ([]Family, string, error) {
-		request := &pb.ListFamiliesRequest{Filter: filter.wire(), PageToken: token, Consistency: consistency(options)}
+		wanted, err := filter.wire(t)
+		if err != nil {
+			return nil, "", err
+		}
+		request := &pb.ListFamiliesRequest{Filter: wanted, PageToken: token, Consistency: consistency(options)}
 		response, err := call[*pb.ListFamiliesResponse](ctx, t, request)
 		return convert(response.GetPage().GetFamilies(), familyFrom), response.GetPage().GetNextPageToken(), err
 	})
@@ -148,7 +160,11 @@ func convert[A, B any](list []A, to func(A) B) []B {
 func (t *Tenant) CountFamilies(
 	ctx context.Context, filter FamilyFilter, options ...ReadOption,
 ) (count int, exact bool, err error) {
-	request := &pb.CountFamiliesRequest{Filter: filter.wire(), Consistency: consistency(options)}
+	wanted, err := filter.wire(t)
+	if err != nil {
+		return 0, false, err
+	}
+	request := &pb.CountFamiliesRequest{Filter: wanted, Consistency: consistency(options)}
 	response, err := call[*pb.CountFamiliesResponse](ctx, t, request)
 	return int(response.GetCount().GetFamilies()), !response.GetCount().GetAtLeast(), err
 }

@@ -1,9 +1,11 @@
 package jeton
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
@@ -12,6 +14,8 @@ import (
 
 const (
 	resultTTL = 30 * time.Second
+	// resultBytesMax is 64 KiB without the size of a seal.
+	resultBytesMax = 65_495
 	// publishTimeout is the least time for handing over a result that is there.
 	publishTimeout = 5 * time.Second
 )
@@ -38,33 +42,35 @@ type FlightResult struct {
 }
 
 // SingleFlight lets one of all concurrent callers do some work, in whatever process, and gives its result to all: at most
-// 64 KiB. The work should stop when its context ends. If it fails, the others try in turn.
+// 65,495 bytes. The work should stop when its context ends. If it fails or panics, its caller gets an error, and the others try
+// in turn. [Config.Timeout] limits only the wait for others.
 func (t *Tenant) SingleFlight(
 	ctx context.Context, lock string, flight Flight, work func(context.Context, *Lease) ([]byte, error),
 ) (FlightResult, error) {
-	ctx, cancel := t.client.withDeadline(unnamed(ctx), 0)
-	defer cancel()
-	if flight.ResultTTL == 0 {
-		flight.ResultTTL = resultTTL
+	if _, err := NewPepper(flight.Secret); err != nil && t.rejects(&warnedOfSecret, err) {
+		return FlightResult{}, err
 	}
+	ctx = unnamed(ctx)
+	waiting, cancel := t.client.withDeadline(ctx, 0)
+	defer cancel()
 	for {
-		lease, err := t.Lock(ctx, lock, LockOptions{TTL: flight.TTL})
+		lease, err := t.Lock(waiting, lock, LockOptions{TTL: flight.TTL})
 		if err == nil {
 			return t.fly(ctx, lease, flight, work)
 		}
 		if !errors.Is(err, ErrHeld) {
 			return FlightResult{}, err
 		}
-		deadline, _ := ctx.Deadline()
+		deadline, _ := waiting.Deadline()
 		// The rest is for the round trip.
-		seen, err := t.await(ctx, lock, flight.After, time.Until(deadline)*9/10)
+		seen, err := t.await(waiting, lock, flight.After, time.Until(deadline)*9/10)
 		if err != nil {
 			return FlightResult{}, err
 		}
 		if seen.GetLanded() != nil {
 			return t.land(lock, flight, seen.GetLanded())
 		}
-		if seen.GetFlying() != nil || ctx.Err() != nil {
+		if seen.GetFlying() != nil || waiting.Err() != nil {
 			message := "the caller that does the work was not done by the deadline"
 			return FlightResult{}, &Error{Code: ErrDeadlineExceeded, Message: message, Retriable: true, cause: context.DeadlineExceeded}
 		}
@@ -78,8 +84,7 @@ func (t *Tenant) fly(
 	defer func() {
 		// Without a result, the others are next.
 		if lease.Held() {
-			lease.end(ErrLeaseLost)
-			go lease.giveBack()
+			lease.giveBack()
 		}
 	}()
 	seen, err := t.await(ctx, lease.Lock, flight.After, 0)
@@ -89,7 +94,10 @@ func (t *Tenant) fly(
 	if seen.GetLanded() != nil {
 		return t.land(lease.Lock, flight, seen.GetLanded())
 	}
-	result, err := work(lease.Context(ctx), lease)
+	result, err := guarded(func() ([]byte, error) { return work(lease.Context(ctx), lease) })
+	if err == nil && len(result) > resultBytesMax {
+		err = invalid(Violation{"result", fmt.Sprintf("has %d bytes: return at most %d", len(result), resultBytesMax)})
+	}
 	if err != nil {
 		return FlightResult{}, err
 	}
@@ -98,7 +106,7 @@ func (t *Tenant) fly(
 	request := &pb.PublishRequest{
 		Lease:        lease.name(),
 		SealedResult: seal.Seal(seal.Flight(t.name, lease.Lock, lease.Fence, flight.Secret), nonce[:], result),
-		TtlMs:        uint64(flight.ResultTTL.Milliseconds()),
+		TtlMs:        uint64(cmp.Or(flight.ResultTTL, resultTTL).Milliseconds()),
 		Release:      true,
 	}
 	publishing, cancel := context.WithTimeout(context.WithoutCancel(ctx), publishTimeout)
@@ -124,9 +132,5 @@ func (t *Tenant) land(lock string, flight Flight, it *pb.FlightResult) (FlightRe
 
 func (t *Tenant) await(ctx context.Context, lock string, after uint64, wait time.Duration) (*pb.AwaitResponse, error) {
 	request := &pb.AwaitRequest{Lock: lock, AfterFence: after, WaitMs: uint64(max(0, wait.Milliseconds()))}
-	response, err := t.send(ctx, request, max(0, wait)+t.client.config.AttemptTimeout)
-	if err != nil {
-		return nil, err
-	}
-	return response.(*pb.AwaitResponse), nil
+	return paced[*pb.AwaitResponse](ctx, t, request, max(0, wait)+t.client.config.AttemptTimeout)
 }

@@ -154,7 +154,7 @@ func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedTok
 		return request, func(response proto.Message) (IssuedToken, error) {
 			it := response.(*pb.CreateFamilyResponse)
 			issued := issuedOf(it.GetCreated(), it.Position)
-			issued.Evicted, issued.OverSoftQuota = familiesOf(it.EvictedFamilyIds), it.OverSoftQuota
+			issued.Evicted, issued.OverSoftQuota = convert(it.EvictedFamilyIds, familyOf), it.OverSoftQuota
 			issued.Token = family.Token
 			if family.Token != "" {
 				return issued, nil
@@ -170,7 +170,7 @@ func grace(given *time.Duration) *uint64 {
 	if given == nil {
 		return nil
 	}
-	return new(uint64(max(0, given.Milliseconds())))
+	return new(uint64(given.Milliseconds()))
 }
 
 func issuedOf(it *pb.IssuedToken, position uint64) IssuedToken {
@@ -211,7 +211,8 @@ type Presenter struct {
 // Refresh exchanges a refresh token for its successor. However many callers present the same token, in whatever processes,
 // it is exchanged once, and all get the identical successor.
 //
-// If the error is a [*Refusal], answer the client with invalid_grant. A text that is no token is refused with [ErrNotFound].
+// If a strict tenant returns a [*Refusal], answer the client with invalid_grant. A text that is no token is refused with
+// [ErrNotFound].
 func (t *Tenant) Refresh(ctx context.Context, token Token, by Presenter) (IssuedToken, error) {
 	return change(ctx, t, refresh(token, by))
 }
@@ -235,6 +236,9 @@ func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [sea
 		content := secret[:]
 		if isNative {
 			place = seal.Native(tenant, native.family[:], native.generation, by.Client, native.secret[:])
+		} else if by.Successor == "" {
+			// Whoever calls a token endpoint can send such a text.
+			return nil, nil, &Refusal{Code: ErrNotFound, Message: "the text is no native token, and no Successor is given"}
 		} else {
 			successor, err := presented(by.Successor)
 			if err != nil || len(successor.OpaqueDigest) == 0 {

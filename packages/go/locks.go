@@ -1,20 +1,21 @@
 package jeton
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"sync/atomic"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
 const (
-	leaseTTL = 15 * time.Second
-	// withdrawTimeout is for giving back what nobody waits for any more.
-	withdrawTimeout = 5 * time.Second
+	leaseTTL    = 15 * time.Second
+	undoTimeout = 5 * time.Second
 	// lookEvery limits how late a lease's end is noticed after the machine was suspended: timers stand still meanwhile.
 	lookEvery = time.Second
 )
@@ -36,15 +37,8 @@ type LockOptions struct {
 func (t *Tenant) Lock(ctx context.Context, lock string, options LockOptions) (*Lease, error) {
 	ctx, cancel := t.client.withDeadline(unnamed(ctx), options.Wait)
 	defer cancel()
-	lease := &Lease{Lock: lock, Holder: options.Holder, TTL: options.TTL, tenant: t}
-	if lease.Holder == "" {
-		var random [16]byte
-		_, _ = rand.Read(random[:])
-		lease.Holder = hex.EncodeToString(random[:])
-	}
-	if lease.TTL == 0 {
-		lease.TTL = leaseTTL
-	}
+	lease := &Lease{Lock: lock, Holder: cmp.Or(options.Holder, rand.Text()), TTL: cmp.Or(options.TTL, leaseTTL), tenant: t}
+	lease.ctx, lease.end = context.WithCancelCause(context.Background())
 	waitEnds := monotonic() + options.Wait
 	for {
 		sentAt := monotonic()
@@ -57,13 +51,12 @@ func (t *Tenant) Lock(ctx context.Context, lock string, options LockOptions) (*L
 				err = lease.renew(ctx)
 			}
 			if err == nil {
-				lease.ctx, lease.end = context.WithCancelCause(context.Background())
 				lease.extend(sentAt)
 				go lease.keep(sentAt)
 				return lease, nil
 			}
 			if !errors.Is(err, ErrLost) {
-				go lease.giveBack()
+				lease.giveBack()
 			}
 		}
 		if !errors.Is(err, ErrLost) || monotonic() >= waitEnds {
@@ -72,29 +65,23 @@ func (t *Tenant) Lock(ctx context.Context, lock string, options LockOptions) (*L
 	}
 }
 
-// unnamed removes the id of [WithRequestID], which is for one call, from the context of several.
-func unnamed(ctx context.Context) context.Context {
-	return context.WithValue(ctx, requestIDKey{}, nil)
-}
-
 func (t *Tenant) acquire(ctx context.Context, lease *Lease, wait time.Duration) (*pb.LockGrant, error) {
 	request := &pb.AcquireRequest{
 		Lock: lease.Lock, Holder: lease.Holder, TtlMs: uint64(lease.TTL.Milliseconds()), WaitMs: uint64(wait.Milliseconds()),
 	}
 	// An attempt lasts as long as the wait: asking again would only find the same place in the queue.
-	response, err := t.send(ctx, request, wait+t.client.config.AttemptTimeout)
+	response, err := paced[*pb.AcquireResponse](ctx, t, request, wait+t.client.config.AttemptTimeout)
 	if failed, ok := errors.AsType[*Error](err); ok && !failed.OutcomeKnown {
-		go func() {
-			ctx, cancel := context.WithTimeout(context.Background(), withdrawTimeout)
-			defer cancel()
-			// If this fails, the wait or the lease ends by itself.
-			_, _ = t.send(ctx, &pb.WithdrawRequest{Lock: lease.Lock, AcquireId: failed.RequestID[:]}, 0)
-		}()
+		go t.undo(&pb.WithdrawRequest{Lock: lease.Lock, AcquireId: failed.RequestID[:]})
 	}
-	if err != nil {
-		return nil, err
-	}
-	return response.(*pb.AcquireResponse).GetGranted(), nil
+	return response.GetGranted(), err
+}
+
+// undo gives back what nobody waits for any more. If that fails, the wait or the lease ends by itself.
+func (t *Tenant) undo(request proto.Message) {
+	ctx, cancel := context.WithTimeout(context.Background(), undoTimeout)
+	defer cancel()
+	_, _ = t.send(ctx, request, 0)
 }
 
 // Lease is a lock that is held.
@@ -137,15 +124,15 @@ func (l *Lease) Release(ctx context.Context) error {
 	_, err := l.tenant.send(unnamed(ctx), &pb.ReleaseRequest{Lease: l.name()}, 0)
 	if _, ok := errors.AsType[*Error](err); ok {
 		// Often the context has ended. Others need not wait for the lease's end.
-		go l.giveBack()
+		l.giveBack()
 	}
 	return err
 }
 
+// giveBack ends the lease, and releases the lock in the background.
 func (l *Lease) giveBack() {
-	ctx, cancel := context.WithTimeout(context.Background(), withdrawTimeout)
-	defer cancel()
-	_, _ = l.tenant.send(ctx, &pb.ReleaseRequest{Lease: l.name()}, 0)
+	l.end(ErrLeaseLost)
+	go l.tenant.undo(&pb.ReleaseRequest{Lease: l.name()})
 }
 
 func (l *Lease) name() *pb.LeaseName {
@@ -160,9 +147,9 @@ func (l *Lease) extend(sentAt time.Duration) {
 // renew extends the lease in the cluster. The error is [ErrLost] if it has ended.
 func (l *Lease) renew(ctx context.Context) error {
 	request := &pb.RenewRequest{Leases: []*pb.LeaseName{l.name()}}
-	response, err := l.tenant.send(ctx, request, max(l.TTL/6, 10*time.Millisecond))
-	if err == nil && len(response.(*pb.RenewResponse).Lost) > 0 {
-		err = &Refusal{Code: ErrLost, Message: "the lease has ended", Position: response.(*pb.RenewResponse).Position}
+	response, err := paced[*pb.RenewResponse](ctx, l.tenant, request, max(l.TTL/6, 10*time.Millisecond))
+	if len(response.GetLost()) > 0 {
+		return &Refusal{Code: ErrLost, Message: "the lease has ended", Position: response.Position}
 	}
 	return err
 }
@@ -172,11 +159,7 @@ func (l *Lease) keep(sentAt time.Duration) {
 	next := sentAt + l.TTL/3
 	for l.Held() {
 		until := time.Duration(l.until.Load())
-		select {
-		case <-time.After(min(lookEvery, max(0, min(next, until)-monotonic()))):
-		case <-l.ctx.Done():
-			return
-		}
+		sleep(l.ctx, min(lookEvery, min(next, until)-monotonic()))
 		if monotonic() < next || !l.Held() {
 			continue
 		}

@@ -15,6 +15,9 @@ const prelude = `package manual
 import (
 	"context"
 	"errors"
+	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	jeton "github.com/jeton-store/jeton/packages/go"
@@ -23,6 +26,7 @@ import (
 var (
 	ctx    context.Context
 	err    error
+	client *jeton.Client
 	acme   *jeton.Tenant
 	token  jeton.Token
 	next   jeton.IssuedToken
@@ -34,6 +38,7 @@ var (
 	_ time.Duration
 )
 
+func serve(context.Context) error { return nil }
 func use(...any)                                                 {}
 func respond(...any)                                             {}
 func reindex(context.Context, uint64) error                      { return nil }
@@ -85,8 +90,8 @@ func compilerErrors(t *testing.T, files ...string) string {
 	if testing.Short() {
 		t.Skip("it compiles a program")
 	}
-	// In the module, so that its packages are found.
-	folder, err := os.MkdirTemp("testdata", "manual")
+	// In the module, so that its packages are found. The underscore hides it from `./...`.
+	folder, err := os.MkdirTemp(".", "_manual")
 	if err != nil {
 		t.Fatal(err)
 	}

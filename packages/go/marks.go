@@ -1,6 +1,8 @@
 package jeton
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -81,43 +83,23 @@ func (m *marks) take(event *pb.RevocationEvent) {
 
 // forget removes what can affect no token any more, by the cluster's clock.
 func (m *marks) forget(now time.Time) {
-	for name, it := range m.byName {
-		if !it.until.IsZero() && !now.Before(it.until) {
-			delete(m.byName, name)
-		}
-	}
+	maps.DeleteFunc(m.byName, func(_ markName, it mark) bool { return !it.until.IsZero() && !now.Before(it.until) })
 }
 
 // judge returns why an access token must not be accepted, or nil.
 func (m *marks) judge(claims Claims) *AccessDenied {
-	if claims.ID != "" && claims.Client != "" {
-		if denied := m.first("JTI", markName{kind: "ACCESS_TOKEN_REVOKED", id: claims.ID, client: claims.Client}); denied != nil {
-			return denied
-		}
+	// A claim that is missing names no mark, or the suspension of the whole tenant.
+	suspended := []markName{
+		{kind: "SUSPENDED"}, {kind: "SUSPENDED", subject: claims.Subject}, {kind: "SUSPENDED", client: claims.Client},
 	}
-	suspended := []markName{{kind: "SUSPENDED"}}
-	if claims.Subject != "" {
-		suspended = append(suspended, markName{kind: "SUSPENDED", subject: claims.Subject})
-	}
-	if claims.Client != "" {
-		suspended = append(suspended, markName{kind: "SUSPENDED", client: claims.Client})
-	}
-	if denied := m.first("SUSPENSION", suspended...); denied != nil {
-		return denied
-	}
-	if claims.Session != "" {
-		if denied := m.first("SESSION", markName{kind: "SESSION_ENDED", session: claims.Session}); denied != nil {
-			return denied
-		}
-	}
-	if claims.Family != (FamilyID{}) {
-		for _, kind := range []string{"FAMILY_REVOKED", "SUSPENDED"} {
-			if denied := m.first("FAMILY", markName{kind: kind, family: claims.Family}); denied != nil {
-				return denied
-			}
-		}
-	}
-	return m.cutoff(claims)
+	return cmp.Or(
+		m.first("JTI", markName{kind: "ACCESS_TOKEN_REVOKED", id: claims.ID, client: claims.Client}),
+		m.first("SUSPENSION", suspended...),
+		m.first("SESSION", markName{kind: "SESSION_ENDED", session: claims.Session}),
+		m.first("FAMILY", markName{kind: "FAMILY_REVOKED", family: claims.Family}),
+		m.first("FAMILY", markName{kind: "SUSPENDED", family: claims.Family}),
+		m.cutoff(claims),
+	)
 }
 
 // cutoff finds the first cutoff that the token is older than.
@@ -134,9 +116,7 @@ func (m *marks) cutoff(claims Claims) *AccessDenied {
 			found = &it
 		}
 	}
-	if claims.Subject != "" {
-		look(markName{kind: "REAUTHENTICATION", subject: claims.Subject})
-	}
+	look(markName{kind: "REAUTHENTICATION", subject: claims.Subject})
 	// A cutoff names any of these four. It matches if the token has all that it names.
 	names := [4]string{claims.Subject, claims.Client, claims.Device, claims.Session}
 	for mask := range 1 << len(names) {

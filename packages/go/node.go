@@ -1,14 +1,16 @@
 package jeton
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"io"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
+
+	"connectrpc.com/connect"
 )
 
 // node is a connection to one node.
@@ -78,13 +80,18 @@ func (a authorized) RoundTrip(request *http.Request) (*http.Response, error) {
 
 func (n *node) close(why string) {
 	if n.pipe != nil {
-		n.pipe.close(why)
+		n.pipe.end(lost(why))
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, connection := range n.connections {
 		_ = connection.Close()
 	}
+}
+
+// procedure prepares the calls of one gRPC method.
+func procedure[Req, Res any](n *node, path string, options ...connect.ClientOption) *connect.Client[Req, Res] {
+	return connect.NewClient[Req, Res](n.http, n.origin+path, append(options, connect.WithGRPC())...)
 }
 
 // status is the part of a node's status that the client needs.
@@ -99,7 +106,7 @@ type status struct {
 // status asks the node for the members, and which of them leads.
 func (n *node) status(ctx context.Context) (*status, error) {
 	url := n.origin + "/admin/v1/ClusterService/GetStatus"
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader([]byte("{}")))
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader("{}"))
 	if err != nil {
 		return nil, err
 	}

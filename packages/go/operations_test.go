@@ -49,16 +49,18 @@ var web = jeton.Presenter{Client: "web"}
 
 func TestOperations(t *testing.T) {
 	address := jetontest.Dev(t)
-	tenant := connect(t, address).Tenant("default")
+	tenant := connect(t, address).Tenant("default").Strict()
 	for name, test := range map[string]func(*testing.T, *jeton.Tenant){
 		"tokens": tokens, "opaque tokens": opaqueTokens, "records": records, "sessions": sessions, "revocations": revocations,
 		"transactions": transactions, "locks": locks, "view": view, "snapshot": snapshot, "vault": vault, "vault keys": vaultKeys,
+		"request ids": requestIDs,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			test(t, tenant)
 		})
 	}
+	t.Run("too large", func(t *testing.T) { tooLarge(t, tenant) })
 	t.Run("other clients", func(t *testing.T) {
 		t.Parallel()
 		otherClients(t, tenant, address)
@@ -76,32 +78,7 @@ func tokens(t *testing.T, tenant *jeton.Tenant) {
 		Subject: "tina", Client: "web", Device: "laptop", Payload: []byte("openid"), AuthenticatedAt: position,
 		Attributes: map[string]string{"region": "eu"}, Grace: new(time.Minute), Cap: &jeton.FamilyCap{Max: 2},
 	}))
-	var successors sync.Map
-	var rotated atomic.Int32
-	var all sync.WaitGroup
-	for range 100 {
-		all.Go(func() {
-			next, err := tenant.Refresh(ctx, login.Token, web)
-			if err != nil {
-				t.Error(err)
-			}
-			successors.Store(next.Token, true)
-			if !next.Replayed {
-				rotated.Add(1)
-			}
-		})
-	}
-	all.Wait()
-	var next jeton.Token
-	count := 0
-	successors.Range(func(token, _ any) bool {
-		next = token.(jeton.Token)
-		count++
-		return true
-	})
-	if count != 1 || rotated.Load() != 1 {
-		t.Fatalf("%d successors, %d rotations", count, rotated.Load())
-	}
+	next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, web)).Token
 	family := must[jeton.Family](t)(tenant.Validate(ctx, next, "web"))
 	if family.ID != login.Family || family.Subject != "tina" || string(family.Payload) != "openid" || family.Generation != 1 {
 		t.Errorf("%+v", family)
@@ -109,16 +86,12 @@ func tokens(t *testing.T, tenant *jeton.Tenant) {
 	if of := must[jeton.Family](t)(tenant.FamilyOf(ctx, login.Token)); of.ID != family.ID || of.Attributes["region"] != "eu" {
 		t.Errorf("%+v", of)
 	}
-	_, err := tenant.Refresh(ctx, next, jeton.Presenter{Client: "mobile"})
-	refused(t, err, jeton.ErrClientMismatch)
-	_, err = tenant.Refresh(ctx, "jrt_nonsense", web)
-	refused(t, err, jeton.ErrNotFound)
 
 	// After its grace, a spent token ends the login.
 	changed := must[jeton.StoredVersion](t)(tenant.UpdateFamily(ctx, family.ID, jeton.FamilyChange{
 		Version: family.Version, Grace: new(time.Duration(0)),
 	}))
-	_, err = tenant.UpdateFamily(ctx, family.ID, jeton.FamilyChange{Version: family.Version, Payload: []byte("late")})
+	_, err := tenant.UpdateFamily(ctx, family.ID, jeton.FamilyChange{Version: family.Version, Payload: []byte("late")})
 	if refusal := refused(t, err, jeton.ErrVersionMismatch); refusal.CurrentVersion != changed.Version {
 		t.Errorf("%+v", refusal)
 	}
@@ -173,36 +146,13 @@ func opaqueTokens(t *testing.T, tenant *jeton.Tenant) {
 		t.Errorf("%+v", next)
 	}
 	must[jeton.Family](t)(tenant.Validate(ctx, token("1b"), ""))
-	if _, err := tenant.Refresh(ctx, login.Token, web); !errors.Is(err, jeton.ErrInvalidRequest) {
-		t.Errorf("without a successor: %v", err)
+	if _, err := tenant.Refresh(ctx, login.Token, jeton.Presenter{Client: "web", Successor: "short"}); !errors.Is(err, jeton.ErrInvalidRequest) {
+		t.Errorf("with an unusable successor: %v", err)
 	}
 }
 
 func records(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
-	code := jeton.Key("a code with 128 random bits")
-	shown := map[string]jeton.Digest{"client": jeton.Key("web")}
-	must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, jeton.NewRecord{
-		Kind: "code", Key: code, Value: []byte("openid"), Lifetime: time.Minute, Preconditions: shown, IfAbsent: true,
-	}))
-	_, err := tenant.Consume(ctx, jeton.Consumption{Kind: "code", Key: code})
-	refused(t, err, jeton.ErrPreconditionFailed)
-	var first atomic.Int32
-	var all sync.WaitGroup
-	for range 20 {
-		all.Go(func() {
-			consumed, err := tenant.Consume(ctx, jeton.Consumption{Kind: "code", Key: code, Preconditions: shown})
-			if err == nil && string(consumed.Value) == "openid" {
-				first.Add(1)
-			} else if !errors.Is(err, jeton.ErrAlready) {
-				t.Error(err)
-			}
-		})
-	}
-	if all.Wait(); first.Load() != 1 {
-		t.Errorf("%d callers got the code", first.Load())
-	}
-
 	id := jeton.Key("a client")
 	index := jeton.Key("example.com")
 	made := must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, jeton.NewRecord{
@@ -217,18 +167,13 @@ func records(t *testing.T, tenant *jeton.Tenant) {
 			t.Errorf("%+v: %v", found, err)
 		}
 	}
-	_, err = tenant.DeleteRecord(ctx, "client", id, jeton.RecordCondition{Version: made.Version})
+	_, err := tenant.DeleteRecord(ctx, "client", id, jeton.RecordCondition{Version: made.Version})
 	refused(t, err, jeton.ErrVersionMismatch)
 	if deleted := must[jeton.Deletion](t)(tenant.DeleteRecord(ctx, "client", id, jeton.RecordCondition{Created: made.Position})); !deleted.Existed {
 		t.Error("nothing was deleted")
 	}
 	_, err = tenant.GetRecord(ctx, "client", id)
 	refused(t, err, jeton.ErrNotFound)
-
-	proof := jeton.Proof{Kind: "dpop", Issuer: "web", ID: jeton.Key("7f3a"), ExpiresAt: time.Now().Add(time.Minute)}
-	must[uint64](t)(tenant.SeenOnce(ctx, proof))
-	_, err = tenant.SeenOnce(ctx, proof)
-	refused(t, err, jeton.ErrReplay)
 
 	pepper := must[*jeton.Pepper](t)(jeton.NewPepper(make([]byte, 16)))
 	device := pepper.Key("WDJB-MJHT")
@@ -238,6 +183,33 @@ func records(t *testing.T, tenant *jeton.Tenant) {
 		t.Error(err)
 	}
 	if _, err = tenant.Open("other", device, sealed, pepper.Opener("WDJB-MJHT")); !errors.Is(err, jeton.ErrSealUnreadable) {
+		t.Error(err)
+	}
+}
+
+// requestIDs uses a context with a request id for a change, its repetition, and another change.
+func requestIDs(t *testing.T, tenant *jeton.Tenant) {
+	id := [16]byte{7}
+	ctx := jeton.WithRequestID(t.Context(), id)
+	record := jeton.NewRecord{Kind: "named", Key: jeton.Key("first"), IfAbsent: true}
+	first := must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, record))
+	must[jeton.MatchCount](t)(tenant.LogOut(ctx, "ned", ""))
+	if again := must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, record)); again != first {
+		t.Errorf("the repetition took effect: %+v", again)
+	}
+	record.Key = jeton.Key("second")
+	must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, record))
+	// A repetition that differs by mistake must not take effect a second time.
+	_, err := tenant.PutRecord(jeton.WithRequestID(t.Context(), id), record)
+	if failed, ok := errors.AsType[*jeton.Error](err); !ok || failed.Code != jeton.ErrNameReused {
+		t.Errorf("another change under the id: %v", err)
+	}
+}
+
+// tooLarge sends more than a node reads, which ends the stream.
+func tooLarge(t *testing.T, tenant *jeton.Tenant) {
+	_, err := tenant.PutRecord(t.Context(), jeton.NewRecord{Kind: "large", Key: jeton.Key("large"), Value: make([]byte, 5<<20)})
+	if !errors.Is(err, jeton.Code("TOO_LARGE")) {
 		t.Error(err)
 	}
 }
@@ -401,24 +373,6 @@ func locks(t *testing.T, tenant *jeton.Tenant) {
 		t.Errorf("%+v", other)
 	} else if err := other.Release(ctx); err != nil {
 		t.Error(err)
-	}
-
-	var worked atomic.Int32
-	var all sync.WaitGroup
-	for range 20 {
-		all.Go(func() {
-			flight := jeton.Flight{Secret: []byte("a secret with 128 random bits")}
-			landed, err := tenant.SingleFlight(ctx, "report", flight, func(context.Context, *jeton.Lease) ([]byte, error) {
-				worked.Add(1)
-				return []byte("the report"), nil
-			})
-			if err != nil || string(landed.Result) != "the report" {
-				t.Errorf("%+v: %v", landed, err)
-			}
-		})
-	}
-	if all.Wait(); worked.Load() != 1 {
-		t.Errorf("the work was done %d times", worked.Load())
 	}
 }
 

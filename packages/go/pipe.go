@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
@@ -18,45 +17,24 @@ const (
 	operationsMax = 1024
 	// messageBytes is what every node accepts, however it is configured. A larger operation gets a message of its own.
 	messageBytes = 128 << 10
-	// operationBytesMax is more than any node accepts.
-	operationBytesMax = 320 << 10
 )
 
-// operation is a request as a stream carries it. Its bytes never change, so that all attempts can share them.
+// operation is a request as a stream carries it. Its attempts follow one another, so each can change it.
 type operation struct {
-	// field is the request's in pb.Operation.
-	field protowire.Number
-	body  []byte
-	// named is the field of the request's id and age. 0: it is a read.
-	named protowire.Number
+	*pb.Operation
+	// name is the request's id and age. Nil: it is a read.
+	name *pb.RequestName
 	// began is when the first attempt began.
 	began time.Duration
-	// traceparent is the caller's span, or empty.
-	traceparent string
 }
 
-// encode adds what differs between attempts: tag, age and remaining time.
-func (o *operation) encode(tag uint64, remaining time.Duration) []byte {
-	var age []byte
-	if elapsed := (monotonic() - o.began).Milliseconds(); o.named != 0 && elapsed > 0 {
-		// Of a message that comes twice, protobuf merges the fields: the id above, the age here.
-		value := protowire.AppendTag(nil, 2, protowire.VarintType)
-		value = protowire.AppendVarint(value, uint64(elapsed))
-		age = protowire.AppendTag(nil, o.named, protowire.BytesType)
-		age = protowire.AppendBytes(age, value)
+// encode returns a message with this operation. Protobuf reads several messages in a row as one.
+func (o *operation) encode(tag uint64, remaining time.Duration) (rawMessage, error) {
+	o.Tag, o.DeadlineMs = tag, uint64(max(1, remaining.Milliseconds()))
+	if o.name != nil {
+		o.name.AgeMs = uint64((monotonic() - o.began).Milliseconds())
 	}
-	to := make([]byte, 0, len(o.body)+len(age)+len(o.traceparent)+32)
-	to = protowire.AppendTag(to, 1, protowire.VarintType)
-	to = protowire.AppendVarint(to, tag)
-	to = protowire.AppendTag(to, 2, protowire.VarintType)
-	to = protowire.AppendVarint(to, uint64(max(1, remaining.Milliseconds())))
-	if o.traceparent != "" {
-		to = protowire.AppendTag(to, 15, protowire.BytesType)
-		to = protowire.AppendString(to, o.traceparent)
-	}
-	to = protowire.AppendTag(to, o.field, protowire.BytesType)
-	to = protowire.AppendVarint(to, uint64(len(o.body)+len(age)))
-	return append(append(to, o.body...), age...)
+	return proto.Marshal(&pb.PipelineRequest{Operations: []*pb.Operation{o.Operation}})
 }
 
 // rawMessage is an encoded pb.PipelineRequest.
@@ -79,11 +57,11 @@ func (rawCodec) Unmarshal(data []byte, message any) error {
 //	     <- slots <- all that came, by their tags  <- stream
 type pipe struct {
 	stream *connect.BidiStreamForClient[rawMessage, pb.PipelineResponse]
+	// ctx ends with the stream.
+	ctx    context.Context
 	cancel context.CancelFunc
 	// wake has a value if the queue isn't empty.
 	wake chan struct{}
-	// done is closed at the end of the stream.
-	done chan struct{}
 
 	mu    sync.Mutex
 	ended *failure
@@ -111,11 +89,8 @@ type answer struct {
 func openPipe(ctx context.Context, n *node) (*pipe, *failure) {
 	streamCtx, cancel := context.WithCancel(context.Background())
 	stop := context.AfterFunc(ctx, cancel)
-	url := n.origin + "/jeton.v1.PipelineService/Pipeline"
-	calls := connect.NewClient[rawMessage, pb.PipelineResponse](
-		n.http, url, connect.WithGRPC(), connect.WithCodec(rawCodec{}),
-	)
-	stream := calls.CallBidiStream(streamCtx)
+	const path = "/jeton.v1.PipelineService/Pipeline"
+	stream := procedure[rawMessage, pb.PipelineResponse](n, path, connect.WithCodec(rawCodec{})).CallBidiStream(streamCtx)
 	err := stream.Send(nil)
 	if header := stream.ResponseHeader(); err != nil || header.Get("Content-Type") == "" || header.Get("Grpc-Status") != "" {
 		if err == nil {
@@ -132,27 +107,14 @@ func openPipe(ctx context.Context, n *node) (*pipe, *failure) {
 	if !stop() {
 		return nil, unsent("it didn't answer in time")
 	}
-	p := &pipe{
-		stream: stream,
-		cancel: cancel,
-		wake:   make(chan struct{}, 1),
-		done:   make(chan struct{}),
-		slots:  map[uint64]*slot{},
-	}
+	p := &pipe{stream: stream, ctx: streamCtx, cancel: cancel, wake: make(chan struct{}, 1), slots: map[uint64]*slot{}}
 	go p.write()
 	go p.read()
 	return p, nil
 }
 
 // isOpen returns whether operations can still be sent.
-func (p *pipe) isOpen() bool {
-	select {
-	case <-p.done:
-		return false
-	default:
-		return true
-	}
-}
+func (p *pipe) isOpen() bool { return p.ctx.Err() == nil }
 
 // call sends an operation, and waits for its answer until the context ends.
 func (p *pipe) call(ctx context.Context, o *operation) (proto.Message, *failure) {
@@ -193,7 +155,7 @@ func (p *pipe) write() {
 	for {
 		select {
 		case <-p.wake:
-		case <-p.done:
+		case <-p.ctx.Done():
 			return
 		}
 		for message := p.next(); len(message) > 0; message = p.next() {
@@ -216,14 +178,13 @@ func (p *pipe) next() rawMessage {
 			p.queue = p.queue[1:]
 			continue
 		}
-		encoded := waiting.operation.encode(tag, time.Until(waiting.deadline))
+		encoded, _ := waiting.operation.encode(tag, time.Until(waiting.deadline)) // encodeRequest has tried it.
 		if len(message) > 0 && len(message)+len(encoded) > messageBytes {
 			break
 		}
 		p.queue = p.queue[1:]
 		waiting.sent = len(encoded)
-		message = protowire.AppendTag(message, 1, protowire.BytesType)
-		message = protowire.AppendBytes(message, encoded)
+		message = append(message, encoded...)
 	}
 	return message
 }
@@ -253,11 +214,7 @@ func (p *pipe) read() {
 	}
 }
 
-// close ends the stream. Its operations fail.
-func (p *pipe) close(why string) {
-	p.end(lost(why))
-}
-
+// end ends the stream. Its operations fail.
 func (p *pipe) end(why *failure) {
 	p.cancel()
 	p.mu.Lock()
@@ -266,7 +223,6 @@ func (p *pipe) end(why *failure) {
 		return
 	}
 	p.ended = why
-	close(p.done)
 	largest := 0
 	for _, waiting := range p.slots {
 		largest = max(largest, waiting.sent)
@@ -277,14 +233,10 @@ func (p *pipe) end(why *failure) {
 			failed = unsent(why.message)
 		} else if why.code == connect.CodeOutOfRange && waiting.sent == largest && largest > messageBytes {
 			// The node ended the stream of all over the size of one.
-			failed = tooLarge(largest)
+			message := fmt.Sprintf("the operation has %d bytes, more than a node accepts", largest)
+			failed = &failure{code: connect.CodeInvalidArgument, reason: "TOO_LARGE", message: message, notExecuted: true}
 		}
 		delete(p.slots, tag)
 		waiting.answer <- answer{failure: failed}
 	}
-}
-
-func tooLarge(bytes int) *failure {
-	message := fmt.Sprintf("the operation has %d bytes, more than a node accepts", bytes)
-	return &failure{code: connect.CodeInvalidArgument, reason: "TOO_LARGE", message: message, notExecuted: true}
 }

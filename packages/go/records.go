@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"fmt"
 	"iter"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
@@ -106,11 +108,11 @@ func digests(keys []Digest) [][]byte {
 }
 
 func preconditions(values map[string]Digest) []*pb.Precondition {
-	var list []*pb.Precondition
-	for name, digest := range values {
-		list = append(list, &pb.Precondition{Name: name, Digest: digest[:]})
-	}
-	return list
+	// In order, so that a repeated call is the same request.
+	return convert(slices.Sorted(maps.Keys(values)), func(name string) *pb.Precondition {
+		digest := values[name]
+		return &pb.Precondition{Name: name, Digest: digest[:]}
+	})
 }
 
 // RecordChange changes a record. Zero fields stay as they are.
@@ -378,6 +380,9 @@ func (t *Tenant) Seal(kind string, key Digest, value []byte, openers ...Opener) 
 	random := make([]byte, seal.RecordSize(len(openers)))
 	_, _ = rand.Read(random)
 	secrets := convert(openers, func(it Opener) []byte { return it.secret })
+	if slices.ContainsFunc(secrets, func(it []byte) bool { return len(it) == 0 }) {
+		return nil, invalid(Violation{"openers", "include an empty one, with which the cluster could open the value"})
+	}
 	return seal.Record(t.name, kind, key[:], value, secrets, random), nil
 }
 

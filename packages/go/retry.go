@@ -151,7 +151,7 @@ func (c *Client) try(ctx context.Context, isRead bool, pace time.Duration, do at
 		}
 		pause, err := r.after(failed, time.Until(deadline))
 		if n != nil && failed.leader != "" && failed.passes() && r.hops < hopsMax && (err == nil || r.hops == 0) {
-			if leader = c.router.follow(ctx, failed.leader, n); leader != "" {
+			if leader = c.router.follow(failed.leader, n); leader != "" {
 				if r.hops == 0 {
 					pause = 0
 				}
@@ -161,14 +161,11 @@ func (c *Client) try(ctx context.Context, isRead bool, pace time.Duration, do at
 		}
 		// Also after the last attempt: otherwise the next call would find the same silence.
 		if n != nil && failed.passes() {
-			c.router.leave(n)
+			c.router.leave(n, failed)
 		}
 		if err != nil {
 			return err
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
+		sleep(ctx, pause)
 	}
 }

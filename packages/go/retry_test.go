@@ -44,7 +44,7 @@ func TestAChangeIsRepeatedElsewhereUnderItsID(t *testing.T) {
 			Endpoints: []string{first.address, healthy.address}, AttemptTimeout: 100 * time.Millisecond, Timeout: 30 * time.Second,
 			PreferLeader: Never,
 		})
-		tenant.client.router.next = 1 // The next one is the first.
+		tenant.client.router.failedAt["http://"+healthy.address] = time.Now() // So the other one is tried first.
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
 		if n, failed := tenant.client.router.find(ctx, ""); failed != nil || !strings.HasSuffix(n.origin, first.address) {
@@ -111,7 +111,7 @@ func TestShortCallsConnectTogether(t *testing.T) {
 		}
 	}()
 	tenant := clientOf(t, Config{Endpoints: []string{silent.Addr().String(), slow.Addr().String()}, PreferLeader: Never})
-	tenant.client.router.next = 1 // The next one is the first.
+	tenant.client.router.failedAt["http://"+slow.Addr().String()] = time.Now() // So the other one is tried first.
 	var err error
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -179,10 +179,6 @@ func TestErrorsSayWhatMayHaveHappened(t *testing.T) {
 	if failed, _ = errors.AsType[*Error](err); !errors.Is(err, ErrUnreachable) || !failed.OutcomeKnown {
 		t.Errorf("nobody is there: %v", err)
 	}
-	tenant.client.Close()
-	if _, err = tenant.PutRecord(t.Context(), record); !errors.Is(err, ErrClosed) {
-		t.Errorf("after Close: %v", err)
-	}
 }
 
 func TestConfigurationsNameWhatIsWrong(t *testing.T) {
@@ -190,7 +186,7 @@ func TestConfigurationsNameWhatIsWrong(t *testing.T) {
 		"Endpoints: has 0 addresses":                       {},
 		`Endpoints[0]: "10.0.0.1": is no address`:          {Endpoints: []string{"10.0.0.1"}},
 		`Endpoints[1]: "b:0": is no address`:               {Endpoints: []string{"a:1", "b:0"}},
-		`Endpoints[0]: "a:1,b:1": is no address`:           {Endpoints: []string{"a:1,b:1"}},
+		`Endpoints[1]: "b": is no address`:                 {Endpoints: []string{"a:1, b"}},
 		"the API key would be sent there unencrypted":      {Endpoints: []string{"10.0.0.1:7401"}, APIKey: "key"},
 		"Timeout: is 1h0m0s: give 1 ms to 10m0s":           {Endpoints: []string{"a:1"}, Timeout: time.Hour},
 		"TLS: open missing.pem: no such file or directory": {Endpoints: []string{"a:1"}, TLS: TLSFiles("missing.pem", "", "")},

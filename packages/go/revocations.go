@@ -159,9 +159,12 @@ type MatchCount struct {
 	KeptSessions []string
 }
 
-// RevokeWhere revokes everything that matches all criteria, in one log entry, however much that is:
-//
-//	tenant.RevokeWhere(ctx, jeton.WhereSubject("alice")) // log out everywhere
+// LogOut revokes all logins of a user. The subject must not be empty, and the reason may be. An unknown tenant is an [*Error].
+func (t *Tenant) LogOut(ctx context.Context, subject, reason string) (MatchCount, error) {
+	return t.Strict().RevokeWhere(ctx, WhereSubject(subject), Because(reason))
+}
+
+// RevokeWhere revokes everything that matches all criteria, in one log entry, however much that is.
 func (t *Tenant) RevokeWhere(ctx context.Context, criteria ...Criterion) (MatchCount, error) {
 	return t.revokeWhere(ctx, false, criteria)
 }
@@ -191,7 +194,7 @@ func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criter
 		Records:      int(it.GetMatched().GetRecords()),
 		RedisKeys:    int(it.GetMatched().GetRedisKeys()),
 		OthersExact:  it.GetMatched().GetOthersExact(),
-		KeptFamilies: familiesOf(it.GetKeptFamilyIds()),
+		KeptFamilies: convert(it.GetKeptFamilyIds(), familyOf),
 		KeptSessions: it.GetKeptSessions(),
 	}, err
 }
@@ -270,19 +273,13 @@ func (c *Client) WaitForAll(ctx context.Context, position uint64, wait time.Dura
 	defer cancel()
 	request := &pb.WaitForAllRequest{Position: position, WaitMs: uint64(max(1, wait.Milliseconds()))}
 	err = c.try(ctx, true, c.config.AttemptTimeout+wait, func(ctx context.Context, n *node) *failure {
-		response, failed := unary[pb.WaitForAllResponse](ctx, n, "/jeton.v1.RevocationService/WaitForAll", request)
-		pending = convert(response.GetPending(), (*pb.PendingNode).GetClientAddr)
-		return failed
+		const path = "/jeton.v1.RevocationService/WaitForAll"
+		response, err := procedure[pb.WaitForAllRequest, pb.WaitForAllResponse](n, path).CallUnary(ctx, connect.NewRequest(request))
+		if err != nil {
+			return failureOfStream(err)
+		}
+		pending = convert(response.Msg.Pending, (*pb.PendingNode).GetClientAddr)
+		return nil
 	})
 	return pending, err
-}
-
-// unary makes a call outside the pipeline.
-func unary[Res, Req any](ctx context.Context, n *node, path string, request *Req) (*Res, *failure) {
-	calls := connect.NewClient[Req, Res](n.http, n.origin+path, connect.WithGRPC())
-	response, err := calls.CallUnary(ctx, connect.NewRequest(request))
-	if err != nil {
-		return nil, failureOfStream(err)
-	}
-	return response.Msg, nil
 }

@@ -2,6 +2,7 @@ package jeton
 
 import (
 	"context"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -10,19 +11,20 @@ import (
 )
 
 const (
-	// scoutEvery is how often the client looks up which node leads.
+	// scoutEvery is how often the client looks up which node leads, and learnEvery how often only the members.
 	scoutEvery = time.Second
+	learnEvery = 10 * time.Second
 	// unreachableFor is how long the client avoids a leader's address at which nobody answered.
 	unreachableFor = 5 * time.Second
-	// askEvery limits the requests for a status because of unknown addresses in failures.
-	askEvery = time.Second
+	// logEvery limits the lines about one node.
+	logEvery = 5 * time.Second
 )
 
 // router chooses the node for each operation, and decides when to leave it.
 //
 // One node is current, and all operations go there, so that one stream carries them. When its connection breaks or it can't
-// serve, the next endpoint becomes current; connections that still work are kept. An operation whose failure names the
-// leader goes there alone.
+// serve, the node whose last failure is the oldest becomes current; connections that still work are kept. An operation whose
+// failure names the leader goes there alone.
 //
 // A failure could be forged between client and node. So the client follows one only to a configured address, or to that
 // of a member in the status of a node that it already uses.
@@ -32,26 +34,30 @@ type router struct {
 	stop   context.CancelFunc
 	// connecting has a value while one caller connects for all that wait.
 	connecting chan struct{}
+	scouting   sync.Once
 
-	mu          sync.Mutex
-	scouting    bool
-	current     *node
-	nodes       map[string]*node
-	next        int
-	members     []string
-	askedAt     time.Time
-	unreachable map[string]time.Time
+	mu      sync.Mutex
+	current *node
+	nodes   map[string]*node
+	// known has the configured addresses, and after them those of other members, unless the client must not use these.
+	known                           []string
+	failedAt, loggedAt, unreachable map[string]time.Time
 }
 
 func newRouter(config Config) *router {
 	ctx, stop := context.WithCancel(context.Background())
+	// Clients spread over all nodes.
+	all := config.Endpoints
+	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	return &router{
 		config:      config,
 		ctx:         ctx,
 		stop:        stop,
 		connecting:  make(chan struct{}, 1),
 		nodes:       map[string]*node{},
-		next:        rand.IntN(len(config.Endpoints)), // Clients spread over all nodes.
+		known:       all,
+		failedAt:    map[string]time.Time{},
+		loggedAt:    map[string]time.Time{},
 		unreachable: map[string]time.Time{},
 	}
 }
@@ -72,20 +78,18 @@ func (r *router) find(ctx context.Context, leader string) (*node, *failure) {
 	if !r.lock(ctx) {
 		return nil, unsent("no endpoint answered in time")
 	}
-	type result struct {
-		node   *node
-		failed *failure
-	}
-	connected := make(chan result, 1)
+	var found *node
+	connected := make(chan *failure, 1)
 	// This continues when the caller's time is over. Otherwise calls with short deadlines would never connect.
 	go func() {
 		defer r.unlock()
-		found, failed := r.connect()
-		connected <- result{found, failed}
+		var failed *failure
+		found, failed = r.connect()
+		connected <- failed
 	}()
 	select {
-	case it := <-connected:
-		return it.node, it.failed
+	case failed := <-connected:
+		return found, failed
 	case <-ctx.Done():
 		return nil, unsent("no endpoint answered in time")
 	}
@@ -98,17 +102,14 @@ func (r *router) connect() (*node, *failure) {
 	}
 	var whys []string
 	var refused *failure
-	endpoints := r.endpoints()
-	for range endpoints {
-		r.mu.Lock()
-		r.next++
-		endpoint := endpoints[r.next%len(endpoints)]
-		r.mu.Unlock()
+	for _, endpoint := range r.endpoints() {
 		found, failed := r.open(r.ctx, endpoint)
 		if failed == nil {
-			r.use(found)
+			r.replace(nil, found)
+			r.scouting.Do(func() { go r.scout() })
 			return found, nil
 		}
+		r.avoid(endpoint, failed)
 		if failed.refusedTo() {
 			refused = failed
 		}
@@ -120,33 +121,42 @@ func (r *router) connect() (*node, *failure) {
 	return nil, unsent(strings.Join(whys, "; "))
 }
 
-// usable returns the current node if its connection is open.
+// usable returns the current node. If its connection has broken, there is none.
 func (r *router) usable() *node {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.current != nil && r.current.pipe.isOpen() {
-		return r.current
+	if r.current != nil && !r.current.pipe.isOpen() {
+		r.current = nil
 	}
-	return nil
+	return r.current
 }
 
-func (r *router) use(n *node) {
+// replace makes a node current, unless the current one has changed meanwhile.
+func (r *router) replace(before, after *node) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.current = n
-	hasChoice := r.config.PreferLeader == Always || len(r.config.Endpoints) > 1
-	if r.config.PreferLeader != Never && hasChoice && !r.scouting {
-		r.scouting = true
-		go r.scout()
+	if r.current == before {
+		r.current = after
 	}
 }
 
 // leave makes another node current, if this one is.
-func (r *router) leave(n *node) {
+func (r *router) leave(n *node, why *failure) {
+	r.avoid(n.origin, why)
+	r.replace(n, nil)
+}
+
+// avoid makes a node the last choice, and logs why.
+func (r *router) avoid(origin string, why *failure) {
 	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.current == n {
-		r.current = nil
+	r.failedAt[origin] = time.Now()
+	isNews := time.Since(r.loggedAt[origin]) >= logEvery && r.ctx.Err() == nil
+	if isNews {
+		r.loggedAt[origin] = time.Now()
+	}
+	r.mu.Unlock()
+	if isNews {
+		slog.Warn("jeton: leaving a node", "node", origin, "cause", why.message)
 	}
 }
 
@@ -161,17 +171,11 @@ func (r *router) lock(ctx context.Context) bool {
 
 func (r *router) unlock() { <-r.connecting }
 
-// endpoints returns the configured addresses and those of members to which the client has connected.
+// endpoints returns all known addresses, in the order in which to try them.
 func (r *router) endpoints() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	endpoints := slices.Clone(r.config.Endpoints)
-	for origin := range r.nodes {
-		if !slices.Contains(endpoints, origin) && r.knows(origin) && len(endpoints) < endpointsMax {
-			endpoints = append(endpoints, origin)
-		}
-	}
-	return endpoints
+	return slices.SortedStableFunc(slices.Values(r.known), func(a, b string) int { return r.failedAt[a].Compare(r.failedAt[b]) })
 }
 
 // open returns the connection to an address, and makes one if necessary. The caller has the lock.
@@ -227,61 +231,38 @@ func (r *router) openLeader(ctx context.Context, origin string) *node {
 }
 
 // follow returns the leader's address that a failure of a node names, or nothing if the client must not go there.
-func (r *router) follow(ctx context.Context, address string, from *node) string {
+func (r *router) follow(address string, from *node) string {
 	leader, err := originOf(address, r.config.TLS != nil)
-	// A node that names itself may be about to step down: asking it again needs a pause.
-	if err != nil || leader == from.origin {
-		return ""
-	}
 	r.mu.Lock()
-	avoided := time.Now().Before(r.unreachable[leader])
-	known := r.knows(leader)
-	ask := !known && !r.config.OnlyEndpoints && time.Since(r.askedAt) >= askEvery
-	if ask {
-		r.askedAt = time.Now()
-	}
-	r.mu.Unlock()
-	if ask && !avoided {
-		r.learn(ctx, from)
-		r.mu.Lock()
-		known = r.knows(leader)
-		r.mu.Unlock()
-	}
-	if avoided || !known {
+	defer r.mu.Unlock()
+	// A node that names itself may be about to step down: asking it again needs a pause.
+	if err != nil || leader == from.origin || time.Now().Before(r.unreachable[leader]) || !slices.Contains(r.known, leader) {
 		return ""
 	}
 	return leader
 }
 
-// knows returns whether an address is configured, or a member's in the newest status. The caller has the mutex.
-func (r *router) knows(origin string) bool {
-	return slices.Contains(r.config.Endpoints, origin) ||
-		!r.config.OnlyEndpoints && slices.Contains(r.members, origin)
-}
-
 // learn asks a node for the members' addresses, and returns the leader's.
-func (r *router) learn(ctx context.Context, from *node) string {
+func (r *router) learn(ctx context.Context, from *node) (leader string) {
 	ctx, cancel := context.WithTimeout(ctx, r.config.ConnectTimeout)
 	defer cancel()
 	found, err := from.status(ctx)
-	if err != nil {
+	if err != nil || len(found.Members) == 0 {
 		return ""
 	}
-	var members []string
-	leader := ""
+	known := slices.Clone(r.config.Endpoints)
 	for _, member := range found.Members {
 		origin, err := originOf(member.ClientAddress, r.config.TLS != nil)
-		if err != nil || len(members) == endpointsMax {
-			continue
+		if err == nil && !r.config.OnlyEndpoints && !slices.Contains(known, origin) && len(known) < endpointsMax {
+			known = append(known, origin)
 		}
-		members = append(members, origin)
 		if member.NodeID == found.LeaderID {
 			leader = origin
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.members = members
+	r.known = known
 	return leader
 }
 
@@ -297,30 +278,27 @@ func (r *router) renews(n *node, failed *failure) bool {
 	return true
 }
 
-// scout looks up the leader until the client is closed, and makes it the current node.
+// scout looks up the members until the client is closed. If the leader is preferred, it makes that the current node.
 func (r *router) scout() {
-	ticker := time.NewTicker(scoutEvery)
-	defer ticker.Stop()
-	for {
-		if from := r.usable(); from != nil {
-			leader := r.learn(r.ctx, from)
-			wanted := r.config.PreferLeader == Always || slices.Contains(r.config.Endpoints, leader)
-			if leader != "" && leader != from.origin && wanted {
-				ctx, cancel := context.WithTimeout(r.ctx, r.config.ConnectTimeout)
-				found := r.openLeader(ctx, leader)
-				cancel()
-				r.mu.Lock()
-				// Unless the client has left that node meanwhile, for a reason that the status doesn't know.
-				if found != nil && r.current == from {
-					r.current = found
-				}
-				r.mu.Unlock()
-			}
+	always := r.config.PreferLeader == Always
+	prefers := always || r.config.PreferLeader == Auto && len(r.config.Endpoints) > 1
+	for pause := time.Duration(0); (prefers || !r.config.OnlyEndpoints) && sleep(r.ctx, pause); {
+		pause = scoutEvery
+		from := r.usable()
+		if from == nil {
+			continue
 		}
-		select {
-		case <-ticker.C:
-		case <-r.ctx.Done():
-			return
+		switch leader := r.learn(r.ctx, from); {
+		case leader == "":
+		case !prefers:
+			pause = learnEvery
+		case leader != from.origin && (always && !r.config.OnlyEndpoints || slices.Contains(r.config.Endpoints, leader)):
+			ctx, cancel := context.WithTimeout(r.ctx, r.config.ConnectTimeout)
+			// Unless the client has left that node meanwhile, for a reason that the status doesn't know.
+			if found := r.openLeader(ctx, leader); found != nil {
+				r.replace(from, found)
+			}
+			cancel()
 		}
 	}
 }

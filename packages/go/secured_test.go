@@ -90,7 +90,9 @@ func TestALateRefreshIsStored(t *testing.T) {
 			}
 			wrap(result, "response", answer)
 		case *pb.Operation_PutRecord:
-			stored.Store(it.PutRecord)
+			if len(it.PutRecord.Value) > 0 { // Not the marker.
+				stored.Store(it.PutRecord)
+			}
 			wrap(result, "response", &pb.PutRecordResponse{Version: 1})
 		case *pb.Operation_Acquire:
 			grant := &pb.LockGrant{Fence: 1, TtlMs: it.Acquire.TtlMs}

@@ -153,14 +153,6 @@ func familyOf(bytes []byte) (id FamilyID) {
 	return id
 }
 
-func familiesOf(list [][]byte) []FamilyID {
-	ids := make([]FamilyID, len(list))
-	for i, bytes := range list {
-		ids[i] = familyOf(bytes)
-	}
-	return ids
-}
-
 // Digest is what the cluster knows a key by: see [Key] and [Pepper].
 type Digest [16]byte
 

@@ -1,13 +1,13 @@
 package jeton
 
 import (
+	"cmp"
 	"context"
-	"crypto/hmac"
-	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strconv"
 	"sync"
 	"time"
@@ -15,13 +15,19 @@ import (
 
 const (
 	vaultKind = "vault"
+	// A record under markerName shows that a key has stored something. All these records have markerIndex as their index key.
+	markerName  = "\x00marker"
+	markerIndex = "jeton/vault/1/marker"
 	// refreshMargin is how long before its end an access token is refreshed.
 	refreshMargin = 30 * time.Second
 	// failureTTL is how long others get the failure of a refresh, before one of them tries again.
 	failureTTL = 2 * time.Second
 	// saveTimeout is longer than any failover: nobody else has the new refresh token.
 	saveTimeout = time.Minute
-	knownMax    = 10_000
+	// knownFor is how long a grant is remembered. Then the cluster has rereadTimeout to tell whether it was replaced.
+	knownFor      = time.Minute
+	rereadTimeout = time.Second
+	knownMax      = 10_000
 	// rootedLifetime is how long a grant with roots is kept after its last refresh: the longest that records with roots may last.
 	rootedLifetime = 400 * 24 * time.Hour
 )
@@ -43,7 +49,7 @@ type Grant struct {
 }
 
 // Refresh gets new tokens from the other server. The grant is the stored one, or nil if there is none. If the answer has no
-// refresh token, the old one is kept.
+// refresh token, the old one is kept. A panic counts as an error.
 type Refresh func(ctx context.Context, old *Grant) (*Grant, error)
 
 // Vault shares tokens of other servers, such as a Git host. Many of these revoke a refresh token, and its successors, if
@@ -61,12 +67,35 @@ type Vault struct {
 	flights []byte
 	// older has the vaults of the keys that the first one replaces.
 	older []*Vault
+	state *vaultState
 
 	mu      sync.Mutex
 	known   map[string]vaultEntry
-	running map[string]*refreshing
-	// unsaved are answers that the cluster could not store yet, by their keys.
-	unsaved map[Digest]unsavedEntry
+	running map[wanted]*refreshing
+	// writes counts the calls of Put and Delete. What was read before one of them may be outdated.
+	writes uint64
+}
+
+// vaultState is what a client keeps for all vaults with one tenant and key, however often the application opens them.
+type vaultState struct {
+	// unsaved has a *refreshed for each answer that the cluster could not store yet, by its key.
+	unsaved        sync.Map
+	marked, warned sync.Once
+}
+
+// refreshed is the answer to a refresh. Its entry has the version of the record that it replaces.
+type refreshed struct {
+	vault *Vault
+	key   Digest
+	entry vaultEntry
+}
+
+// wanted is what callers must agree on to share one read or refresh.
+type wanted struct {
+	name string
+	// not is the access token that the other server has refused.
+	not    string
+	writes uint64
 }
 
 // vaultEntry is a grant as it is stored, or why there is none.
@@ -79,13 +108,10 @@ type vaultEntry struct {
 	Failed       string         `json:"failed,omitempty"`
 	// roots are those of the record.
 	roots Roots
-	// created is where the record was created. One that was created later has the same versions.
-	created uint64
-}
-
-type unsavedEntry struct {
-	entry   vaultEntry
-	version uint64
+	// version and created are the record's, if it was read. One that was created later has the same versions.
+	version, created uint64
+	// knownAt is when it was remembered, by monotonic().
+	knownAt time.Duration
 }
 
 type refreshing struct {
@@ -105,25 +131,22 @@ func (t *Tenant) Vault(key []byte, others ...[]byte) (*Vault, error) {
 		}
 		older = append(older, vault)
 	}
-	purpose := func(name string) []byte {
-		mac := hmac.New(sha256.New, key)
-		mac.Write([]byte("jeton/vault/1/" + name))
-		return mac.Sum(nil)
+	root, err := NewPepper(key)
+	if err != nil {
+		return nil, err
 	}
-	if len(key) < 16 {
-		return nil, invalid(Violation{"key", fmt.Sprintf("has %d bytes: give at least 16 random ones", len(key))})
-	}
-	names, err := NewPepper(purpose("names"))
+	names := &Pepper{secret: root.mac("jeton/vault/1/names")}
+	state, _ := t.client.vaults.LoadOrStore([2]any{t.name, names.Key(markerName)}, new(vaultState))
 	return &Vault{
-		tenant:  t,
+		tenant:  t.Strict(),
 		names:   names,
-		records: Opener{secret: purpose("records")},
-		flights: purpose("flights"),
+		records: Opener{secret: root.mac("jeton/vault/1/records")},
+		flights: root.mac("jeton/vault/1/flights"),
 		older:   older,
+		state:   state.(*vaultState),
 		known:   map[string]vaultEntry{},
-		running: map[string]*refreshing{},
-		unsaved: map[Digest]unsavedEntry{},
-	}, err
+		running: map[wanted]*refreshing{},
+	}, nil
 }
 
 // Get returns a grant whose access token is valid. If it has to be refreshed, one caller does that for all. If that fails, all
@@ -139,27 +162,26 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 		not = than.AccessToken
 	}
 	v.mu.Lock()
-	if known, ok := v.known[name]; ok && known.isGood(not) {
+	known, want := v.known[name], wanted{name, not, v.writes}
+	if known.isGood(not) && monotonic()-known.knownAt < knownFor {
 		v.mu.Unlock()
 		return known.grant(), nil
 	}
 	// Callers in one process share one flight.
-	shared := v.running[name+"\x00"+not]
+	shared := v.running[want]
 	if shared == nil {
 		shared = &refreshing{done: make(chan struct{})}
-		v.running[name+"\x00"+not] = shared
-		v.tenant.client.refreshes.Go(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), refreshTimeout+saveTimeout)
-			defer cancel()
-			shared.entry, shared.err = v.current(ctx, name, not, refresh)
+		v.running[want] = shared
+		go func() {
+			shared.entry, shared.err = v.current(want, known, refresh)
 			v.mu.Lock()
 			defer v.mu.Unlock()
-			delete(v.running, name+"\x00"+not)
-			if shared.err == nil {
+			delete(v.running, want)
+			if v.writes == want.writes {
 				v.remember(name, shared.entry)
 			}
 			close(shared.done)
-		})
+		}()
 	}
 	v.mu.Unlock()
 	ctx, cancel := v.tenant.client.withDeadline(ctx, 0)
@@ -182,6 +204,9 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 // Put stores a grant, whatever was there: for example, after the user has connected an account. It waits for a refresh that is
 // under way, and replaces its result.
 func (v *Vault) Put(ctx context.Context, name string, grant Grant) error {
+	if grant.AccessToken == "" {
+		return invalid(Violation{"AccessToken", "is empty: give the one that the other server has issued"})
+	}
 	ctx, cancel := v.tenant.client.withDeadline(unnamed(ctx), 0)
 	defer cancel()
 	key := v.names.Key(name)
@@ -190,48 +215,68 @@ func (v *Vault) Put(ctx context.Context, name string, grant Grant) error {
 	if err != nil {
 		return err
 	}
-	defer func() {
-		lease.end(ErrLeaseLost)
-		go lease.giveBack()
-	}()
-	entry := entryOf(&grant, lease.Fence)
-	record, err := v.sealed(key, entry)
-	if err != nil {
-		return err
-	}
-	if err := v.replace(ctx, name, &record); err != nil {
-		return err
-	}
+	defer lease.giveBack()
+	return v.overwrite(ctx, name, entryOf(&grant, lease.Fence))
+}
+
+// Delete forgets a grant. Other processes use what they remember for up to a minute.
+func (v *Vault) Delete(ctx context.Context, name string) error {
+	return v.overwrite(ctx, name, vaultEntry{})
+}
+
+// overwrite replaces all that this process and the cluster have under a name.
+func (v *Vault) overwrite(ctx context.Context, name string, entry vaultEntry) error {
+	err := v.replace(ctx, name, entry, nil)
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	delete(v.unsaved, key)
-	v.remember(name, entry)
-	return nil
-}
-
-// Delete forgets a grant. Other processes use what they remember until it expires.
-func (v *Vault) Delete(ctx context.Context, name string) error {
-	key := v.names.Key(name)
-	v.mu.Lock()
+	v.writes++
 	delete(v.known, name)
-	delete(v.unsaved, key)
-	v.mu.Unlock()
-	return v.replace(ctx, name, nil)
+	if err == nil {
+		v.state.unsaved.Delete(v.names.Key(name))
+		v.remember(name, entry)
+	}
+	return err
 }
 
-// replace stores a record, or nothing, in place of what was stored with any key.
-func (v *Vault) replace(ctx context.Context, name string, record *NewRecord) error {
+// replace stores an entry in place of what was stored with any key. An empty entry only deletes that.
+func (v *Vault) replace(ctx context.Context, name string, entry vaultEntry, madeFrom *RecordKey) error {
 	var tx Transaction
-	if record != nil {
-		tx.Then.PutRecord(*record)
+	if key := v.names.Key(name); entry.AccessToken == "" {
+		tx.Then.DeleteRecord(vaultKind, key, RecordCondition{})
+	} else if record, err := v.sealed(key, entry); err != nil {
+		return err
 	} else {
-		tx.Then.DeleteRecord(vaultKind, v.names.Key(name), RecordCondition{})
+		record.MadeFrom = madeFrom
+		tx.Then.PutRecord(record)
 	}
 	for _, older := range v.older {
 		tx.Then.DeleteRecord(vaultKind, older.names.Key(name), RecordCondition{})
 	}
 	_, err := v.tenant.Transact(ctx, &tx)
+	if err == nil && entry.AccessToken != "" {
+		v.mark(ctx)
+	}
 	return err
+}
+
+// mark stores the marker of the first key, once. Without it, only a warning would be missing.
+func (v *Vault) mark(ctx context.Context) {
+	v.state.marked.Do(func() {
+		marker := NewRecord{Kind: vaultKind, Key: v.names.Key(markerName), IndexKeys: []Digest{Key(markerIndex)}}
+		_, _ = v.tenant.PutRecord(ctx, marker)
+	})
+}
+
+// warnOfWrongKey logs if only other keys have stored something. That is no error: applications may share a tenant.
+func (v *Vault) warnOfWrongKey(ctx context.Context) {
+	for _, it := range append([]*Vault{v}, v.older...) {
+		if _, err := v.tenant.GetRecord(ctx, vaultKind, it.names.Key(markerName)); !errors.Is(err, ErrNotFound) {
+			return
+		}
+	}
+	if _, err := v.tenant.NewestRecord(ctx, vaultKind, Key(markerIndex)); err == nil {
+		slog.Warn("jeton: the vault's secret may be wrong: only other secrets have stored tokens", "tenant", v.tenant.name)
+	}
 }
 
 // move stores with the first key what was stored with an older one. A process whose first key is the older one may be
@@ -239,7 +284,7 @@ func (v *Vault) replace(ctx context.Context, name string, record *NewRecord) err
 func (v *Vault) move(ctx context.Context, name string, lease *Lease) error {
 	for _, older := range v.older {
 		key := older.names.Key(name)
-		if entry, _, err := older.read(ctx, key); err != nil {
+		if entry, err := older.read(ctx, key); err != nil {
 			return err
 		} else if entry.AccessToken == "" {
 			continue
@@ -249,178 +294,190 @@ func (v *Vault) move(ctx context.Context, name string, lease *Lease) error {
 			return err
 		}
 		defer func() { _ = held.Release(context.WithoutCancel(ctx)) }()
-		entry, _, err := older.read(ctx, key)
+		entry, err := older.read(ctx, key)
 		if err != nil || entry.AccessToken == "" {
 			return err
 		}
 		entry.Fence = strconv.FormatUint(lease.Fence, 10)
-		record, err := v.sealed(v.names.Key(name), entry)
-		if err != nil {
-			return err
-		}
-		record.MadeFrom = &RecordKey{Kind: vaultKind, Key: key}
-		return v.replace(ctx, name, &record)
+		return v.replace(ctx, name, entry, &RecordKey{Kind: vaultKind, Key: key})
 	}
 	return nil
 }
 
-// current returns the stored grant if it is good, or refreshes it.
-func (v *Vault) current(ctx context.Context, name, not string, refresh Refresh) (vaultEntry, error) {
-	key := v.names.Key(name)
-	kept, _, err := v.read(ctx, key)
-	if err != nil || kept.isGood(not) {
+// current returns the stored grant if it is good, or refreshes it. If the cluster is away, it returns the remembered grant
+// until that expires.
+func (v *Vault) current(want wanted, known vaultEntry, refresh Refresh) (vaultEntry, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), refreshTimeout+saveTimeout)
+	defer cancel()
+	key, reading := v.names.Key(want.name), ctx
+	canFallBack := known.lasts(want.not, rereadTimeout)
+	if canFallBack {
+		reading, cancel = context.WithTimeout(ctx, rereadTimeout)
+		defer cancel()
+	}
+	kept, err := v.read(reading, key)
+	if failed, ok := errors.AsType[*Error](err); ok && failed.Retriable && canFallBack {
+		return known, nil
+	}
+	if err != nil || kept.isGood(want.not) {
 		return kept, err
 	}
 	after, _ := strconv.ParseUint(kept.Fence, 10, 64)
 	for {
-		var cause error
-		roots := kept.roots
-		flight := Flight{Secret: v.flights, ResultTTL: failureTTL, After: after}
-		landed, err := v.tenant.SingleFlight(ctx, lockOf(key), flight, func(ctx context.Context, lease *Lease) ([]byte, error) {
-			entry, err := v.refresh(ctx, name, not, refresh, lease)
-			roots = entry.roots
-			if err != nil {
-				// The others get its type only: its message may contain a token.
-				cause, entry = err, vaultEntry{Failed: fmt.Sprintf("%T", err)}
-			}
-			return json.Marshal(entry)
-		})
+		entry, landed, err := v.fly(ctx, want, refresh, after)
 		if err != nil {
 			return vaultEntry{}, err
 		}
-		var entry vaultEntry
-		if err := json.Unmarshal(landed.Result, &entry); err != nil {
-			return entry, malformed("the result of a refresh is no token")
-		}
-		if entry.Failed != "" {
-			message := "the upstream token was not refreshed: " + entry.Failed
-			if cause != nil {
-				message = "the upstream token was not refreshed: " + cause.Error()
-			}
-			return entry, &Error{Code: ErrRefreshFailed, Message: message, Retriable: true, cause: cause}
-		}
+		after = landed.Fence
 		if landed.Shared && kept.AccessToken == "" {
 			// It may have ended since, with one of its roots: only what is stored counts.
-			if stored, _, err := v.read(ctx, key); err != nil || stored.AccessToken != "" {
+			if stored, err := v.read(ctx, key); err != nil || stored.AccessToken != "" {
 				return stored, err
 			}
-			after = landed.Fence
 			continue
 		}
-		entry.roots = roots
+		if landed.Shared {
+			entry.roots = kept.roots
+		}
 		// What was refreshed just now can't be better, however soon it expires.
-		if entry.Fence == strconv.FormatUint(landed.Fence, 10) || entry.isGood(not) {
+		if entry.Fence == strconv.FormatUint(landed.Fence, 10) || entry.isGood(want.not) {
 			return entry, nil
 		}
-		after = landed.Fence
 	}
+}
+
+// fly refreshes a grant, or waits for the caller that does. A failure is a result, too, so that the others don't repeat it.
+func (v *Vault) fly(ctx context.Context, want wanted, refresh Refresh, after uint64) (vaultEntry, FlightResult, error) {
+	var entry vaultEntry
+	var cause error
+	client, hasBegun := v.tenant.client, false
+	work := func(ctx context.Context, lease *Lease) ([]byte, error) {
+		if hasBegun = client.beginRefresh(); !hasBegun {
+			return nil, closed("the client")
+		}
+		if entry, cause = v.refresh(ctx, want, refresh, lease); cause != nil {
+			// The others get its type only: its message may contain a token.
+			entry = vaultEntry{Failed: fmt.Sprintf("%T", cause)}
+		}
+		return json.Marshal(entry)
+	}
+	flight := Flight{Secret: v.flights, ResultTTL: failureTTL, After: after}
+	landed, err := v.tenant.SingleFlight(ctx, lockOf(v.names.Key(want.name)), flight, work)
+	if hasBegun {
+		client.refreshes.Done()
+	}
+	if err == nil && landed.Shared && json.Unmarshal(landed.Result, &entry) != nil {
+		err = malformed("the result of a refresh is no token")
+	}
+	if err == nil && entry.Failed != "" {
+		message := fmt.Sprintf("the upstream token was not refreshed: %v", cmp.Or(cause, errors.New(entry.Failed)))
+		err = &Error{Code: ErrRefreshFailed, Message: message, Retriable: true, cause: cause}
+	}
+	return entry, landed, err
 }
 
 // refresh gets new tokens and stores them, with the lock held.
-func (v *Vault) refresh(ctx context.Context, name, not string, refresh Refresh, lease *Lease) (vaultEntry, error) {
-	key := v.names.Key(name)
-	v.mu.Lock()
-	unsaved, isUnsaved := v.unsaved[key]
-	v.mu.Unlock()
-	if isUnsaved {
+func (v *Vault) refresh(ctx context.Context, want wanted, refresh Refresh, lease *Lease) (vaultEntry, error) {
+	key := v.names.Key(want.name)
+	if answer, ok := v.state.unsaved.Load(key); ok {
 		// The stored refresh token is spent.
-		if _, err := v.save(key, unsaved.entry, unsaved.version); err != nil {
+		if _, err := answer.(*refreshed).save(ctx); err != nil {
 			return vaultEntry{}, err
 		}
 	}
-	kept, version, err := v.read(ctx, key)
+	kept, err := v.read(ctx, key)
 	if err == nil && kept.AccessToken == "" && len(v.older) > 0 {
-		if err = v.move(ctx, name, lease); err == nil {
-			kept, version, err = v.read(ctx, key)
+		if err = v.move(ctx, want.name, lease); err == nil {
+			kept, err = v.read(ctx, key)
 		}
 	}
-	if err != nil || kept.isGood(not) {
+	if err != nil || kept.isGood(want.not) {
 		return kept, err
 	}
-	answered := make(chan error, 1)
-	stored := make(chan refreshing, 1)
-	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
+	if kept.AccessToken == "" {
+		v.state.warned.Do(func() { v.warnOfWrongKey(ctx) })
+	}
+	answered, stored := make(chan struct{}), make(chan refreshing, 1)
+	// However late the answer is, and also if the lease is lost meanwhile: nobody else has the new refresh token.
 	v.tenant.client.refreshes.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), refreshTimeout)
 		defer cancel()
-		var old *Grant
-		if kept.AccessToken != "" {
-			old = kept.grant()
+		grant, err := guarded(func() (*Grant, error) { return refresh(ctx, kept.grant()) })
+		close(answered)
+		var entry vaultEntry
+		if err == nil {
+			entry, err = v.keep(key, kept, entryOf(cmp.Or(grant, &Grant{}), lease.Fence))
 		}
-		grant, err := refresh(ctx, old)
-		if err == nil && (grant == nil || grant.AccessToken == "") {
-			err = errors.New("the answer has no access token")
-		}
-		answered <- err
-		if err != nil {
-			return
-		}
-		// However late the answer is, and also if the lease was lost: nobody else has this refresh token.
-		entry := entryOf(grant, lease.Fence)
-		if entry.RefreshToken == "" {
-			entry.RefreshToken = kept.RefreshToken
-		}
-		if kept.AccessToken != "" {
-			entry.roots, entry.created = kept.roots, kept.created
-		}
-		saved, err := v.save(key, entry, version)
-		if err == nil && saved.AccessToken == "" {
-			err = errors.New("the grant was deleted during its refresh")
-		}
-		stored <- refreshing{entry: saved, err: err}
+		stored <- refreshing{entry: entry, err: err}
 	})
 	select {
-	case err := <-answered:
-		if err != nil {
-			return vaultEntry{}, err
-		}
+	case <-answered:
+		result := <-stored
+		return result.entry, result.err
 	case <-time.After(refreshTimeout):
 		return vaultEntry{}, context.DeadlineExceeded
 	}
-	result := <-stored
-	return result.entry, result.err
 }
 
-// save stores a new answer, unless there is a newer one: then that counts. The result is empty if the grant was deleted.
-func (v *Vault) save(key Digest, entry vaultEntry, version uint64) (vaultEntry, error) {
-	v.mu.Lock()
-	v.unsaved[key] = unsavedEntry{entry, version}
-	v.mu.Unlock()
+// keep stores the answer to a refresh of the old entry. If the cluster is away, the client keeps the answer for later.
+func (v *Vault) keep(key Digest, old, answer vaultEntry) (vaultEntry, error) {
+	var unusable error
+	if answer.AccessToken == "" {
+		if unusable = errors.New("the answer has no access token"); answer.RefreshToken == "" {
+			return vaultEntry{}, unusable
+		}
+		// Its refresh token is the only one left. Every entry needs an access token, and this one has long expired.
+		answer.AccessToken, answer.ExpiresAt = cmp.Or(old.AccessToken, "none"), new(1.0)
+	}
+	answer.RefreshToken = cmp.Or(answer.RefreshToken, old.RefreshToken)
+	if old.AccessToken != "" {
+		answer.roots, answer.version, answer.created = old.roots, old.version, old.created
+	}
+	unsaved := &refreshed{v, key, answer}
+	v.state.unsaved.Store(key, unsaved)
 	ctx, cancel := context.WithTimeout(context.Background(), saveTimeout)
 	defer cancel()
-	record, err := v.sealed(key, entry)
-	if err == nil {
-		record.IfAbsent, record.IfVersion, record.IfCreated = version == 0, version, entry.created
-		_, err = v.tenant.PutRecord(ctx, record)
+	saved, err := unsaved.save(ctx)
+	if err == nil && saved.AccessToken == "" {
+		err = errors.New("the grant was deleted during its refresh")
 	}
-	changed := errors.Is(err, ErrVersionMismatch) || errors.Is(err, ErrAlreadyExists) || errors.Is(err, ErrNotFound)
-	if err != nil && !changed {
-		return entry, err
-	}
-	v.mu.Lock()
-	delete(v.unsaved, key)
-	v.mu.Unlock()
-	if changed {
-		kept, _, err := v.read(ctx, key)
-		return kept, err
-	}
-	return entry, nil
+	return saved, cmp.Or(err, unusable)
 }
 
-// read returns the stored grant, and its version. Both are zero if there is none.
-func (v *Vault) read(ctx context.Context, key Digest) (entry vaultEntry, version uint64, err error) {
+// save stores an answer, unless there is a newer one: then that counts. The result is empty if the grant has ended.
+func (r *refreshed) save(ctx context.Context) (vaultEntry, error) {
+	v, key, entry := r.vault, r.key, r.entry
+	record, err := v.sealed(key, entry)
+	if err == nil {
+		record.IfAbsent, record.IfVersion, record.IfCreated = entry.version == 0, entry.version, entry.created
+		_, err = v.tenant.PutRecord(ctx, record)
+	}
+	switch {
+	case err == nil:
+		v.state.unsaved.CompareAndDelete(key, r)
+		v.mark(ctx)
+	case errors.Is(err, ErrVersionMismatch), errors.Is(err, ErrAlreadyExists), errors.Is(err, ErrNotFound), errors.Is(err, ErrRevoked):
+		v.state.unsaved.CompareAndDelete(key, r)
+		return v.read(ctx, key)
+	}
+	return entry, err
+}
+
+// read returns the stored grant. It is empty if there is none.
+func (v *Vault) read(ctx context.Context, key Digest) (entry vaultEntry, err error) {
 	record, err := v.tenant.GetRecord(ctx, vaultKind, key)
 	if errors.Is(err, ErrNotFound) {
-		return entry, 0, nil
+		return entry, nil
 	}
 	if err != nil {
-		return entry, 0, err
+		return entry, err
 	}
 	text, err := v.tenant.Open(vaultKind, key, record.Value, v.records)
 	if err == nil {
 		err = json.Unmarshal(text, &entry)
 	}
-	entry.roots, entry.created = record.Roots, record.CreatedPosition
-	return entry, record.Version, err
+	entry.roots, entry.version, entry.created = record.Roots, record.Version, record.CreatedPosition
+	return entry, err
 }
 
 func (v *Vault) sealed(key Digest, entry vaultEntry) (NewRecord, error) {
@@ -439,7 +496,7 @@ func (v *Vault) sealed(key Digest, entry vaultEntry) (NewRecord, error) {
 // remember keeps a grant in memory, unless it may end with something else. The caller has the mutex.
 func (v *Vault) remember(name string, entry vaultEntry) {
 	delete(v.known, name)
-	if entry.roots != (Roots{}) {
+	if entry.AccessToken == "" || entry.roots != (Roots{}) {
 		return
 	}
 	for other := range v.known {
@@ -448,6 +505,7 @@ func (v *Vault) remember(name string, entry vaultEntry) {
 		}
 		delete(v.known, other)
 	}
+	entry.knownAt = cmp.Or(entry.knownAt, monotonic())
 	v.known[name] = entry
 }
 
@@ -464,21 +522,22 @@ func entryOf(grant *Grant, fence uint64) vaultEntry {
 	return entry
 }
 
+// grant returns nil for an empty entry.
 func (e vaultEntry) grant() *Grant {
-	return &Grant{
-		AccessToken: e.AccessToken, ExpiresAt: e.expiresAt(), RefreshToken: e.RefreshToken, Rest: e.Rest, Roots: e.roots,
+	if e.AccessToken == "" {
+		return nil
 	}
+	grant := &Grant{AccessToken: e.AccessToken, RefreshToken: e.RefreshToken, Rest: e.Rest, Roots: e.roots}
+	if e.ExpiresAt != nil {
+		grant.ExpiresAt = time.UnixMilli(int64(*e.ExpiresAt))
+	}
+	return grant
 }
 
-func (e vaultEntry) expiresAt() time.Time {
-	if e.ExpiresAt == nil {
-		return time.Time{}
-	}
-	return time.UnixMilli(int64(*e.ExpiresAt))
-}
+// isGood returns whether the access token needs no refresh, and isn't the refused one.
+func (e vaultEntry) isGood(not string) bool { return e.lasts(not, refreshMargin) }
 
-// isGood returns whether the access token can be used, and isn't the refused one.
-func (e vaultEntry) isGood(not string) bool {
-	lasts := e.ExpiresAt == nil || time.Until(e.expiresAt()) > refreshMargin
-	return e.AccessToken != "" && e.AccessToken != not && lasts
+func (e vaultEntry) lasts(not string, margin time.Duration) bool {
+	isValid := e.ExpiresAt == nil || time.Until(time.UnixMilli(int64(*e.ExpiresAt))) > margin
+	return e.AccessToken != "" && e.AccessToken != not && isValid
 }

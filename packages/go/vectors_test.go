@@ -323,9 +323,14 @@ func onTheWire(t *testing.T, tenant string, request proto.Message, id []byte, ag
 		t.Fatal(err)
 	}
 	o.began = monotonic() - age
-	operation := new(pb.Operation)
-	if err := proto.Unmarshal(o.encode(7, time.Second), operation); err != nil || operation.Tag != 7 || operation.DeadlineMs != 1000 {
-		t.Fatalf("%v: %v", err, operation)
+	encoded, _ := o.encode(7, time.Second)
+	message := new(pb.PipelineRequest)
+	if err := proto.Unmarshal(encoded, message); err != nil {
+		t.Fatal(err)
+	}
+	operation := message.Operations[0]
+	if operation.Tag != 7 || operation.DeadlineMs != 1000 {
+		t.Fatal(operation)
 	}
 	return unwrap(operation, "request")
 }
@@ -340,7 +345,7 @@ func TestVaultFormat(t *testing.T) {
 			Sealed hexBytes
 		}
 	}](t, "vault")
-	vault, err := (&Tenant{name: it.Tenant}).Vault(it.Secret)
+	vault, err := (&Tenant{client: new(Client), name: it.Tenant}).Vault(it.Secret)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,11 +1,15 @@
 package jeton
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"time"
+	"unicode"
+	"unicode/utf8"
 )
 
 // ErrStale is the error of a [View] that is too old to accept tokens.
@@ -31,10 +35,9 @@ type View struct {
 	options ViewOptions
 	cancel  context.CancelFunc
 
-	mu        sync.Mutex
-	marks     marks
-	confirmed bool
-	// confirmedAt is when the view certainly knew everything, by monotonic().
+	mu    sync.Mutex
+	marks marks
+	// confirmedAt is when the view certainly knew everything, by monotonic(). 0: never.
 	confirmedAt time.Duration
 	position    uint64
 	failed      error
@@ -46,11 +49,9 @@ type View struct {
 
 // View begins to follow the revocations of the tenant. Check needs no network from then on.
 func (t *Tenant) View(options ViewOptions) *View {
-	if options.MaxStaleness == 0 {
-		options.MaxStaleness = 3 * time.Second
-	}
+	options.MaxStaleness = cmp.Or(options.MaxStaleness, 3*time.Second)
 	ctx, cancel := context.WithCancel(context.Background())
-	view := &View{tenant: t, options: options, cancel: cancel, changed: make(chan struct{})}
+	view := &View{tenant: t.Strict(), options: options, cancel: cancel, changed: make(chan struct{})}
 	go view.keep(ctx)
 	return view
 }
@@ -59,12 +60,18 @@ func (t *Tenant) View(options ViewOptions) *View {
 func (v *View) Close() { v.cancel() }
 
 // Check returns nil if nothing revokes an access token. Its signature and expiry are yours to check. Otherwise the error is a
-// [*AccessDenied], or [ErrStale] if the view is too old.
+// [*AccessDenied], [ErrInvalidRequest] for an unusable claim, or [ErrStale] if the view is too old.
 func (v *View) Check(claims Claims) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if denied := v.marks.judge(claims); denied != nil {
 		return denied
+	}
+	for _, id := range [...]string{claims.ID, claims.Subject, claims.Client, claims.Device, claims.Session} {
+		// No revocation can name it, so the cluster doesn't accept it either.
+		if len(id) > 256 || !utf8.ValidString(id) || strings.ContainsFunc(id, unicode.IsControl) {
+			return invalid(Violation{"claims", "include an id with a control character, or with more than 256 bytes"})
+		}
 	}
 	if v.options.AllowStale || v.isFresh() {
 		return nil
@@ -85,13 +92,14 @@ func (v *View) CheckOrAsk(ctx context.Context, claims Claims) error {
 	return err
 }
 
-// Fresh waits until the view is up to date, and includes a position: that of your own change, or 0.
+// Fresh waits until the view is up to date, and includes a position: that of your own change, or 0. It fails at once while the
+// tenant is unknown or the client is rejected. The view keeps trying nevertheless.
 func (v *View) Fresh(ctx context.Context, position uint64) error {
 	ctx, cancel := v.tenant.client.withDeadline(ctx, 0)
 	defer cancel()
 	for {
 		v.mu.Lock()
-		ready, failed, changed := v.isFresh() && v.position >= position, v.failed, v.changed
+		ready, failed, trouble, changed := v.isFresh() && v.position >= position, v.failed, v.trouble, v.changed
 		v.mu.Unlock()
 		if ready || failed != nil {
 			return failed
@@ -100,11 +108,9 @@ func (v *View) Fresh(ctx context.Context, position uint64) error {
 		case <-changed:
 		case <-ctx.Done():
 			message := "the view did not become fresh in time"
-			v.mu.Lock()
-			if v.trouble != nil {
-				message += ": " + v.trouble.Error()
+			if trouble != nil {
+				message += ": " + trouble.Error()
 			}
-			v.mu.Unlock()
 			return &Error{Code: ErrDeadlineExceeded, Message: message, Retriable: true, OutcomeKnown: true, cause: ctx.Err()}
 		}
 	}
@@ -112,17 +118,18 @@ func (v *View) Fresh(ctx context.Context, position uint64) error {
 
 // isFresh returns whether the view may accept tokens. The caller has the mutex.
 func (v *View) isFresh() bool {
-	return v.confirmed && !v.marks.incomplete && monotonic()-v.confirmedAt <= v.options.MaxStaleness
+	return v.confirmedAt > 0 && !v.marks.incomplete && monotonic()-v.confirmedAt <= v.options.MaxStaleness
 }
 
 func (v *View) keep(ctx context.Context) {
 	forgottenAt := monotonic()
-	for ctx.Err() == nil {
+	for {
 		w := &watcher{tenant: v.tenant, needsSnapshot: true, probeEvery: 200 * time.Millisecond, silenceMax: time.Second}
 		w.failed = func(err error) {
 			v.mu.Lock()
 			defer v.mu.Unlock()
 			v.trouble = err
+			v.notify()
 		}
 		beganAt := monotonic()
 		err := w.run(ctx, func(it feedUpdate) bool {
@@ -135,7 +142,7 @@ func (v *View) keep(ctx context.Context) {
 				v.marks.take(event)
 			}
 			if it.echoed > 0 {
-				v.confirmed, v.confirmedAt = true, max(v.confirmedAt, it.echoed)
+				v.confirmedAt = max(v.confirmedAt, it.echoed)
 				if monotonic()-forgottenAt > forgetEvery {
 					forgottenAt = monotonic()
 					v.marks.forget(instant(it.at.GetAtUnixMs()))
@@ -149,7 +156,7 @@ func (v *View) keep(ctx context.Context) {
 			if ctx.Err() == nil && v.tenant.client.router.ctx.Err() == nil {
 				continue
 			}
-			err = &Error{Code: ErrClosed, Message: "the view was closed", OutcomeKnown: true}
+			err = closed("the view")
 		}
 		v.mu.Lock()
 		v.failed = err
@@ -158,11 +165,7 @@ func (v *View) keep(ctx context.Context) {
 		if errors.Is(err, ErrClosed) {
 			return
 		}
-		// The tenant may be created later.
-		select {
-		case <-time.After(time.Second + rand.N(time.Second)):
-		case <-ctx.Done():
-		}
+		sleep(ctx, time.Second+rand.N(time.Second)) // The tenant or the key may be created later.
 	}
 }
 

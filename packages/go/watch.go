@@ -7,6 +7,7 @@ import (
 	"io"
 	"iter"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -42,7 +43,7 @@ type Notice struct {
 	// Place is where to continue after this notice, also in another process: for 24 hours. Before the end of a snapshot, it is
 	// FromSnapshot.
 	Place Place
-	// Reset: a snapshot begins. It replaces everything that was received before.
+	// Reset: a snapshot begins. It replaces everything that was received before. If it is empty, there are no Changes.
 	Reset bool
 }
 
@@ -60,7 +61,7 @@ type Change struct {
 }
 
 // Watch iterates over revocations as they happen: each once, in order, whatever nodes fail. It ends with its context, and
-// with an error if there is no such tenant.
+// with an [*Error] if there is no such tenant, or if the cluster rejects the client's certificate or API key.
 func (t *Tenant) Watch(ctx context.Context, from Place) iter.Seq2[Notice, error] {
 	return func(yield func(Notice, error) bool) {
 		w := &watcher{tenant: t, probeEvery: 500 * time.Millisecond, silenceMax: 2 * time.Second}
@@ -73,6 +74,9 @@ func (t *Tenant) Watch(ctx context.Context, from Place) iter.Seq2[Notice, error]
 			}
 		}
 		err := w.run(ctx, func(it feedUpdate) bool {
+			if it.isSnapshot && len(it.events) == 0 {
+				it.events = []*pb.RevocationEvent{{At: it.at}}
+			}
 			for i, event := range it.events {
 				notice := noticeOf(event, it.at, it.isSnapshot && i == 0)
 				if it.isSnapshot && i < len(it.events)-1 {
@@ -111,7 +115,7 @@ func changeFrom(change *pb.RevocationChange) Change {
 		cutoff := it.Cutoff
 		return Change{
 			Kind: "CUTOFF", Subject: cutoff.Subject, Client: cutoff.Client, Device: cutoff.Device, Session: cutoff.Session,
-			ExceptFamilies: familiesOf(cutoff.ExceptFamilyIds), ExceptSessions: cutoff.ExceptSessions,
+			ExceptFamilies: convert(cutoff.ExceptFamilyIds, familyOf), ExceptSessions: cutoff.ExceptSessions,
 		}
 	case *pb.RevocationChange_ReauthenticationOf:
 		return Change{Kind: "REAUTHENTICATION", Subject: it.ReauthenticationOf}
@@ -166,39 +170,36 @@ func (w *watcher) run(ctx context.Context, receive func(feedUpdate) bool) error 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(client.router.ctx, cancel)()
-	next, failures := rand.IntN(len(client.config.Endpoints)), 0
-	for ctx.Err() == nil {
-		next++
-		endpoint := client.config.Endpoints[next%len(client.config.Endpoints)]
+	for failures := 0; ; failures++ {
+		endpoint := client.router.endpoints()[0]
 		n, err := newNode(client.config, endpoint)
-		failed := &failure{}
 		if err == nil {
 			err = w.runAt(ctx, n, func(it feedUpdate) bool {
 				failures = 0
 				return receive(it)
 			})
 			n.close("it is no longer watched")
-			failed = failureOfStream(err)
 		}
-		switch {
-		case errors.Is(err, errStopped) || ctx.Err() != nil:
+		if errors.Is(err, errStopped) || ctx.Err() != nil {
 			return nil
-		case failed.reason == ErrNotFound || failed.reason == ErrInvalidRequest:
-			return &Error{Code: failed.reason, Message: failed.message, OutcomeKnown: true, Violations: failed.violations}
-		case failed.reason == "COMPACTED" || failed.reason == "WRONG_CLUSTER":
+		}
+		failed := failureOfStream(err)
+		client.router.avoid(endpoint, failed)
+		switch failed.reason {
+		case ErrNotFound: // Release 0.2.0 returned this code, and errors.Is still finds it.
+			return &Error{Code: ErrTenantUnknown, Message: failed.message, OutcomeKnown: true, cause: ErrNotFound}
+		case ErrInvalidRequest, ErrUnauthenticated, ErrPermissionDenied:
+			if !client.router.renews(n, failed) {
+				return &Error{Code: failed.reason, Message: failed.message, OutcomeKnown: true, Violations: failed.violations}
+			}
+		case "COMPACTED", "WRONG_CLUSTER":
 			w.needsSnapshot = true
 		}
 		if w.failed != nil {
 			w.failed(err)
 		}
-		pause := failed.retryAfter + rand.N(min(50*time.Millisecond<<min(failures, 10), watchPauseMax))
-		failures++
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
+		sleep(ctx, failed.retryAfter+rand.N(min(50*time.Millisecond<<min(failures, 10), watchPauseMax)))
 	}
-	return nil
 }
 
 func (w *watcher) runAt(ctx context.Context, n *node, receive func(feedUpdate) bool) error {
@@ -214,10 +215,14 @@ func (w *watcher) runAt(ctx context.Context, n *node, receive func(feedUpdate) b
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	calls := connect.NewClient[pb.WatchRequest, pb.WatchResponse](
-		n.http, n.origin+"/jeton.v1.WatchService/Watch", connect.WithGRPC(),
-	)
-	stream := calls.CallBidiStream(ctx)
+	// A resource server may make no other calls, from which the client would learn the members.
+	go func() {
+		router := w.tenant.client.router
+		for pause := time.Duration(0); !router.config.OnlyEndpoints && sleep(ctx, pause); pause = learnEvery {
+			router.learn(ctx, n)
+		}
+	}()
+	stream := procedure[pb.WatchRequest, pb.WatchResponse](n, "/jeton.v1.WatchService/Watch").CallBidiStream(ctx)
 	start := &pb.WatchStart{Tenant: w.tenant.name, From: w.place}
 	if err := stream.Send(&pb.WatchRequest{Request: &pb.WatchRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
@@ -238,16 +243,16 @@ func (w *watcher) runAt(ctx context.Context, n *node, receive func(feedUpdate) b
 			}
 		}
 	}()
-	probes := map[uint64]time.Duration{}
-	nonce, receivedAt := uint64(0), monotonic()
+	// The nonce of a probe is the time at which it was sent.
+	var probes []uint64
 	probe := func() {
-		if len(probes) < probesMax {
-			nonce++
-			probes[nonce] = monotonic()
+		if nonce := uint64(monotonic()); len(probes) < probesMax {
+			probes = append(probes, nonce)
 			// If this fails, the stream ends.
 			_ = stream.Send(&pb.WatchRequest{Request: &pb.WatchRequest_Probe{Probe: &pb.WatchProbe{Nonce: nonce}}})
 		}
 	}
+	receivedAt := monotonic()
 	ticker := time.NewTicker(w.probeEvery)
 	defer ticker.Stop()
 	for {
@@ -259,7 +264,6 @@ func (w *watcher) runAt(ctx context.Context, n *node, receive func(feedUpdate) b
 				return errors.New("no sign of life")
 			}
 			probe()
-			continue
 		case response := <-responses:
 			receivedAt = monotonic()
 			it := feedUpdate{}
@@ -272,16 +276,12 @@ func (w *watcher) runAt(ctx context.Context, n *node, receive func(feedUpdate) b
 			case *pb.WatchResponse_Event:
 				it = feedUpdate{events: []*pb.RevocationEvent{got.Event}, at: got.Event.At}
 			case *pb.WatchResponse_Echo:
-				sentAt, known := probes[got.Echo.Nonce]
-				if !known {
+				index := slices.Index(probes, got.Echo.Nonce)
+				if index < 0 {
 					continue
 				}
-				for earlier := range probes {
-					if earlier <= got.Echo.Nonce {
-						delete(probes, earlier)
-					}
-				}
-				it = feedUpdate{echoed: sentAt, at: got.Echo.At}
+				probes = probes[index+1:]
+				it = feedUpdate{echoed: time.Duration(got.Echo.Nonce), at: got.Echo.At}
 			default:
 				continue
 			}
@@ -289,6 +289,7 @@ func (w *watcher) runAt(ctx context.Context, n *node, receive func(feedUpdate) b
 			if !receive(it) {
 				return errStopped
 			}
+			receivedAt = monotonic() // A slow receiver is not the node's silence.
 		}
 	}
 }
@@ -296,9 +297,8 @@ func (w *watcher) runAt(ctx context.Context, n *node, receive func(feedUpdate) b
 func (w *watcher) snapshot(ctx context.Context, n *node) (feedUpdate, error) {
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
-	calls := connect.NewClient[pb.SnapshotRevocationsRequest, pb.SnapshotRevocationsResponse](
-		n.http, n.origin+"/jeton.v1.WatchService/SnapshotRevocations", connect.WithGRPC(),
-	)
+	const path = "/jeton.v1.WatchService/SnapshotRevocations"
+	calls := procedure[pb.SnapshotRevocationsRequest, pb.SnapshotRevocationsResponse](n, path)
 	it := feedUpdate{isSnapshot: true}
 	stream, err := calls.CallServerStream(ctx, connect.NewRequest(&pb.SnapshotRevocationsRequest{Tenant: w.tenant.name}))
 	if err != nil {

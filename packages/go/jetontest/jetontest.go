@@ -4,7 +4,6 @@ package jetontest
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -15,7 +14,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 )
@@ -26,12 +24,11 @@ const patience = 2 * time.Minute
 // Dev starts a node for development, whose tenant is called default. It returns the address.
 func Dev(t testing.TB) string {
 	t.Helper()
-	output := &log{}
-	start(t, output, "dev", "--listen", "127.0.0.1:0")
+	_, output := start(t, "dev", "--listen", "127.0.0.1:0")
 	address := regexp.MustCompile(`serves at (127\.0\.0\.1:\d+)`)
 	var found []string
-	Until(t, "the node serves: "+output.String(), func() bool {
-		found = address.FindStringSubmatch(output.String())
+	Until(t, "the node serves", func() bool {
+		found = address.FindStringSubmatch(output())
 		return found != nil
 	})
 	return found[1]
@@ -48,19 +45,10 @@ type Cluster struct {
 func Start(t testing.TB, count int, tenant string) *Cluster {
 	t.Helper()
 	ports := freePorts(t, 2*count)
-	peers := ports[count:]
-	cluster := &Cluster{Endpoints: ports[:count]}
-	output := &log{}
+	cluster, peers := &Cluster{Endpoints: ports[:count]}, ports[count:]
 	for i := range count {
-		cluster.nodes = append(cluster.nodes, start(t, output, "server",
-			"--data-dir", filepath.Join(t.TempDir(), "data"), "--client-listen", ports[i], "--peer-listen", peers[i],
-			"--bootstrap-expect", fmt.Sprint(count), "--join", strings.Join(peers, ",")))
+		cluster.nodes = append(cluster.nodes, serve(t, ports[i], peers[i], peers))
 	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(output.String())
-		}
-	})
 	for _, endpoint := range cluster.Endpoints {
 		Until(t, endpoint+" serves", func() bool {
 			response, err := http.Get("http://" + endpoint + "/readyz")
@@ -84,14 +72,7 @@ func Start(t testing.TB, count int, tenant string) *Cluster {
 func Secured(t testing.TB, config string) string {
 	t.Helper()
 	ports := freePorts(t, 2)
-	output := &log{}
-	start(t, output, "server", "--config", config, "--data-dir", filepath.Join(t.TempDir(), "data"),
-		"--client-listen", ports[0], "--peer-listen", ports[1], "--bootstrap-expect", "1", "--join", ports[1])
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(output.String())
-		}
-	})
+	serve(t, ports[0], ports[1], ports[1:], "--config", config)
 	return ports[0]
 }
 
@@ -123,14 +104,24 @@ func Until(t testing.TB, event string, happened func() bool) {
 	}
 }
 
-// start starts a process that ends with the test, however that ends.
-func start(t testing.TB, output *log, arguments ...string) *exec.Cmd {
+// serve starts one member of a cluster.
+func serve(t testing.TB, client, peer string, peers []string, more ...string) *exec.Cmd {
+	t.Helper()
+	command, _ := start(t, append([]string{
+		"server", "--data-dir", filepath.Join(t.TempDir(), "data"), "--client-listen", client, "--peer-listen", peer,
+		"--bootstrap-expect", fmt.Sprint(len(peers)), "--join", strings.Join(peers, ","),
+	}, more...)...)
+	return command
+}
+
+// start starts a process that ends with the test, however that ends. If the test fails, it shows what the process has printed.
+func start(t testing.TB, arguments ...string) (command *exec.Cmd, output func() string) {
 	t.Helper()
 	binary := os.Getenv("JETON")
 	if binary == "" {
 		t.Skip("set JETON to the jeton binary")
 	}
-	command := exec.Command(binary, arguments...)
+	command = exec.Command(binary, arguments...)
 	// What configures the test must not configure the node.
 	for _, variable := range os.Environ() {
 		if !strings.HasPrefix(variable, "JETON") {
@@ -138,7 +129,16 @@ func start(t testing.TB, output *log, arguments ...string) *exec.Cmd {
 		}
 	}
 	command.Env = append(command.Env, "JETON_ENDS_WITH_STDIN=1")
-	command.Stdout, command.Stderr = output, output
+	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = log.Close() }()
+	command.Stdout, command.Stderr = log, log
+	output = func() string {
+		text, _ := os.ReadFile(log.Name())
+		return string(text)
+	}
 	input, err := command.StdinPipe()
 	if err == nil {
 		err = command.Start()
@@ -149,27 +149,11 @@ func start(t testing.TB, output *log, arguments ...string) *exec.Cmd {
 	t.Cleanup(func() {
 		_ = input.Close()
 		_ = command.Process.Kill()
-		_ = command.Wait()
+		if _ = command.Wait(); t.Failed() {
+			t.Log(output())
+		}
 	})
-	return command
-}
-
-// log is what processes print.
-type log struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (l *log) Write(text []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(text)
-}
-
-func (l *log) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
+	return command, output
 }
 
 // freePorts returns loopback addresses below the ports of outgoing connections, which could take them meanwhile.
@@ -192,14 +176,8 @@ func ask(endpoint, method string, question, answer any) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+endpoint+"/admin/v1/"+method, bytes.NewReader(body))
-	if err != nil {
-		return err
-	}
-	request.Header.Set("Content-Type", "application/json")
-	response, err := http.DefaultClient.Do(request)
+	client := http.Client{Timeout: 2 * time.Second}
+	response, err := client.Post("http://"+endpoint+"/admin/v1/"+method, "application/json", bytes.NewReader(body))
 	if err != nil {
 		return err
 	}

@@ -1,146 +1,117 @@
-// Command driver lets conformance/run of the repository perform its stories with this client.
+// Command driver lets conformance/run of the repository perform its stories with this client. It checks no argument, so that
+// the stories test the client's own checks.
 package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"log"
 	"os"
-	"strings"
+	"os/signal"
 	"sync"
+	"syscall"
 	"time"
 
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
-type question struct {
-	ID            int
-	Tenant, Do    string
-	Subject       string
-	Client        string
-	Token         jeton.Token
-	Family        jeton.FamilyID
-	Grace         *int64 `json:"grace_ms"`
-	Lifetime      int64  `json:"lifetime_ms"`
-	Kind, Key     string
-	Value         string
-	Preconditions map[string]string
-	IndexKey      string   `json:"index_key"`
-	IndexKeys     []string `json:"index_keys"`
-}
+// response has the fields of a response. The verbs return nil for a question that is not theirs.
+type response map[string]any
 
-type reply struct {
-	ID         int      `json:"id"`
-	Outcome    string   `json:"outcome"`
-	Token      string   `json:"token,omitempty"`
-	Family     string   `json:"family,omitempty"`
-	Position   uint64   `json:"position,omitempty"`
-	ExpiresAt  int64    `json:"expires_at_ms,omitempty"`
-	Generation uint64   `json:"generation"`
-	Value      string   `json:"value,omitempty"`
-	Values     []string `json:"values"`
-}
+type verbs func(context.Context, *jeton.Tenant, question) (response, error)
+
+const firstClient = "first"
+
+var (
+	// handles has the clients, leases, views, watches and vaults, by their names.
+	handles sync.Map
+	// running has the function that cancels a question, by its id.
+	running sync.Map
+	writing sync.Mutex
+)
 
 func main() {
 	client, err := jeton.New(jeton.Config{
-		Endpoints: strings.Split(os.Getenv("JETON_ENDPOINTS"), ","), Timeout: 30 * time.Second, OnlyEndpoints: true,
-		// Only the death of a node moves the client to another one.
-		AttemptTimeout: time.Minute, KeepAlive: time.Minute, PreferLeader: jeton.Never,
+		Endpoints: []string{os.Getenv("JETON_ENDPOINTS")}, Timeout: 30 * time.Second, OnlyEndpoints: true,
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
+	handles.Store(firstClient, client)
+	// As the manual tells applications to.
 	defer client.Close()
-	var writing sync.Mutex
-	var answering sync.WaitGroup
-	defer answering.Wait()
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		var asked question
-		if err := json.Unmarshal(lines.Bytes(), &asked); err != nil {
-			log.Fatal(err)
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	defer stop()
+	go func() {
+		defer stop()
+		lines := bufio.NewScanner(os.Stdin)
+		for lines.Buffer(nil, 1<<24); lines.Scan(); {
+			begin(ctx, lines.Bytes())
 		}
-		answering.Go(func() {
-			answer, err := answer(context.Background(), client.Tenant(asked.Tenant), asked)
-			if refusal, ok := errors.AsType[*jeton.Refusal](err); ok {
-				answer = reply{Outcome: string(refusal.Code), Position: refusal.Position}
-				if errors.Is(err, jeton.ErrSuperseded) {
-					answer.Outcome = "superseded"
-				}
-			} else if err != nil {
-				log.Print(err)
-				answer = reply{Outcome: err.Error()}
-			}
-			answer.ID = asked.ID
-			writing.Lock()
-			defer writing.Unlock()
-			_ = json.NewEncoder(os.Stdout).Encode(answer)
-		})
-	}
+	}()
+	<-ctx.Done()
 }
 
-func answer(ctx context.Context, tenant *jeton.Tenant, asked question) (reply, error) {
-	key := jeton.Key(asked.Key)
-	shown := map[string]jeton.Digest{}
-	for name, value := range asked.Preconditions {
-		shown[name] = jeton.Key(value)
+// begin starts the call that a line asks for.
+func begin(ctx context.Context, line []byte) {
+	var asked question
+	// JSON that doesn't fit the types of the fields is what no Go program can pass.
+	if err := json.Unmarshal(line, &asked); err != nil || asked.Misspelt != nil {
+		var only struct{ ID int }
+		_ = json.Unmarshal(line, &only)
+		respond(only.ID, response{"outcome": "untypable"})
+		return
 	}
-	lifetime := time.Duration(asked.Lifetime) * time.Millisecond
-	switch asked.Do {
-	case "issue":
-		family := jeton.NewFamily{Subject: asked.Subject, Client: asked.Client, Lifetime: lifetime}
-		if asked.Grace != nil {
-			family.Grace = new(time.Duration(*asked.Grace) * time.Millisecond)
-		}
-		issued, err := tenant.CreateFamily(ctx, family)
-		return replyOf("issued", issued), err
-	case "refresh":
-		issued, err := tenant.Refresh(ctx, asked.Token, jeton.Presenter{Client: asked.Client})
-		if issued.Replayed {
-			return replyOf("replayed", issued), err
-		}
-		return replyOf("rotated", issued), err
-	case "validate":
-		_, err := tenant.Validate(ctx, asked.Token, "")
-		return reply{Outcome: "active"}, err
-	case "family":
-		family, err := tenant.GetFamily(ctx, asked.Family)
-		return reply{Outcome: "found", Generation: family.Generation}, err
-	case "revoke":
-		revoked, err := tenant.RevokeFamily(ctx, asked.Family, "")
-		return reply{Outcome: "revoked", Position: revoked.Position}, err
-	case "put":
-		record := jeton.NewRecord{
-			Kind: asked.Kind, Key: key, Value: []byte(asked.Value), Lifetime: lifetime, Preconditions: shown,
-		}
-		for _, index := range asked.IndexKeys {
-			record.IndexKeys = append(record.IndexKeys, jeton.Key(index))
-		}
-		_, err := tenant.PutRecord(ctx, record)
-		return reply{Outcome: "put"}, err
-	case "consume":
-		consumed, err := tenant.Consume(ctx, jeton.Consumption{Kind: asked.Kind, Key: key, Preconditions: shown})
-		return reply{Outcome: "first", Value: string(consumed.Value)}, err
-	case "find":
-		found := reply{Outcome: "found", Values: []string{}}
-		for record, err := range tenant.FindRecords(ctx, asked.Kind, jeton.Key(asked.IndexKey)) {
-			if err != nil {
-				return found, err
-			}
-			found.Values = append(found.Values, string(record.Value))
-		}
-		return found, nil
-	case "delete_all":
-		_, err := tenant.DeleteRecords(ctx, asked.Kind, jeton.Key(asked.IndexKey))
-		return reply{Outcome: "deleted"}, err
-	}
-	return reply{Outcome: "unsupported"}, nil
+	ctx, cancel := context.WithCancel(ctx)
+	running.Store(asked.ID, cancel)
+	go func() {
+		defer running.Delete(asked.ID)
+		defer cancel()
+		respond(asked.ID, responseTo(ctx, asked))
+	}()
 }
 
-func replyOf(outcome string, issued jeton.IssuedToken) reply {
-	return reply{
-		Outcome: outcome, Token: string(issued.Token), Family: issued.Family.String(), Position: issued.Position,
-		ExpiresAt: issued.ExpiresAt.UnixMilli(),
-	}
+func respond(id int, it response) {
+	it["id"] = id
+	writing.Lock()
+	defer writing.Unlock()
+	_ = json.NewEncoder(os.Stdout).Encode(it)
 }
+
+func responseTo(ctx context.Context, asked question) response {
+	if asked.Timeout != 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, asked.Timeout.duration())
+		defer cancel()
+	}
+	tenant := asked.client().Tenant(asked.Tenant)
+	if asked.Strict {
+		tenant = tenant.Strict()
+	}
+	for _, group := range []verbs{ofTokens, ofSessions, ofRecords, ofRevocations, ofLocks, ofViews, ofVaults, ofClients} {
+		it, err := group(ctx, tenant, asked)
+		if refusal, ok := errors.AsType[*jeton.Refusal](err); ok {
+			return response{"outcome": refusal.Code}
+		}
+		if failed, ok := errors.AsType[*jeton.Error](err); ok {
+			return response{"outcome": "error", "reason": failed.Code, "outcome_known": failed.OutcomeKnown, "why": err.Error()}
+		}
+		if err != nil {
+			return response{"outcome": "error", "why": err.Error()}
+		}
+		if it != nil {
+			return it
+		}
+	}
+	return response{"outcome": "unsupported"}
+}
+
+func handle[T any](name string) T {
+	it, _ := handles.Load(name)
+	return it.(T)
+}
+
+func (q question) client() *jeton.Client { return handle[*jeton.Client](cmp.Or(q.Via, firstClient)) }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/bufbuild/protocompile"
@@ -48,10 +49,8 @@ func generate(source, target string) error {
 	var packages []string
 	var add func(file protoreflect.FileDescriptor)
 	add = func(file protoreflect.FileDescriptor) {
-		for _, known := range request.FileToGenerate {
-			if known == file.Path() {
-				return
-			}
+		if slices.Contains(request.FileToGenerate, file.Path()) {
+			return
 		}
 		// A file comes after those that it imports.
 		for i := range file.Imports().Len() {

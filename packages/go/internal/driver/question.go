@@ -1,0 +1,100 @@
+package main
+
+import (
+	"encoding/json"
+	"time"
+
+	jeton "github.com/jeton-store/jeton/packages/go"
+)
+
+// question has the fields of all questions. A null becomes the zero value, as in a careless program.
+type question struct {
+	ID, Of                      int
+	Do, Tenant, Via, As, Handle string
+	Strict                      bool
+	Timeout                     milliseconds `json:"timeout_ms"`
+	Misspelt                    map[string]any
+
+	Subject, Client, Device, Session named
+	Token                            jeton.Token
+	Family                           jeton.FamilyID
+	Grace                            *milliseconds `json:"grace_ms"`
+	Lifetime                         milliseconds  `json:"lifetime_ms"`
+	AuthenticatedAt                  uint64        `json:"authenticated_at"`
+	Version, Position                uint64
+	Attributes                       map[string]string
+	JTI, Event, Details              string
+	Claims                           claims
+
+	record
+	Guesser, Issuer string
+	Preconditions   map[string]string
+	IndexKey        string   `json:"index_key"`
+	IndexKeys       []string `json:"index_keys"`
+	Roots           jeton.Roots
+	ExpiresAt       int64 `json:"expires_at_ms"`
+	Before          int64 `json:"before_ms"`
+	Puts            []record
+	Absent          *record
+
+	Endpoints, Reach           string
+	Lock, Secret, Result, Work string
+	TTL                        milliseconds `json:"ttl_ms"`
+	Wait                       milliseconds `json:"wait_ms"`
+	WorkTime                   milliseconds `json:"work_ms"`
+
+	tokens
+	Secrets        []string
+	Name, Upstream string
+	Refused        bool
+}
+
+type milliseconds int64
+
+func (m milliseconds) duration() time.Duration { return time.Duration(m) * time.Millisecond }
+
+// named is a text that knows whether the question has it, even as null.
+type named struct {
+	text    string
+	isNamed bool
+}
+
+func (n *named) UnmarshalJSON(text []byte) error {
+	n.isNamed = true
+	return json.Unmarshal(text, &n.text)
+}
+
+type record struct{ Kind, Key, Value string }
+
+type claims struct {
+	Subject, Client, JTI, Device, Session string
+	Family                                jeton.FamilyID
+	Position                              uint64
+	IssuedAt                              *int64 `json:"issued_at_ms"`
+}
+
+func (c claims) claims() jeton.Claims {
+	it := jeton.Claims{
+		ID: c.JTI, Subject: c.Subject, Client: c.Client, Device: c.Device, Session: c.Session, Family: c.Family,
+		Position: c.Position,
+	}
+	if c.IssuedAt != nil {
+		it.IssuedAt = time.UnixMilli(*c.IssuedAt)
+	}
+	return it
+}
+
+// tokens are those of another server.
+type tokens struct {
+	AccessToken  string `json:"access_token"`
+	RefreshToken string `json:"refresh_token"`
+	ExpiresIn    *int64 `json:"expires_in"`
+}
+
+func (t tokens) grant(roots jeton.Roots) jeton.Grant {
+	grant := jeton.Grant{AccessToken: t.AccessToken, RefreshToken: t.RefreshToken, Roots: roots}
+	if t.ExpiresIn != nil {
+		grant.ExpiresAt = time.Now().Add(time.Duration(*t.ExpiresIn) * time.Second)
+	}
+	return grant
+}

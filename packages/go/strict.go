@@ -1,0 +1,28 @@
+package jeton
+
+import (
+	"log/slog"
+	"sync"
+)
+
+// Strict returns the same tenant in its strict form, which new programs should use. It turns three mistakes of your server
+// into an [*Error]. A tenant that is not strict logs one warning for each of them:
+//
+//   - [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest] are no [*Refusal], which a server would blame on its user.
+//   - A [FamilyFilter] needs Subject or AnySubject, so that an empty subject doesn't list all users.
+//   - [Flight.Secret] needs 16 bytes.
+func (t *Tenant) Strict() *Tenant {
+	return &Tenant{client: t.client, name: t.name, strict: true}
+}
+
+var warnedOfRefusal, warnedOfFilter, warnedOfSecret sync.Once
+
+// rejects returns whether a mistake is an error on this tenant. If it isn't, the process gets one warning.
+func (t *Tenant) rejects(warned *sync.Once, mistake error) bool {
+	if !t.strict {
+		warned.Do(func() {
+			slog.Warn("jeton: this is an error only on a strict tenant: call Strict() on it", "tenant", t.name, "cause", mistake)
+		})
+	}
+	return t.strict
+}
