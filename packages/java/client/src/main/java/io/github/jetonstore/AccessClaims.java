@@ -2,6 +2,7 @@ package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
 import java.time.Instant;
+import java.util.Arrays;
 import java.util.Locale;
 import java.util.Optional;
 import java.util.OptionalLong;
@@ -29,7 +30,15 @@ public record AccessClaims(
     OptionalLong position,
     Optional<Instant> issuedAt) {
 
+  /** Rejects an unusable claim, which no revocation would match. */
   public AccessClaims {
+    if (Arrays.asList(id, subject, client, device, session, familyId, position, issuedAt)
+        .contains(null)) {
+      throw new IllegalArgumentException("a claim is null: a claim that a token lacks is empty");
+    }
+    if (position.orElse(0) < 0 || !familyId.matches("(\\p{XDigit}{32})?")) {
+      throw new IllegalArgumentException("the claims have a negative position, or no family's id");
+    }
     familyId = familyId.toLowerCase(Locale.ROOT);
   }
 
@@ -68,7 +77,14 @@ public record AccessClaims(
   /** With its {@code iat}. */
   public AccessClaims withIssuedAt(Instant issuedAt) {
     return new AccessClaims(
-        id, subject, client, device, session, familyId, position, Optional.of(issuedAt));
+        id,
+        subject,
+        client,
+        device,
+        session,
+        familyId,
+        position,
+        Optional.of(JsonObject.given("issuedAt", issuedAt)));
   }
 
   JsonObject json() {

@@ -35,8 +35,14 @@ public final class AccessTokens {
   public Answer<RevocationResult> revoke(String id, String client, Instant expiresAt) {
     JsonObject request =
         new JsonObject().put("jti", id).put("client", client).put("expiresAtUnixMs", expiresAt);
-    return Step.answer(
-        scope.change("RevocationService/RevokeAccessToken", request), RevocationResult::of);
+    return scope.change("RevocationService/RevokeAccessToken", request, RevocationResult::of);
+  }
+
+  /** Gives a token that you are about to issue its place in a status list, until it expires. */
+  public Answer<StatusPlace> track(AccessClaims claims, Instant expiresAt) {
+    JsonObject request =
+        new JsonObject().put("claims", claims.json()).put("expiresAtUnixMs", expiresAt);
+    return scope.change("RevocationService/TrackAccessToken", request, StatusPlace::of);
   }
 
   private static Access access(JsonObject json) {

@@ -4,7 +4,6 @@ import io.github.jetonstore.json.JsonObject;
 import java.net.URI;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.RejectedExecutionException;
@@ -21,7 +20,7 @@ final class Caller implements AutoCloseable {
   static final Duration TIMEOUT_MAX = Duration.ofMinutes(10);
 
   private final Nodes nodes;
-  private final Duration timeout;
+  private final Refreshes refreshes = new Refreshes();
   private final long attemptMs;
   private final Semaphore free = new Semaphore(CALLS_MAX, true);
   private final ExecutorService background =
@@ -33,9 +32,8 @@ final class Caller implements AutoCloseable {
           });
   private volatile boolean closed;
 
-  Caller(Nodes nodes, Duration timeout, Duration attemptTimeout) {
+  Caller(Nodes nodes, Duration attemptTimeout) {
     this.nodes = nodes;
-    this.timeout = timeout;
     this.attemptMs = attemptTimeout.toMillis();
   }
 
@@ -49,22 +47,24 @@ final class Caller implements AutoCloseable {
   record Call(
       String path, boolean isRead, long timeoutMs, long waitMs, LongFunction<byte[]> body) {}
 
+  /** Returns a time that a user has given for calls, if it is usable. */
+  static Duration checked(String name, Duration duration) {
+    if (duration == null || duration.toMillis() < 1 || duration.compareTo(TIMEOUT_MAX) > 0) {
+      throw new IllegalArgumentException(name + " is " + duration + ": give 1 ms to 10 min");
+    }
+    return duration;
+  }
+
   Nodes nodes() {
     return nodes;
   }
 
-  /** How long a call may take that names no time. */
-  Duration timeout() {
-    return timeout;
+  Refreshes refreshes() {
+    return refreshes;
   }
 
   boolean isClosed() {
     return closed;
-  }
-
-  /** Threads of their own for tasks, which don't keep the process alive. */
-  Executor background() {
-    return background;
   }
 
   /** Runs a task in the background, unless the client is closed. */
@@ -118,7 +118,7 @@ final class Caller implements AutoCloseable {
       }
       URI node = nodes.current();
       // A short call still leaves time for a second node.
-      long firstMs = Math.min(attemptMs, call.timeoutMs() / 2) + call.waitMs();
+      long firstMs = Math.min(attemptMs, call.timeoutMs() * 3 / 5) + call.waitMs();
       long ms = Math.max(1, Math.min(retry.begin(firstMs), deadline - MonotonicClock.now()));
       byte[] body = call.body().apply(MonotonicClock.now() - firstAt);
       Reply reply;
@@ -131,21 +131,17 @@ final class Caller implements AutoCloseable {
       if (reply instanceof Reply.Answered answered) {
         return answered.answer();
       }
-      URI leader = null;
-      boolean elsewhere = true;
-      if (reply instanceof Reply.Failed failure) {
-        if (failure.status() == 401 && nodes.renewCredentials()) {
-          continue;
-        }
-        leader = failure.leader().isEmpty() ? null : nodes.endpoint(failure.leader());
-        // A limit is the same everywhere.
-        elsewhere = failure.status() >= 502;
+      Reply.Failed failure = (Reply.Failed) reply;
+      if (failure.status() == 401 && nodes.renewCredentials()) {
+        continue;
       }
-      if (elsewhere) {
+      URI leader = nodes.endpoint(failure.leader());
+      // Any other failure, such as a limit, is the same everywhere.
+      if (failure.status() >= 502 && !closed) {
         // Also after the last attempt: the next call would find the same silence.
-        nodes.leave(node, leader);
+        nodes.leave(node, leader, failure.message());
       }
-      long pauseMs = retry.pause(reply, leader != null, deadline - MonotonicClock.now());
+      long pauseMs = retry.pause(failure, leader != null, deadline - MonotonicClock.now());
       if (pauseMs > 0) {
         Thread.sleep(pauseMs);
       }
@@ -154,6 +150,7 @@ final class Caller implements AutoCloseable {
 
   @Override
   public void close() {
+    refreshes.close();
     closed = true;
     nodes.close();
     background.shutdownNow();

@@ -2,6 +2,7 @@ package io.github.jetonstore;
 
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -38,6 +39,11 @@ final class Credentials {
   /** What encrypts new connections; null: nothing. */
   SSLContext context() {
     return tls.get();
+  }
+
+  /** Whether they may be sent to a node: a key passes no network unencrypted. */
+  boolean maySendTo(URI node) {
+    return apiKey().isEmpty() || Endpoint.isSecure(node.toString()) || Endpoint.isLocal(node);
   }
 
   synchronized Optional<String> apiKey() {

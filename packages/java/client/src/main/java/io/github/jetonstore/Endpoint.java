@@ -1,6 +1,8 @@
 package io.github.jetonstore;
 
+import java.net.InetAddress;
 import java.net.URI;
+import java.net.UnknownHostException;
 import java.util.Locale;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
@@ -38,7 +40,24 @@ final class Endpoint {
 
   /** Whether an address is on this machine: there a key passes no network. */
   static boolean isLocal(URI endpoint) {
-    String host = endpoint.getHost();
-    return host.equals("localhost") || host.equals("[::1]") || host.matches("127(\\.[0-9]+){3}");
+    return endpoint.getAuthority().matches("(localhost|\\[::1\\]|127(\\.[0-9]+){3}):[0-9]+");
+  }
+
+  /**
+   * The endpoint as the JDK's HTTP client accepts it. That rejects names such as Docker Compose's
+   * {@code auth_jeton_1}, so it gets their present IP address.
+   */
+  static URI resolved(URI endpoint) throws UnknownHostException {
+    if (endpoint.getHost() != null) {
+      return endpoint;
+    }
+    if (isSecure(endpoint.toString())) {
+      // A check of the IP address instead would trust whatever the name server reports.
+      throw new UnknownHostException(
+          "Java checks no certificate for a host with an underscore: use an alias");
+    }
+    String[] hostAndPort = endpoint.getAuthority().split(":");
+    String ip = InetAddress.getByName(hostAndPort[0]).getHostAddress();
+    return of((ip.contains(":") ? "[" + ip + "]" : ip) + ":" + hostAndPort[1], false);
   }
 }

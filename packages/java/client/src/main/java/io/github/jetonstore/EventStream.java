@@ -3,6 +3,7 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import io.github.jetonstore.sealing.Hashes;
 import java.net.URI;
+import java.net.http.HttpRequest;
 import java.net.http.HttpResponse.BodySubscribers;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
@@ -22,16 +23,19 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
   private final CompletableFuture<?> sent;
   private volatile Flow.Subscription subscription;
   private volatile int status;
+  private volatile String trouble = "it is silent";
 
-  EventStream(Nodes nodes, URI uri) {
+  EventStream(Nodes nodes, URI node, String path) {
     sent =
-        nodes.stream(
-            uri,
+        nodes.send(
+            node,
+            path,
+            HttpRequest.newBuilder().header("Accept", "text/event-stream"),
             response -> {
               status = response.statusCode();
               return BodySubscribers.fromLineSubscriber(this);
             });
-    sent.whenComplete((response, error) -> lines.add(END));
+    sent.whenComplete((response, error) -> end(error));
   }
 
   /** An event. Its id is empty if it has none. */
@@ -74,11 +78,22 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
     }
   }
 
-  private static Event event(String name, String id, String data) {
+  /** Why {@link #next} has returned null. */
+  String trouble() {
+    return trouble;
+  }
+
+  private void end(Throwable error) {
+    trouble = error == null ? "it has ended, with HTTP status " + status : error.toString();
+    lines.add(END);
+  }
+
+  private Event event(String name, String id, String data) {
     try {
       return new Event(name, id, JsonObject.read(Hashes.utf8(data)));
     } catch (IllegalArgumentException e) {
       // No node has said this, but a proxy on the way: the stream is of no use.
+      trouble = "it has no events, but HTTP status " + status;
       return null;
     }
   }
@@ -101,11 +116,11 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
 
   @Override
   public void onError(Throwable error) {
-    lines.add(END);
+    end(error);
   }
 
   @Override
   public void onComplete() {
-    lines.add(END);
+    end(null);
   }
 }

@@ -3,7 +3,10 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import java.util.Map;
 
-/** Selects families. All given criteria must match, and one of the first five must be given. */
+/**
+ * Selects families. All given criteria must match, and one of the first five must be given. None
+ * may be empty.
+ */
 public final class FamilyFilter {
   private final JsonObject json = new JsonObject();
 
@@ -12,31 +15,31 @@ public final class FamilyFilter {
 
   /** The user. */
   public FamilyFilter subject(String subject) {
-    json.put("subject", subject);
+    json.putCriterion("subject", subject);
     return this;
   }
 
   /** The client. */
   public FamilyFilter client(String client) {
-    json.put("client", client);
+    json.putCriterion("client", client);
     return this;
   }
 
   /** The device. */
   public FamilyFilter device(String device) {
-    json.put("device", device);
+    json.putCriterion("device", device);
     return this;
   }
 
   /** The session. */
   public FamilyFilter session(String session) {
-    json.put("session", session);
+    json.putCriterion("session", session);
     return this;
   }
 
   /** The grant. */
   public FamilyFilter grant(String grant) {
-    json.put("grant", grant);
+    json.putCriterion("grant", grant);
     return this;
   }
 

@@ -1,14 +1,15 @@
 package io.github.jetonstore;
 
+import io.github.jetonstore.json.JsonObject;
 import java.time.Duration;
 
 /** Work that one caller does for all, under a lock. */
 public final class Flight {
-  private final String lock;
-  private final byte[] secret;
-  private Duration ttl = Duration.ofSeconds(15);
-  private Duration keep = Duration.ofSeconds(30);
-  private long after;
+  final String lock;
+  final byte[] secret;
+  Duration ttl = Duration.ofSeconds(15);
+  Duration keep = Duration.ofSeconds(30);
+  long after;
 
   /**
    * Work under this lock.
@@ -17,7 +18,7 @@ public final class Flight {
    */
   public Flight(String lock, byte[] secret) {
     this.lock = lock;
-    this.secret = secret.clone();
+    this.secret = JsonObject.given("secret", secret).clone();
   }
 
   /** How long the others wait for a process that died at it. Default: 15 s. */
@@ -36,26 +37,6 @@ public final class Flight {
   public Flight after(long fence) {
     this.after = fence;
     return this;
-  }
-
-  String lock() {
-    return lock;
-  }
-
-  byte[] secret() {
-    return secret;
-  }
-
-  Duration ttl() {
-    return ttl;
-  }
-
-  Duration keep() {
-    return keep;
-  }
-
-  long after() {
-    return after;
   }
 
   /**

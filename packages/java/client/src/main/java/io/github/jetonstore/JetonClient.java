@@ -15,16 +15,18 @@ import javax.net.ssl.SSLContext;
  *
  * <pre>{@code
  * try (JetonClient client = JetonClient.connect("127.0.0.1:7401")) {
- *   Tenant tenant = client.tenant("default");
+ *   Tenant tenant = client.tenant("default").strict();
  *   RefreshToken first = tenant.tokens().issue(new NewFamily("alice", "web")).orElseThrow().token();
  * }
  * }</pre>
  */
 public final class JetonClient implements AutoCloseable {
   private final Caller caller;
+  private final Duration timeout;
 
-  private JetonClient(Caller caller) {
+  private JetonClient(Caller caller, Duration timeout) {
     this.caller = caller;
+    this.timeout = timeout;
   }
 
   /**
@@ -39,12 +41,16 @@ public final class JetonClient implements AutoCloseable {
     return new Builder(endpoints);
   }
 
-  /** The operations of one tenant. */
+  /** The operations of one tenant. New programs use its {@link Tenant#strict} form. */
   public Tenant tenant(String name) {
-    return new Tenant(new Scope(caller, Objects.requireNonNull(name, "name")));
+    Objects.requireNonNull(name, "name");
+    return new Tenant(new Scope(caller, name, false, timeout, null, null));
   }
 
-  /** Ends all calls and watches of this client. Locks that it still holds end by themselves. */
+  /**
+   * Waits until its vaults have stored the refreshes that they have begun, and then ends all calls
+   * and watches. Locks that it still holds end by themselves.
+   */
   @Override
   public void close() {
     caller.close();
@@ -57,6 +63,7 @@ public final class JetonClient implements AutoCloseable {
     private Duration connectTimeout = Duration.ofSeconds(1);
     private Duration attemptTimeout = Duration.ofSeconds(3);
     private boolean preferLeader = true;
+    private boolean onlyEndpoints;
     private Tls tls;
     private SSLContext context;
     private String apiKey;
@@ -73,19 +80,19 @@ public final class JetonClient implements AutoCloseable {
 
     /** How long a call may take, with all retries: at most 10 minutes. Default: 5 s. */
     public Builder timeout(Duration timeout) {
-      this.timeout = checked("timeout", timeout);
+      this.timeout = Caller.checked("timeout", timeout);
       return this;
     }
 
     /** How long a node may take to accept a connection. Default: 1 s. */
     public Builder connectTimeout(Duration connectTimeout) {
-      this.connectTimeout = checked("connectTimeout", connectTimeout);
+      this.connectTimeout = Caller.checked("connectTimeout", connectTimeout);
       return this;
     }
 
     /** How long the first attempt may take before another node is tried. Default: 3 s. */
     public Builder attemptTimeout(Duration attemptTimeout) {
-      this.attemptTimeout = checked("attemptTimeout", attemptTimeout);
+      this.attemptTimeout = Caller.checked("attemptTimeout", attemptTimeout);
       return this;
     }
 
@@ -95,6 +102,15 @@ public final class JetonClient implements AutoCloseable {
      */
     public Builder preferLeader(boolean preferLeader) {
       this.preferLeader = preferLeader;
+      return this;
+    }
+
+    /**
+     * Whether to use no other members than the endpoints, as behind address translation. Default:
+     * {@code false}.
+     */
+    public Builder onlyEndpoints(boolean onlyEndpoints) {
+      this.onlyEndpoints = onlyEndpoints;
       return this;
     }
 
@@ -138,23 +154,15 @@ public final class JetonClient implements AutoCloseable {
       boolean encrypted = tls != null || context != null;
       List<URI> nodes =
           endpoints.stream().map(text -> Endpoint.of(text, encrypted)).distinct().toList();
-      boolean hasKey = apiKey != null || apiKeyFile != null;
-      if (hasKey && !encrypted && !nodes.stream().allMatch(Endpoint::isLocal)) {
-        throw new IllegalArgumentException("the API key would be sent unencrypted: set tls, too");
-      }
       if (tls != null && context != null || apiKey != null && apiKeyFile != null) {
         throw new IllegalArgumentException("give one tls, and one API key or its file");
       }
       Credentials credentials = new Credentials(tls, context, apiKey, apiKeyFile);
-      return new JetonClient(
-          new Caller(
-              new Nodes(nodes, connectTimeout, preferLeader, credentials),
-              timeout,
-              attemptTimeout));
-    }
-
-    private static Duration checked(String name, Duration duration) {
-      return Scope.checked(name, duration);
+      if (!nodes.stream().allMatch(credentials::maySendTo)) {
+        throw new IllegalArgumentException("the API key would be sent unencrypted: set tls, too");
+      }
+      Nodes all = new Nodes(nodes, connectTimeout, preferLeader, onlyEndpoints, credentials);
+      return new JetonClient(new Caller(all, attemptTimeout), timeout);
     }
   }
 }

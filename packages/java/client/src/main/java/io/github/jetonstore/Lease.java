@@ -100,8 +100,7 @@ public final class Lease implements AutoCloseable {
       return false;
     }
     JsonObject request = new JsonObject().put("lease", name());
-    Answer<Done> answer =
-        Step.answer(scope.change("LockService/Release", request), json -> Done.DONE);
+    Answer<Done> answer = scope.change("LockService/Release", request, json -> Done.DONE);
     if (answer instanceof Answer.Refused<Done> no && no.refusal().code() != Refusal.Code.LOST) {
       throw new RefusedException(no.refusal());
     }

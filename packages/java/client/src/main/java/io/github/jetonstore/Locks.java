@@ -28,7 +28,7 @@ public final class Locks {
 
   /** Acquires a lock, or waits for it: first come, first served. */
   public Answer<Lease> acquire(NewLease wanted) {
-    long endsAt = MonotonicClock.now() + wanted.waiting().toMillis();
+    long endsAt = MonotonicClock.now() + wanted.wait.toMillis();
     while (true) {
       long sentAt = MonotonicClock.now();
       JsonObject response = ask(wanted, Duration.ofMillis(Math.max(0, endsAt - sentAt)));
@@ -46,7 +46,7 @@ public final class Locks {
       long now = MonotonicClock.now();
       boolean isOld = granted.flag("waited") || now - sentAt > ttlMs / OLD_PART;
       Lease lease =
-          new Lease(scope, wanted.lock(), wanted.holder(), fence, ttlMs, isOld ? now : sentAt);
+          new Lease(scope, wanted.lock, wanted.holder, fence, ttlMs, isOld ? now : sentAt);
       if (isOld && !renewed(lease)) {
         if (MonotonicClock.now() < endsAt) {
           continue;
@@ -73,9 +73,12 @@ public final class Locks {
    * next one tries. Callers wait as long as the tenant's timeout allows.
    */
   public <E extends Exception> Result singleFlight(Flight flight, Flight.Work<E> work) throws E {
+    if (flight.secret.length < Pepper.BYTES_MIN) {
+      scope.throwIfStrict(Pepper.tooShort(flight.secret));
+    }
     long deadline = MonotonicClock.now() + scope.timeout().toMillis();
     while (true) {
-      Answer<Lease> acquired = acquire(new NewLease(flight.lock()).ttl(flight.ttl()));
+      Answer<Lease> acquired = acquire(new NewLease(flight.lock).ttl(flight.ttl));
       if (acquired instanceof Answer.Accepted<Lease> granted) {
         try (Lease lease = granted.value()) {
           // Another flight may have landed between the question and the grant.
@@ -92,7 +95,7 @@ public final class Locks {
         return open(flight, seen);
       }
       if (seen.has("flying") || MonotonicClock.now() >= deadline) {
-        String message = "no caller was done with " + flight.lock() + " in time";
+        String message = "no caller was done with " + flight.lock + " in time";
         throw new JetonException("DEADLINE_EXCEEDED", message, true, true);
       }
     }
@@ -101,8 +104,8 @@ public final class Locks {
   /** Renews a lease. Returns whether it is not lost. */
   static boolean renew(Scope scope, JsonObject lease) {
     JsonObject request = new JsonObject().put("leases", List.of(lease));
-    return Step.answer(
-            scope.change("LockService/Renew", request), json -> json.texts("lost").isEmpty())
+    return scope
+        .change("LockService/Renew", request, json -> json.texts("lost").isEmpty())
         .orElseThrow();
   }
 
@@ -117,20 +120,20 @@ public final class Locks {
   }
 
   private JsonObject ask(NewLease wanted, Duration wait) {
-    byte[] id = RandomBytes.draw(16);
+    byte[] id = RandomBytes.draw(Scope.ID_BYTES);
     JsonObject request =
         new JsonObject()
-            .put("lock", wanted.lock())
-            .put("holder", wanted.holder())
-            .put("ttlMs", wanted.ttl())
+            .put("lock", wanted.lock)
+            .put("holder", wanted.holder)
+            .put("ttlMs", wanted.ttl)
             .put("waitMs", wait);
     try {
-      return scope.change("LockService/Acquire", request, wait, id);
+      return scope.withRequestId(id).change("LockService/Acquire", request, wait);
     } catch (JetonException e) {
       if (!e.outcomeKnown()) {
         // Nobody waits for it any more. Without this, its place or lease ends by itself.
-        JsonObject withdrawal = new JsonObject().put("lock", wanted.lock()).put("acquireId", id);
-        scope.caller().run(() -> scope.change("LockService/Withdraw", withdrawal));
+        JsonObject withdrawal = new JsonObject().put("lock", wanted.lock).put("acquireId", id);
+        scope.caller().run(() -> scope.change("LockService/Withdraw", withdrawal, Duration.ZERO));
       }
       throw e;
     }
@@ -146,12 +149,13 @@ public final class Locks {
         new JsonObject()
             .put("lease", lease.name())
             .put("sealedResult", sealed)
-            .put("ttlMs", flight.keep());
+            .put("ttlMs", flight.keep);
     try {
-      scope.withTimeout(PUBLISH).change("LockService/Publish", request);
+      scope.withTimeout(PUBLISH).change("LockService/Publish", request, Duration.ZERO);
     } catch (JetonException e) {
-      if (e.reason().equals("INVALID_REQUEST")) {
-        throw e;
+      if (e.reason().equals("INVALID_REQUEST") || e.reason().equals("TOO_LARGE")) {
+        throw new JetonException(
+            "INVALID_REQUEST", e.getMessage(), false, true, null, e.violations(), e);
       }
       // Only the others don't get it: they do the work again.
     }
@@ -161,8 +165,8 @@ public final class Locks {
   private JsonObject await(Flight flight, Duration wait) {
     JsonObject request =
         new JsonObject()
-            .put("lock", flight.lock())
-            .put("afterFence", flight.after())
+            .put("lock", flight.lock)
+            .put("afterFence", flight.after)
             .put("waitMs", wait);
     JsonObject response = scope.read("LockService/Await", request, wait);
     return Step.answer(response, json -> json).orElseThrow();
@@ -177,11 +181,11 @@ public final class Locks {
             .orElseThrow(
                 () ->
                     JetonException.unreadable(
-                        "the result of " + flight.lock() + " was sealed under another secret"));
+                        "the result of " + flight.lock + " was sealed under another secret"));
     return new Result(result, fence, true);
   }
 
   private Seal seal(Flight flight, long fence) {
-    return Seal.ofFlight(scope.tenant(), flight.lock(), fence, flight.secret());
+    return Seal.ofFlight(scope.tenant(), flight.lock, fence, flight.secret);
   }
 }

@@ -45,7 +45,12 @@ final class Marks {
       List<String> spared) {}
 
   /** Which names a cutoff gives. */
-  private record Names(boolean subject, boolean client, boolean device, boolean session) {}
+  private record Names(boolean subject, boolean client, boolean device, boolean session) {
+    static Names of(String subject, String client, String device, String session) {
+      return new Names(
+          !subject.isEmpty(), !client.isEmpty(), !device.isEmpty(), !session.isEmpty());
+    }
+  }
 
   /** Whether everything was understood. If not, any token may be revoked. */
   boolean isWhole() {
@@ -57,9 +62,7 @@ final class Marks {
   }
 
   void take(RevocationNotice notice) {
-    for (RevocationChange change : notice.changes()) {
-      take(notice, change);
-    }
+    notice.changes().forEach(change -> take(notice, change));
   }
 
   private void take(RevocationNotice notice, RevocationChange change) {
@@ -68,26 +71,21 @@ final class Marks {
     } else if (change instanceof RevocationChange.SessionEnded one) {
       put(notice, RevocationCause.SESSION, List.of("session", one.session()));
     } else if (change instanceof RevocationChange.Cutoff one) {
-      cutoffs.add(
-          new Names(
-              !one.subject().isEmpty(),
-              !one.client().isEmpty(),
-              !one.device().isEmpty(),
-              !one.session().isEmpty()));
+      cutoffs.add(Names.of(one.subject(), one.client(), one.device(), one.session()));
       List<String> spared =
           Stream.concat(
                   one.exceptFamilyIds().stream().map(id -> "family " + id),
                   one.exceptSessions().stream().map(id -> "session " + id))
               .toList();
-      put(
-          List.of("cutoff", one.subject(), one.client(), one.device(), one.session()),
+      Mark mark =
           new Mark(
               RevocationCause.CUTOFF,
               notice.position(),
               notice.at(),
               notice.until(),
               false,
-              spared));
+              spared);
+      put(List.of("cutoff", one.subject(), one.client(), one.device(), one.session()), mark);
     } else if (change instanceof RevocationChange.ReauthenticationRequired one) {
       put(notice, RevocationCause.REAUTHENTICATION, List.of("reauthentication", one.subject()));
     } else if (change instanceof RevocationChange.AccessTokenRevoked one) {
@@ -103,8 +101,7 @@ final class Marks {
 
   private void suspend(RevocationNotice notice, Suspendable what, boolean over) {
     // It lasts until it is taken back. Under a suspended family nothing new is made, and what was
-    // made
-    // before has expired by the notice's end.
+    // made before has expired by the notice's end.
     boolean lasts = !over && !(what instanceof Suspendable.OneFamily);
     put(
         List.of("suspended", what.toString()),
@@ -125,7 +122,7 @@ final class Marks {
     marks.merge(key, mark, (old, made) -> old.position() <= made.position() ? made : old);
   }
 
-  /** Forgets what concerns no token any more. */
+  /** Forgets what concerns no token any more, by the cluster's clock. */
   void forget(Instant now) {
     marks.values().removeIf(mark -> mark.until().filter(until -> !until.isAfter(now)).isPresent());
   }
@@ -168,10 +165,8 @@ final class Marks {
       String device = names.device() ? claims.device() : "";
       String session = names.session() ? claims.session() : "";
       // A claim that is missing matches nothing.
-      if (names.equals(
-          new Names(
-              !subject.isEmpty(), !client.isEmpty(), !device.isEmpty(), !session.isEmpty()))) {
-        get(List.of("cutoff", subject, client, device, session))
+      if (names.equals(Names.of(subject, client, device, session))) {
+        find("cutoff", subject, client, device, session)
             .filter(mark -> !mark.spared().contains("family " + claims.familyId()))
             .filter(mark -> !mark.spared().contains("session " + claims.session()))
             .ifPresent(found::add);
@@ -190,15 +185,11 @@ final class Marks {
   }
 
   private Optional<Mark> suspended(Suspendable what) {
-    return get(List.of("suspended", what.toString()));
+    return find("suspended", what.toString());
   }
 
   private Optional<Mark> find(String... key) {
-    return get(List.of(key));
-  }
-
-  private Optional<Mark> get(List<String> key) {
-    return Optional.ofNullable(marks.get(key)).filter(mark -> !mark.over());
+    return Optional.ofNullable(marks.get(List.of(key))).filter(mark -> !mark.over());
   }
 
   private static Access denied(Basis basis, Mark mark) {

@@ -5,10 +5,10 @@ import java.util.HexFormat;
 
 /** A lock to acquire. */
 public final class NewLease {
-  private final String lock;
-  private Duration wait = Duration.ZERO;
-  private Duration ttl = Duration.ofSeconds(15);
-  private String holder = HexFormat.of().formatHex(RandomBytes.draw(16));
+  final String lock;
+  Duration wait = Duration.ZERO;
+  Duration ttl = Duration.ofSeconds(15);
+  String holder = HexFormat.of().formatHex(RandomBytes.draw(16));
 
   /** The lock's name. */
   public NewLease(String lock) {
@@ -17,6 +17,9 @@ public final class NewLease {
 
   /** How long to wait while others hold it: at most 10 minutes. Default: not at all. */
   public NewLease waiting(Duration wait) {
+    if (wait.isNegative()) {
+      throw new IllegalArgumentException("the wait is " + wait + ": give 0 to 10 min");
+    }
     this.wait = wait;
     return this;
   }
@@ -31,21 +34,5 @@ public final class NewLease {
   public NewLease holder(String holder) {
     this.holder = holder;
     return this;
-  }
-
-  String lock() {
-    return lock;
-  }
-
-  Duration waiting() {
-    return wait;
-  }
-
-  Duration ttl() {
-    return ttl;
-  }
-
-  String holder() {
-    return holder;
   }
 }

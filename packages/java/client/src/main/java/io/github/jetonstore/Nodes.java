@@ -4,6 +4,7 @@ import io.github.jetonstore.json.JsonObject;
 import java.io.IOException;
 import java.net.ConnectException;
 import java.net.URI;
+import java.net.UnknownHostException;
 import java.net.http.HttpClient;
 import java.net.http.HttpConnectTimeoutException;
 import java.net.http.HttpRequest;
@@ -12,7 +13,12 @@ import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.channels.UnresolvedAddressException;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.Comparator;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
@@ -30,34 +36,42 @@ import javax.net.ssl.SSLHandshakeException;
  * The nodes that a client may use, and the connections to them.
  *
  * <p>One of them is current, and gets all calls. If it fails, the next one takes its place. Once a
- * second, a client that is in use asks who leads, and goes there if it knows the address: this
- * spares a step between nodes.
+ * second, a client that is in use asks for the cluster's status. It learns the members, which it
+ * uses if its endpoints fail. It also goes to the leader if that is an endpoint: this spares a step
+ * between nodes.
  */
 final class Nodes {
   /** How long an address that didn't answer is avoided. */
   private static final long AVOIDED_MS = 5_000;
 
   private static final long LOOK_EVERY_MS = 1_000;
+  private static final long LOOK_MS = 3_000;
 
   /** The node's own answer to a deadline is worth waiting for. */
   private static final long LAST_WORD_MS = 50;
 
   private final List<URI> endpoints;
-  private final long[] avoidedUntil;
+  private final Map<URI, Long> avoidedUntil = new HashMap<>();
   private final Duration connectTimeout;
   private final boolean preferLeader;
+  private final boolean onlyEndpoints;
   private final Credentials credentials;
   private final AtomicLong lookedAt = new AtomicLong(MonotonicClock.now() - LOOK_EVERY_MS);
   private final Set<CompletableFuture<?>> unanswered = ConcurrentHashMap.newKeySet();
   private volatile HttpClient http;
-  private URI current;
+  private volatile URI current;
+  private List<URI> members = List.of();
 
   Nodes(
-      List<URI> endpoints, Duration connectTimeout, boolean preferLeader, Credentials credentials) {
+      List<URI> endpoints,
+      Duration connectTimeout,
+      boolean preferLeader,
+      boolean onlyEndpoints,
+      Credentials credentials) {
     this.endpoints = endpoints;
-    this.avoidedUntil = new long[endpoints.size()];
     this.connectTimeout = connectTimeout;
     this.preferLeader = preferLeader && endpoints.size() > 1;
+    this.onlyEndpoints = onlyEndpoints;
     this.credentials = credentials;
     this.http = open();
     // Clients of one cluster spread over its nodes.
@@ -66,16 +80,7 @@ final class Nodes {
 
   /** The node to call now. */
   URI current() {
-    URI node = chosen();
-    long before = lookedAt.get();
-    long now = MonotonicClock.now();
-    if (preferLeader && now - before >= LOOK_EVERY_MS && lookedAt.compareAndSet(before, now)) {
-      findLeader(node);
-    }
-    return node;
-  }
-
-  private synchronized URI chosen() {
+    lookAround();
     return current;
   }
 
@@ -83,25 +88,26 @@ final class Nodes {
    * Replaces a node that failed, unless that has happened already: by the leader that it named, if
    * that is one of the endpoints, else by the next one.
    */
-  synchronized void leave(URI node, URI leader) {
-    if (!node.equals(current)) {
-      return;
-    }
+  synchronized void leave(URI node, URI leader, String cause) {
     long now = MonotonicClock.now();
-    int place = endpoints.indexOf(node);
-    avoidedUntil[place] = now + AVOIDED_MS;
-    if (leader != null && !leader.equals(node)) {
-      current = leader;
-      return;
+    avoidedUntil.values().removeIf(until -> until <= now);
+    if (avoidedUntil.putIfAbsent(node, now + AVOIDED_MS) == null) {
+      Log.warn("leaving the node " + node.getAuthority() + ": " + cause);
     }
-    current = endpoints.get((place + 1) % endpoints.size());
-    for (int step = 1; step < endpoints.size(); step++) {
-      int next = (place + step) % endpoints.size();
-      if (avoidedUntil[next] <= now) {
-        current = endpoints.get(next);
-        return;
-      }
+    if (node.equals(current)) {
+      current = leader == null || leader.equals(node) ? after(node) : leader;
     }
+  }
+
+  /** The next node in turn. Endpoints come first, since a member's address may be out of reach. */
+  private URI after(URI node) {
+    List<URI> turn = new ArrayList<>(endpoints);
+    members.stream().filter(member -> !endpoints.contains(member)).forEach(turn::add);
+    Collections.rotate(turn, -1 - turn.indexOf(node));
+    return turn.stream()
+        .filter(next -> !avoidedUntil.containsKey(next))
+        .min(Comparator.comparing(next -> !endpoints.contains(next)))
+        .orElse(turn.get(0));
   }
 
   /** The endpoint with this address; null if it is none. A failure could name any address. */
@@ -114,18 +120,14 @@ final class Nodes {
 
   /** Sends a call to a node, and waits so long for the answer. */
   Reply post(URI node, String path, byte[] body, long ms) throws InterruptedException {
-    HttpRequest.Builder request =
-        request(node.resolve(path))
-            .header("Content-Type", "application/json")
-            .header("Jeton-Deadline-Ms", Long.toString(ms))
-            .POST(BodyPublishers.ofByteArray(body));
+    HttpRequest.Builder request = posting(body, ms);
     CallerSpan.addTo(request);
     CompletableFuture<HttpResponse<byte[]>> sent =
-        send(request.build(), BodyHandlers.ofByteArray());
+        send(node, path, request, BodyHandlers.ofByteArray());
     try {
       return read(sent.get(ms + LAST_WORD_MS, TimeUnit.MILLISECONDS));
     } catch (TimeoutException e) {
-      return new Reply.Lost(node + " didn't answer in time", true);
+      return Reply.Failed.lost(node + " didn't answer in time", true);
     } catch (CancellationException e) {
       return lost(node, e);
     } catch (ExecutionException e) {
@@ -135,14 +137,23 @@ final class Nodes {
     }
   }
 
-  /** Opens a stream. It has a connection of its own. */
-  <T> CompletableFuture<HttpResponse<T>> stream(URI uri, HttpResponse.BodyHandler<T> body) {
-    return send(request(uri).header("Accept", "text/event-stream").build(), body);
+  private static HttpRequest.Builder posting(byte[] body, long ms) {
+    return HttpRequest.newBuilder()
+        .header("Content-Type", "application/json")
+        .header("Jeton-Deadline-Ms", Long.toString(ms))
+        .POST(BodyPublishers.ofByteArray(body));
   }
 
-  private <T> CompletableFuture<HttpResponse<T>> send(
-      HttpRequest request, HttpResponse.BodyHandler<T> body) {
-    CompletableFuture<HttpResponse<T>> sent = http.sendAsync(request, body);
+  /** Sends a request with the client's credentials. It has a connection to itself. */
+  <T> CompletableFuture<HttpResponse<T>> send(
+      URI node, String path, HttpRequest.Builder request, HttpResponse.BodyHandler<T> body) {
+    try {
+      request.uri(Endpoint.resolved(node).resolve(path));
+    } catch (UnknownHostException e) {
+      return CompletableFuture.failedFuture(e);
+    }
+    credentials.apiKey().ifPresent(key -> request.header("Authorization", "Bearer " + key));
+    CompletableFuture<HttpResponse<T>> sent = http.sendAsync(request.build(), body);
     unanswered.add(sent);
     sent.whenComplete((response, error) -> unanswered.remove(sent));
     return sent;
@@ -163,21 +174,14 @@ final class Nodes {
   }
 
   private HttpClient open() {
+    // Streams of HTTP/2 would share the fate of one connection, and nodes limit their number.
     HttpClient.Builder builder =
         HttpClient.newBuilder()
-            // Streams of HTTP/2 would share the fate of one connection, and nodes limit their
-            // number.
             .version(HttpClient.Version.HTTP_1_1)
             .connectTimeout(connectTimeout)
             .proxy(HttpClient.Builder.NO_PROXY);
     SSLContext context = credentials.context();
     return (context == null ? builder : builder.sslContext(context)).build();
-  }
-
-  private HttpRequest.Builder request(URI uri) {
-    HttpRequest.Builder request = HttpRequest.newBuilder(uri);
-    credentials.apiKey().ifPresent(key -> request.header("Authorization", "Bearer " + key));
-    return request;
   }
 
   private static Reply read(HttpResponse<byte[]> response) {
@@ -187,7 +191,7 @@ final class Nodes {
       return status == 200 ? new Reply.Answered(answer) : Reply.Failed.of(status, answer);
     } catch (IllegalArgumentException e) {
       // No node has said this, but a proxy on the way.
-      return new Reply.Lost("HTTP status " + status + " from " + response.uri(), true);
+      return Reply.Failed.lost("HTTP status " + status + " from " + response.uri(), true);
     }
   }
 
@@ -196,47 +200,52 @@ final class Nodes {
         cause instanceof ConnectException
             || cause instanceof HttpConnectTimeoutException
             || cause instanceof SSLHandshakeException
+            || cause instanceof UnknownHostException
             || cause instanceof UnresolvedAddressException;
     if (cause instanceof SSLException) {
       renewCredentials();
     }
     if (cause instanceof CancellationException) {
-      return new Reply.Lost("the client was closed", true);
+      return Reply.Failed.lost("the client was closed", true);
     }
     if (!(cause instanceof IOException) && !unsent) {
       throw new IllegalStateException("a request could not be sent", cause);
     }
     String message = cause.getMessage() == null ? "" : ": " + cause.getMessage();
-    return new Reply.Lost(node + ": " + cause.getClass().getSimpleName() + message, !unsent);
+    return Reply.Failed.lost(node + ": " + cause.getClass().getSimpleName() + message, !unsent);
   }
 
-  /** Makes the leader current, in the background. If it can't be found, nothing changes. */
-  private void findLeader(URI asked) {
-    HttpRequest request =
-        request(asked.resolve("/admin/v1/ClusterService/GetStatus"))
-            .header("Content-Type", "application/json")
-            .timeout(Duration.ofMillis(LOOK_EVERY_MS))
-            .POST(BodyPublishers.ofString("{}"))
-            .build();
-    http.sendAsync(request, BodyHandlers.ofByteArray())
-        .thenAccept(
-            response -> {
-              if (response.statusCode() != 200) {
-                return;
-              }
-              JsonObject status = JsonObject.read(response.body());
-              for (JsonObject member : status.objects("members")) {
-                if (member.number("nodeId") == status.number("leaderId")) {
-                  prefer(endpoint(member.text("clientAddress")), asked);
-                }
-              }
-            });
+  /** Asks for the status if that is due, in the background. If that fails, nothing changes. */
+  void lookAround() {
+    long before = lookedAt.get();
+    long now = MonotonicClock.now();
+    boolean isDue = (preferLeader || !onlyEndpoints) && now - before >= LOOK_EVERY_MS;
+    if (isDue && lookedAt.compareAndSet(before, now)) {
+      URI asked = current;
+      HttpRequest.Builder request =
+          posting(new JsonObject().write(), LOOK_MS).timeout(Duration.ofMillis(LOOK_MS));
+      send(asked, "/admin/v1/ClusterService/GetStatus", request, BodyHandlers.ofByteArray())
+          .thenAccept(response -> learn(JsonObject.read(response.body()), asked));
+    }
   }
 
-  private synchronized void prefer(URI leader, URI asked) {
-    // The client may have left that node since, for a reason that its status doesn't show.
-    if (leader != null && current.equals(asked)) {
-      current = leader;
+  private synchronized void learn(JsonObject status, URI asked) {
+    List<URI> named = new ArrayList<>();
+    for (JsonObject member : status.objects("members")) {
+      try {
+        URI node = Endpoint.of(member.text("clientAddress"), Endpoint.isSecure(asked.toString()));
+        named.add(node);
+        boolean leads = member.number("nodeId") == status.number("leaderId");
+        // The client may have left that node since, for a reason that its status doesn't show.
+        if (leads && preferLeader && endpoints.contains(node) && current.equals(asked)) {
+          current = node;
+        }
+      } catch (IllegalArgumentException e) {
+        // This member has no usable address.
+      }
+    }
+    if (!onlyEndpoints && !named.isEmpty()) {
+      members = named.stream().filter(credentials::maySendTo).toList();
     }
   }
 }

@@ -9,26 +9,21 @@ import java.util.Arrays;
  * searched for them.
  */
 public final class Pepper {
-  private static final int BYTES_MIN = 16;
+  static final int BYTES_MIN = 16;
 
   private final byte[] secret;
 
   /** At least 16 random bytes, the same on all servers. */
   public Pepper(byte[] secret) {
-    check(secret);
+    if (secret.length < BYTES_MIN) {
+      throw tooShort(secret);
+    }
     this.secret = secret.clone();
   }
 
-  /** Refuses a secret that is too short to be one. */
-  static void check(byte[] secret) {
-    if (secret.length < BYTES_MIN) {
-      throw new IllegalArgumentException(
-          "the secret has "
-              + secret.length
-              + " bytes: give at least "
-              + BYTES_MIN
-              + " random ones");
-    }
+  static IllegalArgumentException tooShort(byte[] secret) {
+    return new IllegalArgumentException(
+        "the secret has " + secret.length + " bytes: give at least 16 random ones");
   }
 
   /**

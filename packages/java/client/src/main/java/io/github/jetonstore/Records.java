@@ -72,9 +72,8 @@ public final class Records {
 
   private Answer<StoredRecord> lookUp(JsonObject request, Digest guesser) {
     request.put("guesser", guesser.expose());
-    return Step.answer(
-        scope.change("RecordService/LookUpRecord", request),
-        json -> StoredRecord.of(json.object("record")));
+    return scope.change(
+        "RecordService/LookUpRecord", request, json -> StoredRecord.of(json.object("record")));
   }
 
   /** Deletes a record. Returns whether there was one. The store remembers if it was consumed. */
@@ -119,8 +118,7 @@ public final class Records {
   /** Deletes up to 1,000 records that their kind kept after they expired. Returns how many. */
   public Answer<Long> collectExpired(String kind, Instant before) {
     JsonObject request = new JsonObject().put("kind", kind).put("beforeUnixMs", before);
-    return Step.answer(
-        scope.change("RecordService/CollectExpired", request), json -> json.number("count"));
+    return scope.change("RecordService/CollectExpired", request, json -> json.number("count"));
   }
 
   /** Consumes a record, such as a code: exactly one caller in the world gets it. */

@@ -10,14 +10,7 @@ sealed interface Reply {
   record Answered(JsonObject answer) implements Reply {}
 
   /**
-   * There was no answer.
-   *
-   * @param sent whether the request may have reached a node
-   */
-  record Lost(String why, boolean sent) implements Reply {}
-
-  /**
-   * The node reported a failure.
+   * The node reported a failure, or there was no answer.
    *
    * @param status of HTTP
    * @param leader client address of the leader, if that is another node and this one knows it.
@@ -32,6 +25,14 @@ sealed interface Reply {
       List<Violation> violations,
       String leader)
       implements Reply {
+
+    /** The reason if no node has responded. */
+    static final String LOST = "UNREACHABLE";
+
+    /** There was no answer. That counts as a node that can't serve. */
+    static Failed lost(String why, boolean mayHaveArrived) {
+      return new Failed(503, LOST, why, !mayHaveArrived, 0, List.of(), "");
+    }
 
     /** Reads a problem (RFC 9457). */
     static Failed of(int status, JsonObject problem) {

@@ -1,6 +1,6 @@
 package io.github.jetonstore;
 
-import java.util.List;
+import java.time.Duration;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
@@ -58,38 +58,27 @@ final class Retry {
    * @param leader whether the failure named a leader that can be reached
    * @throws JetonException if no further attempt helps, or fits into the time that is left
    */
-  long pause(Reply reply, boolean leader, long leftMs) {
+  long pause(Reply.Failed failure, boolean leader, long leftMs) {
     // A node reports that the time is over a little before the attempt has to end.
-    boolean late = reply instanceof Reply.Failed failed && failed.status() == 504;
+    boolean late = failure.status() == 504;
     timeouts += late || MonotonicClock.now() >= endsAt ? 1 : 0;
-    if (reply instanceof Reply.Lost lost) {
-      reached |= lost.sent();
-      unknown |= lost.sent() && !isRead;
-      return orGiveUp(random(), leftMs, lost.why(), null);
-    }
-    Reply.Failed failure = (Reply.Failed) reply;
-    reached = true;
+    reached |= !failure.reason().equals(Reply.Failed.LOST) || !failure.notExecuted();
     boolean limited = failure.reason().equals("RATE_LIMITED");
     boolean overloaded = failure.status() == 429 && !limited;
     boolean passing = failure.status() >= 502;
     boolean effective = passing || overloaded || failure.status() == 500;
     unknown |= effective && !failure.notExecuted() && !isRead;
     if (!passing && !overloaded && !(limited && unknown)) {
-      throw new JetonException(
-          failure.reason(),
-          failure.message() + hint(),
-          failure.status() == 429,
-          !unknown,
-          retryAfter(failure),
-          failure.violations(),
-          null);
+      throw error(failure, failure.reason(), failure.message(), failure.status() == 429);
     }
-    said = failure.message();
     // The time that it names is for callers who ask the same node again.
-    if (passing && leader && hops++ < HOPS_MAX) {
-      return orGiveUp(hops == 1 ? 0 : random(), leftMs, said, failure);
+    boolean isHop = passing && leader && hops++ < HOPS_MAX;
+    long pauseMs = !isHop ? failure.retryAfterMs() + random() : hops == 1 ? 0 : random();
+    if (pauseMs >= leftMs) {
+      throw givenUp(failure);
     }
-    return orGiveUp(failure.retryAfterMs() + random(), leftMs, said, failure);
+    said = failure.reason().equals(Reply.Failed.LOST) ? said : failure.message();
+    return pauseMs;
   }
 
   /** The caller ends an attempt, which may have reached a node. */
@@ -107,27 +96,21 @@ final class Retry {
     return ThreadLocalRandom.current().nextLong(bound + 1);
   }
 
-  private long orGiveUp(long pauseMs, long leftMs, String why, Reply.Failed failure) {
-    if (pauseMs < leftMs) {
-      return pauseMs;
-    }
+  private JetonException givenUp(Reply.Failed last) {
+    String why = last.message();
     if (!reached) {
-      throw new JetonException("UNREACHABLE", "no node can be reached: " + why, true, true);
+      return error(last, last.reason(), "no node can be reached: " + why, true);
     }
     String before = said.isEmpty() || said.equals(why) ? "" : "; before it: " + said;
     String count = attempts == 1 ? "1 attempt" : attempts + " attempts";
-    throw new JetonException(
-        failure != null && failure.status() == 429 ? failure.reason() : "DEADLINE_EXCEEDED",
-        "no answer after " + count + ": " + why + before + hint(),
-        true,
-        !unknown,
-        failure == null ? null : retryAfter(failure),
-        List.of(),
-        null);
+    String reason = last.status() == 429 ? last.reason() : "DEADLINE_EXCEEDED";
+    return error(last, reason, "no answer after " + count + ": " + why + before, true);
   }
 
-  private static java.time.Duration retryAfter(Reply.Failed failure) {
-    return failure.retryAfterMs() == 0 ? null : java.time.Duration.ofMillis(failure.retryAfterMs());
+  private JetonException error(Reply.Failed last, String reason, String why, boolean retriable) {
+    Duration after = last.retryAfterMs() == 0 ? null : Duration.ofMillis(last.retryAfterMs());
+    return new JetonException(
+        reason, why + hint(), retriable, !unknown, after, last.violations(), null);
   }
 
   private String hint() {

@@ -5,8 +5,10 @@ import io.github.jetonstore.json.JsonObject;
 import java.net.URI;
 import java.net.URLEncoder;
 import java.nio.charset.StandardCharsets;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
@@ -26,6 +28,7 @@ final class RevocationFeed implements AutoCloseable {
   private static final long PAUSE_MAX_MS = 5_000;
 
   private final Scope scope;
+  private final Nodes nodes;
   private String place;
   private URI node;
   private volatile EventStream stream;
@@ -35,6 +38,7 @@ final class RevocationFeed implements AutoCloseable {
 
   RevocationFeed(Scope scope, String place) {
     this.scope = scope;
+    this.nodes = scope.caller().nodes();
     this.place = place;
   }
 
@@ -43,9 +47,10 @@ final class RevocationFeed implements AutoCloseable {
    *
    * @param notices of a whole snapshot, or one. Empty: there is nothing new
    * @param position everything up to here has arrived
+   * @param at the time of that position, by the cluster's clock
    * @param isSnapshot whether these notices replace all earlier ones
    */
-  record Update(List<RevocationNotice> notices, long position, boolean isSnapshot) {}
+  record Update(List<RevocationNotice> notices, long position, Instant at, boolean isSnapshot) {}
 
   /**
    * Waits for the next news; null once the feed or the client is closed.
@@ -53,26 +58,33 @@ final class RevocationFeed implements AutoCloseable {
    * @throws JetonException if there is no such tenant, the place is none, or the caller is rejected
    */
   Update next() throws InterruptedException {
-    while (!closed && !scope.caller().isClosed()) {
+    while (isOpen()) {
       if (stream == null) {
-        node = scope.caller().nodes().current();
-        stream = new EventStream(scope.caller().nodes(), uri());
+        node = nodes.current();
+        stream = new EventStream(nodes, node, path());
       }
       EventStream.Event event = stream.next(SILENCE_MAX_MS);
-      Update update = event == null ? null : take(event);
+      if (event == null) {
+        leave(stream.trouble());
+        continue;
+      }
+      Update update = take(event);
       if (update != null) {
         failures = 0;
+        // A client that only watches must learn the members, too.
+        nodes.lookAround();
         return update;
-      }
-      if (!closed && (event == null || stream == null)) {
-        pause();
       }
     }
     disconnect();
     return null;
   }
 
-  private Update take(EventStream.Event event) {
+  private boolean isOpen() {
+    return !closed && !scope.caller().isClosed();
+  }
+
+  private Update take(EventStream.Event event) throws InterruptedException {
     JsonObject data = event.data();
     if (!event.id().isEmpty()) {
       place = event.id();
@@ -82,7 +94,7 @@ final class RevocationFeed implements AutoCloseable {
       case "revocation" -> {
         if (snapshot == null) {
           RevocationNotice notice = RevocationNotice.of(data, Snapshot.NONE, place);
-          return new Update(List.of(notice), notice.position(), false);
+          return new Update(List.of(notice), notice.position(), notice.at(), false);
         }
         Snapshot part = snapshot.isEmpty() ? Snapshot.FIRST : Snapshot.MORE;
         // Without the rest, a process that continues there would miss revocations.
@@ -91,24 +103,28 @@ final class RevocationFeed implements AutoCloseable {
       case "complete" -> {
         List<RevocationNotice> whole = snapshot;
         snapshot = null;
-        if (!whole.isEmpty()) {
-          whole.add(whole.remove(whole.size() - 1).at(place));
-        }
-        return new Update(whole, data.number("position"), true);
+        long position = data.number("position");
+        // An empty snapshot also replaces all earlier notices.
+        whole.add(
+            whole.isEmpty()
+                ? new RevocationNotice(
+                    position, time(), Optional.empty(), List.of(), Snapshot.FIRST, place)
+                : whole.remove(whole.size() - 1).at(place));
+        return new Update(whole, position, time(), true);
       }
       case "fresh" -> {
-        return new Update(List.of(), data.number("position"), false);
+        return new Update(List.of(), data.number("position"), time(), false);
       }
       case "problem" -> {
         // A full node is left for another one. Rejected callers may have a new key by now.
         long status = data.number("status");
-        if (status < 500 && status != 429 && !scope.caller().nodes().renewCredentials()) {
+        if (status < 500 && status != 429 && !nodes.renewCredentials()) {
           disconnect();
           throw new JetonException(data.text("reason"), data.text("detail"), false, true);
         }
-        disconnect();
+        leave(data.text("detail"));
       }
-      case "end" -> disconnect();
+      case "end" -> leave(data.text("detail"));
       default -> {
         // "started" has only a place. After "compacted" comes a snapshot.
       }
@@ -116,22 +132,30 @@ final class RevocationFeed implements AutoCloseable {
     return null;
   }
 
-  private URI uri() {
+  /** A place consists of the cluster's id, a position and its time. */
+  private Instant time() {
+    String[] parts = place.split("\\.");
+    return parts.length == 3 ? Instant.ofEpochMilli(Long.parseLong(parts[2])) : Instant.EPOCH;
+  }
+
+  private String path() {
     String from = place.equals(NOW) ? "" : "&from=" + encoded(place);
     String query = place.equals(SNAPSHOT) ? "&snapshot=true" : from;
-    return node.resolve("/v1/WatchService/Watch?tenant=" + encoded(scope.tenant()) + query);
+    return "/v1/WatchService/Watch?tenant=" + encoded(scope.tenant()) + query;
   }
 
   private static String encoded(String text) {
     return URLEncoder.encode(text, StandardCharsets.UTF_8);
   }
 
-  /** Random, so that the watchers of a failed node don't return together. */
-  private void pause() throws InterruptedException {
+  /** The pause is random, so that the watchers of a failed node don't return together. */
+  private void leave(String cause) throws InterruptedException {
     disconnect();
-    scope.caller().nodes().leave(node, null);
-    long bound = Math.min(PAUSE_FIRST_MS << Math.min(failures++, 10), PAUSE_MAX_MS);
-    Thread.sleep(ThreadLocalRandom.current().nextLong(bound));
+    if (isOpen()) {
+      nodes.leave(node, null, "a watch lost its stream: " + cause);
+      long bound = Math.min(PAUSE_FIRST_MS << Math.min(failures++, 10), PAUSE_MAX_MS);
+      Thread.sleep(ThreadLocalRandom.current().nextLong(bound));
+    }
   }
 
   private void disconnect() {

@@ -11,7 +11,7 @@ import java.util.Optional;
  * @param position of the command
  * @param at when that was
  * @param until when all access tokens that it affects have expired. Empty: it has no such end
- * @param changes in their order: at least one
+ * @param changes in their order. Only the one notice of an empty snapshot has none
  * @param snapshot whether it belongs to a snapshot of all that is in force. The first notice of a
  *     snapshot replaces all earlier ones
  * @param place to continue after this notice, also in another process, for 24 hours

@@ -1,7 +1,6 @@
 package io.github.jetonstore;
 
 import java.time.Duration;
-import java.time.Instant;
 import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.Optional;
@@ -23,7 +22,7 @@ public final class RevocationView implements AutoCloseable {
   private final Duration maxStaleness;
   private final Deque<Probe> probes = new ArrayDeque<>();
   private volatile Marks marks = new Marks();
-  private RevocationFeed feed;
+  private volatile RevocationFeed feed;
   private long confirmedAt = -1;
   private long position;
   private JetonException failure;
@@ -84,11 +83,12 @@ public final class RevocationView implements AutoCloseable {
   /**
    * Waits until the data is fresh, and includes a position.
    *
-   * @throws JetonException if that takes too long, or the tenant doesn't exist
+   * @throws JetonException if that takes too long, the tenant doesn't exist, or the client is
+   *     rejected
    */
   public synchronized void awaitFresh(long position, Duration timeout) {
     long until = MonotonicClock.now() + timeout.toMillis();
-    while (!isFresh() || Long.compareUnsigned(this.position, position) < 0) {
+    while (!isFresh(marks, staleness()) || Long.compareUnsigned(this.position, position) < 0) {
       long left = until - MonotonicClock.now();
       if (failure != null) {
         throw failure;
@@ -105,20 +105,14 @@ public final class RevocationView implements AutoCloseable {
     }
   }
 
-  private boolean isFresh() {
-    return isFresh(marks, staleness());
-  }
-
   private boolean isFresh(Marks marks, Optional<Duration> staleness) {
     return marks.isWhole() && staleness.filter(age -> age.compareTo(maxStaleness) <= 0).isPresent();
   }
 
   private void probe() {
     long sentAt = MonotonicClock.now();
-    Duration longest = Caller.TIMEOUT_MAX;
-    Duration timeout = maxStaleness.compareTo(longest) < 0 ? maxStaleness : longest;
     try {
-      long asked = new Tenant(scope.withTimeout(timeout)).position();
+      long asked = new Tenant(scope.withTimeout(maxStaleness)).position();
       synchronized (this) {
         if (probes.size() < PROBES_MAX) {
           probes.add(new Probe(sentAt, asked));
@@ -146,7 +140,7 @@ public final class RevocationView implements AutoCloseable {
             break;
           }
           anewAt = MonotonicClock.now() + FORGET_EVERY_MS;
-          marks.forget(Instant.now().minusSeconds(60));
+          marks.forget(update.at());
         }
         update = opened.next();
       }

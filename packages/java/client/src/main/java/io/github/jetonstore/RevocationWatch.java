@@ -11,6 +11,7 @@ import java.util.Queue;
  */
 public final class RevocationWatch implements Iterable<RevocationNotice>, AutoCloseable {
   private final RevocationFeed feed;
+  private final Queue<RevocationNotice> waiting = new ArrayDeque<>();
 
   RevocationWatch(Scope scope, String place) {
     feed = new RevocationFeed(scope, place);
@@ -20,8 +21,6 @@ public final class RevocationWatch implements Iterable<RevocationNotice>, AutoCl
   @Override
   public Iterator<RevocationNotice> iterator() {
     return new Iterator<>() {
-      private final Queue<RevocationNotice> waiting = new ArrayDeque<>();
-
       @Override
       public boolean hasNext() {
         while (waiting.isEmpty()) {

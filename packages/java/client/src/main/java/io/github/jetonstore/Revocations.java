@@ -15,8 +15,13 @@ public final class Revocations {
 
   /** Revokes everything that matches, for one login or 100,000. */
   public Answer<RevocationSummary> revoke(RevokeWhere where) {
-    return Step.answer(
-        scope.change("RevocationService/RevokeWhere", where.json()), RevocationSummary::of);
+    return scope.change("RevocationService/RevokeWhere", where.json(), RevocationSummary::of);
+  }
+
+  /** A revocation, by the position that {@link #revoke} returned. */
+  public Answer<RevocationProgress> get(long position) {
+    JsonObject request = new JsonObject().put("revocation", position);
+    return scope.read("RevocationService/GetRevocation", request, RevocationProgress::of);
   }
 
   /** How much {@link #revoke} would revoke now. */
@@ -41,8 +46,7 @@ public final class Revocations {
   /** Revokes what was made from earlier logins of a user, who has to log in again. */
   public Answer<Done> requireReauthentication(String subject, String reason) {
     JsonObject request = new JsonObject().put("subject", subject).put("reason", reason);
-    return Step.answer(
-        scope.change("RevocationService/RequireReauthentication", request), json -> Done.DONE);
+    return scope.change("RevocationService/RequireReauthentication", request, json -> Done.DONE);
   }
 
   /** Blocks something until {@link #resume}. Returns whether it was suspended before. */
@@ -55,11 +59,18 @@ public final class Revocations {
     return change("RevocationService/Resume", what, "");
   }
 
+  /** Sends an OpenID CAEP event, such as {@code credential-change}, with its fields as JSON. */
+  public Answer<Done> sendSignal(String subject, String event, String details) {
+    JsonObject request =
+        new JsonObject().put("subject", subject).put("event", event).put("details", details);
+    return scope.change("RevocationService/SendSignal", request, json -> Done.DONE);
+  }
+
   private Answer<Boolean> change(String method, Suspendable what, String reason) {
     JsonObject request = new JsonObject().put("what", SuspendableFormat.write(what));
-    if (!reason.isEmpty()) {
+    if (!"".equals(reason)) {
       request.put("reason", reason);
     }
-    return Step.answer(scope.change(method, request), json -> json.flag("already"));
+    return scope.change(method, request, json -> json.flag("already"));
   }
 }

@@ -60,6 +60,9 @@ public final class RevokeWhere {
 
   /** Attributes with exactly these values. */
   public RevokeWhere attributes(Map<String, String> attributes) {
+    if (attributes == null || attributes.isEmpty()) {
+      throw new IllegalArgumentException("attributes is empty, and would match all users");
+    }
     json.put("attributes", attributes);
     return this;
   }
@@ -89,11 +92,7 @@ public final class RevokeWhere {
   }
 
   private RevokeWhere where(String name, String value) {
-    if (value == null || value.isEmpty()) {
-      throw new IllegalArgumentException(
-          name + " is empty, and would match all users: leave it out if you mean that");
-    }
-    json.put(name, value);
+    json.putCriterion(name, value);
     return this;
   }
 

@@ -3,79 +3,56 @@ package io.github.jetonstore;
 import io.github.jetonstore.Caller.Call;
 import io.github.jetonstore.json.JsonObject;
 import java.time.Duration;
-import java.util.Objects;
+import java.util.Set;
 import java.util.function.Function;
 import java.util.function.LongFunction;
 
-/** Whose data calls are about, and how they are made. */
-final class Scope {
-  private static final int ID_BYTES = 16;
+/**
+ * Whose data calls are about, and how they are made. All responses pass through it.
+ *
+ * @param requestId of the next change; null: a random one
+ * @param consistency of reads; null: they see all that was acknowledged
+ */
+record Scope(
+    Caller caller,
+    String tenant,
+    boolean isStrict,
+    Duration timeout,
+    byte[] requestId,
+    JsonObject consistency) {
+  static final int ID_BYTES = 16;
 
-  private final Caller caller;
-  private final String tenant;
-  private final Duration timeout;
-  private final byte[] requestId;
-  private final JsonObject consistency;
+  /** Refusals that are the server's own trouble, and no user's fault. */
+  private static final Set<String> TROUBLES =
+      Set.of("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST");
 
-  Scope(Caller caller, String tenant) {
-    this(caller, tenant, caller.timeout(), null, null);
-  }
-
-  private Scope(
-      Caller caller, String tenant, Duration timeout, byte[] requestId, JsonObject consistency) {
-    this.caller = caller;
-    this.tenant = tenant;
-    this.timeout = timeout;
-    this.requestId = requestId;
-    this.consistency = consistency;
-  }
-
-  Caller caller() {
-    return caller;
-  }
-
-  String tenant() {
-    return tenant;
-  }
-
-  Duration timeout() {
-    return timeout;
-  }
-
-  /** The same tenant and timeout, without an id for the next change or rules for reads. */
+  /** The same without an id for the next change, or rules for reads. */
   Scope plain() {
-    return new Scope(caller, tenant, timeout, null, null);
+    return new Scope(caller, tenant, isStrict, timeout, null, null);
   }
 
-  Scope withTimeout(Duration timeout) {
-    return new Scope(caller, tenant, checked("timeout", timeout), requestId, consistency);
+  Scope strict() {
+    return new Scope(caller, tenant, true, timeout, requestId, consistency);
+  }
+
+  /** No call gets more than {@link Caller#TIMEOUT_MAX}. */
+  Scope withTimeout(Duration wanted) {
+    Duration limited = wanted.compareTo(Caller.TIMEOUT_MAX) < 0 ? wanted : Caller.TIMEOUT_MAX;
+    return new Scope(caller, tenant, isStrict, limited, requestId, consistency);
   }
 
   Scope withRequestId(byte[] requestId) {
-    if (requestId.length != ID_BYTES) {
-      throw new IllegalArgumentException(
-          "a request id has " + ID_BYTES + " random bytes, not " + requestId.length);
-    }
-    return new Scope(caller, tenant, timeout, requestId.clone(), consistency);
+    return new Scope(caller, tenant, isStrict, timeout, requestId, consistency);
   }
 
   Scope withConsistency(JsonObject consistency) {
-    return new Scope(caller, tenant, timeout, requestId, consistency);
-  }
-
-  static Duration checked(String name, Duration duration) {
-    Objects.requireNonNull(duration, name);
-    if (duration.toMillis() < 1 || duration.compareTo(Caller.TIMEOUT_MAX) > 0) {
-      throw new IllegalArgumentException(
-          name + " is " + duration + ": give 1 ms to " + Caller.TIMEOUT_MAX.toMinutes() + " min");
-    }
-    return duration;
+    return new Scope(caller, tenant, isStrict, timeout, requestId, consistency);
   }
 
   /** Performs a step by itself. */
   <T> Answer<T> perform(Step<T> step) {
     Step.Plan<T> plan = step.plan(tenant);
-    return plan.answer().apply(change(step.method(), plan.request()));
+    return change(step.method(), plan.request(), plan.value());
   }
 
   /** Reads something. */
@@ -85,11 +62,10 @@ final class Scope {
 
   /** Reads something that the node may wait for. */
   JsonObject read(String method, JsonObject request, Duration wait) {
-    request.put("tenant", tenant);
     if (consistency != null) {
       request.put("consistency", consistency);
     }
-    return ask(method, request, wait);
+    return ask(method, request.put("tenant", tenant), wait);
   }
 
   /** The same as the request stands there: without tenant and consistency. */
@@ -99,23 +75,40 @@ final class Scope {
   }
 
   /** Changes something. All attempts have one name, so that it happens once. */
-  JsonObject change(String method, JsonObject request) {
-    return change(method, request, Duration.ZERO, requestId);
+  <T> Answer<T> change(String method, JsonObject request, Function<JsonObject, T> value) {
+    return Step.answer(change(method, request, Duration.ZERO), value);
   }
 
-  /** The same under a name of its own, for a call that the node may wait with. */
-  JsonObject change(String method, JsonObject request, Duration wait, byte[] name) {
-    byte[] id = name == null ? RandomBytes.draw(ID_BYTES) : name;
+  /** Changes something that the node may wait with. */
+  JsonObject change(String method, JsonObject request, Duration wait) {
+    JsonObject name =
+        new JsonObject().put("id", requestId == null ? RandomBytes.draw(ID_BYTES) : requestId);
     request.put("tenant", tenant);
-    return call(
-        method,
-        false,
-        wait,
-        age -> request.put("request", new JsonObject().put("id", id).put("ageMs", age)).write());
+    return call(method, false, wait, age -> request.put("request", name.put("ageMs", age)).write());
   }
 
   private JsonObject call(String method, boolean isRead, Duration wait, LongFunction<byte[]> body) {
-    return caller.call(
-        new Call("/v1/" + method, isRead, timeout.toMillis(), wait.toMillis(), body));
+    JsonObject response =
+        caller.call(new Call("/v1/" + method, isRead, timeout.toMillis(), wait.toMillis(), body));
+    JsonObject refusal = response.object("refusal");
+    String code = refusal.text("code").replace("CODE_", "");
+    if (TROUBLES.contains(code)) {
+      // A request that is too old to be recognized may have had an effect long ago.
+      boolean isKnown = !code.equals("STALE_REQUEST");
+      throwIfStrict(new JetonException(code, refusal.text("message"), false, isKnown));
+    }
+    return response;
+  }
+
+  /**
+   * A tenant that is not strict keeps the result of release 0.2.0, and warns once for each class of
+   * error.
+   */
+  void throwIfStrict(RuntimeException error) {
+    if (isStrict) {
+      throw error;
+    }
+    String advice = "; call tenant.strict(), which throws this as an error";
+    Log.warnOnce(error.getClass().getName(), error.getMessage() + advice);
   }
 }

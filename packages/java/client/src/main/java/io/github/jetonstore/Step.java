@@ -23,8 +23,8 @@ public final class Step<T> {
     this.plan = plan;
   }
 
-  /** What is sent, and what the answer means. */
-  record Plan<T>(JsonObject request, Function<JsonObject, Answer<T>> answer) {}
+  /** What is sent, and what a response that is no refusal means. */
+  record Plan<T>(JsonObject request, Function<JsonObject, T> value) {}
 
   /** Creates a family, as {@link Tokens#issue(NewFamily)}. */
   public static Step<IssuedToken<RefreshToken>> issue(NewFamily family) {
@@ -33,18 +33,11 @@ public final class Step<T> {
         tenant -> {
           byte[] secret = RandomBytes.draw(RefreshToken.SECRET_BYTES);
           JsonObject request = family.json();
-          request.put("secretDigest", Digest.ofBytes(digest(secret)).expose());
+          request.put("secretDigest", Hashes.firstHalf(secret));
           byte[] id = request.bytes("familyId");
-          return new Plan<>(
-              request,
-              response ->
-                  answer(
-                      response,
-                      answer ->
-                          issued(
-                              response,
-                              "created",
-                              issued -> nativeToken(tenant, id, 0, secret, issued))));
+          Function<JsonObject, RefreshToken> first =
+              issued -> nativeToken(tenant, id, 0, secret, issued);
+          return new Plan<>(request, response -> issued(response, "created", first));
         });
   }
 
@@ -71,19 +64,16 @@ public final class Step<T> {
           Function<byte[], Function<JsonObject, RefreshToken>> made =
               opened -> issued -> nativeToken(tenant, token.family(), next, opened, issued);
           return new Plan<>(
-              rotation(token, context, digest(secret), seal, secret),
-              response ->
-                  answer(
-                      response,
-                      answer -> {
-                        if (!response.has("replayed")) {
-                          return rotated(response, made.apply(secret));
-                        }
-                        byte[] opened = open(seal, response);
-                        // What an earlier attempt of this very call did is its own rotation.
-                        boolean isOwn = Arrays.equals(opened, secret);
-                        return replayed(response, isOwn, made.apply(opened));
-                      }));
+              rotation(token, context, Hashes.firstHalf(secret), seal, secret),
+              response -> {
+                if (!response.has("replayed")) {
+                  return rotated(response, made.apply(secret));
+                }
+                byte[] opened = open(seal, response);
+                // What an earlier attempt of this very call did is its own rotation.
+                boolean isOwn = Arrays.equals(opened, secret);
+                return replayed(response, isOwn, made.apply(opened));
+              });
         });
   }
 
@@ -101,16 +91,13 @@ public final class Step<T> {
           }
           return new Plan<>(
               request,
-              response ->
-                  answer(
-                      response,
-                      answer -> {
-                        if (!response.has("replayed")) {
-                          return rotated(response, issued -> successor);
-                        }
-                        OpaqueToken opened = OpaqueToken.of(new String(open(seal, response)));
-                        return replayed(response, opened.equals(successor), issued -> opened);
-                      }));
+              response -> {
+                if (!response.has("replayed")) {
+                  return rotated(response, issued -> successor);
+                }
+                OpaqueToken opened = OpaqueToken.of(new String(open(seal, response)));
+                return replayed(response, opened.equals(successor), issued -> opened);
+              });
         });
   }
 
@@ -228,8 +215,7 @@ public final class Step<T> {
 
   private static <T> Step<T> simple(
       String method, JsonObject request, Function<JsonObject, T> value) {
-    return new Step<>(
-        method, tenant -> new Plan<>(request.copy(), response -> answer(response, value)));
+    return new Step<>(method, tenant -> new Plan<>(request.copy(), value));
   }
 
   private static JsonObject rotation(
@@ -239,10 +225,6 @@ public final class Step<T> {
         .json()
         .put("token", token.presented())
         .put("successor", new JsonObject().put("secretDigest", digest).put("seal", sealed));
-  }
-
-  private static byte[] digest(byte[] secret) {
-    return Hashes.firstHalf(secret);
   }
 
   private static byte[] open(Seal seal, JsonObject response) {

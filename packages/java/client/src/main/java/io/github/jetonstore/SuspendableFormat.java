@@ -9,14 +9,16 @@ final class SuspendableFormat {
   static JsonObject write(Suspendable what) {
     JsonObject json = new JsonObject();
     if (what instanceof Suspendable.Subject one) {
-      return json.put("subject", one.subject());
+      return json.putCriterion("subject", one.subject());
     }
     if (what instanceof Suspendable.Client one) {
-      return json.put("client", one.client());
+      return json.putCriterion("client", one.client());
     }
     if (what instanceof Suspendable.OneFamily one) {
       return json.putHex("familyId", one.familyId());
     }
+    // Null must not stand for the whole tenant.
+    JsonObject.given("what", what);
     return json.put("wholeTenant", true);
   }
 

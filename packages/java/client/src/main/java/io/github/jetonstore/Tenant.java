@@ -23,9 +23,37 @@ public final class Tenant {
     return scope.tenant();
   }
 
+  /**
+   * The same tenant in its strict form, which every new program should use. It throws the refusals
+   * {@code TENANT_UNKNOWN}, {@code NAME_REUSED} and {@code STALE_REQUEST} as a {@link
+   * JetonException}, since they are no user's fault. It also rejects a {@link Flight} whose secret
+   * is too short.
+   */
+  public Tenant strict() {
+    return new Tenant(scope.strict());
+  }
+
+  /**
+   * Logs a user out everywhere. Returns the position of the revocation.
+   *
+   * @throws IllegalArgumentException if the subject is null or empty
+   * @throws JetonException unless the logout is in force
+   */
+  public long logOut(String subject) {
+    return logOut(subject, "");
+  }
+
+  /** The same with a reason, which later refusals contain. */
+  public long logOut(String subject, String reason) {
+    Answer<?> answer =
+        strict().revocations().revoke(new RevokeWhere().subject(subject).reason(reason));
+    answer.orElseThrow();
+    return answer.position();
+  }
+
   /** Calls may take so long, with all retries: at most 10 minutes. */
   public Tenant withTimeout(Duration timeout) {
-    return new Tenant(scope.withTimeout(timeout));
+    return new Tenant(scope.withTimeout(Caller.checked("timeout", timeout)));
   }
 
   /**
@@ -33,7 +61,11 @@ public final class Tenant {
    * same id within 10 minutes, and it happens once. Each change needs an id of its own.
    */
   public Tenant withRequestId(byte[] requestId) {
-    return new Tenant(scope.withRequestId(requestId));
+    if (requestId.length != Scope.ID_BYTES) {
+      throw new IllegalArgumentException(
+          "a request id has 16 random bytes, not " + requestId.length);
+    }
+    return new Tenant(scope.withRequestId(requestId.clone()));
   }
 
   /**
@@ -101,10 +133,13 @@ public final class Tenant {
 
   /** Revocations as they happen, each once and in order, from now on. */
   public RevocationWatch watch() {
-    return new RevocationWatch(scope, RevocationFeed.NOW);
+    return watch(RevocationFeed.NOW);
   }
 
-  /** The same, after a notice of an earlier watch: its {@link RevocationNotice#place}. */
+  /**
+   * The same, after a notice of an earlier watch: its {@link RevocationNotice#place}. The place
+   * {@code "snapshot"} begins with all revocations that are in force.
+   */
   public RevocationWatch watch(String place) {
     return new RevocationWatch(scope, place);
   }
@@ -116,7 +151,10 @@ public final class Tenant {
 
   /** The same. Older than {@code maxStaleness}, it reports no token as active. */
   public RevocationView view(Duration maxStaleness) {
-    return new RevocationView(scope.plain(), maxStaleness);
+    if (maxStaleness.toMillis() < 1) {
+      throw new IllegalArgumentException("maxStaleness is " + maxStaleness + ": give 1 ms or more");
+    }
+    return new RevocationView(scope.plain().strict(), maxStaleness);
   }
 
   /**
@@ -127,6 +165,6 @@ public final class Tenant {
    * @param others the secrets that it replaces, or will be replaced with: they are read, too
    */
   public Vault vault(byte[] secret, byte[]... others) {
-    return new Vault(scope.plain(), secret, others);
+    return new Vault(scope.plain().strict(), secret, others);
   }
 }

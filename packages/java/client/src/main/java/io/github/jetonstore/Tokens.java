@@ -76,8 +76,7 @@ public final class Tokens {
   /** The same for a token at hand. */
   public Answer<RevocationResult> revoke(Token token, String client) {
     JsonObject request = new JsonObject().put("token", token.presented()).put("client", client);
-    return Step.answer(
-        scope.change("RevocationService/RevokeToken", request), RevocationResult::of);
+    return scope.change("RevocationService/RevokeToken", request, RevocationResult::of);
   }
 
   /** What can't be a token is refused like a forged one. Nobody needs to be asked. */

@@ -1,6 +1,7 @@
 package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.IdentityHashMap;
@@ -47,7 +48,8 @@ public final class Transaction {
 
     /** What each step did, it did at the position of all. */
     Answer<T> answer(JsonObject response, long position) {
-      return plan.answer().apply(response.object(step.name()).copy().put("position", position));
+      JsonObject own = response.object(step.name()).copy().put("position", position);
+      return Step.answer(own, plan.value());
     }
   }
 
@@ -59,7 +61,7 @@ public final class Transaction {
             .put("compare", conditions)
             .put("then", then.stream().map(Planned::json).toList())
             .put("otherwise", others.stream().map(Planned::json).toList());
-    JsonObject response = scope.change("TransactionService/Transact", request);
+    JsonObject response = scope.change("TransactionService/Transact", request, Duration.ZERO);
     long position = response.number("position");
     OptionalInt unmet =
         response.has("unmet")
@@ -89,9 +91,7 @@ public final class Transaction {
   }
 
   private static List<Planned<?>> plan(List<Step<?>> steps, Scope scope) {
-    List<Planned<?>> planned = new ArrayList<>();
-    steps.forEach(step -> planned.add(Planned.of(step, scope.tenant())));
-    return planned;
+    return steps.stream().<Planned<?>>map(step -> Planned.of(step, scope.tenant())).toList();
   }
 
   private static Refusal refusal(Answer<?> answer) {

@@ -18,15 +18,24 @@ public record UpstreamTokens(
     Optional<String> refreshToken,
     Map<String, Object> rest) {
 
+  /** Accepts a response as it came: a member that is null or empty is missing. */
+  public UpstreamTokens {
+    accessToken = accessToken == null ? "" : accessToken;
+    expiresAt = expiresAt == null ? Optional.empty() : expiresAt;
+    refreshToken =
+        refreshToken == null ? Optional.empty() : refreshToken.filter(token -> !token.isEmpty());
+    rest = rest == null ? Map.of() : rest;
+  }
+
   /** An access token with its end and a refresh token. */
   public static UpstreamTokens of(String accessToken, Instant expiresAt, String refreshToken) {
     return new UpstreamTokens(
-        accessToken, Optional.of(expiresAt), Optional.of(refreshToken), Map.of());
+        accessToken, Optional.ofNullable(expiresAt), Optional.ofNullable(refreshToken), Map.of());
   }
 
   /** An access token with its end. The refresh token stays what it was. */
   public static UpstreamTokens of(String accessToken, Instant expiresAt) {
-    return new UpstreamTokens(accessToken, Optional.of(expiresAt), Optional.empty(), Map.of());
+    return of(accessToken, expiresAt, null);
   }
 
   @Override

@@ -1,9 +1,9 @@
 package io.github.jetonstore;
 
-import io.github.jetonstore.Flight.Result;
+import io.github.jetonstore.Refreshes.Place;
+import io.github.jetonstore.Refreshes.Unsaved;
 import io.github.jetonstore.sealing.Hashes;
 import java.time.Duration;
-import java.time.Instant;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
@@ -11,10 +11,10 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
-import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Supplier;
 
 /**
  * Tokens of other servers, such as a Git host, that many processes share. Many servers revoke a
@@ -30,8 +30,16 @@ import java.util.concurrent.atomic.AtomicReference;
 public final class Vault {
   private static final String KIND = "vault";
 
-  /** A token is refreshed so long before it ends. */
-  private static final Duration MARGIN = Duration.ofSeconds(30);
+  /** Each secret that has stored something has a marker: a record with this name and index key. */
+  private static final String MARKER = "\0marker";
+
+  private static final RecordKey MARKERS = RecordKey.of(KIND, "jeton/vault/1/marker");
+
+  /** How long a token is used without reading the store: another process may have replaced it. */
+  private static final long MEMORY_MS = 60_000;
+
+  /** How long that read may take before the remembered token is used once more. */
+  private static final Duration REREAD = Duration.ofSeconds(1);
 
   /** A refresh counts as failed after this time, and another caller may try. */
   private static final Duration REFRESH = Duration.ofSeconds(60);
@@ -55,12 +63,20 @@ public final class Vault {
   /** Of the secrets that the first one replaces. */
   private final List<Vault> older;
 
-  private final Map<RecordKey, VaultEntry> known = new ConcurrentHashMap<>();
-  private final Map<RecordKey, Unsaved> unsaved = new ConcurrentHashMap<>();
+  private final Map<RecordKey, Known> known = new ConcurrentHashMap<>();
+  private final Map<Place, Unsaved> unsaved;
   private final Map<String, CompletableFuture<VaultEntry>> asking = new ConcurrentHashMap<>();
+  private final AtomicBoolean hasMarked = new AtomicBoolean();
+  private final AtomicBoolean hasCheckedSecret = new AtomicBoolean();
+
+  /** What the store had at a time of the monotonic clock. */
+  private record Known(VaultEntry entry, long at) {}
 
   Vault(Scope scope, byte[] secret, byte[]... others) {
-    Pepper.check(secret);
+    if (secret.length < Pepper.BYTES_MIN) {
+      throw Pepper.tooShort(secret);
+    }
+    this.unsaved = scope.caller().refreshes().unsaved;
     this.scope = scope;
     this.names = new Pepper(purposed(secret, "names"));
     this.opener = new Opener(purposed(secret, "records"));
@@ -84,9 +100,6 @@ public final class Vault {
     UpstreamTokens refresh(Optional<UpstreamTokens> current) throws Exception;
   }
 
-  /** New tokens, and the record that they replace. Empty: there was none. */
-  private record Unsaved(VaultEntry made, Optional<StoredRecord> old) {}
-
   /**
    * Valid tokens. If they have to be refreshed, one caller in the world does it. The refresh
    * continues if this call's time is over; it has a minute, then its thread is interrupted.
@@ -101,23 +114,25 @@ public final class Vault {
   /** The same, but not this access token, which the other server has refused early. */
   public UpstreamTokens get(String name, Refresh refresh, String refusedAccessToken) {
     RecordKey key = key(name);
-    VaultEntry remembered = known.get(key);
-    if (remembered != null && isGood(remembered, refusedAccessToken)) {
-      return remembered.tokens();
-    }
-    CompletableFuture<VaultEntry> asked =
-        asking.computeIfAbsent(
-            key.digest().hex() + refusedAccessToken,
-            id ->
-                CompletableFuture.supplyAsync(
-                        () -> current(name, refresh, refusedAccessToken),
-                        scope.caller().background())
-                    .whenCompleteAsync(
-                        (entry, error) -> asking.remove(id), scope.caller().background()));
+    long deadline = MonotonicClock.now() + scope.timeout().toMillis();
     try {
-      VaultEntry entry = asked.get(scope.timeout().toMillis(), TimeUnit.MILLISECONDS);
-      remember(key, entry);
-      return entry.tokens();
+      VaultEntry entry = recall(key, refusedAccessToken);
+      if (entry.isGood(refusedAccessToken)) {
+        return entry.tokens();
+      }
+      Supplier<VaultEntry> flight = () -> refreshed(name, refresh, refusedAccessToken, entry);
+      String id = key.digest().hex() + refusedAccessToken;
+      CompletableFuture<VaultEntry> asked =
+          asking.compute(
+              id,
+              (it, old) ->
+                  old == null || old.isDone()
+                      ? CompletableFuture.supplyAsync(flight, scope.caller()::run)
+                      : old);
+      asked.whenComplete((made, error) -> asking.remove(id, asked));
+      return asked.get(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS).tokens();
+    } catch (JetonException e) {
+      throw withUnsaved(key, e);
     } catch (TimeoutException e) {
       String message = "the token was not refreshed in time; this continues";
       throw withUnsaved(key, new JetonException("DEADLINE_EXCEEDED", message, true, false));
@@ -147,17 +162,21 @@ public final class Vault {
     try (Lease lease = new Locks(scope).acquire(wanted).orElseThrow()) {
       VaultEntry entry = new VaultEntry(tokens, lease.fence(), roots);
       replace(name, Step.putRecord(record(key, entry)));
-      unsaved.remove(key);
-      remember(key, entry);
+      unsaved.remove(place(key));
+      remember(key, entry, MonotonicClock.now());
     }
+    mark();
   }
 
-  /** Forgets tokens. Other processes use what they remember until it ends. */
+  /** Forgets tokens. Other processes may use what they remember for another minute. */
   public void delete(String name) {
     RecordKey key = key(name);
-    known.remove(key);
-    unsaved.remove(key);
-    replace(name, Step.deleteRecord(key));
+    try {
+      replace(name, Step.deleteRecord(key));
+      unsaved.remove(place(key));
+    } finally {
+      remember(key, VaultEntry.NONE, MonotonicClock.now());
+    }
   }
 
   /** Changes the record, and removes those that were stored with older secrets. */
@@ -173,18 +192,18 @@ public final class Vault {
    */
   private void move(String name, Lease lease) {
     for (Vault vault : older) {
-      RecordKey place = vault.key(name);
-      if (vault.read(place).isEmpty()) {
+      RecordKey old = vault.key(name);
+      if (read(old, scope).isEmpty()) {
         continue;
       }
-      Lease held =
-          new Locks(scope).acquire(new NewLease(lock(place)).waiting(REFRESH)).orElseThrow();
+      Lease held = new Locks(scope).acquire(new NewLease(lock(old)).waiting(REFRESH)).orElseThrow();
       try {
-        Optional<VaultEntry> entry = vault.read(place).map(vault::open);
+        Optional<VaultEntry> entry = read(old, scope).map(vault::open);
         if (entry.isPresent()) {
           VaultEntry moved =
               new VaultEntry(entry.get().tokens(), lease.fence(), entry.get().roots());
-          replace(name, Step.putRecord(record(key(name), moved).madeFrom(place)));
+          replace(name, Step.putRecord(record(key(name), moved).madeFrom(old)));
+          mark();
         }
       } finally {
         held.close();
@@ -193,100 +212,115 @@ public final class Vault {
     }
   }
 
-  private VaultEntry current(String name, Refresh refresh, String refused) {
-    RecordKey key = key(name);
-    Optional<StoredRecord> stored = read(key);
-    Optional<VaultEntry> entry = stored.map(this::open);
-    if (entry.filter(found -> isGood(found, refused)).isPresent()) {
-      return entry.get();
+  /** The entry from memory, or else from the store. */
+  private VaultEntry recall(RecordKey key, String refused) {
+    Known last = known.get(key);
+    if (last == null || !last.entry().isGood(refused)) {
+      return load(key, scope);
     }
-    long after = entry.map(VaultEntry::fence).orElse(0L);
+    try {
+      boolean isRecent = MonotonicClock.now() - last.at() < MEMORY_MS;
+      return isRecent ? last.entry() : load(key, scope.withTimeout(REREAD));
+    } catch (JetonException e) {
+      if (e.retriable()) {
+        return last.entry();
+      }
+      throw e;
+    }
+  }
+
+  private VaultEntry load(RecordKey key, Scope reading) {
+    long askedAt = MonotonicClock.now();
+    VaultEntry entry = read(key, reading).map(this::open).orElse(VaultEntry.NONE);
+    remember(key, entry, askedAt);
+    return entry;
+  }
+
+  /** Refreshes an entry, or waits for the caller that does. */
+  private VaultEntry refreshed(String name, Refresh refresh, String refused, VaultEntry old) {
     Locks locks = new Locks(scope.withTimeout(REFRESH.plus(scope.timeout())));
+    Flight flight = new Flight(lock(key(name)), flightSecret).keep(FAILURE).after(old.fence());
     while (true) {
-      Flight flight = new Flight(lock(key), flightSecret).keep(FAILURE).after(after);
-      AtomicReference<Roots> roots =
-          new AtomicReference<>(entry.map(VaultEntry::roots).orElse(Roots.NONE));
-      Result result =
-          locks.singleFlight(flight, lease -> fly(name, refresh, refused, lease, roots));
-      VaultEntry made = VaultEntry.read(result.content()).withRoots(roots.get());
-      if (result.shared() && entry.isEmpty()) {
-        // It may have ended since, with one of its roots: only what is stored counts.
-        Optional<StoredRecord> newest = read(key);
-        if (newest.isPresent()) {
-          return open(newest.get());
-        }
-        after = result.fence();
-        continue;
+      CompletableFuture<Void> landed = new CompletableFuture<>();
+      Flight.Result result;
+      try {
+        result = locks.singleFlight(flight, lease -> fly(name, refresh, refused, lease, landed));
+      } finally {
+        landed.complete(null);
       }
+      VaultEntry.throwIfFailed(result.content());
+      // It may have ended since, with one of its roots: only what is stored counts.
+      VaultEntry entry = load(key(name), scope);
       // What was refreshed just now is as good as it gets.
-      if (made.fence() == result.fence() || isGood(made, refused)) {
-        return made;
+      if (entry.fence() == result.fence() || entry.isGood(refused)) {
+        return entry;
       }
-      after = result.fence();
+      flight.after(result.fence());
     }
   }
 
   /** What the one caller does that refreshes for all. */
   private byte[] fly(
-      String name, Refresh refresh, String refused, Lease lease, AtomicReference<Roots> roots) {
+      String name, Refresh refresh, String refused, Lease lease, CompletableFuture<Void> landed) {
+    scope.caller().refreshes().begin(landed);
     RecordKey key = key(name);
     try {
-      Unsaved waiting = unsaved.get(key);
+      Unsaved waiting = unsaved.get(place(key));
       if (waiting != null) {
         // The stored refresh token is spent.
         save(key, waiting);
       }
-      Optional<StoredRecord> stored = read(key);
+      Optional<StoredRecord> stored = read(key, scope);
       if (stored.isEmpty() && !older.isEmpty()) {
         move(name, lease);
-        stored = read(key);
+        stored = read(key, scope);
       }
-      Optional<VaultEntry> entry = stored.map(this::open);
-      roots.set(entry.map(VaultEntry::roots).orElse(Roots.NONE));
-      if (entry.filter(found -> isGood(found, refused)).isPresent()) {
-        return entry.get().write();
+      if (stored.isEmpty()) {
+        tryOnce(hasCheckedSecret, this::checkSecret);
       }
-      return refresh(key, refresh, stored, entry, lease).write();
-    } catch (Exception e) {
+      VaultEntry entry = stored.map(this::open).orElse(VaultEntry.NONE);
+      return (entry.isGood(refused) ? entry : refresh(key, refresh, stored, lease)).write();
+    } catch (ExecutionException e) {
+      return VaultEntry.failed(e.getCause());
+    } catch (RuntimeException | InterruptedException | TimeoutException e) {
       return VaultEntry.failed(e);
     }
   }
 
   private VaultEntry refresh(
-      RecordKey key,
-      Refresh refresh,
-      Optional<StoredRecord> stored,
-      Optional<VaultEntry> entry,
-      Lease lease)
-      throws Exception {
-    FutureTask<VaultEntry> task =
-        new FutureTask<>(
+      RecordKey key, Refresh refresh, Optional<StoredRecord> stored, Lease lease)
+      throws ExecutionException, InterruptedException, TimeoutException {
+    Optional<VaultEntry> old = stored.map(this::open);
+    CompletableFuture<UpstreamTokens> issued = new CompletableFuture<>();
+    Thread thread =
+        new Thread(
             () -> {
-              UpstreamTokens issued = refresh.refresh(entry.map(VaultEntry::tokens));
-              // However late it is, and also if the lease was lost: nobody else has this refresh
-              // token.
-              Thread.interrupted();
-              Optional<String> refreshToken =
-                  issued.refreshToken().or(() -> entry.flatMap(old -> old.tokens().refreshToken()));
-              UpstreamTokens whole =
-                  new UpstreamTokens(
-                      issued.accessToken(), issued.expiresAt(), refreshToken, issued.rest());
-              Roots roots = entry.map(VaultEntry::roots).orElse(Roots.NONE);
-              return save(key, new Unsaved(new VaultEntry(whole, lease.fence(), roots), stored))
-                  .orElseThrow(
-                      () -> new IllegalStateException("the tokens were deleted meanwhile"));
-            });
-    Thread thread = new Thread(task, "jeton-vault-refresh");
+              try {
+                issued.complete(refresh.refresh(old.map(VaultEntry::tokens)));
+              } catch (Exception | Error e) {
+                issued.completeExceptionally(e);
+              }
+            },
+            "jeton-vault-refresh");
+    // However late it is, and also if the lease was lost: nobody else has this refresh token. So
+    // it is stored by a thread that is not interrupted.
+    CompletableFuture<Optional<VaultEntry>> saved =
+        issued
+            .thenApply(tokens -> old.orElse(VaultEntry.NONE).after(tokens, lease.fence()))
+            .thenApplyAsync(made -> save(key, new Unsaved(made, stored)), scope.caller()::run);
     thread.setDaemon(true);
     lease.onLost(thread::interrupt);
+    lease.check();
     thread.start();
     try {
-      return task.get(REFRESH.toMillis(), TimeUnit.MILLISECONDS);
-    } catch (TimeoutException e) {
+      UpstreamTokens tokens = issued.get(REFRESH.toMillis(), TimeUnit.MILLISECONDS);
+      return saved
+          .get()
+          .filter(entry -> !tokens.accessToken().isEmpty())
+          .orElseThrow(
+              () -> new IllegalStateException("the tokens were deleted, or the response has none"));
+    } finally {
       thread.interrupt();
-      throw e;
-    } catch (ExecutionException e) {
-      throw e.getCause() instanceof Exception cause ? cause : e;
     }
   }
 
@@ -295,7 +329,7 @@ public final class Vault {
    * deleted.
    */
   private Optional<VaultEntry> save(RecordKey key, Unsaved made) {
-    unsaved.put(key, made);
+    unsaved.put(place(key), made);
     NewRecord record = record(key, made.made());
     // A record that was created later, for another account perhaps, has the same versions.
     made.old()
@@ -306,18 +340,48 @@ public final class Vault {
     if (put instanceof Answer.Refused<Long> no) {
       switch (no.refusal().code()) {
         case VERSION_MISMATCH, ALREADY_EXISTS, NOT_FOUND -> {
-          unsaved.remove(key, made);
-          return read(key).map(this::open);
+          unsaved.remove(place(key), made);
+          return read(key, scope).map(this::open);
         }
         default -> throw new RefusedException(no.refusal());
       }
     }
-    unsaved.remove(key, made);
+    unsaved.remove(place(key), made);
+    mark();
     return Optional.of(made.made());
   }
 
-  private Optional<StoredRecord> read(RecordKey key) {
-    Answer<StoredRecord> answer = records().get(key);
+  /** Leaves a marker, by which vaults with another secret can suspect that theirs is wrong. */
+  private void mark() {
+    tryOnce(hasMarked, () -> records().put(new NewRecord(key(MARKER)).indexKey(MARKERS.digest())));
+  }
+
+  /** To a wrong secret the vault looks empty. That is no error: applications may share a tenant. */
+  private void checkSecret() {
+    List<RecordKey> markers = records().find(MARKERS).map(StoredRecord::key).toList();
+    if (!markers.isEmpty() && !isMarked(markers)) {
+      Log.warn(
+          "the vault's secret may be wrong: only other secrets have stored tokens in the tenant "
+              + scope.tenant());
+    }
+  }
+
+  private static void tryOnce(AtomicBoolean isTried, Runnable task) {
+    try {
+      if (!isTried.getAndSet(true)) {
+        task.run();
+      }
+    } catch (JetonException e) {
+      // Markers only serve a warning.
+    }
+  }
+
+  private boolean isMarked(List<RecordKey> markers) {
+    return markers.contains(key(MARKER)) || older.stream().anyMatch(it -> it.isMarked(markers));
+  }
+
+  private static Optional<StoredRecord> read(RecordKey key, Scope scope) {
+    Answer<StoredRecord> answer = new Records(scope).get(key);
     boolean isMissing =
         answer instanceof Answer.Refused<StoredRecord> no
             && no.refusal().code() == Refusal.Code.NOT_FOUND;
@@ -327,7 +391,7 @@ public final class Vault {
   private VaultEntry open(StoredRecord stored) {
     return records()
         .open(stored.key(), stored.value(), opener)
-        .map(text -> VaultEntry.read(text).withRoots(stored.roots()))
+        .map(text -> VaultEntry.read(text, stored.roots()))
         .orElseThrow(
             () -> JetonException.unreadable("the stored token was sealed under another secret"));
   }
@@ -349,27 +413,22 @@ public final class Vault {
     return KIND + "/" + key.digest().hex();
   }
 
+  private Place place(RecordKey key) {
+    return new Place(scope.tenant(), key);
+  }
+
   /** Remembers an entry, unless it may end with something else: then it is read each time. */
-  private void remember(RecordKey key, VaultEntry entry) {
-    known.remove(key);
-    if (!entry.roots().equals(Roots.NONE)) {
-      return;
-    }
+  private void remember(RecordKey key, VaultEntry entry, long at) {
     if (known.size() >= KNOWN_MAX) {
       known.clear();
     }
-    known.put(key, entry);
-  }
-
-  private static boolean isGood(VaultEntry entry, String refused) {
-    UpstreamTokens tokens = entry.tokens();
-    Instant soon = Instant.now().plus(MARGIN);
-    return tokens.expiresAt().map(soon::isBefore).orElse(true)
-        && !tokens.accessToken().equals(refused);
+    Known news = new Known(entry.roots().equals(Roots.NONE) ? entry : VaultEntry.NONE, at);
+    // A slow read must not undo a put or a delete that came after it: in doubt, read again.
+    known.merge(key, news, (old, it) -> old.at() < at ? it : new Known(VaultEntry.NONE, old.at()));
   }
 
   private JetonException withUnsaved(RecordKey key, JetonException error) {
-    Unsaved waiting = unsaved.get(key);
+    Unsaved waiting = unsaved.get(place(key));
     return waiting == null ? error : new UnsavedException(error, waiting.made().tokens());
   }
 }

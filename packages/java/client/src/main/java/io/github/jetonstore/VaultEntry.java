@@ -2,6 +2,7 @@ package io.github.jetonstore;
 
 import io.github.jetonstore.json.Json;
 import io.github.jetonstore.json.JsonObject;
+import java.time.Duration;
 import java.time.Instant;
 import java.util.LinkedHashMap;
 import java.util.Map;
@@ -14,10 +15,18 @@ import java.util.Optional;
  * @param roots those of the record: they are no part of the text
  */
 record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
+  /** Stands in for an entry that doesn't exist. */
+  static final VaultEntry NONE = new VaultEntry(UpstreamTokens.of("", null), 0, Roots.NONE);
+
+  /** A token is refreshed so long before it ends. */
+  private static final Duration MARGIN = Duration.ofSeconds(30);
+
   byte[] write() {
     Map<String, Object> json = new LinkedHashMap<>();
     json.put("accessToken", tokens.accessToken());
-    json.put("expiresAt", tokens.expiresAt().map(Instant::toEpochMilli).orElse(null));
+    // 0 would read as a token without an end.
+    json.put(
+        "expiresAt", tokens.expiresAt().map(at -> Math.max(1, at.toEpochMilli())).orElse(null));
     json.put("refreshToken", tokens.refreshToken().orElse(null));
     json.put("fence", Long.toUnsignedString(fence));
     json.put("rest", tokens.rest().isEmpty() ? null : tokens.rest());
@@ -31,29 +40,48 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     return new JsonObject().put("failed", error.getClass().getSimpleName()).write();
   }
 
-  /**
-   * Reads an entry.
-   *
-   * @throws JetonException {@code REFRESH_FAILED} if the caller that refreshed has failed
-   */
-  static VaultEntry read(byte[] text) {
-    JsonObject json = JsonObject.read(text);
+  /** Throws {@code REFRESH_FAILED} if that is the result of a flight. */
+  static void throwIfFailed(byte[] result) {
+    JsonObject json = JsonObject.read(result);
     if (json.has("failed")) {
       String message = "the upstream token was not refreshed: " + json.text("failed");
       throw new JetonException("REFRESH_FAILED", message, true, true);
     }
-    Optional<String> refreshToken =
-        json.has("refreshToken") ? Optional.of(json.text("refreshToken")) : Optional.empty();
+  }
+
+  static VaultEntry read(byte[] text, Roots roots) {
+    JsonObject json = JsonObject.read(text);
     UpstreamTokens tokens =
         new UpstreamTokens(
             json.text("accessToken"),
             json.optionalInstant("expiresAt"),
-            refreshToken,
+            Optional.of(json.text("refreshToken")),
             json.object("rest").members());
-    return new VaultEntry(tokens, json.number("fence"), Roots.NONE);
+    return new VaultEntry(tokens, json.number("fence"), roots);
   }
 
-  VaultEntry withRoots(Roots roots) {
-    return new VaultEntry(tokens, fence, roots);
+  /** The entry after a refresh. What the response lacks stays as it was. */
+  VaultEntry after(UpstreamTokens issued, long newFence) {
+    Optional<String> refreshToken = issued.refreshToken().or(tokens::refreshToken);
+    if (issued.accessToken().isEmpty()) {
+      issued.refreshToken().orElseThrow(() -> new IllegalStateException("the response is empty"));
+      // The old fence lets other callers find this flight's failure.
+      Optional<Instant> expired = Optional.of(Instant.EPOCH);
+      return new VaultEntry(
+          new UpstreamTokens(tokens.accessToken(), expired, refreshToken, tokens.rest()),
+          fence,
+          roots);
+    }
+    return new VaultEntry(
+        new UpstreamTokens(issued.accessToken(), issued.expiresAt(), refreshToken, issued.rest()),
+        newFence,
+        roots);
+  }
+
+  /** Whether it may be used without a refresh. */
+  boolean isGood(String refusedAccessToken) {
+    return tokens.expiresAt().map(Instant.now().plus(MARGIN)::isBefore).orElse(true)
+        && !tokens.accessToken().isEmpty()
+        && !tokens.accessToken().equals(refusedAccessToken);
   }
 }

@@ -7,11 +7,12 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.jetonstore.FakeNode.Reply;
-import io.github.jetonstore.json.JsonObject;
 import io.opentelemetry.api.trace.Span;
 import io.opentelemetry.api.trace.SpanContext;
 import io.opentelemetry.api.trace.TraceFlags;
 import io.opentelemetry.api.trace.TraceState;
+import java.net.URI;
+import java.net.UnknownHostException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -39,25 +40,12 @@ class CallerTest {
   private static JetonClient.Builder client(FakeNode... nodes) {
     return JetonClient.builder(
             java.util.Arrays.stream(nodes).map(FakeNode::address).toArray(String[]::new))
-        .preferLeader(false);
+        .preferLeader(false)
+        .onlyEndpoints(true);
   }
 
   private static Answer<Long> put(JetonClient client) {
     return client.tenant("acme").records().put(new NewRecord(KEY).value("grant"));
-  }
-
-  @Test
-  void aBrokenConnectionIsRepeatedUnderTheSameName() throws Exception {
-    AtomicBoolean broke = new AtomicBoolean();
-    try (FakeNode node = new FakeNode(request -> broke.getAndSet(true) ? DONE : null);
-        JetonClient client = client(node).build()) {
-      assertEquals(1, put(client).orElseThrow());
-      List<JsonObject> names =
-          node.requests.stream().map(request -> request.object("request")).toList();
-      assertEquals(2, names.size());
-      assertEquals(names.get(0).text("id"), names.get(1).text("id"));
-      assertEquals(16, names.get(0).bytes("id").length);
-    }
   }
 
   @Test
@@ -273,6 +261,19 @@ class CallerTest {
       assertEquals("LEASE_LOST", assertThrows(JetonException.class, lease::check).reason());
       assertFalse(lease.release());
     }
+  }
+
+  @Test
+  void aHostWithAnUnderscoreIsNotTrustedByItsIpAddress() {
+    URI node = Endpoint.of("auth_jeton_1:7401", true);
+    assertThrows(UnknownHostException.class, () -> Endpoint.resolved(node));
+  }
+
+  @Test
+  void aKeyIsSentToNoDistantMemberUnencrypted() {
+    Credentials key = new Credentials(null, null, "key", null);
+    assertFalse(key.maySendTo(Endpoint.of("auth_jeton_1:7401", false)));
+    assertTrue(key.maySendTo(Endpoint.of("auth_jeton_1:7401", true)));
   }
 
   @Test

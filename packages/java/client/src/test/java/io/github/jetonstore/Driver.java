@@ -1,128 +1,389 @@
 package io.github.jetonstore;
 
-import io.github.jetonstore.Answer.Refused;
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import io.github.jetonstore.json.Json;
 import io.github.jetonstore.json.JsonObject;
 import io.github.jetonstore.sealing.Hashes;
 import java.io.BufferedReader;
+import java.io.IOException;
 import java.io.InputStreamReader;
-import java.nio.charset.StandardCharsets;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
 import java.time.Duration;
+import java.time.Instant;
+import java.util.Arrays;
+import java.util.HashMap;
 import java.util.List;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Function;
+import java.util.stream.Stream;
 
-/** Drives this client for the conformance kit: see {@code conformance/README.md}. */
+/**
+ * Lets {@code conformance/run} perform its stories with this client. An instance responds to one
+ * question.
+ */
 final class Driver {
-  private Driver() {}
+  private static final Duration PATIENCE = Duration.ofSeconds(30);
+  private static final Map<String, Object> HANDLES = new ConcurrentHashMap<>();
+  private static final Map<Long, Thread> RUNNING = new ConcurrentHashMap<>();
+  private static final Map<List<String>, String> LAST_TOKENS = new ConcurrentHashMap<>();
 
-  public static void main(String[] arguments) throws Exception {
-    ExecutorService threads = Executors.newCachedThreadPool();
-    try (JetonClient client =
-            JetonClient.builder(System.getenv("JETON_ENDPOINTS"))
-                .timeout(Duration.ofSeconds(30))
-                // Only the death of a node makes it change nodes.
-                .attemptTimeout(Duration.ofSeconds(30))
-                .build();
-        BufferedReader questions =
-            new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8))) {
-      for (String line = questions.readLine(); line != null; line = questions.readLine()) {
-        JsonObject question = JsonObject.read(Hashes.utf8(line));
-        threads.execute(
-            () -> {
-              JsonObject reply = answer(client.tenant(question.text("tenant")), question);
-              reply.members().put("id", question.members().get("id"));
-              System.out.println(new String(reply.write(), StandardCharsets.UTF_8));
-            });
-      }
+  private final Question asked;
+  private final Map<String, Object> response = new HashMap<>();
+  private Tenant tenant;
+
+  /** A vault has the timeout of its tenant, so a call with a timeout of its own opens another. */
+  private record OpenVault(Vault usual, Function<Duration, Vault> withTimeout) {}
+
+  private Driver(Question asked) {
+    this.asked = asked;
+  }
+
+  public static void main(String[] arguments) throws IOException {
+    JetonClient.Builder first = JetonClient.builder(System.getenv("JETON_ENDPOINTS"));
+    HANDLES.put("default", first.timeout(PATIENCE).onlyEndpoints(true).build());
+    BufferedReader questions = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+    for (String line = questions.readLine(); line != null; line = questions.readLine()) {
+      Question asked = new Question(JsonObject.read(Hashes.utf8(line)));
+      Thread thread = new Thread(new Driver(asked)::respond);
+      RUNNING.put(asked.number("id"), thread);
+      thread.start();
     }
     System.exit(0);
   }
 
-  private static JsonObject answer(Tenant tenant, JsonObject question) {
-    String kind = question.text("kind");
-    return switch (question.text("do")) {
+  private void respond() {
+    response.put("outcome", outcome());
+    response.put("id", asked.number("id"));
+    RUNNING.remove(asked.number("id"));
+    System.out.println(new String(Json.write(response), UTF_8));
+  }
+
+  private String outcome() {
+    try {
+      String via = asked.names("via") ? asked.text("via") : "default";
+      tenant = ((JetonClient) HANDLES.get(via)).tenant(asked.text("tenant"));
+      tenant = asked.json().flag("strict") ? tenant.strict() : tenant;
+      asked.withDuration("timeout_ms", timeout -> tenant = tenant.withTimeout(timeout));
+      return asked.names("misspelt") ? "untypable" : ofTokens(asked.text("do"));
+    } catch (Question.Untypable e) {
+      return "untypable";
+    } catch (RefusedException e) {
+      return e.refusal().code().name();
+    } catch (JetonException e) {
+      response.putAll(Map.of("reason", e.reason(), "outcome_known", e.outcomeKnown()));
+      return with("error", "why", e.toString());
+    } catch (IllegalArgumentException e) {
+      // This is how the Java client reports what the other clients call INVALID_REQUEST.
+      response.putAll(Map.of("reason", "INVALID_REQUEST", "outcome_known", true));
+      return with("error", "why", e.toString());
+    } catch (Exception | Error e) {
+      return with("error", "why", e.toString());
+    }
+  }
+
+  private String ofTokens(String verb) throws Exception {
+    Tokens tokens = tenant.tokens();
+    Families families = tenant.families();
+    return switch (verb) {
       case "issue" -> {
-        NewFamily family = new NewFamily(question.text("subject"), question.text("client"));
-        if (question.has("grace_ms")) {
-          family.grace(question.duration("grace_ms"));
-        }
-        if (question.has("lifetime_ms")) {
-          family.lifetime(question.duration("lifetime_ms"));
-        }
-        yield reply(tenant.tokens().issue(family), issued -> issued("issued", issued));
+        NewFamily family = new NewFamily(asked.text("subject"), asked.text("client"));
+        asked.withText("device", family::device);
+        asked.withText("session", family::session);
+        asked.withDuration("grace_ms", family::grace);
+        asked.withDuration("lifetime_ms", family::lifetime);
+        asked.withNumber("authenticated_at", family::authenticatedAt);
+        yield issued("issued", tokens.issue(family).orElseThrow());
       }
-      case "refresh" ->
-          reply(
-              tenant.tokens().refresh(question.text("token"), question.text("client")),
-              rotation ->
-                  rotation instanceof Rotation.Next<RefreshToken> next
-                      ? issued(next.how().name().toLowerCase(), next.issued())
-                      : outcome("superseded"));
-      case "validate" ->
-          reply(tenant.tokens().validate(question.text("token")), family -> outcome("active"));
-      case "family" ->
-          reply(
-              tenant.families().get(question.text("family")),
-              family -> number(outcome("found"), "generation", family.generation()));
-      case "revoke" ->
-          reply(
-              tenant.families().revoke(question.text("family")),
-              result -> outcome(result.name().toLowerCase()));
-      case "put" -> {
-        NewRecord record =
-            new NewRecord(RecordKey.of(kind, question.text("key")))
-                .value(question.text("value"))
-                .lifetime(question.duration("lifetime_ms"));
-        question.map("preconditions").forEach(record::precondition);
-        question.texts("index_keys").forEach(record::indexKey);
-        yield reply(tenant.records().put(record), version -> outcome("put"));
+      case "refresh" -> {
+        var rotation = tokens.refresh(asked.text("token"), asked.text("client")).orElseThrow();
+        yield rotation instanceof Rotation.Next<RefreshToken> next
+            ? issued(next.how().name().toLowerCase(Locale.ROOT), next.issued())
+            : "superseded";
       }
-      case "consume" -> {
-        Consumption consumption = new Consumption(RecordKey.of(kind, question.text("key")));
-        question.map("preconditions").forEach(consumption::precondition);
-        yield reply(
-            tenant.records().consume(consumption),
-            consumed -> outcome("first").put("value", new String(consumed.value())));
+      case "validate" -> done("active", tokens.validate(asked.text("token")));
+      case "touch" -> done("touched", tokens.touch(Token.parse(asked.text("token")).orElseThrow()));
+      case "family" -> {
+        Family family = families.get(asked.text("family")).orElseThrow();
+        response.putAll(Map.of("generation", family.generation(), "version", family.version()));
+        yield with("found", "subject", family.subject());
       }
-      case "find" -> {
-        List<String> values =
-            tenant
-                .records()
-                .find(RecordKey.of(kind, question.text("index_key")))
-                .map(record -> new String(record.value()))
-                .toList();
-        yield outcome("found").put("values", values);
+      case "update_family" -> {
+        FamilyChange change = new FamilyChange(asked.text("family"), asked.number("version"));
+        yield done("updated", families.update(change.attributes(asked.json().map("attributes"))));
       }
-      case "delete_all" ->
-          reply(
-              tenant.records().deleteAll(RecordKey.of(kind, question.text("index_key"))),
-              done -> outcome("deleted"));
-      default -> outcome("unsupported");
+      case "list_families" -> found("subjects", families.list(asked.filter()).map(Family::subject));
+      case "count_families" -> with("found", "count", families.count(asked.filter()).orElseThrow());
+      default -> ofSessions(verb);
     };
   }
 
-  private static <T> JsonObject reply(Answer<T> answer, Function<T, JsonObject> accepted) {
-    JsonObject reply =
-        answer instanceof Refused<T> no
-            ? outcome(no.refusal().code().name())
-            : accepted.apply(answer.orElseThrow());
-    return number(reply, "position", answer.position());
+  private String ofSessions(String verb) throws Exception {
+    Sessions sessions = tenant.sessions();
+    String id = asked.text("session");
+    return switch (verb) {
+      case "create_session" -> {
+        NewSession session = new NewSession(id, asked.text("subject"));
+        asked.withText("device", session::device);
+        yield done("created", sessions.create(session));
+      }
+      case "touch_session" -> done("touched", sessions.touch(id));
+      case "get_session" -> with("found", "subject", sessions.get(id).orElseThrow().subject());
+      case "list_sessions" ->
+          found("sessions", sessions.list(asked.text("subject")).map(Session::id));
+      case "list_session_clients" -> found("clients", sessions.clients(id));
+      case "end_session" -> with("ended", "clients", sessions.end(id).orElseThrow().clients());
+      default -> ofRecords(verb);
+    };
   }
 
-  private static JsonObject issued(String outcome, IssuedToken<RefreshToken> issued) {
-    JsonObject reply =
-        outcome(outcome).put("token", issued.token().expose()).put("family", issued.familyId());
-    return number(reply, "expires_at_ms", issued.expiresAt().toEpochMilli());
+  private String ofRecords(String verb) throws Exception {
+    Records records = tenant.records();
+    JsonObject json = asked.json();
+    return switch (verb) {
+      case "put" -> done("put", records.put(record(asked)));
+      case "update" -> {
+        RecordChange change = new RecordChange(asked.key("key")).value(asked.text("value"));
+        yield done("updated", records.update(change));
+      }
+      case "get" -> with("found", "value", value(records.get(asked.key("key")).orElseThrow()));
+      case "look_up" -> {
+        var found = records.lookUp(asked.key("key"), Digest.of(asked.text("guesser")));
+        yield with("found", "value", value(found.orElseThrow()));
+      }
+      case "consume" -> {
+        Consumption consumption = new Consumption(asked.key("key"));
+        json.map("preconditions").forEach(consumption::precondition);
+        byte[] value = records.consume(consumption).orElseThrow().value();
+        yield with("first", "value", new String(value, UTF_8));
+      }
+      case "seen_once" -> {
+        Instant end = json.instant("expires_at_ms");
+        yield done("first", records.seenOnce(asked.key("key"), asked.text("issuer"), end));
+      }
+      case "find" -> found("values", records.find(asked.key("index_key")).map(Driver::value));
+      case "delete" -> done("deleted", records.delete(asked.key("key")));
+      case "delete_all" -> done("deleted", records.deleteAll(asked.key("index_key")));
+      case "collect_expired" ->
+          done("collected", records.collectExpired(asked.text("kind"), json.instant("before_ms")));
+      case "transact" -> {
+        Transaction all = new Transaction();
+        json.objects("puts").forEach(put -> all.then(Step.putRecord(record(new Question(put)))));
+        if (asked.names("absent")) {
+          all.when(When.recordAbsent(new Question(json.object("absent")).key("key")));
+        }
+        yield tenant.transact(all).orElseThrow().unmet().isEmpty() ? "done" : "unmet";
+      }
+      default -> ofRevocations(verb);
+    };
   }
 
-  private static JsonObject outcome(String outcome) {
-    return new JsonObject().put("outcome", outcome);
+  private String ofRevocations(String verb) throws Exception {
+    Revocations revocations = tenant.revocations();
+    AccessTokens access = tenant.access();
+    String subject = asked.text("subject");
+    String client = asked.text("client");
+    Instant soon = Instant.now().plusSeconds(300);
+    return switch (verb) {
+      case "log_out" -> with("revoked", "position", tenant.logOut(subject));
+      case "revoke" -> done("revoked", tenant.families().revoke(asked.text("family")));
+      case "revoke_token" -> done("revoked", tenant.tokens().revoke(asked.text("token"), client));
+      case "revoke_access" -> done("revoked", access.revoke(asked.text("jti"), client, soon));
+      case "revoke_where" -> {
+        RevokeWhere where = new RevokeWhere();
+        asked.withText("subject", where::subject);
+        asked.withText("client", where::client);
+        asked.withText("device", where::device);
+        yield done("revoked", revocations.revoke(where));
+      }
+      case "reauthenticate" -> done("revoked", revocations.requireReauthentication(subject, ""));
+      case "suspend" ->
+          done("suspended", revocations.suspend(new Suspendable.Subject(subject), ""));
+      case "resume" -> done("resumed", revocations.resume(new Suspendable.Subject(subject)));
+      case "get_revocation" -> done("found", revocations.get(asked.number("position")));
+      case "wait_for_all" ->
+          revocations.waitForAll(asked.number("position"), PATIENCE).isEmpty() ? "applied" : "lags";
+      case "position" -> with("found", "position", tenant.position());
+      case "check" -> verdict(access.check(asked.claims()).orElseThrow());
+      case "track_access" ->
+          with("tracked", "uri", access.track(asked.claims(), soon).orElseThrow().uri());
+      case "send_signal" ->
+          done("sent", revocations.sendSignal(subject, asked.text("event"), asked.text("details")));
+      default -> ofLocks(verb);
+    };
   }
 
-  /** The kit's numbers are numbers, not texts. */
-  private static JsonObject number(JsonObject reply, String name, long value) {
-    reply.members().put(name, value);
-    return reply;
+  private String ofLocks(String verb) throws Exception {
+    Locks locks = tenant.locks();
+    String lock = asked.text("lock");
+    return switch (verb) {
+      case "lock" -> {
+        NewLease wanted = new NewLease(lock);
+        asked.withDuration("ttl_ms", wanted::ttl);
+        asked.withDuration("wait_ms", wanted::waiting);
+        yield with("granted", "fence", keep(locks.acquire(wanted).orElseThrow()).fence());
+      }
+      case "get_lock" -> with("found", "held", !locks.get(lock).orElseThrow().holder().isEmpty());
+      case "is_held" -> with("found", "held", handle(Lease.class).isHeld());
+      case "release" -> with("released", "held", handle(Lease.class).release());
+      case "single_flight" -> {
+        var result = locks.singleFlight(new Flight(lock, asked.bytes("secret")), lease -> work());
+        response.put("shared", result.shared());
+        yield with("landed", "result", new String(result.content(), UTF_8));
+      }
+      default -> ofVaults(verb);
+    };
+  }
+
+  private String ofVaults(String verb) throws Exception {
+    String name = asked.text("name");
+    return switch (verb) {
+      case "vault" -> {
+        byte[][] all =
+            asked.json().texts("secrets").stream().map(Hashes::utf8).toArray(byte[][]::new);
+        byte[][] others = Arrays.copyOfRange(all, 1, all.length);
+        keep(
+            new OpenVault(
+                tenant.vault(all[0], others),
+                timeout -> tenant.withTimeout(timeout).vault(all[0], others)));
+        yield "opened";
+      }
+      case "vault_put" -> {
+        vault().put(name, asked.tokens(), asked.roots());
+        yield "put";
+      }
+      case "vault_get" -> {
+        List<String> entry = List.of(asked.text("handle"), name);
+        String refused = asked.json().flag("refused") ? LAST_TOKENS.get(entry) : "";
+        String token = vault().get(name, this::refresh, refused).accessToken();
+        LAST_TOKENS.put(entry, token);
+        yield with("token", "access_token", token);
+      }
+      case "vault_delete" -> {
+        vault().delete(name);
+        yield "deleted";
+      }
+      default -> ofHandles(verb);
+    };
+  }
+
+  private String ofHandles(String verb) throws Exception {
+    return switch (verb) {
+      case "connect" -> {
+        JetonClient.Builder client = JetonClient.builder(asked.text("endpoints"));
+        asked.withDuration("timeout_ms", client::timeout);
+        keep(client.onlyEndpoints("configured".equals(asked.text("reach"))).build());
+        yield "connected";
+      }
+      case "close" -> {
+        if (handle(Object.class) instanceof AutoCloseable open) {
+          open.close();
+        }
+        yield "closed";
+      }
+      case "cancel" -> {
+        RUNNING.get(asked.number("of")).interrupt();
+        yield "cancelled";
+      }
+      case "view" -> {
+        keep(tenant.view()).awaitFresh(PATIENCE);
+        yield "fresh";
+      }
+      case "view_check" -> verdict(handle(RevocationView.class).check(asked.claims()));
+      case "view_ask" -> verdict(handle(RevocationView.class).checkOrAsk(asked.claims()));
+      case "watch" -> {
+        keep(tenant.watch("snapshot"));
+        yield "watching";
+      }
+      case "next" -> {
+        RevocationNotice notice = handle(RevocationWatch.class).iterator().next();
+        boolean isEvent = notice.snapshot() == RevocationNotice.Snapshot.NONE;
+        yield with(isEvent ? "event" : "snapshot", "position", notice.position());
+      }
+      default -> "unsupported";
+    };
+  }
+
+  private byte[] work() throws InterruptedException, IOException {
+    Thread.sleep(asked.json().number("work_ms"));
+    return switch (asked.json().text("work")) {
+      case "fails" -> throw new IOException("the work fails");
+      case "crashes" -> throw new AssertionError("the work crashes");
+      default -> asked.bytes("result");
+    };
+  }
+
+  private UpstreamTokens refresh(Optional<UpstreamTokens> old) throws Exception {
+    JsonObject body = new JsonObject();
+    old.flatMap(UpstreamTokens::refreshToken).ifPresent(token -> body.put("refresh_token", token));
+    HttpRequest request =
+        HttpRequest.newBuilder(URI.create(asked.text("upstream")))
+            .version(HttpClient.Version.HTTP_1_1)
+            .POST(HttpRequest.BodyPublishers.ofByteArray(body.write()))
+            .build();
+    var reply = HttpClient.newHttpClient().send(request, HttpResponse.BodyHandlers.ofByteArray());
+    return switch (reply.statusCode()) {
+      case 200 -> new Question(JsonObject.read(reply.body())).tokens();
+      case 400 -> throw new IOException("the refresh fails");
+      default -> throw new AssertionError("the refresh crashes");
+    };
+  }
+
+  private Vault vault() {
+    OpenVault open = handle(OpenVault.class);
+    return asked.names("timeout_ms")
+        ? open.withTimeout().apply(asked.json().duration("timeout_ms"))
+        : open.usual();
+  }
+
+  private <T> T keep(T handle) {
+    HANDLES.put(asked.json().text("as"), handle);
+    return handle;
+  }
+
+  private <T> T handle(Class<T> type) {
+    return type.cast(HANDLES.get(asked.text("handle")));
+  }
+
+  private String with(String outcome, String field, Object value) {
+    response.put(field, value);
+    return outcome;
+  }
+
+  private String done(String outcome, Answer<?> answer) {
+    answer.orElseThrow();
+    return with(outcome, "position", answer.position());
+  }
+
+  private String found(String field, Stream<String> all) {
+    return with("found", field, all.toList());
+  }
+
+  private String issued(String outcome, IssuedToken<RefreshToken> issued) {
+    response.putAll(Map.of("token", issued.token().expose(), "family", issued.familyId()));
+    response.put("expires_at_ms", issued.expiresAt().toEpochMilli());
+    return with(outcome, "position", issued.position());
+  }
+
+  private static NewRecord record(Question put) {
+    NewRecord record = new NewRecord(put.key("key")).value(put.text("value"));
+    put.withDuration("lifetime_ms", record::lifetime);
+    put.json().map("preconditions").forEach(record::precondition);
+    put.json().texts("index_keys").forEach(record::indexKey);
+    return put.names("roots") ? record.roots(put.roots()) : record;
+  }
+
+  private static String value(StoredRecord record) {
+    return new String(record.value(), UTF_8);
+  }
+
+  private static String verdict(Access access) {
+    return access.isActive() ? "active" : access instanceof Access.Stale ? "stale" : "denied";
   }
 }

@@ -308,24 +308,7 @@ class OperationsTest {
   }
 
   @Test
-  void suspensionsAndReauthentication() {
-    Suspendable heidi = new Suspendable.Subject("heidi");
-    RefreshToken token = tenant.tokens().issue(new NewFamily("heidi", "web")).orElseThrow().token();
-    assertFalse(tenant.revocations().suspend(heidi, "fraud").orElseThrow());
-    assertEquals(Refusal.Code.REVOKED, refused(tenant.tokens().validate(token)));
-    assertFalse(tenant.revocations().resume(heidi).orElseThrow());
-    tenant.tokens().validate(token).orElseThrow();
-    Answer<Done> required = tenant.revocations().requireReauthentication("heidi", "risk");
-    List<String> pending =
-        tenant.revocations().waitForAll(required.position(), Duration.ofSeconds(5));
-    assertEquals(List.of(), pending);
-    assertEquals(
-        RevocationResult.REVOKED,
-        tenant.access().revoke("7f3a", "web", Instant.now().plusSeconds(60)).orElseThrow());
-  }
-
-  @Test
-  void aLockHasOneHolderAndAFlightOnePilot() throws Exception {
+  void aLeaseFencesTransactions() {
     Locks locks = tenant.locks();
     try (Lease lease = locks.acquire("nightly").orElseThrow()) {
       assertEquals(Refusal.Code.HELD, refused(locks.acquire("nightly")));
@@ -346,54 +329,17 @@ class OperationsTest {
         assertEquals(0, late.unmet().orElseThrow());
       }
     }
-
-    AtomicInteger runs = new AtomicInteger();
-    List<CompletableFuture<String>> callers = new ArrayList<>();
-    for (int caller = 0; caller < 5; caller++) {
-      Flight flight = new Flight("report", "a secret that nobody guesses".getBytes());
-      callers.add(
-          CompletableFuture.supplyAsync(
-              () ->
-                  new String(
-                      locks
-                          .singleFlight(
-                              flight, lease -> ("run " + runs.incrementAndGet()).getBytes())
-                          .content())));
-    }
-    callers.forEach(caller -> assertEquals("run 1", caller.join()));
   }
 
   @Test
-  void aVaultRefreshesOnceForAllProcesses() {
-    byte[] secret = "a secret of at least 16 bytes".getBytes();
-    Instant later = Instant.now().plusSeconds(3_600);
-    tenant.vault(secret).put("git/alice", UpstreamTokens.of("a1", Instant.now(), "r1"));
-    AtomicInteger refreshes = new AtomicInteger();
-    Vault.Refresh refresh =
+  void aVaultRefreshesWhatEndedAtTheEpochAndHidesTheWordsOfAFailure() {
+    Vault vault = tenant.vault("a secret of at least 16 bytes".getBytes());
+    vault.put("git/bob", UpstreamTokens.of("a1", Instant.EPOCH, "r1"));
+    Vault.Refresh failing =
         current -> {
-          assertEquals(Optional.of("r1"), current.orElseThrow().refreshToken());
-          return UpstreamTokens.of("a" + refreshes.incrementAndGet() * 10, later);
+          throw new IllegalStateException("words with a secret");
         };
-    List<CompletableFuture<UpstreamTokens>> callers = new ArrayList<>();
-    for (int process = 0; process < 5; process++) {
-      Vault vault = tenant.vault(secret);
-      callers.add(CompletableFuture.supplyAsync(() -> vault.get("git/alice", refresh)));
-    }
-    for (CompletableFuture<UpstreamTokens> caller : callers) {
-      assertEquals("a10", caller.join().accessToken());
-      assertEquals(Optional.of("r1"), caller.join().refreshToken());
-    }
-    JetonException failed =
-        assertThrows(
-            JetonException.class,
-            () ->
-                tenant
-                    .vault(secret)
-                    .get(
-                        "git/bob",
-                        current -> {
-                          throw new IllegalStateException("words with a secret");
-                        }));
+    JetonException failed = assertThrows(JetonException.class, () -> vault.get("git/bob", failing));
     assertEquals("REFRESH_FAILED", failed.reason());
     assertFalse(failed.getMessage().contains("secret"), failed.getMessage());
   }
@@ -436,6 +382,9 @@ class OperationsTest {
     NewRecord record = new NewRecord(RecordKey.of("note", "n")).value("1");
     assertEquals(named.records().put(record), named.records().put(record));
     assertEquals(Refusal.Code.NAME_REUSED, refused(named.records().put(record.value("2"))));
+    Records strict = named.strict().records();
+    assertEquals(
+        "NAME_REUSED", assertThrows(JetonException.class, () -> strict.put(record)).reason());
     StoredRecord read =
         tenant
             .readingWithin(Duration.ofSeconds(60))

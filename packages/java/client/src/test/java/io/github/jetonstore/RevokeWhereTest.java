@@ -2,19 +2,21 @@ package io.github.jetonstore;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
-import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.util.Collections;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.NullAndEmptySource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 class RevokeWhereTest {
-  @ParameterizedTest
-  @NullAndEmptySource
-  void aMissingUserIsNotEverybody(String missing) {
-    RevokeWhere all = new RevokeWhere().client("web");
-    Exception refused = assertThrows(IllegalArgumentException.class, () -> all.subject(missing));
-    assertTrue(refused.getMessage().startsWith("subject is empty"), refused.getMessage());
+  @Test
+  void whatIsMissingIsNotEverybody() {
+    RevokeWhere where = new RevokeWhere().client("web");
+    assertThrows(IllegalArgumentException.class, () -> where.attributes(Map.of()));
+    Map<String, String> unknownPlan = Collections.singletonMap("plan", null);
+    assertThrows(IllegalArgumentException.class, () -> where.attributes(unknownPlan));
+    assertThrows(IllegalArgumentException.class, () -> SuspendableFormat.write(null));
   }
 
   @ParameterizedTest

@@ -60,7 +60,7 @@ class TokenTest {
     }
     Digest name = new Pepper(hex(vector, "names")).digest(vector.text("name"));
     assertEquals(vector.text("key"), name.hex());
-    VaultEntry entry = VaultEntry.read(vector.text("text").getBytes());
+    VaultEntry entry = VaultEntry.read(vector.text("text").getBytes(), Roots.NONE);
     assertEquals("a1", entry.tokens().accessToken());
     assertEquals(vector.text("text"), new String(entry.write()));
   }

@@ -7,7 +7,6 @@ import java.util.HexFormat;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Optional;
 import java.util.OptionalLong;
 
@@ -70,43 +69,61 @@ public final class JsonObject {
   }
 
   public JsonObject put(String name, byte[] value) {
-    return set(name, Base64.getEncoder().encodeToString(Objects.requireNonNull(value, name)));
+    return set(name, Base64.getEncoder().encodeToString(given(name, value)));
   }
 
   /** Rounded up: a short duration never becomes none. */
   public JsonObject put(String name, Duration value) {
-    Duration rounded = Objects.requireNonNull(value, name).plusNanos(999_999);
+    Duration rounded = given(name, value).plusNanos(999_999);
     return set(name, Long.toString(rounded.toMillis()));
   }
 
   public JsonObject put(String name, Instant value) {
-    return set(name, Long.toString(Objects.requireNonNull(value, name).toEpochMilli()));
+    return set(name, Long.toString(given(name, value).toEpochMilli()));
   }
 
   public JsonObject put(String name, JsonObject value) {
-    return set(name, Objects.requireNonNull(value, name).members);
+    return set(name, given(name, value).members);
   }
 
   public JsonObject put(String name, Map<String, String> value) {
+    // A member that is null would not be written: a criterion would silently match more.
+    given(name, value).forEach((key, text) -> given(name + "." + key, text));
     return set(name, new LinkedHashMap<>(value));
   }
 
   /** A list of texts or objects. */
   public JsonObject put(String name, List<?> value) {
-    return set(name, value.stream().map(JsonObject::item).toList());
+    return set(name, given(name, value).stream().map(JsonObject::item).toList());
+  }
+
+  /** A text that selects something. Nodes read an empty one as "any". */
+  public JsonObject putCriterion(String name, String value) {
+    if (value == null || value.isEmpty()) {
+      throw new IllegalArgumentException(
+          name + " is empty, and would match all users: leave it out if you mean that");
+    }
+    return set(name, value);
   }
 
   /** The bytes of hexadecimal digits, such as a family's id. */
   public JsonObject putHex(String name, String digits) {
-    try {
-      return put(name, HexFormat.of().parseHex(digits));
-    } catch (IllegalArgumentException e) {
-      throw new IllegalArgumentException(name + " is no hexadecimal number: " + e.getMessage(), e);
+    if (!given(name, digits).matches("(\\p{XDigit}{2})*+")) {
+      throw new IllegalArgumentException(name + " is no hexadecimal number");
     }
+    return put(name, HexFormat.of().parseHex(digits));
+  }
+
+  /** Returns an argument, unless it is null. */
+  public static <T> T given(String name, T value) {
+    if (value == null) {
+      throw new IllegalArgumentException(name + " is null: give a value, or leave it out");
+    }
+    return value;
   }
 
   private JsonObject set(String name, Object value) {
-    members.put(name, Objects.requireNonNull(value, name));
+    members.put(name, given(name, value));
     return this;
   }
 
