@@ -1,4 +1,4 @@
-"""Runs a command in a terminal of 80 columns, and writes what it showed as an animated SVG.
+"""Runs a command in a terminal, and writes what it showed as an animated SVG.
 
     recording.py OUT.svg COMMAND...
 
@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pyte
 
-COLUMNS, ROWS = 80, 30
+COLUMNS, ROWS = 86, 29
 COLUMN_PX, ROW_PX, MARGIN_PX = 8.5, 17, 14
 LAST_SCREEN_S = 12
 STYLE = """
