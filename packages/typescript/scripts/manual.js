@@ -34,6 +34,6 @@ for (const page of PAGES) {
       .replaceAll(/"jeton-client(\/[a-z-]+)?"/gu, (_, part = "") => `"../../src${part}/index.js"`)
       .replaceAll('"127.0.0.1:7401"', 'process.env["ADDRESS"] ?? ""');
     const file = new URL(`${basename(page, ".md")}-${String(place + 1)}.ts`, folder);
-    writeFileSync(file, (example.includes("connect(") ? "" : TENANT) + code);
+    writeFileSync(file, (/connect\(|new Client\(/u.test(example) ? "" : TENANT) + code);
   }
 }

@@ -25,9 +25,9 @@ export function now(): number {
   return at + suspendedMs;
 }
 
-/** How often {@link sleep} is cut short. */
+/** How a wait may end early. */
 export interface SleepOptions {
-  /** Ends the pause early. */
+  /** Ends the wait. */
   readonly signal?: AbortSignal | undefined;
   /** Lets the process end meanwhile. */
   readonly background?: boolean | undefined;
@@ -35,21 +35,36 @@ export interface SleepOptions {
 
 /** A pause. Ends early, without an error, when the signal is aborted. */
 export async function sleep(ms: number, options: SleepOptions = {}): Promise<void> {
-  const { signal, background } = options;
-  if (signal?.aborted === true) {
-    return;
-  }
-  await new Promise<void>((resolve) => {
-    const done = (): void => {
+  await within(new Promise<never>(() => undefined), ms, options);
+}
+
+/** Waits for work, which goes on in any case. Returns nothing once `ms` have passed, or the signal is aborted. */
+export async function within<T>(
+  work: Promise<T>,
+  ms: number,
+  { signal, background }: SleepOptions = {},
+): Promise<{ readonly value: T } | undefined> {
+  return await new Promise((resolve, reject) => {
+    const cleanUp = (): void => {
       clearTimeout(timer);
-      signal?.removeEventListener("abort", done);
-      resolve();
+      signal?.removeEventListener("abort", giveUp);
     };
-    const timer = setTimeout(done, ms);
+    const giveUp = (): void => {
+      cleanUp();
+      resolve(undefined);
+    };
+    const timer = ms === Infinity ? undefined : setTimeout(giveUp, Math.max(0, ms));
     if (background === true) {
-      timer.unref();
+      timer?.unref();
     }
-    signal?.addEventListener("abort", done, { once: true });
+    signal?.addEventListener("abort", giveUp);
+    work
+      .then((value) => ({ value }))
+      .finally(cleanUp)
+      .then(resolve, reject);
+    if (signal?.aborted === true) {
+      giveUp();
+    }
   });
 }
 

@@ -71,7 +71,7 @@ function pem(name: string, content: Pem | undefined): Buffer | undefined {
   if (content === undefined) {
     return undefined;
   }
-  const bytes = typeof content === "string" ? Buffer.from(content) : Buffer.from(content);
+  const bytes = Buffer.from(content);
   if (!bytes.includes("-----BEGIN ")) {
     throw new Error(`has nothing in ${name} that is PEM: "-----BEGIN …"`);
   }

@@ -41,6 +41,8 @@ export interface ConnectOptions {
    * `false`: never, for distant nodes.
    */
   readonly preferLeader?: boolean | undefined;
+  /** Gets each warning as one line, for example when the client leaves a node. Default: `console.warn`. */
+  readonly log?: ((line: string) => void) | undefined;
 }
 
 /** {@link ConnectOptions}, checked, with all defaults. */
@@ -53,6 +55,7 @@ export interface Settings extends KeyOptions {
   readonly keepAliveMs: number;
   readonly reach: "members" | "configured";
   readonly preferLeader: boolean | undefined;
+  readonly log: ConnectOptions["log"];
 }
 
 /** Longest time that a call may take: beyond it, its name is no longer remembered. */
@@ -111,7 +114,14 @@ export function checked(options: ConnectOptions): Settings {
     keepAliveMs: duration("keepAliveMs", 1_000),
     reach: options.reach ?? "members",
     preferLeader: options.preferLeader,
+    log: options.log,
   };
+  if (!["members", "configured"].includes(settings.reach)) {
+    violations.push({ field: "reach", problem: 'is not "members" or "configured"' });
+  }
+  if (!["function", "undefined"].includes(typeof (settings.log ?? undefined))) {
+    violations.push({ field: "log", problem: "is not a function" });
+  }
   if (violations.length > 0) {
     throw invalid(...violations);
   }

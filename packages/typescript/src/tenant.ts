@@ -5,7 +5,7 @@ import { Locks } from "./locks/locks.js";
 import { AccessTokens } from "./operations/access.js";
 import { Families } from "./operations/families.js";
 import { Records } from "./operations/records.js";
-import { Revocations } from "./operations/revocations.js";
+import { Revocations, type RevokedWhere } from "./operations/revocations.js";
 import { Sessions } from "./operations/sessions.js";
 import { Scope, type ChangeOptions, type ReadOptions } from "./operations/step.js";
 import { Tokens } from "./operations/tokens.js";
@@ -40,12 +40,16 @@ export class Tenant {
   /** Locks, and work that one does for all. */
   readonly locks: Locks;
   readonly #scope: Scope;
+  readonly #keeper: Keeper;
+  #strict: Tenant | undefined;
 
   /** @internal */
-  constructor(caller: Caller, keeper: Keeper, name: string) {
-    const scope = new Scope(caller, name);
+  constructor(caller: Caller, keeper: Keeper, name: string, isStrict = false) {
+    const scope = new Scope(caller, name, isStrict);
     this.name = name;
     this.#scope = scope;
+    this.#keeper = keeper;
+    this.#strict = isStrict ? this : undefined;
     this.tokens = new Tokens(scope);
     this.families = new Families(scope);
     this.sessions = new Sessions(scope);
@@ -53,6 +57,30 @@ export class Tenant {
     this.revocations = new Revocations(scope);
     this.access = new AccessTokens(scope);
     this.locks = new Locks(scope, keeper);
+  }
+
+  /**
+   * Returns this tenant in its strict form, which new programs should use. It throws a `JetonError` for:
+   *
+   * - the refusals `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`, which are not the user's fault;
+   * - a filter or root that is named, but `null` or `undefined`;
+   * - a single flight whose secret has less than 16 bytes.
+   */
+  strict(): Tenant {
+    return (this.#strict ??= new Tenant(this.#scope.caller, this.#keeper, this.name, true));
+  }
+
+  /**
+   * Logs a user out everywhere: revokes the subject's families, sessions, records and access tokens.
+   *
+   * @throws JetonError if the subject is missing or empty, or if the user was not logged out.
+   */
+  async logOut(
+    subject: string,
+    options: ChangeOptions & { readonly reason?: string | undefined } = {},
+  ): Promise<RevokedWhere> {
+    const what = { where: { subject }, reason: options.reason };
+    return accepted(await this.strict().revocations.revoke(what, options));
   }
 
   /** Where the cluster is: read it before you check a password, and pass it as `authenticatedAt`. */
@@ -70,18 +98,17 @@ export class Tenant {
 
   /** Revocations as they happen: every one once, in order, over failures of nodes. */
   watch(options: WatchOptions = {}): AsyncGenerator<RevocationNotice, void, undefined> {
-    const { settings, closed } = this.#scope.caller.router;
-    return notices(settings, this.name, closed, options);
+    return notices(this.#scope.caller.router, this.name, options);
   }
 
   /** A local view of what is revoked, for resource servers. Stale until it is `fresh()`. */
   view(options: ViewOptions = {}): RevocationView {
-    const { settings, closed } = this.#scope.caller.router;
-    return new RevocationView(settings, this.name, this.access, closed, options);
+    return new RevocationView(this.#scope.caller.router, this.name, this.strict().access, options);
   }
 
   /** Upstream tokens that many processes share. Keep one for each secret. */
   vault(options: VaultOptions): Vault {
-    return new Vault(this.#scope, this.records, this.locks, options);
+    const strict = this.strict();
+    return new Vault(strict.#scope, strict.records, strict.locks, options);
   }
 }

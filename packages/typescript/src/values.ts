@@ -12,6 +12,11 @@ export function dateOf(unixMs: bigint | undefined): Date | undefined {
   return unixMs === undefined || unixMs === 0n ? undefined : new Date(Number(unixMs));
 }
 
+/** Returns an object without its fields that are empty. */
+export function filled<T extends object>(fields: T): { [Name in keyof T]?: NonNullable<T[Name]> } {
+  return Object.fromEntries(Object.entries(fields).filter(([, value]) => value)) as object;
+}
+
 /** Bytes in hexadecimal digits; nothing if there are none. */
 export function hexOf(bytes: Uint8Array): string | undefined {
   return bytes.length === 0 ? undefined : hex(bytes);
@@ -29,6 +34,14 @@ export function familyBytes(familyId: string, field = "familyId"): Uint8Array {
     throw invalid({ field, problem });
   }
   return Buffer.from(familyId, "hex");
+}
+
+/** Returns bytes as they are, and a text in UTF-8. */
+export function bytesOf(given: string | Uint8Array, field: string): Uint8Array {
+  if (typeof given !== "string" && !ArrayBuffer.isView(given)) {
+    throw invalid({ field, problem: "is neither a text nor bytes" });
+  }
+  return typeof given === "string" ? Buffer.from(given) : given;
 }
 
 /** A duration or count, rounded up; nothing stays nothing. */
@@ -56,8 +69,8 @@ export function checkResultMs(given: number | null | undefined, field: string): 
 }
 
 /** An instant as the cluster has it. */
-export function unixMs(instant: Date | undefined, field: string): bigint | undefined {
-  return instant && whole(instant.getTime(), field);
+export function unixMs(instant: Date | null | undefined, field: string): bigint | undefined {
+  return instant === undefined ? undefined : whole(Number(instant ?? NaN), field);
 }
 
 /** A copy that nothing else holds on to: answers are cut out of larger pieces. */

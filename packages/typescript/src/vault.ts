@@ -14,7 +14,8 @@
 
 import { createHmac } from "node:crypto";
 
-import { now } from "./clock.js";
+import { isText, usable } from "./arguments.js";
+import { now, within } from "./clock.js";
 import { finishFirst } from "./exit-guard.js";
 import { invalid, JetonError, malformed } from "./error.js";
 import type { Lease } from "./locks/lease.js";
@@ -29,7 +30,7 @@ import { Opener, Pepper, type Digest } from "./tokens/digest.js";
 import { Hidden } from "./tokens/hidden.js";
 import type { CallOptions } from "./transport/call-options.js";
 import type { Caller } from "./transport/caller.js";
-import { hex, NO_BYTES } from "./values.js";
+import { bytesOf, hex, NO_BYTES } from "./values.js";
 
 /** What an upstream server has issued. */
 export interface UpstreamTokens {
@@ -92,8 +93,8 @@ export class UnsavedError extends JetonError {
 }
 
 /**
- * Requests new tokens from the upstream server. `current` has the stored tokens, if any. Without a new refresh
- * token in the answer, the old one is kept. Stop when the signal aborts: another caller may take over.
+ * Requests new tokens from the upstream server. `current` has the stored tokens, if any. If the answer's refresh
+ * token is missing or empty, the old one is kept. The signal aborts after `refreshTimeoutMs`.
  */
 export type Refresh = (
   current: UpstreamTokens | undefined,
@@ -155,14 +156,31 @@ interface Unsaved {
   readonly created: bigint | undefined;
 }
 
+/** What all vaults of one client share, since a program may make a vault for each request. */
+interface Shared {
+  /** What could not be saved yet, by its tenant and lock. */
+  readonly unsaved: Map<string, Unsaved>;
+  /** The refreshes that are under way, likewise. */
+  readonly running: Map<string, Promise<unknown>>;
+  /** The markers that were put, and those that were looked for. */
+  readonly marked: Set<string>;
+  readonly sought: Set<string>;
+}
+
+const SHARED = new WeakMap<Caller, Shared>();
+
+/** The name of the record which shows that a secret is in use, and the index key of all such records. */
+const [MARKER, MARKERS] = ["\0marker", "jeton/vault/1/marker"];
+/** The end of an access token that is only stored for the sake of a new refresh token. */
+const LONG_AGO = new Date(1);
 /** How long a new refresh token is tried to be saved: longer than any failover. */
 const SAVE_MS = 60_000;
 /**
  * A caller that puts tokens waits for a refresh for this part of the time. The rest is for the put.
  */
 const WAIT_PART = 0.75;
-/** How long a process remembers a token that has no end: another process may have put one of another account. */
-const UNENDING_MS = 60_000;
+/** How long a process remembers a token: another process may have put one of another account. */
+const MEMORY_MS = 60_000;
 /** How long it then waits for the store. Without an answer, it goes on with what it remembers. */
 const REREAD_MS = 1_000;
 /** A greater number is an instant in milliseconds. */
@@ -170,10 +188,9 @@ const SECONDS_MAX = 1e11;
 /** Tokens that a process remembers. */
 const KNOWN_MAX = 10_000;
 
-/** See the file. */
+/** Keeps the tokens that other servers have issued, and lets one process at a time refresh them. */
 export class Vault {
   readonly #scope: Scope;
-  readonly #caller: Caller;
   readonly #records: Records;
   readonly #locks: Locks;
   readonly #kind: string;
@@ -187,14 +204,15 @@ export class Vault {
   readonly #older: readonly Vault[];
   readonly #sharing = new Sharing<Entry>();
   readonly #known = new Map<string, { readonly entry: Entry; readonly until: number }>();
-  /** What could not be saved yet, by its lock. */
-  readonly #unsaved = new Map<string, Unsaved>();
+  readonly #shared: Shared;
 
   /** @internal */
   constructor(scope: Scope, records: Records, locks: Locks, options: VaultOptions) {
-    const { kind = "vault", marginMs = 30_000, failureMs = 2_000 } = options;
+    const { kind = "vault", marginMs = 30_000, failureMs = 2_000 } = usable(options, "vault");
     const { refreshTimeoutMs = 60_000 } = options;
-    const [secret = NO_BYTES, ...older] = [options.secret].flat() as readonly Uint8Array[];
+    const [secret = NO_BYTES, ...older] = [options.secret]
+      .flat()
+      .map((it) => bytesOf(it as Uint8Array, "secret"));
     if (secret.length < 16) {
       const problem = `has ${String(secret.length)} bytes: give at least 16 random ones`;
       throw invalid({ field: "secret", problem });
@@ -204,7 +222,13 @@ export class Vault {
       throw invalid({ field: "refreshTimeoutMs", problem });
     }
     this.#scope = scope;
-    this.#caller = scope.caller;
+    this.#shared = SHARED.get(scope.caller) ?? {
+      unsaved: new Map(),
+      running: new Map(),
+      marked: new Set(),
+      sought: new Set(),
+    };
+    SHARED.set(scope.caller, this.#shared);
     this.#records = records;
     this.#locks = locks;
     this.#kind = kind;
@@ -230,17 +254,15 @@ export class Vault {
     if (known !== undefined && now() < known.until && this.#isGood(known.entry, not)) {
       return tokenOf(known.entry);
     }
-    const until = this.#caller.deadlineOf(options);
+    const until = this.#scope.deadlineOf(options);
     const key = JSON.stringify([name, not]);
     try {
-      const { answer } = await this.#sharing.ask(key, until, options.signal, async (deadline) => {
-        const entry = await this.#current(name, refresh, not, deadline);
-        this.#remember(name, entry);
-        return entry;
-      });
+      const { answer } = await this.#sharing.ask(key, until, options.signal, (deadline) =>
+        this.#current(name, refresh, not, () => ({ timeoutMs: Math.max(1, deadline() - now()) })),
+      );
       return tokenOf(answer);
     } catch (error) {
-      const unsaved = this.#unsaved.get(this.#lock(this.#pepper.digest(name)));
+      const unsaved = this.#shared.unsaved.get(this.#place(this.#pepper.digest(name)));
       throw unsaved !== undefined && error instanceof JetonError
         ? new UnsavedError(error, issuedOf(unsaved.made))
         : error;
@@ -254,7 +276,7 @@ export class Vault {
   async put(name: string, tokens: UpstreamTokens, options: PutOptions = {}): Promise<void> {
     const key = this.#pepper.digest(name);
     const { signal } = options;
-    const until = this.#caller.deadlineOf(options);
+    const until = this.#scope.deadlineOf(options);
     const leftMs = until - now();
     const waitMs = leftMs * WAIT_PART;
     const timeoutMs = Math.max(1, leftMs - waitMs);
@@ -263,21 +285,19 @@ export class Vault {
       const entry = { ...complete(tokens), fence: lease.fence, roots: options.roots };
       const left = { signal, timeoutMs: Math.max(1, until - now()) };
       await this.#replace(name, step.putRecord(this.#record(key, entry, undefined)), left);
-      this.#unsaved.delete(this.#lock(key));
+      this.#shared.unsaved.delete(this.#place(key));
       this.#remember(name, entry);
     } finally {
       void lease.release().catch(() => false);
     }
+    await this.#mark();
   }
 
-  /**
-   * Forgets what is kept under a name. Other processes use what they remember until it ends, or for a minute if it
-   * has no end.
-   */
+  /** Forgets what is kept under a name. Other processes use what they remember for up to a minute. */
   async delete(name: string, options?: CallOptions): Promise<void> {
     const key = this.#pepper.digest(name);
     this.#known.delete(name);
-    this.#unsaved.delete(this.#lock(key));
+    this.#shared.unsaved.delete(this.#place(key));
     await this.#replace(name, step.deleteRecord(this.#kind, key), options);
   }
 
@@ -302,18 +322,37 @@ export class Vault {
     name: string,
     refresh: Refresh,
     not: string | undefined,
-    deadline: () => number,
+    left: () => CallOptions,
+  ): Promise<Entry> {
+    const known = this.#known.get(name)?.entry;
+    const isUsable = known !== undefined && this.#isGood(known, not);
+    let entry: Entry | undefined;
+    try {
+      const options = isUsable ? { timeoutMs: REREAD_MS } : left();
+      ({ entry } = await this.#read(this.#pepper.digest(name), options));
+    } catch (error) {
+      if (isUsable && error instanceof JetonError && error.retriable) {
+        return known;
+      }
+      throw error;
+    }
+    this.#known.delete(name);
+    if (entry === undefined || !this.#isGood(entry, not)) {
+      entry = await this.#renewed(name, entry, refresh, not, left);
+    }
+    this.#remember(name, entry);
+    return entry;
+  }
+
+  /** What the one caller that refreshes gets in place of `entry`. */
+  async #renewed(
+    name: string,
+    entry: Entry | undefined,
+    refresh: Refresh,
+    not: string | undefined,
+    left: () => CallOptions,
   ): Promise<Entry> {
     const key = this.#pepper.digest(name);
-    const left = (): CallOptions => ({ timeoutMs: Math.max(1, deadline() - now()) });
-    const known = this.#known.get(name)?.entry;
-    const { entry } =
-      known !== undefined && this.#isGood(known, not)
-        ? await this.#read(key, { timeoutMs: REREAD_MS }).catch(() => ({ entry: known }))
-        : await this.#read(key, left());
-    if (entry !== undefined && this.#isGood(entry, not)) {
-      return entry;
-    }
     let { fence: after, roots } = entry ?? { fence: 0n };
     for (;;) {
       let cause: unknown;
@@ -327,27 +366,30 @@ export class Vault {
         this.#lock(key),
         flight,
         async (lease) => {
+          // A refresh that has lost its lease has presented the stored refresh token already.
+          await this.#shared.running.get(this.#place(key))?.catch(() => undefined);
           let kept = await this.#read(key, left());
           if (kept.entry === undefined && (await this.#move(name, lease))) {
             kept = await this.#read(key, left());
+          }
+          if (kept.entry === undefined) {
+            await this.#doubtSecret(left).catch(() => undefined);
           }
           roots = kept.entry?.roots;
           if (kept.entry !== undefined && this.#isGood(kept.entry, not)) {
             return textOf(kept.entry);
           }
           try {
-            const unsaved = this.#unsaved.get(this.#lock(key));
+            const unsaved = this.#shared.unsaved.get(this.#place(key));
             if (unsaved !== undefined) {
               // What is kept has a refresh token that is spent.
-              const saved = await this.#save(key, unsaved);
+              const saved = await this.#finishing(key, this.#save(key, unsaved));
               if (this.#isGood(saved, not)) {
                 return textOf(saved);
               }
               kept = await this.#read(key);
             }
-            const refreshing = this.#refresh(key, kept, refresh, lease);
-            finishFirst(refreshing, this.#caller.unfinished);
-            return textOf(await refreshing);
+            return textOf(await this.#finishing(key, this.#refresh(key, kept, refresh, lease)));
           } catch (error) {
             cause = error;
             return JSON.stringify({ failed: kindOf(error) });
@@ -362,7 +404,7 @@ export class Vault {
       if (entry === undefined && shared) {
         // It may have ended since, with one of its roots: only the stored entry counts.
         const { entry: stored } = await this.#read(key, left());
-        if (stored !== undefined) {
+        if (stored !== undefined && stored.expiresAt?.getTime() !== LONG_AGO.getTime()) {
           return stored;
         }
         after = fence;
@@ -394,6 +436,7 @@ export class Vault {
           const put = this.#record(this.#pepper.digest(name), { ...entry, fence }, undefined);
           const madeFrom = { kind: this.#kind, key: place };
           await this.#replace(name, step.putRecord({ ...put, madeFrom }));
+          await this.#mark();
           return true;
         }
       } finally {
@@ -411,27 +454,36 @@ export class Vault {
     lease: Lease,
   ): Promise<Entry> {
     const stop = new AbortController();
-    const lost = (): void => {
-      stop.abort(lease.signal.reason);
-    };
-    lease.signal.addEventListener("abort", lost, { once: true });
     const answer = (async () => await refresh(entry && issuedOf(entry), stop.signal))();
     // However late it is, and even if the lease was lost: no other process has this refresh token.
     const kept = answer.then(async (issued) => {
-      const refreshToken = issued.refreshToken ?? entry?.refreshToken;
-      const made = { ...complete(issued), refreshToken, fence: lease.fence, roots: entry?.roots };
-      return await this.#save(key, { made, when: version ?? "absent", created });
+      const isNew = Boolean(issued.refreshToken);
+      const refreshToken = isNew ? issued.refreshToken : entry?.refreshToken;
+      const save = async (tokens: UpstreamTokens): Promise<Entry> => {
+        const made = { ...tokens, refreshToken, fence: lease.fence, roots: entry?.roots };
+        return await this.#save(key, { made, when: version ?? "absent", created });
+      };
+      if (isNew && !hasAccessToken(issued)) {
+        // The refresh fails below, but its refresh token is the only one left.
+        await save({ accessToken: "", ...entry, expiresAt: LONG_AGO });
+      }
+      return await save(complete(issued));
     });
     kept.catch(() => undefined);
-    await inTime(answer, this.#refreshTimeoutMs, stop);
+    const ms = this.#refreshTimeoutMs;
+    if ((await within(answer, ms, { background: true })) === undefined) {
+      const late = new DOMException(`no answer within ${String(ms)} ms`, "TimeoutError");
+      stop.abort(late);
+      throw late;
+    }
     return await kept;
   }
 
   /** Keeps what the upstream server has issued, unless there is something newer: that counts then. */
   async #save(key: Digest, unsaved: Unsaved): Promise<Entry> {
     const { made, when, created } = unsaved;
-    const lock = this.#lock(key);
-    this.#unsaved.set(lock, unsaved);
+    const place = this.#place(key);
+    this.#shared.unsaved.set(place, unsaved);
     const put = await this.#records.put(
       { ...this.#record(key, made, when), created },
       { timeoutMs: SAVE_MS },
@@ -442,10 +494,11 @@ export class Vault {
         throw new RefusedError(put.refusal);
       }
     }
-    if (this.#unsaved.get(lock) === unsaved) {
-      this.#unsaved.delete(lock);
+    if (this.#shared.unsaved.get(place) === unsaved) {
+      this.#shared.unsaved.delete(place);
     }
     if (put.outcome === "put") {
+      await this.#mark();
       return made;
     }
     // Another caller has put another one meanwhile, or has deleted it: that counts.
@@ -454,6 +507,40 @@ export class Vault {
       throw new JetonError("REFRESH_FAILED", "the entry was deleted during its refresh");
     }
     return entry;
+  }
+
+  /** Makes the next refresh, closing the client, and ending the process wait for this work. */
+  async #finishing(key: Digest, work: Promise<Entry>): Promise<Entry> {
+    finishFirst(work, this.#scope.caller.unfinished);
+    this.#shared.running.set(this.#place(key), work);
+    return await work.finally(() => this.#shared.running.delete(this.#place(key)));
+  }
+
+  /** Records once that this secret is in use. */
+  async #mark(): Promise<void> {
+    const key = this.#pepper.digest(MARKER);
+    if (isFirst(this.#shared.marked, this.#place(key))) {
+      const marker = { kind: this.#kind, key, indexKeys: [MARKERS] };
+      await this.#records.put(marker, { timeoutMs: REREAD_MS }).catch(() => undefined);
+    }
+  }
+
+  /** Warns once if other secrets have stored entries, and none of this vault's secrets has. */
+  async #doubtSecret(left: () => CallOptions): Promise<void> {
+    if (
+      !isFirst(this.#shared.sought, this.#place(this.#pepper.digest(MARKER))) ||
+      (await this.#records.newest(this.#kind, MARKERS, left())).outcome !== "found"
+    ) {
+      return;
+    }
+    for (const vault of [this, ...this.#older]) {
+      const marker = await this.#records.get(this.#kind, vault.#pepper.digest(MARKER), left());
+      if (marker.outcome === "found") {
+        return;
+      }
+    }
+    const words = `only other secrets have stored entries of the kind ${this.#kind}`;
+    this.#scope.caller.router.log(`the vault's secret may be wrong: ${words}`);
   }
 
   async #read(key: Digest, options?: CallOptions): Promise<Read> {
@@ -472,7 +559,7 @@ export class Vault {
       throw new JetonError("SEAL_UNREADABLE", message);
     }
     const { roots } = found.record;
-    const isRooted = Object.values(roots).some((root) => root !== undefined);
+    const isRooted = Object.keys(roots).length > 0;
     return { entry: isRooted ? { ...entry, roots } : entry, version, created };
   }
 
@@ -497,6 +584,11 @@ export class Vault {
     return `${this.#kind}/${hex(key.expose())}`;
   }
 
+  /** Names an entry among those of all tenants. */
+  #place(key: Digest): string {
+    return `${this.#scope.tenant}\0${this.#lock(key)}`;
+  }
+
   #isGood({ accessToken, expiresAt }: Entry, not: string | undefined): boolean {
     const lives = expiresAt === undefined || expiresAt.getTime() - Date.now() > this.#marginMs;
     return lives && accessToken !== not;
@@ -508,39 +600,27 @@ export class Vault {
     if (entry.roots !== undefined) {
       return;
     }
-    const until = entry.expiresAt === undefined ? now() + UNENDING_MS : Infinity;
-    this.#known.set(name, { entry, until });
+    this.#known.set(name, { entry, until: now() + MEMORY_MS });
     if (this.#known.size > KNOWN_MAX) {
       // The one that was remembered first.
-      for (const oldest of this.#known.keys()) {
-        this.#known.delete(oldest);
-        break;
-      }
+      const [oldest = ""] = this.#known.keys();
+      this.#known.delete(oldest);
     }
-  }
-}
-
-/** Waits for an answer. After `ms` it aborts the work, and stops waiting. */
-async function inTime(answer: Promise<unknown>, ms: number, stop: AbortController): Promise<void> {
-  let timer: NodeJS.Timeout | undefined;
-  const late = new Promise<never>((_, reject) => {
-    timer = setTimeout(() => {
-      const error = new DOMException(`no answer within ${String(ms)} ms`, "TimeoutError");
-      reject(error);
-      stop.abort(error);
-    }, ms);
-    timer.unref();
-  });
-  try {
-    await Promise.race([answer, late]);
-  } finally {
-    clearTimeout(timer);
   }
 }
 
 /** One secret for each purpose. */
 export function purposed(secret: Uint8Array, purpose: "names" | "records" | "flights"): Uint8Array {
   return createHmac("sha256", secret).update(`jeton/vault/1/${purpose}`).digest();
+}
+
+/** Adds a name to a set, and returns whether it is new there. */
+function isFirst(seen: Set<string>, name: string): boolean {
+  return seen.size < seen.add(name).size;
+}
+
+function hasAccessToken(tokens: UpstreamTokens | undefined): boolean {
+  return isText(tokens?.accessToken) && tokens.accessToken !== "";
 }
 
 function tokenOf({ accessToken, expiresAt }: Entry): VaultToken {
@@ -554,8 +634,7 @@ function tokenOf({ accessToken, expiresAt }: Entry): VaultToken {
  * @throws JetonError `INVALID_REQUEST` if there is no access token: this must not replace tokens that are good.
  */
 function complete(tokens: UpstreamTokens): UpstreamTokens {
-  const { accessToken, refreshToken } = tokens;
-  if (typeof (accessToken as unknown) !== "string") {
+  if (!hasAccessToken(tokens)) {
     throw invalid({ field: "accessToken", problem: "is missing" });
   }
   const given = (tokens.expiresAt ?? NaN) as Date | number | string;
@@ -565,7 +644,7 @@ function complete(tokens: UpstreamTokens): UpstreamTokens {
   return {
     ...tokens,
     expiresAt: Number.isNaN(expiresAt.getTime()) ? undefined : expiresAt,
-    refreshToken: refreshToken ?? undefined,
+    refreshToken: tokens.refreshToken === "" ? undefined : (tokens.refreshToken ?? undefined),
   };
 }
 

@@ -25,7 +25,7 @@ interface Kept {
   dueAt: number;
 }
 
-/** See the file. */
+/** Renews the leases of one client before they end. */
 export class Keeper {
   readonly #leases = new Map<Lease, Kept>();
   #timer: NodeJS.Timeout | undefined;

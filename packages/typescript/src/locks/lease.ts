@@ -13,7 +13,7 @@
  * critical step, and send the fence with it.
  */
 
-import { now } from "../clock.js";
+import { now, within } from "../clock.js";
 import { JetonError } from "../error.js";
 import type { LeaseName } from "../generated/jeton/v1/lock.js";
 
@@ -26,7 +26,7 @@ const LOOK_EVERY_MS = 1_000;
 /** Gives leases back. */
 export type Release = (name: LeaseName, options: { timeoutMs?: number }) => Promise<boolean>;
 
-/** See the file. */
+/** A lock that the caller holds. It is renewed until it is released or lost. */
 export class Lease implements AsyncDisposable {
   readonly lock: string;
   readonly holder: string;
@@ -102,26 +102,11 @@ export class Lease implements AsyncDisposable {
       this.lose();
       throw signal.reason as Error;
     }
-    let lost: (() => void) | undefined;
-    try {
-      return await Promise.race([
-        work(signal),
-        new Promise<never>((_, reject) => {
-          lost = (): void => {
-            reject(signal.reason as Error);
-          };
-          if (signal.aborted) {
-            lost();
-          } else {
-            signal.addEventListener("abort", lost, { once: true });
-          }
-        }),
-      ]);
-    } finally {
-      if (lost !== undefined) {
-        signal.removeEventListener("abort", lost);
-      }
+    const done = await within(Promise.resolve(work(signal)), Infinity, { signal });
+    if (done === undefined) {
+      throw signal.reason as Error;
     }
+    return done.value;
   }
 
   /** @internal */

@@ -1,26 +1,22 @@
 /** Locks that end by themselves, with fences and queues, and work that one does for all. */
 
 import { now } from "../clock.js";
-import { JetonError, malformed } from "../error.js";
-import type { AcquireResponse, LeaseName, RenewRequest } from "../generated/jeton/v1/lock.js";
-import {
-  readAt,
-  consistency,
-  type ReadAt,
-  type ReadOptions,
-  type Scope,
-} from "../operations/step.js";
+import { invalid, JetonError, malformed } from "../error.js";
+import type { AcquireResponse, AwaitResponse, LeaseName } from "../generated/jeton/v1/lock.js";
+import type { ReadAt, ReadOptions, Scope } from "../operations/step.js";
 import { refusalOf, refused, RefusedError, type Refused } from "../refusal.js";
 import { flightPlace, open, seal } from "../sealing/seal.js";
 import { NONCE_BYTES } from "../sealing/xchacha20.js";
 import type { CallOptions } from "../transport/call-options.js";
-import { checkResultMs, copy, hex, whole } from "../values.js";
+import { bytesOf, checkResultMs, hex, whole } from "../values.js";
 import { randomBytes } from "../random.js";
 import type { Keeper } from "./keeper.js";
 import { Lease } from "./lease.js";
 
 const TTL_MS = 15_000;
 const RESULT_TTL_MS = 30_000;
+/** The cluster could guess a shorter secret, and open the result. */
+const SECRET_BYTES_MIN = 16;
 /** A grant that took longer than this part of its lease is renewed before it is used. */
 const OLD_PART = 0.1;
 /** The time limit for withdrawing a request that no caller waits for. */
@@ -79,11 +75,7 @@ export interface Landed {
   readonly shared: boolean;
 }
 
-type Awaited =
-  | { readonly is: "landed"; readonly fence: bigint; readonly sealed: Uint8Array }
-  | { readonly is: "flying" | "grounded" };
-
-/** See the file. */
+/** Acquires locks, and lets one caller do work whose result all callers get. */
 export class Locks {
   readonly #scope: Scope;
   readonly #keeper: Keeper;
@@ -101,7 +93,7 @@ export class Locks {
   async acquire(lock: string, options: AcquireOptions = {}): Promise<Acquired> {
     const { waitMs = 0, ttlMs = TTL_MS, holder = hex(randomBytes(16)), signal } = options;
     const endsAt = now() + waitMs;
-    const deadline = this.#scope.caller.deadlineOf(options) + waitMs;
+    const deadline = this.#scope.deadlineOf(options) + waitMs;
     for (;;) {
       const sentAt = now();
       const left = Math.max(0, endsAt - sentAt);
@@ -142,17 +134,7 @@ export class Locks {
 
   /** Who holds a lock, and how many wait for it. */
   async get(lock: string, options: ReadOptions = {}): Promise<LockState | Refused> {
-    const request = { tenant: this.#scope.tenant, lock, consistency: consistency(options) };
-    const { read, outcome } = await this.#scope.read("getLock", request, options);
-    if (outcome === undefined) {
-      throw malformed("no lock, and no refusal");
-    }
-    const at = readAt(read);
-    if (outcome.$case === "refusal") {
-      return refused(outcome.value, at.position);
-    }
-    const { held, waiters } = outcome.value;
-    return {
+    return await this.#scope.find("getLock", { lock }, options, ({ held, waiters }) => ({
       outcome: "found",
       held: held && {
         holder: held.holder,
@@ -161,8 +143,7 @@ export class Locks {
         remainingMs: Number(held.remainingMs),
       },
       waiters,
-      ...at,
-    };
+    }));
   }
 
   /**
@@ -176,13 +157,23 @@ export class Locks {
     options: FlightOptions,
     work: (lease: Lease) => Promise<string | Uint8Array>,
   ): Promise<Landed> {
+    const deadline = this.#scope.deadlineOf(options);
     const { ttlMs, after = 0n, signal } = options;
     const resultTtlMs = options.resultTtlMs ?? RESULT_TTL_MS;
     checkResultMs(resultTtlMs, "resultTtlMs");
-    const deadline = this.#scope.caller.deadlineOf(options);
-    const secret = Buffer.from(options.secret);
-    const landed = ({ fence, sealed }: { fence: bigint; sealed: Uint8Array }): Landed => {
-      const result = open(flightPlace(this.#scope.tenant, lock, fence, secret), sealed);
+    const secret = bytesOf(options.secret, "secret");
+    if (secret.length < SECRET_BYTES_MIN) {
+      const problem = `has ${String(secret.length)} bytes: give at least 16 random ones`;
+      this.#scope.mistake("secret", invalid({ field: "secret", problem }));
+    }
+    const landed = ({
+      fence,
+      sealedResult,
+    }: {
+      fence: bigint;
+      sealedResult: Uint8Array;
+    }): Landed => {
+      const result = open(flightPlace(this.#scope.tenant, lock, fence, secret), sealedResult);
       if (result === undefined) {
         const message = "the result can't be opened: it was sealed under another secret";
         throw new JetonError("SEAL_UNREADABLE", message);
@@ -200,10 +191,11 @@ export class Locks {
         try {
           // Another flight may have landed between the asking and the grant.
           const seen = await this.#await(lock, after, 0, { timeoutMs, signal });
-          if (seen.is === "landed") {
-            return landed(seen);
+          if (seen.$case === "landed") {
+            return landed(seen.value);
           }
-          const result = Buffer.from(await lease.whileHeld(async () => await work(lease)));
+          const made = await lease.whileHeld(async () => await work(lease));
+          const result = Buffer.from(bytesOf(made, "the result"));
           const place = flightPlace(this.#scope.tenant, lock, lease.fence, secret);
           const sealed = seal(place, result, randomBytes(NONCE_BYTES));
           await this.#publish(lease, sealed, Math.max(1, resultTtlMs), deadline);
@@ -220,10 +212,10 @@ export class Locks {
         timeoutMs: Math.max(1, leftMs - waitMs),
         signal,
       });
-      if (seen.is === "landed") {
-        return landed(seen);
+      if (seen.$case === "landed") {
+        return landed(seen.value);
       }
-      if (seen.is === "flying" || now() >= deadline) {
+      if (seen.$case === "flying" || now() >= deadline) {
         const message = "no caller finished the work before the deadline";
         throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true });
       }
@@ -239,29 +231,19 @@ export class Locks {
   ): Promise<AcquireResponse> {
     const requestId = randomBytes(16);
     const request = {
-      tenant: this.#scope.tenant,
-      request: undefined,
       ...name,
       ttlMs: whole(ttlMs, "ttlMs") ?? 0n,
       waitMs: whole(waitMs, "waitMs") ?? 0n,
     };
     try {
-      return await this.#scope.send("acquire", request, {
-        requestId,
-        signal,
-        deadline: () => deadline,
-        // An attempt lasts as long as the wait: asking again would only find the same place.
-        paceMs: waitMs + this.#scope.caller.router.settings.attemptTimeoutMs,
-      });
+      // An attempt lasts as long as the wait: asking again would only find the same place.
+      const paceMs = waitMs + this.#scope.caller.router.settings.attemptTimeoutMs;
+      const way = { deadline: () => deadline, paceMs };
+      return await this.#scope.send("acquire", request, { requestId, signal }, way);
     } catch (error) {
       if (error instanceof JetonError && !error.outcomeKnown) {
         // Nobody waits for it any more. Best effort: its wait or its lease ends by itself.
-        const withdrawal = {
-          tenant: this.#scope.tenant,
-          request: undefined,
-          lock: name.lock,
-          acquireId: requestId,
-        };
+        const withdrawal = { lock: name.lock, acquireId: requestId };
         const options = { timeoutMs: WITHDRAW_MS };
         void this.#scope.send("withdraw", withdrawal, options).catch(() => undefined);
       }
@@ -291,12 +273,8 @@ export class Locks {
     leases: readonly Pick<Lease, "name">[],
     times: { paceMs?: number; timeoutMs: number; signal?: AbortSignal | undefined },
   ): Promise<readonly number[]> => {
-    const request: RenewRequest = {
-      tenant: this.#scope.tenant,
-      request: undefined,
-      leases: leases.map(({ name }) => name),
-    };
-    const { lost, refusal } = await this.#scope.send("renew", request, times);
+    const request = { leases: leases.map(({ name }) => name) };
+    const { lost, refusal } = await this.#scope.send("renew", request, {}, times);
     if (refusal !== undefined) {
       throw new RefusedError(refusalOf(refusal));
     }
@@ -304,16 +282,16 @@ export class Locks {
   };
 
   readonly #release = async (lease: LeaseName, options: CallOptions): Promise<boolean> => {
-    const request = { tenant: this.#scope.tenant, request: undefined, lease };
-    const { refusal } = await this.#scope.send("release", request, options);
-    return unlessLost(refusal && refusalOf(refusal));
+    const { refusal } = await this.#scope.send("release", { lease }, options);
+    if (refusal !== undefined && refusalOf(refusal).code !== "LOST") {
+      throw new RefusedError(refusalOf(refusal));
+    }
+    return refusal === undefined;
   };
 
   /** Sends a result to the waiting callers, and releases the lock. The work is done anyway. */
   async #publish(lease: Lease, sealed: Uint8Array, ttlMs: number, deadline: number): Promise<void> {
     const request = {
-      tenant: this.#scope.tenant,
-      request: undefined,
       lease: lease.name,
       sealedResult: sealed,
       ttlMs: whole(ttlMs, "resultTtlMs") ?? 0n,
@@ -321,13 +299,13 @@ export class Locks {
     };
     const until = Math.max(deadline, now() + PUBLISH_MS);
     try {
-      const { refusal } = await this.#scope.send("publish", request, { deadline: () => until });
+      const { refusal } = await this.#scope.send("publish", request, {}, { deadline: () => until });
       if (refusal === undefined) {
         lease.lose("the lock was given back with the result");
       }
     } catch (error) {
-      if (error instanceof JetonError && error.reason === "INVALID_REQUEST") {
-        throw error;
+      if (error instanceof JetonError && ["INVALID_REQUEST", "TOO_LARGE"].includes(error.reason)) {
+        throw new JetonError("INVALID_REQUEST", error.message, { violations: error.violations });
       }
       // Only the other callers don't get the result: one of them repeats the work.
     }
@@ -338,44 +316,22 @@ export class Locks {
     afterFence: bigint,
     waitMs: number,
     options: { timeoutMs: number; signal: AbortSignal | undefined },
-  ): Promise<Awaited> {
+  ): Promise<Exclude<AwaitResponse["outcome"], { $case: "refusal" } | undefined>> {
     const endsAt = now() + waitMs;
-    const request = {
-      tenant: this.#scope.tenant,
-      lock,
-      afterFence,
-      waitMs: 0n,
-      consistency: undefined,
-    };
-    const { outcome } = await this.#scope.caller.call("await", request, {
-      repeat: "read",
-      signal: options.signal,
-      timeoutMs: waitMs + options.timeoutMs,
+    const request = { lock, afterFence, waitMs: 0n };
+    const limits = { signal: options.signal, timeoutMs: waitMs + options.timeoutMs };
+    const { outcome } = await this.#scope.read("await", request, limits, {
       paceMs: waitMs + this.#scope.caller.router.settings.attemptTimeoutMs,
       prepare: () => {
         request.waitMs = BigInt(Math.floor(Math.max(0, endsAt - now())));
       },
     });
-    switch (outcome?.$case) {
-      case "landed": {
-        const { fence, sealedResult } = outcome.value;
-        return { is: "landed", fence, sealed: copy(sealedResult) };
-      }
-      case "flying":
-        return { is: "flying" };
-      case "grounded":
-        return { is: "grounded" };
-      case "refusal":
-        throw new RefusedError(refusalOf(outcome.value));
-      case undefined:
-        throw malformed("a single flight has neither a result nor a holder");
+    if (outcome === undefined) {
+      throw malformed("a single flight has neither a result nor a holder");
     }
+    if (outcome.$case === "refusal") {
+      throw new RefusedError(refusalOf(outcome.value));
+    }
+    return outcome;
   }
-}
-
-function unlessLost(refusal: ReturnType<typeof refusalOf> | undefined): boolean {
-  if (refusal !== undefined && refusal.code !== "LOST") {
-    throw new RefusedError(refusal);
-  }
-  return refusal === undefined;
 }

@@ -3,6 +3,7 @@
  * `docs/reference/access.md`.
  */
 
+import { isMissing, listed, usable } from "../arguments.js";
 import { malformed } from "../error.js";
 import {
   AccessDenied_Basis as WireBasis,
@@ -13,7 +14,7 @@ import { causeOf, refused, type Refused, type RevocationCause } from "../refusal
 import { familyBytes, NO_BYTES, unixMs } from "../values.js";
 import { revoked, type Revoked } from "./families.js";
 import {
-  consistency,
+  decided,
   readAt,
   type ChangeOptions,
   type ReadAt,
@@ -60,7 +61,7 @@ export interface AccessDenied {
 /** Whether a token may be used. Its signature and expiry are the caller's to check. */
 export type Access = { readonly verdict: "active" } | AccessDenied;
 
-/** See the file. */
+/** Checks, tracks and revokes access tokens by their claims. */
 export class AccessTokens {
   readonly #scope: Scope;
 
@@ -74,11 +75,7 @@ export class AccessTokens {
     tokens: readonly AccessClaims[],
     options: ReadOptions = {},
   ): Promise<({ outcome: "checked"; answers: readonly Access[] } & ReadAt) | Refused> {
-    const request = {
-      tenant: this.#scope.tenant,
-      tokens: tokens.map(claimsOf),
-      consistency: consistency(options),
-    };
+    const request = { tokens: listed(tokens, "tokens").map(claimsOf) };
     const { read, answers, refusal } = await this.#scope.read("checkAccess", request, options);
     const at = readAt(read);
     if (refusal !== undefined) {
@@ -88,6 +85,24 @@ export class AccessTokens {
       throw malformed("not every token was judged");
     }
     return { outcome: "checked", answers: answers.map(accessOf), ...at };
+  }
+
+  /**
+   * Gives an access token that is about to be issued a place in a status list. Put `uri` and `idx` into its claim
+   * `status.status_list`.
+   */
+  async track(
+    token: AccessClaims & {
+      /** Its `exp`. Default: as late as the tenant allows. */
+      readonly expiresAt?: Date | undefined;
+    },
+    options?: ChangeOptions,
+  ): Promise<{ outcome: "tracked"; uri: string; idx: number; position: bigint } | Refused> {
+    const { expiresAt, ...claims } = { ...token };
+    const request = { claims: claimsOf(claims), expiresAtUnixMs: unixMs(expiresAt, "expiresAt") };
+    const response = await this.#scope.send("trackAccessToken", request, options);
+    const { position } = response;
+    return decided(response, ({ uri, idx }) => ({ outcome: "tracked", uri, idx, position }));
   }
 
   /**
@@ -104,9 +119,7 @@ export class AccessTokens {
     options?: ChangeOptions,
   ): Promise<Revoked | Refused> {
     const request = {
-      tenant: this.#scope.tenant,
-      request: undefined,
-      jti: token.jti,
+      jti: usable(token, "accessToken").jti,
       client: token.client,
       expiresAtUnixMs: unixMs(token.expiresAt, "expiresAt"),
     };
@@ -116,12 +129,12 @@ export class AccessTokens {
 
 function claimsOf(claims: AccessClaims): WireClaims {
   return {
-    jti: claims.jti ?? "",
+    jti: usable(claims, "claims").jti ?? "",
     subject: claims.subject ?? "",
     client: claims.client ?? "",
     device: claims.device ?? "",
     familyId: claims.familyId === undefined ? NO_BYTES : familyBytes(claims.familyId),
-    position: claims.position,
+    position: isMissing(claims.position) ? undefined : BigInt(String(claims.position)),
     issuedAtUnixMs: unixMs(claims.issuedAt, "issuedAt"),
     session: claims.session ?? "",
   };

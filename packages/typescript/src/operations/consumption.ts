@@ -1,5 +1,6 @@
 /** What is shown for a record that is consumed once. */
 
+import { usable } from "../arguments.js";
 import type { Consumption as WireConsumption, Precondition } from "../generated/jeton/v1/types.js";
 import { digestOf, type Key } from "../tokens/digest.js";
 import { NO_BYTES } from "../values.js";
@@ -27,7 +28,7 @@ export interface Consumption {
 /** It as protobuf has it. */
 export function consumption(given: Consumption): WireConsumption {
   return {
-    kind: given.kind,
+    kind: usable(given, "record").kind,
     key: digestOf(given.key),
     preconditions: preconditions(given.preconditions),
     guesser: given.guesser === undefined ? NO_BYTES : digestOf(given.guesser),

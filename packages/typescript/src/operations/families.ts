@@ -1,17 +1,17 @@
 /** Families of refresh tokens: looking at them, changing them, ending them. */
 
+import { usable } from "../arguments.js";
 import { malformed } from "../error.js";
-import { RevocationResult } from "../generated/jeton/v1/access.js";
+import { RevocationResult, type RevokeAccessTokenResponse } from "../generated/jeton/v1/access.js";
 import type { FamilyFilter } from "../generated/jeton/v1/token.js";
 import { refused, type Refused } from "../refusal.js";
-import type { OpaqueToken } from "../tokens/opaque-token.js";
-import type { RefreshToken } from "../tokens/refresh-token.js";
+import { OpaqueToken } from "../tokens/opaque-token.js";
+import { RefreshToken } from "../tokens/refresh-token.js";
 import { familyBytes, mapOf, NO_BYTES, whole, type Attributes } from "../values.js";
 import { familyOf, type Family } from "./family.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
-  consistency,
-  readAt,
+  decided,
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
@@ -57,13 +57,11 @@ export function updateFamily(
   familyId: string,
   change: FamilyChange,
 ): Step<{ outcome: "updated"; version: bigint; position: bigint } | Refused, "updateFamily"> {
-  const { version, attributes, payload, graceMs, graceUntilUsed } = change;
+  const { version, attributes, payload, graceMs, graceUntilUsed } = usable(change, "familyChange");
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "updateFamily",
       request: {
-        tenant,
-        request: undefined,
         familyId: familyBytes(familyId),
         version,
         attributes: attributes && { values: mapOf(attributes) },
@@ -83,41 +81,20 @@ export function revokeFamily(
   reason?: string,
 ): Step<Revoked | Refused, "revokeFamily"> {
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "revokeFamily",
-      request: {
-        tenant,
-        request: undefined,
-        familyId: familyBytes(familyId),
-        reason: reason ?? "",
-      },
+      request: { familyId: familyBytes(familyId), reason: reason ?? "" },
       answer: revoked,
     }),
   };
 }
 
 /** What a revocation answers. */
-export function revoked({
-  position,
-  outcome,
-}: {
-  position: bigint;
-  outcome?: Parameters<typeof revocationOf>[0] | undefined;
-}): Revoked | Refused {
-  return revocationOf(outcome, position);
-}
-
-function revocationOf(
-  outcome:
-    | { $case: "result"; value: RevocationResult }
-    | { $case: "refusal"; value: Parameters<typeof refused>[0] }
-    | undefined,
-  position: bigint,
-): Revoked | Refused {
-  if (outcome?.$case === "refusal") {
-    return refused(outcome.value, position);
-  }
-  return { outcome: resultOf(outcome?.value), position };
+export function revoked(response: RevokeAccessTokenResponse): Revoked | Refused {
+  return decided(response, (result) => ({
+    outcome: resultOf(result),
+    position: response.position,
+  }));
 }
 
 /** What a revocation did, by its name. */
@@ -134,7 +111,7 @@ export function resultOf(result: RevocationResult | undefined): Revoked["outcome
   }
 }
 
-/** See the file. */
+/** Reads, lists, changes and revokes families of refresh tokens. */
 export class Families {
   readonly #scope: Scope;
 
@@ -148,21 +125,13 @@ export class Families {
     which: string | RefreshToken | OpaqueToken,
     options: ReadOptions = {},
   ): Promise<({ outcome: "found"; family: Family } & ReadAt) | Refused> {
-    const byId = typeof which === "string";
-    const request = {
-      tenant: this.#scope.tenant,
-      familyId: byId ? familyBytes(which) : NO_BYTES,
-      consistency: consistency(options),
-      token: byId ? undefined : which.presented(),
-    };
-    const { read, outcome } = await this.#scope.read("getFamily", request, options);
-    if (outcome === undefined) {
-      throw malformed("no family, and no refusal");
-    }
-    const at = readAt(read);
-    return outcome.$case === "refusal"
-      ? refused(outcome.value, at.position)
-      : { outcome: "found", family: familyOf(outcome.value), ...at };
+    const request =
+      which instanceof RefreshToken || which instanceof OpaqueToken
+        ? { familyId: NO_BYTES, token: which.presented() }
+        : { familyId: familyBytes(which), token: undefined };
+    return await this.#scope.find("getFamily", request, options, (family) => {
+      return { outcome: "found", family: familyOf(family) };
+    });
   }
 
   /**
@@ -180,28 +149,10 @@ export class Families {
     which: WhichFamilies,
     options: ReadOptions & PageOptions = {},
   ): Promise<Page<Family> | Refused> {
-    const request = {
-      tenant: this.#scope.tenant,
-      filter: filter(which),
-      pageSize: options.pageSize ?? 0,
-      pageToken: options.pageToken ?? "",
-      consistency: consistency(options),
-    };
-    const { read, outcome } = await this.#scope.read("listFamilies", request, options);
-    if (outcome === undefined) {
-      throw malformed("no page, and no refusal");
-    }
-    const at = readAt(read);
-    if (outcome.$case === "refusal") {
-      return refused(outcome.value, at.position);
-    }
-    const { families, nextPageToken } = outcome.value;
-    return {
-      outcome: "page",
-      items: families.map(familyOf),
-      nextPageToken: nextPageToken || undefined,
-      ...at,
-    };
+    const request = { filter: this.#filter(which) };
+    return await this.#scope.page("listFamilies", request, options, (it) =>
+      it.families.map(familyOf),
+    );
   }
 
   /** How many match: exact up to 10,000, unless `atLeast`. */
@@ -209,21 +160,10 @@ export class Families {
     which: WhichFamilies,
     options: ReadOptions = {},
   ): Promise<({ outcome: "counted"; families: number; atLeast: boolean } & ReadAt) | Refused> {
-    const request = {
-      tenant: this.#scope.tenant,
-      filter: filter(which),
-      consistency: consistency(options),
-    };
-    const { read, outcome } = await this.#scope.read("countFamilies", request, options);
-    if (outcome === undefined) {
-      throw malformed("no count, and no refusal");
-    }
-    const at = readAt(read);
-    if (outcome.$case === "refusal") {
-      return refused(outcome.value, at.position);
-    }
-    const { families, atLeast } = outcome.value;
-    return { outcome: "counted", families: Number(families), atLeast, ...at };
+    const request = { filter: this.#filter(which) };
+    return await this.#scope.find("countFamilies", request, options, ({ families, atLeast }) => {
+      return { outcome: "counted", families: Number(families), atLeast };
+    });
   }
 
   /** Changes a family, if it is still at the version that was read. */
@@ -242,16 +182,17 @@ export class Families {
   ): Promise<Revoked | Refused> {
     return await this.#scope.change(revokeFamily(familyId, options.reason), options);
   }
-}
 
-function filter(which: WhichFamilies): FamilyFilter {
-  return {
-    subject: which.subject ?? "",
-    client: which.client ?? "",
-    device: which.device ?? "",
-    session: which.session ?? "",
-    attributes: mapOf(which.attributes),
-    includeDead: which.includeDead ?? false,
-    grant: which.grant ?? "",
-  };
+  #filter(which: WhichFamilies): FamilyFilter {
+    this.#scope.narrowing(usable(which, "filter"));
+    return {
+      subject: which.subject ?? "",
+      client: which.client ?? "",
+      device: which.device ?? "",
+      session: which.session ?? "",
+      attributes: mapOf(which.attributes),
+      includeDead: which.includeDead ?? false,
+      grant: which.grant ?? "",
+    };
+  }
 }

@@ -1,5 +1,6 @@
 /** The fields of a family of refresh tokens: as it is created, and as it is shown. */
 
+import { usable } from "../arguments.js";
 import {
   CreateFamilyRequest,
   FamilyCap_Policy as Policy,
@@ -123,7 +124,7 @@ export function creation(
   secretDigest: Uint8Array,
   opaque: boolean,
 ): CreateFamilyRequest {
-  const { familyId, cap } = family;
+  const { familyId, cap } = usable(family, "family");
   return {
     ...CreateFamilyRequest.decode(NO_BYTES),
     tenant,
@@ -142,7 +143,7 @@ export function creation(
     graceUntilUsed: family.graceUntilUsed ?? false,
     authenticatedAtPosition: family.authenticatedAt,
     cap: cap && {
-      max: cap.max,
+      max: usable(cap, "cap").max,
       scope: cap.of === "subject" ? CapScope.SUBJECT : CapScope.SUBJECT_CLIENT,
       policy: cap.beyond === "refuse" ? Policy.DENY : Policy.EVICT_OLDEST,
     },
@@ -159,7 +160,7 @@ export function creation(
 
 /** Keys as protobuf has them; none if none are named. */
 export function binding(keys: Binding | undefined): WireBinding | undefined {
-  const { jkt = "", x5tS256 = "" } = keys ?? {};
+  const { jkt = "", x5tS256 = "" } = usable(keys ?? {}, "binding");
   return jkt === "" && x5tS256 === "" ? undefined : { jkt, x5tS256 };
 }
 

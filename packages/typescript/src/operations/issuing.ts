@@ -2,14 +2,14 @@
 
 import { malformed } from "../error.js";
 import type { CreateFamilyResponse, IssuedToken } from "../generated/jeton/v1/token.js";
-import { refused, type Refused } from "../refusal.js";
+import type { Refused } from "../refusal.js";
 import { firstHalf } from "../tokens/digest.js";
 import type { OpaqueToken } from "../tokens/opaque-token.js";
 import { RefreshToken, SECRET_BYTES } from "../tokens/refresh-token.js";
 import { FAMILY_BYTES, hex } from "../values.js";
 import { drawing, randomBytes } from "../random.js";
 import { creation, type NewFamily } from "./family.js";
-import type { Step } from "./step.js";
+import { decided, type Step } from "./step.js";
 
 /** A token that was issued, and what is known of it. */
 export interface Issued<T = RefreshToken> {
@@ -75,22 +75,15 @@ export function issueOpaque(
 }
 
 function created<T>(
-  { position, outcome, evictedFamilyIds, overSoftQuota }: CreateFamilyResponse,
+  response: CreateFamilyResponse,
   token: (issued: IssuedToken) => T,
 ): FamilyIssued<T> | Refused {
-  switch (outcome?.$case) {
-    case "created":
-      return {
-        outcome: "issued",
-        ...issuedOf(token(outcome.value), outcome.value, position),
-        evictedFamilyIds: evictedFamilyIds.map(hex),
-        overSoftQuota,
-      };
-    case "refusal":
-      return refused(outcome.value, position);
-    case undefined:
-      throw malformed("a family was neither made nor refused");
-  }
+  return decided(response, (issued) => ({
+    outcome: "issued",
+    ...issuedOf(token(issued), issued, response.position),
+    evictedFamilyIds: response.evictedFamilyIds.map(hex),
+    overSoftQuota: response.overSoftQuota,
+  }));
 }
 
 /** Combines a token with the cluster's answer about it. */

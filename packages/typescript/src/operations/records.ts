@@ -3,17 +3,26 @@
  * consents. Keys reach the cluster as digests only: see {@link Key}.
  */
 
-import { malformed } from "../error.js";
+import { usable } from "../arguments.js";
 import type { Record as WireRecord, RecordRoots } from "../generated/jeton/v1/record.js";
 import { refused, type Refused } from "../refusal.js";
 import { recordContext, sealValue, valueOpener, type OpenValue } from "../sealing/envelope.js";
 import { Digest, digestOf, type Key, type Opener } from "../tokens/digest.js";
-import { copy, dateOf, familyBytes, hexOf, NO_BYTES, unixMs, whole } from "../values.js";
+import {
+  bytesOf,
+  copy,
+  dateOf,
+  familyBytes,
+  filled,
+  hexOf,
+  NO_BYTES,
+  unixMs,
+  whole,
+} from "../values.js";
 import { consumption, preconditions, type Consumption, type Preconditions } from "./consumption.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
-  consistency,
-  readAt,
+  decided,
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
@@ -150,13 +159,12 @@ export interface Deleted {
 
 /** Creates or replaces a record. */
 export function putRecord(put: NewRecord): Step<Put | Refused, "putRecord"> {
-  const { value = NO_BYTES, when } = put;
+  const { value = NO_BYTES, when } = usable(put, "record");
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "putRecord",
+      roots: put.roots,
       request: {
-        tenant,
-        request: undefined,
         kind: put.kind,
         key: digestOf(put.key),
         when:
@@ -165,7 +173,7 @@ export function putRecord(put: NewRecord): Step<Put | Refused, "putRecord"> {
             : when === "absent"
               ? { $case: "absent", value: true }
               : { $case: "version", value: when },
-        value: bytesOf(value),
+        value: bytesOf(value, "value"),
         lifetimeMs: whole(put.lifetimeMs, "lifetimeMs"),
         indexKeys: (put.indexKeys ?? []).map(digestOf),
         roots: put.roots && roots(put.roots),
@@ -189,17 +197,15 @@ export function updateRecord(
   key: Key,
   change: RecordChange = {},
 ): Step<Updated | Refused, "updateRecord"> {
-  const { value, indexKeys } = change;
+  const { value, indexKeys } = usable(change, "recordChange");
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "updateRecord",
       request: {
-        tenant,
-        request: undefined,
         kind,
         key: digestOf(key),
         version: change.version,
-        value: value === undefined ? undefined : bytesOf(value),
+        value: value === undefined ? undefined : bytesOf(value, "value"),
         lifetimeMs: whole(change.lifetimeMs, "lifetimeMs"),
         expiresAtUnixMs: unixMs(change.expiresAt, "expiresAt"),
         indexKeys: indexKeys && { keys: indexKeys.map(digestOf) },
@@ -219,16 +225,9 @@ export function deleteRecord(
   created?: bigint,
 ): Step<Deleted | Refused, "deleteRecord"> {
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "deleteRecord",
-      request: {
-        tenant,
-        request: undefined,
-        kind,
-        key: digestOf(key),
-        version,
-        createdPosition: created,
-      },
+      request: { kind, key: digestOf(key), version, createdPosition: created },
       answer: ({ position, refusal, existed }) =>
         refusal ? refused(refusal, position) : { outcome: "deleted", existed, position },
     }),
@@ -241,9 +240,9 @@ export function deleteRecords(
   indexKey: Key,
 ): Step<{ outcome: "deleted"; position: bigint } | Refused, "deleteRecords"> {
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "deleteRecords",
-      request: { tenant, request: undefined, kind, indexKey: digestOf(indexKey) },
+      request: { kind, indexKey: digestOf(indexKey) },
       answer: ({ position, refusal }) =>
         refusal ? refused(refusal, position) : { outcome: "deleted", position },
     }),
@@ -258,32 +257,22 @@ export function consume(
   },
 ): Step<Consumed | Refused, "consume"> {
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "consume",
       request: {
-        tenant,
-        request: undefined,
         record: consumption(shown),
         familyId: shown.familyId === undefined ? NO_BYTES : familyBytes(shown.familyId),
       },
-      answer: ({ position, outcome }) => {
-        if (outcome === undefined) {
-          throw malformed("a record was neither consumed nor refused");
-        }
-        if (outcome.$case === "refusal") {
-          return refused(outcome.value, position);
-        }
-        const { value, createdAtUnixMs, originPosition } = outcome.value;
-        return {
+      answer: (response) =>
+        decided(response, (first) => ({
           outcome: "first",
-          value: copy(value),
-          createdAt: new Date(Number(createdAtUnixMs)),
-          originPosition,
-          authenticatedAt: outcome.value.authenticatedAtPosition,
-          expiresAt: dateOf(outcome.value.expiresAtUnixMs),
-          position,
-        };
-      },
+          value: copy(first.value),
+          createdAt: new Date(Number(first.createdAtUnixMs)),
+          originPosition: first.originPosition,
+          authenticatedAt: first.authenticatedAtPosition,
+          expiresAt: dateOf(first.expiresAtUnixMs),
+          position: response.position,
+        })),
     }),
   };
 }
@@ -292,13 +281,11 @@ export function consume(
 export function seenOnce(
   proof: Proof,
 ): Step<{ outcome: "fresh"; position: bigint } | Refused, "seenOnce"> {
-  const { kind, issuer, id, expiresAt } = proof;
+  const { kind, issuer, id, expiresAt } = usable(proof, "proof");
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "seenOnce",
       request: {
-        tenant,
-        request: undefined,
         kind,
         issuer,
         key: digestOf(id),
@@ -310,7 +297,7 @@ export function seenOnce(
   };
 }
 
-/** See the file. */
+/** Stores, reads and consumes records: small values under keys, such as authorization codes. */
 export class Records {
   readonly #scope: Scope;
 
@@ -356,15 +343,9 @@ export class Records {
     which: { kind: string; key: Uint8Array; indexKey: Uint8Array },
     options: ReadOptions,
   ): Promise<({ outcome: "found"; record: StoredRecord } & ReadAt) | Refused> {
-    const request = { tenant: this.#scope.tenant, consistency: consistency(options), ...which };
-    const { read, outcome } = await this.#scope.read("getRecord", request, options);
-    if (outcome === undefined) {
-      throw malformed("no record, and no refusal");
-    }
-    const at = readAt(read);
-    return outcome.$case === "refusal"
-      ? refused(outcome.value, at.position)
-      : { outcome: "found", record: recordOf(outcome.value), ...at };
+    return await this.#scope.find("getRecord", which, options, (record) => {
+      return { outcome: "found", record: recordOf(record) };
+    });
   }
 
   /**
@@ -386,25 +367,10 @@ export class Records {
     indexKey: Key,
     options: ReadOptions & PageOptions = {},
   ): Promise<Page<StoredRecord> | Refused> {
-    const request = {
-      tenant: this.#scope.tenant,
-      kind,
-      indexKey: digestOf(indexKey),
-      pageSize: options.pageSize ?? 0,
-      pageToken: options.pageToken ?? "",
-      consistency: consistency(options),
-    };
-    const { read, outcome } = await this.#scope.read("findRecords", request, options);
-    if (outcome === undefined) {
-      throw malformed("no page, and no refusal");
-    }
-    const at = readAt(read);
-    if (outcome.$case === "refusal") {
-      return refused(outcome.value, at.position);
-    }
-    const { records, nextPageToken } = outcome.value;
-    const items = records.map(recordOf);
-    return { outcome: "page", items, nextPageToken: nextPageToken || undefined, ...at };
+    const request = { kind, indexKey: digestOf(indexKey) };
+    return await this.#scope.page("findRecords", request, options, (it) =>
+      it.records.map(recordOf),
+    );
   }
 
   /** Shows a record of a kind that counts misses, by its key or an index key. */
@@ -415,9 +381,8 @@ export class Records {
     guesser: Key,
     options?: ChangeOptions,
   ): Promise<{ outcome: "found"; record: StoredRecord; position: bigint } | Refused> {
+    usable(by, "lookUp");
     const request = {
-      tenant: this.#scope.tenant,
-      request: undefined,
       kind,
       by:
         "key" in by
@@ -425,13 +390,9 @@ export class Records {
           : ({ $case: "indexKey", value: digestOf(by.indexKey) } as const),
       guesser: digestOf(guesser),
     };
-    const { position, outcome } = await this.#scope.send("lookUpRecord", request, options);
-    if (outcome === undefined) {
-      throw malformed("no record, and no refusal");
-    }
-    return outcome.$case === "refusal"
-      ? refused(outcome.value, position)
-      : { outcome: "found", record: recordOf(outcome.value), position };
+    const response = await this.#scope.send("lookUpRecord", request, options);
+    const { position } = response;
+    return decided(response, (found) => ({ outcome: "found", record: recordOf(found), position }));
   }
 
   /**
@@ -467,13 +428,7 @@ export class Records {
     before: Date,
     options?: ChangeOptions,
   ): Promise<{ outcome: "collected"; count: number; more: boolean; position: bigint } | Refused> {
-    const request = {
-      tenant: this.#scope.tenant,
-      request: undefined,
-      kind,
-      beforeUnixMs: unixMs(before, "before") ?? 0n,
-      recordsMax: 0,
-    };
+    const request = { kind, beforeUnixMs: unixMs(before, "before") ?? 0n, recordsMax: 0 };
     const answer = await this.#scope.send("collectExpired", request, options);
     const { position, refusal, count, more } = answer;
     return refusal ? refused(refusal, position) : { outcome: "collected", count, more, position };
@@ -498,7 +453,7 @@ export class Records {
   /** Seals a value for the record of this kind and key. Each of the `openers` can open it. */
   seal(kind: string, key: Key, value: string | Uint8Array, openers: readonly Opener[]): Uint8Array {
     const context = recordContext(this.#scope.tenant, kind, digestOf(key));
-    return sealValue(context, typeof value === "string" ? Buffer.from(value) : value, openers);
+    return sealValue(context, bytesOf(value, "value"), openers);
   }
 
   /** Opens what {@link Records.seal} sealed; nothing if this opener doesn't, or not in this place. */
@@ -512,13 +467,9 @@ export class Records {
   }
 }
 
-function bytesOf(value: string | Uint8Array): Uint8Array {
-  return typeof value === "string" ? Buffer.from(value) : value;
-}
-
 function roots(given: Roots): RecordRoots {
   return {
-    subject: given.subject ?? "",
+    subject: usable(given, "roots").subject ?? "",
     client: given.client ?? "",
     session: given.session ?? "",
     device: given.device ?? "",
@@ -528,14 +479,7 @@ function roots(given: Roots): RecordRoots {
 }
 
 function rootsOf({ subject, client, session, device, familyId, grant }: RecordRoots): Roots {
-  return {
-    subject: subject || undefined,
-    client: client || undefined,
-    session: session || undefined,
-    device: device || undefined,
-    familyId: hexOf(familyId),
-    grant: grant || undefined,
-  };
+  return filled({ subject, client, session, device, familyId: hexOf(familyId), grant });
 }
 
 function recordOf(wire: WireRecord): StoredRecord {

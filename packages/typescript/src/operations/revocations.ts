@@ -1,8 +1,10 @@
 /** Revocation: in force at the position of the answer, on every node, however much it hits. */
 
-import { invalid, malformed, type Violation } from "../error.js";
+import { blank, isEmpty, usable } from "../arguments.js";
+import { invalid, malformed } from "../error.js";
 import type {
   MatchCount,
+  Revocation as WireRevocation,
   RevokeWhereRequest,
   Suspendable as WireSuspendable,
 } from "../generated/jeton/v1/revocation.js";
@@ -12,14 +14,15 @@ import {
   attributesOf,
   dateOf,
   familyBytes,
+  filled,
   hex,
   mapOf,
   unixMs,
+  whole,
   type Attributes,
 } from "../values.js";
 import {
-  consistency,
-  readAt,
+  type Asked,
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
@@ -118,13 +121,7 @@ export type Suspendable =
   | { readonly familyId: string }
   | "whole tenant";
 
-const CRITERIA: Readonly<Record<keyof Criteria, true>> = {
-  ...{ subject: true, client: true, device: true, session: true, region: true, ip: true },
-  ...{ attributes: true, createdBefore: true, grant: true },
-};
-const EXCEPTIONS = { exceptFamilyIds: true, exceptSessions: true };
-
-/** See the file. */
+/** Revokes and suspends all that belongs to a user, a client or other criteria. */
 export class Revocations {
   readonly #scope: Scope;
 
@@ -169,32 +166,9 @@ export class Revocations {
     revocation: bigint,
     options: ReadOptions = {},
   ): Promise<({ outcome: "found"; revocation: Revocation } & ReadAt) | Refused> {
-    const request = { tenant: this.#scope.tenant, revocation, consistency: consistency(options) };
-    const { read, outcome } = await this.#scope.read("getRevocation", request, options);
-    if (outcome === undefined) {
-      throw malformed("no revocation, and no refusal");
-    }
-    const at = readAt(read);
-    if (outcome.$case === "refusal") {
-      return refused(outcome.value, at.position);
-    }
-    const progress = outcome.value;
-    const found: Revocation = {
-      position: progress.revocation,
-      at: new Date(Number(progress.atUnixMs)),
-      reason: progress.reason || undefined,
-      where: criteriaOf(progress.criteria),
-      keptFamilyIds: progress.keptFamilyIds.map(hex),
-      keptSessions: progress.keptSessions,
-      sweep: progress.sweep && {
-        rowsLookedAt: Number(progress.sweep.rowsLookedAt),
-        rowsEstimate: Number(progress.sweep.rowsEstimate),
-        familiesMarked: Number(progress.sweep.familiesMarked),
-        sessionsMarked: Number(progress.sweep.sessionsMarked),
-        doneAt: dateOf(progress.sweep.doneAtUnixMs),
-      },
-    };
-    return { outcome: "found", revocation: found, ...at };
+    return await this.#scope.find("getRevocation", { revocation }, options, (progress) => {
+      return { outcome: "found", revocation: revocationOf(progress) };
+    });
   }
 
   /**
@@ -206,11 +180,14 @@ export class Revocations {
     waitMs: number,
     options: CallOptions = {},
   ): Promise<{ pending: readonly { node: number; address: string }[]; safeAfterMs: number }> {
-    const question = WaitForAllRequest.encode({ position, waitMs: BigInt(Math.ceil(waitMs)) });
+    if (typeof position !== "bigint" || position < 0n) {
+      throw invalid({ field: "position", problem: "is not a position" });
+    }
+    const question = WaitForAllRequest.encode({ position, waitMs: whole(waitMs, "waitMs") ?? 0n });
     const { caller } = this.#scope;
     const { timeoutMs, attemptTimeoutMs } = caller.router.settings;
     const answer = await caller.unary(WAIT_FOR_ALL, question.finish(), {
-      signal: options.signal,
+      signal: usable(options, "options").signal,
       timeoutMs: waitMs + (options.timeoutMs ?? timeoutMs),
       paceMs: waitMs + attemptTimeoutMs,
       repeat: "read",
@@ -227,12 +204,7 @@ export class Revocations {
     subject: string,
     options: ChangeOptions & { readonly reason?: string | undefined } = {},
   ): Promise<{ outcome: "required"; position: bigint } | Refused> {
-    const request = {
-      tenant: this.#scope.tenant,
-      request: undefined,
-      subject,
-      reason: options.reason ?? "",
-    };
+    const request = { subject, reason: options.reason ?? "" };
     const answer = await this.#scope.send("requireReauthentication", request, options);
     const { position, refusal } = answer;
     return refusal ? refused(refusal, position) : { outcome: "required", position };
@@ -246,12 +218,7 @@ export class Revocations {
     what: Suspendable,
     options: ChangeOptions & { readonly reason?: string | undefined } = {},
   ): Promise<{ outcome: "suspended"; already: boolean; position: bigint } | Refused> {
-    const request = {
-      tenant: this.#scope.tenant,
-      request: undefined,
-      what: suspendable(what),
-      reason: options.reason ?? "",
-    };
+    const request = { what: suspendable(what), reason: options.reason ?? "" };
     const { position, refusal, already } = await this.#scope.send("suspend", request, options);
     return refusal ? refused(refusal, position) : { outcome: "suspended", already, position };
   }
@@ -261,26 +228,36 @@ export class Revocations {
     what: Suspendable,
     options?: ChangeOptions,
   ): Promise<{ outcome: "resumed"; already: boolean; position: bigint } | Refused> {
-    const request = { tenant: this.#scope.tenant, request: undefined, what: suspendable(what) };
+    const request = { what: suspendable(what) };
     const { position, refusal, already } = await this.#scope.send("resume", request, options);
     return refusal ? refused(refusal, position) : { outcome: "resumed", already, position };
   }
 
-  #request(what: RevokeWhere, dryRun: boolean): RevokeWhereRequest {
-    const { where } = what;
-    const criteria: Criteria = where === "whole tenant" ? {} : where;
-    const exceptions = Object.entries(what).filter(([name]) => name.startsWith("except"));
-    const violations = [
-      ...unknown(Object.fromEntries(exceptions), EXCEPTIONS),
-      ...unknown(criteria, CRITERIA, "where."),
-      ...empty(criteria),
-    ];
+  /**
+   * Sends a security event about a user to the tenant's receivers (OpenID CAEP). Revokes nothing.
+   *
+   * @param event The last word of the event's URI, such as `credential-change`.
+   * @param details The fields that CAEP defines for this event: at most 16 KiB of JSON.
+   */
+  async sendSignal(
+    subject: string,
+    event: string,
+    details: Readonly<Record<string, unknown>>,
+    options?: ChangeOptions,
+  ): Promise<{ outcome: "sent"; position: bigint } | Refused> {
+    const request = { subject, event, details: JSON.stringify(details) };
+    const { position, refusal } = await this.#scope.send("sendSignal", request, options);
+    return refusal ? refused(refusal, position) : { outcome: "sent", position };
+  }
+
+  #request(what: RevokeWhere, dryRun: boolean): Asked<"revokeWhere"> {
+    const { where } = usable(what, "revocation");
+    const criteria: Criteria = where === "whole tenant" ? {} : usable(where, "criteria", "where.");
+    const violations = blank(criteria, isEmpty, "where.");
     if (violations.length > 0) {
       throw invalid(...violations);
     }
     return {
-      tenant: this.#scope.tenant,
-      request: undefined,
       subject: criteria.subject ?? "",
       client: criteria.client ?? "",
       device: criteria.device ?? "",
@@ -299,6 +276,24 @@ export class Revocations {
   }
 }
 
+function revocationOf(progress: WireRevocation): Revocation {
+  return {
+    position: progress.revocation,
+    at: new Date(Number(progress.atUnixMs)),
+    reason: progress.reason || undefined,
+    where: criteriaOf(progress.criteria),
+    keptFamilyIds: progress.keptFamilyIds.map(hex),
+    keptSessions: progress.keptSessions,
+    sweep: progress.sweep && {
+      rowsLookedAt: Number(progress.sweep.rowsLookedAt),
+      rowsEstimate: Number(progress.sweep.rowsEstimate),
+      familiesMarked: Number(progress.sweep.familiesMarked),
+      sessionsMarked: Number(progress.sweep.sessionsMarked),
+      doneAt: dateOf(progress.sweep.doneAtUnixMs),
+    },
+  };
+}
+
 function matchedOf(count: MatchCount): Matched {
   return {
     families: Number(count.families),
@@ -310,47 +305,32 @@ function matchedOf(count: MatchCount): Matched {
   };
 }
 
-/** Misspelt names: without what they narrow down, a revocation would hit others, too. */
-function unknown(given: object, known: object, path = ""): Violation[] {
-  const names = Object.keys(known);
-  const problem = `is unknown: there are ${names.join(", ")}`;
-  return Object.keys(given)
-    .filter((name) => !names.includes(name))
-    .map((name) => ({ field: path + name, problem }));
-}
-
-/** Criteria that are empty. */
-function empty(where: Criteria): Violation[] {
-  // Programs without types may have `null` for a user that is missing.
-  const nothing: readonly unknown[] = [undefined, null, ""];
-  const problem = "says nothing, and would hit everybody: leave it out if that is meant";
-  return Object.entries(where)
-    .filter(([, value]) => nothing.includes(value))
-    .map(([name]) => ({ field: `where.${name}`, problem }));
-}
-
 function criteriaOf(request: RevokeWhereRequest | undefined): Criteria | "whole tenant" {
   if (request === undefined || request.wholeTenant) {
     return "whole tenant";
   }
   const { subject, client, device, session, region, ip, attributes, grant } = request;
   const createdBefore = dateOf(request.createdBeforeUnixMs);
-  return {
-    ...(subject && { subject }),
-    ...(client && { client }),
-    ...(device && { device }),
-    ...(session && { session }),
-    ...(region && { region }),
-    ...(ip && { ip }),
-    ...(attributes.size > 0 && { attributes: attributesOf(attributes) }),
-    ...(createdBefore && { createdBefore }),
-    ...(grant && { grant }),
-  };
+  const named = attributes.size > 0 ? attributesOf(attributes) : undefined;
+  return filled({
+    subject,
+    client,
+    device,
+    session,
+    region,
+    ip,
+    attributes: named,
+    createdBefore,
+    grant,
+  });
 }
 
 function suspendable(what: Suspendable): WireSuspendable {
   if (what === "whole tenant") {
     return { root: { $case: "wholeTenant", value: true } };
+  }
+  if (Object.keys(usable(what, "suspension")).length !== 1) {
+    throw invalid({ field: "what", problem: "must name one subject, client or family" });
   }
   if ("subject" in what) {
     return { root: { $case: "subject", value: what.subject } };

@@ -2,6 +2,7 @@
 
 import { timingSafeEqual } from "node:crypto";
 
+import { usable } from "../arguments.js";
 import { JetonError, malformed } from "../error.js";
 import {
   Losers,
@@ -20,7 +21,7 @@ import { SECRET_BYTES, type RefreshToken } from "../tokens/refresh-token.js";
 import { drawing, randomBytes } from "../random.js";
 import { binding, type Binding } from "./family.js";
 import { issuedOf, nativeToken, type Issued } from "./issuing.js";
-import type { Step } from "./step.js";
+import type { Asked, Step } from "./step.js";
 
 /** Who presents a token. */
 export interface RefreshContext {
@@ -72,6 +73,7 @@ export function refresh(
   context: RefreshContext,
   drawn?: Drawn,
 ): Step<Refreshed, "rotate"> {
+  usable(context, "presenter");
   const draw = drawing(
     () => drawn ?? { secret: randomBytes(SECRET_BYTES), nonce: randomBytes(NONCE_BYTES) },
   );
@@ -89,7 +91,7 @@ export function refresh(
         );
       return {
         kind: "rotate",
-        request: rotation(tenant, token.presented(), successor, context, false),
+        request: rotation(token.presented(), successor, context, false),
         answer: (response) =>
           refreshed(response, {
             rotated: (details) => issued(secret, details, response.position),
@@ -114,6 +116,7 @@ export function refreshOpaque(
   context: OpaqueRefreshContext,
   nonce?: Uint8Array,
 ): Step<OpaqueRefreshed, "rotate"> {
+  usable(context, "presenter");
   const draw = drawing(() => nonce ?? randomBytes(NONCE_BYTES));
   return {
     plan: (tenant, requestId) => {
@@ -124,7 +127,7 @@ export function refreshOpaque(
       const adopt = context.adopt ?? false;
       return {
         kind: "rotate",
-        request: rotation(tenant, token.presented(), brought, context, adopt),
+        request: rotation(token.presented(), brought, context, adopt),
         answer: (response) => {
           const { position, outcome } = response;
           if (outcome?.$case === "adopted" && adopt) {
@@ -148,15 +151,12 @@ export function refreshOpaque(
 }
 
 function rotation(
-  tenant: string,
   token: PresentedToken,
   successor: NonNullable<RotateRequest["successor"]>,
   { client, binding: keys, device = "", ip = "" }: RefreshContext,
   adopt: boolean,
-): RotateRequest {
+): Asked<"rotate"> {
   return {
-    tenant,
-    request: undefined,
     token,
     successor,
     client,

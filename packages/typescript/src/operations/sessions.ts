@@ -1,8 +1,8 @@
 /** Single sign-on sessions (`sid`), which families of refresh tokens may be bound to. */
 
-import { malformed } from "../error.js";
+import { usable } from "../arguments.js";
 import type { Proof, Session as WireSession } from "../generated/jeton/v1/session.js";
-import { refusalOf, refused, type Refusal, type Refused } from "../refusal.js";
+import { refusalOf, type Refusal, type Refused } from "../refusal.js";
 import {
   attributesOf,
   copy,
@@ -16,8 +16,7 @@ import {
 import { resultOf, type Revoked } from "./families.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
-  consistency,
-  readAt,
+  decided,
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
@@ -119,12 +118,10 @@ export interface SessionEnded extends Revoked {
 /** Makes a session. */
 export function createSession(made: NewSession): Step<SessionCreated | Refused, "createSession"> {
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "createSession",
       request: {
-        tenant,
-        request: undefined,
-        session: made.session,
+        session: usable(made, "session").session,
         subject: made.subject,
         device: made.device ?? "",
         attributes: mapOf(made.attributes),
@@ -134,21 +131,13 @@ export function createSession(made: NewSession): Step<SessionCreated | Refused, 
         authenticatedAtPosition: made.authenticatedAt,
         proof: made.signIn && proof(made.signIn),
       },
-      answer: ({ position, outcome }) => {
-        if (outcome === undefined) {
-          throw malformed("a session was neither made nor refused");
-        }
-        if (outcome.$case === "refusal") {
-          return refused(outcome.value, position);
-        }
-        const { expiresAtUnixMs, idleExpiresAtUnixMs } = outcome.value;
-        return {
+      answer: (response) =>
+        decided(response, ({ expiresAtUnixMs, idleExpiresAtUnixMs }) => ({
           outcome: "created",
           expiresAt: new Date(Number(expiresAtUnixMs)),
           idleExpiresAt: new Date(Number(idleExpiresAtUnixMs)),
-          position,
-        };
-      },
+          position: response.position,
+        })),
     }),
   };
 }
@@ -159,29 +148,21 @@ export function touchSession(
   change?: SessionChange,
 ): Step<SessionTouched | Refused, "touchSession"> {
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "touchSession",
       request: {
-        tenant,
-        request: undefined,
         session,
-        version: change?.version,
+        version: usable(change ?? {}, "sessionChange").version,
         attributes: change?.attributes && { values: mapOf(change.attributes) },
         payload: change?.payload,
         client: change?.client ?? "",
         proof: change?.signIn && proof(change.signIn),
       },
-      answer: ({ position, outcome }) => {
-        if (outcome === undefined) {
-          throw malformed("a session was neither touched nor refused");
-        }
-        if (outcome.$case === "refusal") {
-          return refused(outcome.value, position);
-        }
-        const { version, idleExpiresAtUnixMs } = outcome.value;
-        const idleExpiresAt = new Date(Number(idleExpiresAtUnixMs));
-        return { outcome: "touched", version, idleExpiresAt, position };
-      },
+      answer: (response) =>
+        decided(response, ({ version, idleExpiresAtUnixMs }) => {
+          const idleExpiresAt = new Date(Number(idleExpiresAtUnixMs));
+          return { outcome: "touched", version, idleExpiresAt, position: response.position };
+        }),
     }),
   };
 }
@@ -192,25 +173,21 @@ export function endSession(
   reason?: string,
 ): Step<SessionEnded | Refused, "endSession"> {
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "endSession",
-      request: { tenant, request: undefined, session, reason: reason ?? "" },
-      answer: ({ position, outcome }) => {
-        if (outcome === undefined) {
-          throw malformed("a session was neither ended nor refused");
-        }
-        if (outcome.$case === "refusal") {
-          return refused(outcome.value, position);
-        }
-        const { result, clients, nextPageToken } = outcome.value;
-        const next = nextPageToken || undefined;
-        return { outcome: resultOf(result), clients, nextPageToken: next, position };
-      },
+      request: { session, reason: reason ?? "" },
+      answer: (response) =>
+        decided(response, ({ result, clients, nextPageToken }) => ({
+          outcome: resultOf(result),
+          clients,
+          nextPageToken: nextPageToken || undefined,
+          position: response.position,
+        })),
     }),
   };
 }
 
-/** See the file. */
+/** Creates, reads and ends single sign-on sessions. */
 export class Sessions {
   readonly #scope: Scope;
 
@@ -245,15 +222,9 @@ export class Sessions {
     session: string,
     options: ReadOptions = {},
   ): Promise<({ outcome: "found"; session: Session } & ReadAt) | Refused> {
-    const request = { tenant: this.#scope.tenant, session, consistency: consistency(options) };
-    const { read, outcome } = await this.#scope.read("getSession", request, options);
-    if (outcome === undefined) {
-      throw malformed("no session, and no refusal");
-    }
-    const at = readAt(read);
-    return outcome.$case === "refusal"
-      ? refused(outcome.value, at.position)
-      : { outcome: "found", session: sessionOf(outcome.value), ...at };
+    return await this.#scope.find("getSession", { session }, options, (found) => {
+      return { outcome: "found", session: sessionOf(found) };
+    });
   }
 
   /**
@@ -273,25 +244,10 @@ export class Sessions {
     subject: string,
     options: ReadOptions & PageOptions & { readonly includeEnded?: boolean | undefined } = {},
   ): Promise<Page<Session> | Refused> {
-    const request = {
-      tenant: this.#scope.tenant,
-      subject,
-      includeEnded: options.includeEnded ?? false,
-      pageSize: options.pageSize ?? 0,
-      pageToken: options.pageToken ?? "",
-      consistency: consistency(options),
-    };
-    const { read, outcome } = await this.#scope.read("listSessions", request, options);
-    if (outcome === undefined) {
-      throw malformed("no page, and no refusal");
-    }
-    const at = readAt(read);
-    if (outcome.$case === "refusal") {
-      return refused(outcome.value, at.position);
-    }
-    const { sessions, nextPageToken } = outcome.value;
-    const items = sessions.map(sessionOf);
-    return { outcome: "page", items, nextPageToken: nextPageToken || undefined, ...at };
+    const request = { subject, includeEnded: options.includeEnded ?? false };
+    return await this.#scope.page("listSessions", request, options, (it) =>
+      it.sessions.map(sessionOf),
+    );
   }
 
   /**
@@ -308,27 +264,12 @@ export class Sessions {
     session: string,
     options: ReadOptions & PageOptions = {},
   ): Promise<Page<string> | Refused> {
-    const request = {
-      tenant: this.#scope.tenant,
-      session,
-      pageSize: options.pageSize ?? 0,
-      pageToken: options.pageToken ?? "",
-      consistency: consistency(options),
-    };
-    const { read, outcome } = await this.#scope.read("listSessionClients", request, options);
-    if (outcome === undefined) {
-      throw malformed("no page, and no refusal");
-    }
-    const at = readAt(read);
-    if (outcome.$case === "refusal") {
-      return refused(outcome.value, at.position);
-    }
-    const { clients, nextPageToken } = outcome.value;
-    return { outcome: "page", items: clients, nextPageToken: nextPageToken || undefined, ...at };
+    return await this.#scope.page("listSessionClients", { session }, options, (it) => it.clients);
   }
 }
 
-function proof({ methods = [], context = "", at }: SignIn): Proof {
+function proof(signIn: SignIn): Proof {
+  const { methods = [], context = "", at } = usable(signIn, "signIn");
   return { methods: [...methods], context, atUnixMs: unixMs(at, "signIn.at") };
 }
 

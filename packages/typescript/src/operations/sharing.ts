@@ -3,7 +3,7 @@
  * call stops waiting at its own deadline, or when its own signal aborts.
  */
 
-import { now } from "../clock.js";
+import { now, within } from "../clock.js";
 import { JetonError } from "../error.js";
 import { unlimited } from "../transport/call-options.js";
 
@@ -16,7 +16,7 @@ interface Shared<T> {
   deadline: number;
 }
 
-/** See the file. */
+/** The requests that are under way, by the content of their calls. */
 export class Sharing<T> {
   readonly #shared = new Map<string, Shared<T>>();
 
@@ -37,8 +37,16 @@ export class Sharing<T> {
     unlimited(signal);
     const shared = known ?? this.#begin(key, deadline, ask);
     shared.deadline = Math.max(shared.deadline, deadline);
-    const answer = await within(shared, deadline, signal);
-    return { answer, first: known === undefined };
+    const came = await within(shared.answer, deadline - now() + LAST_WORD_MS, { signal });
+    if (came !== undefined) {
+      return { answer: came.value, first: known === undefined };
+    }
+    if (signal?.aborted === true) {
+      const words = "the call was aborted; others still wait for its outcome";
+      throw new JetonError("ABORTED", words, { outcomeKnown: false, cause: signal.reason });
+    }
+    const words = "no answer in time; it may still be under way";
+    throw new JetonError("DEADLINE_EXCEEDED", words, { retriable: true, outcomeKnown: false });
   }
 
   #begin(key: string, deadline: number, ask: (deadline: () => number) => Promise<T>): Shared<T> {
@@ -50,36 +58,3 @@ export class Sharing<T> {
 }
 
 const NEVER = new Promise<never>(() => undefined);
-
-function within<T>(
-  shared: Shared<T>,
-  deadline: number,
-  signal: AbortSignal | undefined,
-): Promise<T> {
-  return new Promise((resolve, reject) => {
-    const stop = (reason: "ABORTED" | "DEADLINE_EXCEEDED", words: string): void => {
-      settled();
-      const cause: unknown = signal?.reason;
-      const retriable = reason !== "ABORTED";
-      reject(new JetonError(reason, words, { retriable, outcomeKnown: false, cause }));
-    };
-    const aborted = (): void => {
-      stop("ABORTED", "the call was aborted; others still wait for its outcome");
-    };
-    const settled = (): void => {
-      clearTimeout(timer);
-      signal?.removeEventListener("abort", aborted);
-    };
-    const timer = setTimeout(
-      () => {
-        stop("DEADLINE_EXCEEDED", "no answer in time; it may still be under way");
-      },
-      deadline - now() + LAST_WORD_MS,
-    );
-    signal?.addEventListener("abort", aborted, { once: true });
-    shared.answer.finally(settled).then(resolve, reject);
-    if (signal?.aborted === true) {
-      aborted();
-    }
-  });
-}

@@ -3,21 +3,46 @@
  * a transaction.
  */
 
-import { invalid } from "../error.js";
+import { blank, isMissing, usable } from "../arguments.js";
+import { invalid, JetonError, malformed } from "../error.js";
 import type { TransactOperation } from "../generated/jeton/v1/transaction.js";
-import type { Consistency } from "../generated/jeton/v1/types.js";
+import type { Consistency, Refusal } from "../generated/jeton/v1/types.js";
+import { refusalOf, refused, type Refused } from "../refusal.js";
 import type { CallOptions } from "../transport/call-options.js";
 import type { Caller, Way } from "../transport/caller.js";
 import type { Kind, RequestOf, ResponseOf } from "../transport/operation.js";
 import { randomBytes } from "../random.js";
+import type { Page, PageOptions } from "./pages.js";
 
 /** Bytes of a request's name. */
 const NAME_BYTES = 16;
 
+/** Refusals that are the fault of the calling server, and say nothing about its user. */
+const OWN_FAULTS = ["TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST"];
+
+/** The mistakes that this process has warned of. */
+const warned = new Set<string>();
+
+/** A request without the fields that {@link Scope} fills in. @internal */
+export type Asked<K extends Kind> = Omit<RequestOf<K>, "tenant" | "request" | "consistency">;
+
+/** The fields in which a response may carry its decision. */
+interface Decision {
+  readonly outcome?: { readonly $case: string; readonly value: unknown } | undefined;
+  readonly refusal?: Refusal | undefined;
+}
+
+/** The value of a response's outcome, if that is no refusal. */
+type Granted<R> = R extends { outcome?: infer O }
+  ? Extract<Exclude<O, { $case: "refusal" }>, { value: unknown }>["value"]
+  : never;
+
 /** The request, and how to read the answer. @internal */
 export interface Planned<K extends Kind, A> {
   readonly kind: K;
-  readonly request: RequestOf<K>;
+  readonly request: Asked<K>;
+  /** The roots that the caller has named, for {@link Scope.narrowing}. */
+  readonly roots?: object | undefined;
   /** A method, so that steps of all kinds fit into one list. */
   answer(response: ResponseOf<K>): A;
 }
@@ -64,45 +89,143 @@ export interface ReadAt {
   readonly ageMs: number | undefined;
 }
 
-/** Calls operations in the name of one tenant. @internal */
+/** Calls operations in the name of one tenant. All their options and responses pass here. @internal */
 export class Scope {
   readonly caller: Caller;
   readonly tenant: string;
+  readonly isStrict: boolean;
 
-  constructor(caller: Caller, tenant: string) {
+  constructor(caller: Caller, tenant: string, isStrict: boolean) {
     this.caller = caller;
     this.tenant = tenant;
+    this.isStrict = isStrict;
+  }
+
+  /** Throws the error of a mistake if the tenant is strict. Otherwise warns once of this sort of mistake. */
+  mistake(sort: "refusal" | "criterion" | "secret", error: JetonError): void {
+    if (this.isStrict) {
+      throw error;
+    }
+    if (!warned.has(sort)) {
+      warned.add(sort);
+      this.caller.router.log(
+        `${error.message}. Call client.tenant(name).strict() to make this an error`,
+      );
+    }
+  }
+
+  /** Checks that each filter or root that is named has a value. */
+  narrowing(named: object): void {
+    const [empty, missing] = [blank(named, (it) => it === ""), blank(named, isMissing)];
+    if (empty.length > 0) {
+      throw invalid(...empty);
+    }
+    if (missing.length > 0) {
+      this.mistake("criterion", invalid(...missing));
+    }
+  }
+
+  /** Checks the options of a call that begins now, and returns when it has to be over. */
+  deadlineOf(options: CallOptions): number {
+    return this.caller.deadlineOf(usable(options, "options"));
   }
 
   /** Calls one that changes something. */
-  async change<A, K extends StepKind>(step: Step<A, K>, options: ChangeOptions = {}): Promise<A> {
-    const planned = step.plan(this.tenant, options.requestId);
+  async change<A, K extends StepKind>(step: Step<A, K>, options?: ChangeOptions): Promise<A> {
+    const planned = step.plan(this.tenant, options?.requestId);
+    this.narrowing(planned.roots ?? {});
     return planned.answer(await this.send(planned.kind, planned.request, options));
   }
 
   /** Gives a request its name, and sends it until it is answered. */
   async send<K extends Kind>(
     kind: K,
-    request: RequestOf<K>,
-    options: ChangeOptions & Partial<Way> = {},
+    request: Asked<K>,
+    options: ChangeOptions = {},
+    way?: Partial<Way>,
   ): Promise<ResponseOf<K>> {
-    const id = options.requestId ?? randomBytes(NAME_BYTES);
+    const id = usable(options, "options").requestId ?? randomBytes(NAME_BYTES);
     if (id.length !== NAME_BYTES) {
       const problem = `has ${String(id.length)} bytes instead of ${String(NAME_BYTES)}`;
       throw invalid({ field: "requestId", problem });
     }
     Object.assign(request, { request: { id, ageMs: 0n } });
-    return await this.caller.call(kind, request, { ...options, repeat: "named" });
+    return await this.#call(kind, request, { ...options, ...way, repeat: "named" });
   }
 
   /** Sends a read until it is answered. */
   async read<K extends Kind>(
     kind: K,
-    request: RequestOf<K>,
-    { timeoutMs, signal }: CallOptions = {},
+    request: Asked<K>,
+    options: ReadOptions = {},
+    way?: Partial<Way>,
   ): Promise<ResponseOf<K>> {
-    return await this.caller.call(kind, request, { timeoutMs, signal, repeat: "read" });
+    Object.assign(request, { consistency: consistency(usable(options, "options")) });
+    return await this.#call(kind, request, { ...options, ...way, repeat: "read" });
   }
+
+  /** Reads one thing, and returns what `found` makes of it, or the refusal. */
+  async find<K extends Kind, const A>(
+    kind: K,
+    request: Asked<K>,
+    options: ReadOptions,
+    found: (value: Granted<ResponseOf<K>>) => A,
+  ): Promise<(A & ReadAt) | Refused> {
+    const response = await this.read(kind, request, options);
+    const { read, outcome } = response as Decision & { read?: Parameters<typeof readAt>[0] };
+    const at = readAt(read);
+    return decided({ position: at.position, outcome }, (value) => {
+      return { ...found(value as Granted<ResponseOf<K>>), ...at };
+    });
+  }
+
+  /** Reads one page of a listing. */
+  async page<K extends Kind, T>(
+    kind: K,
+    request: Omit<Asked<K>, keyof PageOptions>,
+    options: ReadOptions & PageOptions,
+    items: (page: Granted<ResponseOf<K>>) => readonly T[],
+  ): Promise<Page<T> | Refused> {
+    const { pageSize, pageToken } = options;
+    const whole: object = { ...request, pageSize: pageSize ?? 0, pageToken: pageToken ?? "" };
+    return await this.find(kind, whole as Asked<K>, options, (page) => {
+      const { nextPageToken } = page as { nextPageToken: string };
+      return { outcome: "page", items: items(page), nextPageToken: nextPageToken || undefined };
+    });
+  }
+
+  async #call<K extends Kind>(kind: K, request: object, way: Way): Promise<ResponseOf<K>> {
+    const whole = Object.assign(request, { tenant: this.tenant }) as RequestOf<K>;
+    const response = await this.caller.call(kind, whole, way);
+    const refusal = refusalIn(response as Decision);
+    const { code = "", message = "" } = refusal === undefined ? {} : refusalOf(refusal);
+    if (OWN_FAULTS.includes(code)) {
+      // The cluster no longer knows whether it has performed a request that is stale.
+      const outcomeKnown = code !== "STALE_REQUEST";
+      const words = `a call of the tenant ${this.tenant} was refused: ${message}`;
+      this.mistake("refusal", new JetonError(code, words, { outcomeKnown }));
+    }
+    return response;
+  }
+}
+
+/** Returns what `granted` makes of a response's outcome, or the refusal. @internal */
+export function decided<R extends Decision & { readonly position: bigint }, const A>(
+  response: R,
+  granted: (value: Granted<R>) => A,
+): A | Refused {
+  const refusal = refusalIn(response);
+  if (refusal !== undefined) {
+    return refused(refusal, response.position);
+  }
+  if (response.outcome === undefined) {
+    throw malformed("it has neither a result nor a refusal");
+  }
+  return granted(response.outcome.value as Granted<R>);
+}
+
+function refusalIn({ outcome, refusal }: Decision): Refusal | undefined {
+  return outcome?.$case === "refusal" ? (outcome.value as Refusal) : refusal;
 }
 
 /** How fresh a read must be, as protobuf has it. */

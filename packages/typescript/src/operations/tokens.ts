@@ -1,7 +1,7 @@
 /** Refresh tokens: issuing, exchanging, checking and revoking them. */
 
-import { malformed } from "../error.js";
-import type { TouchRequest, TouchResponse } from "../generated/jeton/v1/token.js";
+import { isMissing } from "../arguments.js";
+import { invalid } from "../error.js";
 import type { PresentedToken } from "../generated/jeton/v1/types.js";
 import { refused, type Refused } from "../refusal.js";
 import { OpaqueToken } from "../tokens/opaque-token.js";
@@ -19,8 +19,6 @@ import {
 } from "./rotation.js";
 import { Sharing } from "./sharing.js";
 import {
-  consistency,
-  readAt,
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
@@ -36,16 +34,16 @@ export function touch(
   token: AnyToken,
 ): Step<{ outcome: "confirmed"; position: bigint } | Refused, "touch"> {
   return {
-    plan: (tenant) => ({
+    plan: () => ({
       kind: "touch",
-      request: { tenant, request: undefined, token: shown(token) ?? FORGED } satisfies TouchRequest,
-      answer: ({ position, refusal }: TouchResponse) =>
+      request: { token: shown(token) ?? FORGED },
+      answer: ({ position, refusal }) =>
         refusal ? refused(refusal, position) : { outcome: "confirmed", position },
     }),
   };
 }
 
-/** See the file. */
+/** Issues, exchanges, checks and revokes refresh tokens. */
 export class Tokens {
   readonly #scope: Scope;
   readonly #sharing = new Sharing<Refreshed>();
@@ -81,20 +79,25 @@ export class Tokens {
     if (isMissing(presented) || typeof presented === "string") {
       return NO_TOKEN;
     }
+    if (!(presented instanceof RefreshToken)) {
+      throw invalid(WRONG_TYPE);
+    }
     const step = refresh(presented, context);
     if (options.requestId !== undefined) {
       return await this.#scope.change(step, options);
     }
     const { client, binding: keys, device, ip } = context;
     const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip];
-    const until = this.#scope.caller.deadlineOf(options);
+    const until = this.#scope.deadlineOf(options);
     const { answer, first } = await this.#sharing.ask(
       JSON.stringify(key),
       until,
       options.signal,
       async (deadline) => {
         const planned = step.plan(this.#scope.tenant);
-        return planned.answer(await this.#scope.send(planned.kind, planned.request, { deadline }));
+        return planned.answer(
+          await this.#scope.send(planned.kind, planned.request, {}, { deadline }),
+        );
       },
     );
     return !first && answer.outcome === "rotated" ? { ...answer, outcome: "replayed" } : answer;
@@ -114,20 +117,13 @@ export class Tokens {
       return NO_TOKEN;
     }
     const request = {
-      tenant: this.#scope.tenant,
       token: presented,
       client: options.client ?? "",
       binding: binding(options.binding),
-      consistency: consistency(options),
     };
-    const { read, outcome } = await this.#scope.read("validate", request, options);
-    if (outcome === undefined) {
-      throw malformed("no verdict");
-    }
-    const at = readAt(read);
-    return outcome.$case === "refusal"
-      ? refused(outcome.value, at.position)
-      : { outcome: "active", family: familyOf(outcome.value), ...at };
+    return await this.#scope.find("validate", request, options, (family) => {
+      return { outcome: "active", family: familyOf(family) };
+    });
   }
 
   /** Confirms that a token arrived at its client: see {@link touch}. */
@@ -148,8 +144,7 @@ export class Tokens {
     if (presented === undefined) {
       return { outcome: "unknown", position: 0n };
     }
-    const request = { tenant: this.#scope.tenant, request: undefined, token: presented, client };
-    return revoked(await this.#scope.send("revokeToken", request, options));
+    return revoked(await this.#scope.send("revokeToken", { token: presented, client }, options));
   }
 
   /**
@@ -193,17 +188,17 @@ const FORGED: PresentedToken = {
   text: "",
 };
 
-/** A program without types passes a cookie that isn't there as `undefined`. */
-function isMissing(token: unknown): boolean {
-  return token === undefined || token === null;
-}
+const WRONG_TYPE = { field: "token", problem: "is neither a text nor a token of this kind" };
 
 function shown(token: AnyToken): PresentedToken | undefined {
   if (isMissing(token)) {
     return undefined;
   }
-  if (typeof token !== "string") {
+  if (token instanceof RefreshToken || token instanceof OpaqueToken) {
     return token.presented();
+  }
+  if (typeof token !== "string") {
+    throw invalid(WRONG_TYPE);
   }
   const native = RefreshToken.parse(token);
   const parsed = native === "prefix" ? OpaqueToken.parse(token) : native;

@@ -1,5 +1,6 @@
 /** Several operations in one entry of the log: all of them take effect at one position, or none. */
 
+import { listed, usable } from "../arguments.js";
 import { invalid, malformed } from "../error.js";
 import type {
   Comparison,
@@ -148,13 +149,18 @@ export async function transact<const S extends Steps, const O extends Steps = []
   options?: ChangeOptions,
 ): Promise<Transacted<S, O>> {
   const plan = (steps: Steps): Plan[] =>
-    steps.map(({ plan }) => plan(scope.tenant, options?.requestId) as Plan);
-  const steps = plan(transaction.steps);
+    listed(steps, "steps").map((step: Partial<AnyStep> | undefined) => {
+      const planned = step?.plan?.(scope.tenant, options?.requestId) as Plan | undefined;
+      if (planned === undefined) {
+        throw invalid({ field: "steps", problem: "has something that is no step" });
+      }
+      scope.narrowing(planned.roots ?? {});
+      return planned;
+    });
+  const steps = plan(usable(transaction, "transaction").steps);
   const others = plan(transaction.otherwise ?? []);
   const request = {
-    tenant: scope.tenant,
-    request: undefined,
-    compare: (transaction.when ?? []).map(({ comparison }) => comparison),
+    compare: listed(transaction.when ?? [], "when").map(({ comparison }) => comparison),
     then: steps.map(operation),
     otherwise: others.map(operation),
   };
@@ -186,9 +192,6 @@ export async function transact<const S extends Steps, const O extends Steps = []
 type Plan = Planned<StepKind, { readonly outcome: string }>;
 
 function operation({ kind, request }: Plan): TransactOperation {
-  if (!("tenant" in request)) {
-    throw invalid({ field: "steps", problem: "has something that is no step" });
-  }
   // Those of the transaction are its own.
   const value = { ...request, tenant: "", request: undefined };
   return { operation: { $case: kind, value } as NonNullable<TransactOperation["operation"]> };

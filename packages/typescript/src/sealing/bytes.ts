@@ -2,9 +2,11 @@
 
 import { createHmac } from "node:crypto";
 
+import { bytesOf } from "../values.js";
+
 /** A text behind its length in two bytes. */
 export function withLength(text: string): Buffer {
-  const bytes = Buffer.from(text);
+  const bytes = bytesOf(text, "a tenant, client, kind or lock");
   const length = Buffer.allocUnsafe(2);
   length.writeUInt16BE(bytes.length);
   return Buffer.concat([length, bytes]);

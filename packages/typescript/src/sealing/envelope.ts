@@ -40,13 +40,11 @@ export function sealValue(
     throw invalid({ field: "openers", problem });
   }
   const dataKey = random(KEY_BYTES);
-  const wraps = openers.flatMap((opener) => {
-    const nonce = random(NONCE_BYTES);
-    return [nonce, encrypt(derive(opener.expose(), context, PURPOSE), nonce, context, dataKey)];
-  });
-  const nonce = random(NONCE_BYTES);
+  const wraps = openers.map((opener) =>
+    encrypt(derive(opener.expose(), context, PURPOSE), random(NONCE_BYTES), context, dataKey),
+  );
   const head = Uint8Array.of(VERSION, openers.length);
-  return Buffer.concat([head, ...wraps, nonce, encrypt(dataKey, nonce, context, value)]);
+  return Buffer.concat([head, ...wraps, encrypt(dataKey, random(NONCE_BYTES), context, value)]);
 }
 
 /** Opens a value; nothing if its opener doesn't, or not in this place. */
@@ -55,8 +53,6 @@ export type OpenValue = (sealed: Uint8Array) => Buffer | undefined;
 /** Derives the key that opens what {@link sealValue} sealed: that can be done before the value is there. */
 export function valueOpener(context: Uint8Array, opener: Opener): OpenValue {
   const key = derive(opener.expose(), context, PURPOSE);
-  const open = (key: Uint8Array, part: Uint8Array): Buffer | undefined =>
-    decrypt(key, part.subarray(0, NONCE_BYTES), context, part.subarray(NONCE_BYTES));
   return (sealed) => {
     const [version, count = 0] = sealed;
     const valueAt = 2 + count * WRAP_BYTES;
@@ -64,9 +60,9 @@ export function valueOpener(context: Uint8Array, opener: Opener): OpenValue {
       return undefined;
     }
     for (let at = 2; at < valueAt; at += WRAP_BYTES) {
-      const dataKey = open(key, sealed.subarray(at, at + WRAP_BYTES));
+      const dataKey = decrypt(key, context, sealed.subarray(at, at + WRAP_BYTES));
       if (dataKey !== undefined) {
-        return open(dataKey, sealed.subarray(valueAt));
+        return decrypt(dataKey, context, sealed.subarray(valueAt));
       }
     }
     return undefined;

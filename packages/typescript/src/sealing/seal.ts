@@ -12,7 +12,7 @@
  */
 
 import { derive, u64, withLength } from "./bytes.js";
-import { decrypt, encrypt, NONCE_BYTES, TAG_BYTES } from "./xchacha20.js";
+import { decrypt, encrypt } from "./xchacha20.js";
 
 /** What a seal is bound to: it opens with this secret in this place, and nowhere else. */
 export interface SealPlace {
@@ -65,16 +65,11 @@ export function flightPlace(
 /** Seals `content` under the secret of its place. */
 export function seal(place: SealPlace, content: Uint8Array, nonce: Uint8Array): Buffer {
   const key = derive(place.secret, place.context, place.purpose);
-  const sealed = encrypt(key, nonce, place.aad, content);
-  return Buffer.concat([Uint8Array.of(place.version), nonce, sealed]);
+  return Buffer.concat([Uint8Array.of(place.version), encrypt(key, nonce, place.aad, content)]);
 }
 
 /** What {@link seal} sealed; nothing if it was changed, or sealed for another place or version. */
 export function open(place: SealPlace, sealed: Uint8Array): Buffer | undefined {
-  if (sealed[0] !== place.version || sealed.length < 1 + NONCE_BYTES + TAG_BYTES) {
-    return undefined;
-  }
-  const nonce = sealed.subarray(1, 1 + NONCE_BYTES);
   const key = derive(place.secret, place.context, place.purpose);
-  return decrypt(key, nonce, place.aad, sealed.subarray(1 + NONCE_BYTES));
+  return sealed[0] === place.version ? decrypt(key, place.aad, sealed.subarray(1)) : undefined;
 }

@@ -6,6 +6,7 @@
 import { createHash, createHmac } from "node:crypto";
 
 import { invalid } from "../error.js";
+import { bytesOf } from "../values.js";
 import { Hidden } from "./hidden.js";
 
 /** Bytes of a digest. */
@@ -46,7 +47,7 @@ export function digest(key: string | Uint8Array): Digest {
 
 /** The same as bare bytes. */
 export function firstHalf(key: string | Uint8Array): Uint8Array {
-  return createHash("sha256").update(key).digest().subarray(0, DIGEST_BYTES);
+  return createHash("sha256").update(bytesOf(key, "key")).digest().subarray(0, DIGEST_BYTES);
 }
 
 /** The bytes of a key's digest. */
@@ -61,7 +62,7 @@ export class Opener extends Hidden {
   /** A random key: 128 bits or more. For guessable ones, use {@link Pepper.opener}. */
   constructor(key: string | Uint8Array) {
     super("Opener");
-    this.#bytes = typeof key === "string" ? Buffer.from(key) : Uint8Array.from(key);
+    this.#bytes = Uint8Array.from(bytesOf(key, "key"));
   }
 
   /** The bytes that keys are derived from. */
@@ -112,6 +113,6 @@ export class Pepper extends Hidden {
   }
 
   #mac(key: string | Uint8Array): Buffer {
-    return createHmac("sha256", this.#secret).update(key).digest();
+    return createHmac("sha256", this.#secret).update(bytesOf(key, "key")).digest();
   }
 }

@@ -1,6 +1,6 @@
 /** Calls one operation: on one node after the other, under one name, until there is an answer. */
 
-import { now, sleep } from "../clock.js";
+import { now, sleep, within } from "../clock.js";
 import { invalid, malformed } from "../error.js";
 import { TIMEOUT_MS_MAX } from "../settings.js";
 import { unlimited, type CallOptions } from "./call-options.js";
@@ -29,7 +29,7 @@ export interface Way extends CallOptions {
   readonly prepare?: (() => void) | undefined;
 }
 
-/** See the file. */
+/** Sends the calls of one client, and repeats them as far as that is safe. */
 export class Caller {
   readonly router: Router;
   /** What has to be done before the client is closed. */
@@ -117,7 +117,7 @@ export class Caller {
       }
       // Also after the last attempt: else the next call would find the same silence.
       if ("pipe" in node && (leader !== undefined || next.elsewhere)) {
-        this.router.leave(node);
+        this.router.leave(node, causeOf(outcome));
       }
       if (leader === undefined && next.do === "stop") {
         throw next.error;
@@ -145,15 +145,9 @@ export class Caller {
         return node;
       }
     }
-    const enough = new AbortController();
-    const stop = (): void => {
-      enough.abort();
-    };
-    signal?.addEventListener("abort", stop, { once: true });
-    const late = sleep(endsAt - now(), { signal: enough.signal });
-    const found = await Promise.race([this.router.current ?? this.router.connect(), late]);
-    stop();
-    signal?.removeEventListener("abort", stop);
+    const found =
+      this.router.current ??
+      (await within(this.router.connect(), endsAt - now(), { signal }))?.value;
     if (signal?.aborted === true) {
       return { came: "abort", sent: false };
     }
@@ -165,6 +159,14 @@ export class Caller {
     }
     return "pipe" in found ? found : { came: "failure", failure: found.says };
   }
+}
+
+/** Why an attempt gave no answer, for the log. */
+function causeOf(outcome: NoAnswer): string {
+  if (outcome.came === "failure") {
+    return outcome.failure.message;
+  }
+  return "why" in outcome ? outcome.why : "no answer in time";
 }
 
 function outcomeOf(end: StreamEnd): NoAnswer {

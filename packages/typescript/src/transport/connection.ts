@@ -52,7 +52,7 @@ export interface Stream {
   cancel(): void;
 }
 
-/** See the file. */
+/** An HTTP/2 connection to one node. */
 export class Connection {
   readonly origin: string;
   readonly #session: http2.ClientHttp2Session;
@@ -118,9 +118,9 @@ export class Connection {
     });
   }
 
-  /** Whether new streams can begin, and old ones go on. */
-  get isOpen(): boolean {
-    return this.#why === undefined;
+  /** Why no more streams can begin. Missing while they can. */
+  get why(): string | undefined {
+    return this.#why;
   }
 
   /** Whether it shows an API key that was replaced since. */

@@ -1,5 +1,5 @@
 /**
- * Decides which addresses a client may use because a failure named them.
+ * Decides which addresses a client may use, and in which order it tries them.
  *
  * A failure names the leader, but could be forged on the way to the client. So the client connects only to
  * addresses from its configuration, or from the status of a node that it is connected to.
@@ -15,25 +15,40 @@ const ASK_EVERY_MS = 1_000;
 /** Whether to go to an address; `"ask"`: only if the status of the node that named it does, too. */
 export type Verdict = "follow" | "ask" | "pass";
 
-/** See the file. Addresses are origins, times those of the monotonic clock. */
+/** What a client knows about addresses. Addresses are origins, times those of the monotonic clock. */
 export class Hints {
   readonly #settings: Settings;
-  /** Addresses of members, by the newest status. */
-  #members: readonly string[] = [];
+  /** The endpoints, and the members by the newest status. The one that was left last is at the end. */
+  #known: readonly string[];
   #askedAt = -Infinity;
   /** Addresses that didn't answer, and until when they are skipped. */
   readonly #unreachable = new Map<string, number>();
 
   constructor(settings: Settings) {
     this.#settings = settings;
+    // Clients of one cluster spread over its nodes.
+    const first = Math.floor(Math.random() * settings.endpoints.length);
+    this.#known = [...settings.endpoints.slice(first), ...settings.endpoints.slice(0, first)];
+  }
+
+  /** The addresses in the order in which to try them. Members that have just failed to answer come last. */
+  candidates(at: number): readonly string[] {
+    const rank = (origin: string): number =>
+      Number(this.#isUnreachable(origin, at) && !this.#settings.endpoints.includes(origin));
+    return this.#known.toSorted((a, b) => rank(a) - rank(b));
+  }
+
+  /** Lets all other addresses come before this one. */
+  putLast(origin: string): void {
+    this.#known = this.#known.toSorted((a, b) => Number(a === origin) - Number(b === origin));
   }
 
   /** Whether to go to `origin`. Says `"ask"` once in a while only. */
   judge(origin: string, at: number): Verdict {
-    if (at < (this.#unreachable.get(origin) ?? -Infinity)) {
+    if (this.#isUnreachable(origin, at)) {
       return "pass";
     }
-    if (this.knows(origin)) {
+    if (this.#known.includes(origin)) {
       return "follow";
     }
     if (this.#settings.reach === "configured" || at < this.#askedAt + ASK_EVERY_MS) {
@@ -43,15 +58,12 @@ export class Hints {
     return "ask";
   }
 
-  /** Whether an address was configured, or is a member's by the newest status. */
-  knows(origin: string): boolean {
-    const { endpoints, reach } = this.#settings;
-    return endpoints.includes(origin) || (reach === "members" && this.#members.includes(origin));
-  }
-
   /** Keeps the addresses of the members that a status named, in place of earlier ones. */
   nameMembers(origins: readonly string[]): void {
-    this.#members = origins.slice(0, ENDPOINTS_MAX);
+    const { endpoints, reach } = this.#settings;
+    const members = reach === "members" ? origins.slice(0, ENDPOINTS_MAX) : [];
+    const staying = this.#known.filter((it) => endpoints.includes(it) || members.includes(it));
+    this.#known = [...new Set([...staying, ...members])];
   }
 
   /** Nobody answered there. */
@@ -62,5 +74,9 @@ export class Hints {
       }
     }
     this.#unreachable.set(origin, at + UNREACHABLE_MS);
+  }
+
+  #isUnreachable(origin: string, at: number): boolean {
+    return at < (this.#unreachable.get(origin) ?? -Infinity);
   }
 }

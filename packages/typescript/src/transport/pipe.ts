@@ -35,8 +35,6 @@ const OUTSTANDING_MAX = 65_536;
 const OPERATIONS_MAX = 1_024;
 /** Every node takes messages of so many bytes, however it is set up. */
 const TAKEN_BYTES = 128 * 1024;
-/** An operation that is larger is refused by all nodes: a command has at most 256 KiB. */
-const OPERATION_BYTES_MAX = 320 * 1024;
 
 interface Slot {
   readonly tag: number;
@@ -92,9 +90,9 @@ export class Pipe {
     });
   }
 
-  /** Whether operations can still be sent. */
-  get isOpen(): boolean {
-    return this.#why === undefined;
+  /** Why no more operations can be sent. Missing while they can. */
+  get why(): string | undefined {
+    return this.#why;
   }
 
   /** Sends one operation, and waits for its answer until the attempt ends. */
@@ -235,8 +233,7 @@ function encoded(slot: Slot, at: number, leftMs: number): Uint8Array | NoAnswer 
   const deadlineMs = BigInt(Math.max(1, Math.floor(leftMs)));
   try {
     const whole = { tag: BigInt(tag), deadlineMs, traceparent, request };
-    const operation = Operation.encode(whole, new StrictWriter()).finish();
-    return operation.length > OPERATION_BYTES_MAX ? larger(operation.length) : operation;
+    return Operation.encode(whole, new StrictWriter()).finish();
   } catch (error) {
     const message = error instanceof NoText ? wordsOfNoText(request.value, error) : wordsOf(error);
     return { came: "failure", failure: { ...REFUSED, message } };

@@ -2,13 +2,13 @@
  * Decides which node to use, and when to leave it.
  *
  * One node is *current*, and gets all operations on one stream. If the stream breaks or the node can't serve, the
- * next endpoint becomes current; working connections are kept for later. Only operations whose failure names the
- * leader are sent there. With `preferLeader`, a scout looks up the leader once a second, and makes it current.
+ * next endpoint or member becomes current; working connections are kept for later. Only operations whose failure
+ * names the leader are sent there. Once a second, a scout learns the members, and may make the leader current.
  */
 
-import { now, sleep } from "../clock.js";
+import { now, sleep, within } from "../clock.js";
 import { GetStatusRequest, GetStatusResponse } from "../generated/jeton/admin/v1/admin.js";
-import { ENDPOINTS_MAX, origin, type Settings } from "../settings.js";
+import { origin, type Settings } from "../settings.js";
 import { unlimited } from "./call-options.js";
 import { Connection, wordsOf } from "./connection.js";
 import type { NodeFailure } from "./failure.js";
@@ -30,25 +30,22 @@ interface Closed {
 
 /** How often the scout looks up the leader. */
 const SCOUT_EVERY_MS = 1_000;
+/** How often the log may report one node. */
+const LOG_EVERY_MS = 5_000;
 
 /** The reasons of nodes that accept no operations. */
 const CLOSED = ["NOT_STARTED", "UNAUTHENTICATED", "PERMISSION_DENIED"];
 
-interface Endpoint {
-  readonly origin: string;
-  /** The connection to it, or one that is being made. */
-  node: Node | undefined;
-  opening: Promise<Node | Closed> | undefined;
-}
-
-/** See the file. */
+/** The connections of one client, and the choice among them. */
 export class Router {
   readonly settings: Settings;
-  readonly #hints: Hints;
-  /** All that are connected: also those that no endpoint leads to any more, but that may have answers. */
+  readonly hints: Hints;
+  /** All that are connected: also those that are closing, but may still have answers. */
   readonly #nodes = new Set<Node>();
-  #endpoints: Endpoint[];
-  #next: number;
+  /** The connections that are being made, by their addresses. */
+  readonly #opening = new Map<string, Promise<Node | Closed>>();
+  /** When the log last reported each node. */
+  readonly #loggedAt = new Map<string, number>();
   #current: Node | undefined;
   #switching: Promise<Node | Closed | string> | undefined;
   readonly #closed = new AbortController();
@@ -56,11 +53,8 @@ export class Router {
   constructor(settings: Settings) {
     this.settings = settings;
     unlimited(this.closed);
-    this.#hints = new Hints(settings);
-    this.#endpoints = settings.endpoints.map(unopened);
-    // Clients of one cluster spread over its nodes.
-    this.#next = Math.floor(Math.random() * this.#endpoints.length);
-    if (settings.preferLeader !== false) {
+    this.hints = new Hints(settings);
+    if (settings.preferLeader !== false || settings.reach === "members") {
       void this.#scout();
     }
   }
@@ -84,16 +78,12 @@ export class Router {
 
   /** Returns the node at the leader's address, or nothing if it doesn't answer within `ms`. */
   async leader(address: string, ms: number): Promise<Node | undefined> {
-    if (this.#hints.judge(address, now()) !== "follow") {
+    if (this.hints.judge(address, now()) !== "follow") {
       return undefined;
     }
-    const enough = new AbortController();
-    const opened = this.#open(this.#endpoint(address)).catch(() => {
-      this.#hints.unreachable(address, now());
-    });
-    // A timeout here doesn't mean that the leader is down: real failures are recorded above.
-    const node = await Promise.race([opened, sleep(ms, { signal: enough.signal })]);
-    enough.abort();
+    const opened = this.#open(address).catch(() => undefined);
+    // A timeout here doesn't mean that the leader is down: `#open` records real failures.
+    const node = (await within(opened, ms))?.value;
     return node !== undefined && "pipe" in node ? node : undefined;
   }
 
@@ -104,19 +94,41 @@ export class Router {
     if (leader === "" || leader === from.connection.origin) {
       return undefined;
     }
-    let verdict = this.#hints.judge(leader, now());
+    let verdict = this.hints.judge(leader, now());
     if (verdict === "ask") {
-      await this.#askForMembers(from, ms);
-      verdict = this.#hints.judge(leader, now());
+      await this.askForMembers(from.connection, ms);
+      verdict = this.hints.judge(leader, now());
     }
     return verdict === "follow" ? leader : undefined;
   }
 
   /** Switches to another node, if `node` is the current one. */
-  leave(node: Node): void {
+  leave(node: Node, why: string): void {
     if (this.#current === node) {
       this.#current = undefined;
+      this.left(node.connection, why);
     }
+  }
+
+  /** Notes that calls or a watch have left a node. */
+  left(connection: Connection, why: string): void {
+    // A single endpoint may be a load balancer, whose next connection leads to a node that works.
+    if (connection.why === undefined || this.settings.endpoints.length > 1) {
+      this.hints.putLast(connection.origin);
+    }
+    this.#report(connection.origin, why);
+  }
+
+  /** Notes that no connection to a node could be made. */
+  missed(origin: string, why: string): void {
+    this.hints.putLast(origin);
+    this.hints.unreachable(origin, now());
+    this.#report(origin, why);
+  }
+
+  /** Logs a warning. Text from outside can't begin a line of its own. */
+  log(words: string): void {
+    (this.settings.log ?? console.warn)(`jeton: ${words}`.replace(/[\p{Cc}\p{Zl}\p{Zp}]+/gu, " "));
   }
 
   /** Returns whether a node has rejected an old key that was renewed meanwhile: then the client may reconnect. */
@@ -139,18 +151,26 @@ export class Router {
     }
   }
 
+  #report(origin: string, why: string): void {
+    if (!this.closed.aborted && now() > (this.#loggedAt.get(origin) ?? -Infinity) + LOG_EVERY_MS) {
+      this.#loggedAt.set(origin, now());
+      this.log(`leaving the node ${origin}: ${why}`);
+    }
+  }
+
   async #switch(): Promise<Node | Closed | string> {
-    // What was learned and is no member's address any more is forgotten.
-    this.#endpoints = this.#endpoints.filter(({ origin }) => this.#hints.knows(origin));
+    const broken = this.#current;
+    if (broken !== undefined) {
+      this.leave(broken, broken.connection.why ?? broken.pipe.why ?? "");
+    }
     const whys: string[] = [];
     let closed: Closed | undefined;
-    for (let tried = 0; tried < this.#endpoints.length && !this.closed.aborted; tried++) {
-      const endpoint = this.#endpoints[this.#next++ % this.#endpoints.length];
-      if (endpoint === undefined) {
+    for (const origin of this.hints.candidates(now())) {
+      if (this.closed.aborted) {
         break;
       }
       try {
-        const node = await this.#open(endpoint);
+        const node = await this.#open(origin);
         if ("pipe" in node) {
           this.#current = node;
           return node;
@@ -158,45 +178,42 @@ export class Router {
         // Used if there is no better node: it has at least a reason.
         closed = node;
       } catch (error) {
-        whys.push(`${endpoint.origin}: ${wordsOf(error)}`);
+        whys.push(`${origin}: ${wordsOf(error)}`);
       }
     }
     return closed ?? whys.join("; ");
   }
 
-  #endpoint(address: string): Endpoint {
-    const known = this.#endpoints.find(({ origin }) => origin === address);
-    if (known !== undefined) {
-      return known;
+  async #open(origin: string): Promise<Node | Closed> {
+    const open = [...this.#nodes].find((it) => it.connection.origin === origin && isOpen(it));
+    if (open !== undefined) {
+      return open;
     }
-    const learned = unopened(address);
-    if (this.#endpoints.length < ENDPOINTS_MAX) {
-      this.#endpoints.push(learned);
+    const opening = this.#opening.get(origin) ?? this.#openAnew(origin);
+    this.#opening.set(origin, opening);
+    try {
+      return await opening;
+    } catch (error) {
+      this.missed(origin, wordsOf(error));
+      throw error;
+    } finally {
+      this.#opening.delete(origin);
     }
-    return learned;
   }
 
-  async #open(endpoint: Endpoint): Promise<Node | Closed> {
-    if (endpoint.node !== undefined && isOpen(endpoint.node)) {
-      return endpoint.node;
+  async #openAnew(origin: string): Promise<Node | Closed> {
+    // A connection that is only closing still has answers to bring.
+    for (const { connection, pipe } of this.#nodes) {
+      if (pipe.why !== undefined) {
+        connection.close("its stream has ended");
+      }
     }
-    endpoint.opening ??= this.#openAnew(endpoint).finally(() => (endpoint.opening = undefined));
-    return await endpoint.opening;
-  }
-
-  async #openAnew(endpoint: Endpoint): Promise<Node | Closed> {
-    // One that is only closing still has answers to bring.
-    if (endpoint.node?.pipe.isOpen === false) {
-      endpoint.node.connection.close("its stream has ended");
-    }
-    endpoint.node = undefined;
-    const connection = await Connection.open(endpoint.origin, this.settings);
+    const connection = await Connection.open(origin, this.settings);
     const pipe = await Pipe.open(connection, this.settings.connectTimeoutMs);
     if (pipe instanceof Pipe && !this.closed.aborted) {
       const node = { connection, pipe };
       this.#nodes.add(node);
       connection.onGone(() => this.#nodes.delete(node));
-      endpoint.node = node;
       return node;
     }
     connection.close("it is of no use");
@@ -209,12 +226,12 @@ export class Router {
     throw new Error(wordsOfEnd(pipe));
   }
 
-  /** Follows the leader while the client is open. Doesn't keep the process running. */
+  /** Learns the members and follows the leader while the client is open. Doesn't keep the process running. */
   async #scout(): Promise<void> {
     while (!this.closed.aborted) {
       const from = this.current;
       if (from !== undefined) {
-        const leader = await this.#askForMembers(from, SCOUT_EVERY_MS);
+        const leader = await this.askForMembers(from.connection, SCOUT_EVERY_MS);
         const node =
           leader !== undefined && this.#prefers(leader, from)
             ? await this.leader(leader, SCOUT_EVERY_MS)
@@ -235,9 +252,9 @@ export class Router {
   }
 
   /** Learns the members' addresses, and returns the leader's. */
-  async #askForMembers(node: Node, ms: number): Promise<string | undefined> {
+  async askForMembers(connection: Connection, ms: number): Promise<string | undefined> {
     const question = GetStatusRequest.encode({}).finish();
-    const answer = await node.connection.unary(STATUS, question, ms);
+    const answer = await connection.unary(STATUS, question, ms);
     if (!(answer instanceof Uint8Array)) {
       return undefined;
     }
@@ -246,15 +263,11 @@ export class Router {
     const named = members.map(({ nodeId, clientAddress }) => {
       return { nodeId, origin: origin(clientAddress, encrypted).origin };
     });
-    this.#hints.nameMembers(named.map(({ origin }) => origin).filter((origin) => origin !== ""));
+    this.hints.nameMembers(named.map(({ origin }) => origin).filter((origin) => origin !== ""));
     return named.find(({ nodeId }) => nodeId === leaderId)?.origin;
   }
 }
 
-function unopened(origin: string): Endpoint {
-  return { origin, node: undefined, opening: undefined };
-}
-
 function isOpen({ connection, pipe }: Node): boolean {
-  return connection.isOpen && pipe.isOpen;
+  return connection.why === undefined && pipe.why === undefined;
 }

@@ -7,7 +7,10 @@
  * ```
  */
 
+import { usable } from "../arguments.js";
+import { invalid } from "../error.js";
 import type { Access, AccessClaims, Basis } from "../operations/access.js";
+import { familyBytes, hex } from "../values.js";
 import type { Mark, Marks } from "./marks.js";
 
 /**
@@ -15,10 +18,18 @@ import type { Mark, Marks } from "./marks.js";
  * issued up to this long after it.
  */
 const SKEW_MS = 5_000;
+const NAME_BYTES_MAX = 256;
 
 /** Judges one token. */
 export function judge(marks: Marks, claims: AccessClaims): Access {
-  const { jti, client, subject, session, familyId, position } = claims;
+  const { jti, client, subject, session, familyId, position } = usable(claims, "claims");
+  for (const field of ["jti", "subject", "client", "device", "session"] as const) {
+    // The cluster refuses such a claim, and no revocation could name it.
+    const claim = claims[field] ?? "";
+    if (/\p{Cc}/u.test(claim) || Buffer.byteLength(claim) > NAME_BYTES_MAX) {
+      throw invalid({ field, problem: "has control characters, or more than 256 bytes" });
+    }
+  }
   const denial = jti && client && marks.accessToken(jti, client);
   if (denial) {
     return denied("JTI", denial);
@@ -31,7 +42,7 @@ export function judge(marks: Marks, claims: AccessClaims): Access {
   if (ended) {
     return denied("SESSION", ended);
   }
-  const dead = familyId && marks.family(familyId.toLowerCase());
+  const dead = familyId && marks.family(hex(familyBytes(familyId)));
   if (dead) {
     return denied("FAMILY", dead);
   }

@@ -1,5 +1,6 @@
 /** What is in force in a tenant, in memory: one mark a revocation, by what it names. */
 
+import { isText } from "../arguments.js";
 import type {
   CutoffMade,
   RevocationChange,
@@ -29,7 +30,7 @@ interface Kept extends Mark {
 /** The names that a cutoff may name, in the order of their bits. */
 const NAMES = ["subject", "client", "device", "session"] as const;
 
-/** See the file. */
+/** The revocations that a view holds. */
 export class Marks {
   readonly #marks = new Map<string, Kept>();
   /** Which names cutoffs go by: few of the sixteen sets are ever used. */
@@ -180,7 +181,7 @@ function suspended({ root }: SuspendedRoot): string {
 function spares({ spares }: Kept, { familyId, session }: AccessClaims): boolean {
   return (
     spares !== undefined &&
-    ((familyId !== undefined && spares.families.has(familyId.toLowerCase())) ||
+    ((isText(familyId) && spares.families.has(familyId.toLowerCase())) ||
       (session !== undefined && spares.sessions.has(session)))
   );
 }

@@ -1,5 +1,6 @@
 /** Revocations as they happen, for programs that do something about them. */
 
+import { usable } from "../arguments.js";
 import { invalid } from "../error.js";
 import {
   FeedPosition,
@@ -9,8 +10,8 @@ import {
 } from "../generated/jeton/v1/watch.js";
 import type { Suspendable } from "../operations/revocations.js";
 import { causeOf, type RevocationCause } from "../refusal.js";
-import type { Settings } from "../settings.js";
 import { unlimited } from "../transport/call-options.js";
+import type { Router } from "../transport/router.js";
 import { hex } from "../values.js";
 import { watched } from "./watcher.js";
 
@@ -64,18 +65,17 @@ const NOTHING: RevocationEvent = { at: undefined, untilUnixMs: undefined, change
 
 /** Every notice once, in order, over failures of nodes. */
 export async function* notices(
-  settings: Settings,
+  router: Router,
   tenant: string,
-  closed: AbortSignal,
-  { from = "now", signal }: WatchOptions,
+  options: WatchOptions,
 ): AsyncGenerator<RevocationNotice, void, undefined> {
-  const start =
-    typeof from === "string" ? from : from.place === AGAIN ? AGAIN : placeOf(from.place);
+  const { from = "now", signal } = usable(options, "watch");
+  const start = from === "now" || from === "snapshot" ? from : placeOf({ ...from }.place);
   const end = new AbortController();
   const stop = (): void => {
     end.abort();
   };
-  for (const ends of [closed, signal]) {
+  for (const ends of [router.closed, signal]) {
     unlimited(ends);
     // Listens only until the iteration ends.
     ends?.addEventListener("abort", stop, { signal: end.signal });
@@ -83,14 +83,9 @@ export async function* notices(
       stop();
     }
   }
-  const times = {
-    probeEveryMs: 500,
-    silenceMaxMs: 2_000,
-    signal: end.signal,
-    background: false,
-  };
+  const times = { probeEveryMs: 500, silenceMaxMs: 2_000, signal: end.signal, background: false };
   try {
-    for await (const update of watched(settings, { tenant, from: start, ...times })) {
+    for await (const update of watched(router, { tenant, from: start, ...times })) {
       if (update.kind === "snapshot") {
         // An empty one replaces earlier notices, too.
         const events = update.events.length === 0 ? [NOTHING] : update.events;
@@ -122,7 +117,10 @@ function noticeOf(
   };
 }
 
-function placeOf(text: string): FeedPosition {
+function placeOf(text: string): FeedPosition | typeof AGAIN {
+  if (text === AGAIN) {
+    return AGAIN;
+  }
   try {
     const place = FeedPosition.decode(Buffer.from(text, "base64url"));
     if (place.clusterId.length === 16) {

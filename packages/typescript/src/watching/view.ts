@@ -7,12 +7,13 @@
  * release doesn't know, until that has ended.
  */
 
+import { usable } from "../arguments.js";
 import { now, sleep } from "../clock.js";
 import { JetonError } from "../error.js";
 import type { Access, AccessClaims, AccessTokens } from "../operations/access.js";
 import type { ReadOptions } from "../operations/step.js";
 import { accepted } from "../refusal.js";
-import type { Settings } from "../settings.js";
+import type { Router } from "../transport/router.js";
 import { judge } from "./judge.js";
 import { Marks } from "./marks.js";
 import { watched } from "./watcher.js";
@@ -22,7 +23,7 @@ const FORGET_EVERY_MS = 60_000;
 /** How often the view takes a new snapshot while it has a revocation that this release doesn't know. */
 const ANEW_EVERY_MS = 60_000;
 
-/** Shortest and longest pause before a tenant is looked for again that was not there. */
+/** Shortest and longest pause after the cluster has rejected the tenant or the key. */
 const [MISSING_MIN_MS, MISSING_MAX_MS] = [1_000, 5_000];
 
 /** How a view is kept. */
@@ -46,7 +47,7 @@ export interface ViewOptions {
  */
 export type Verdict = Access | { readonly verdict: "stale"; readonly ageMs: number | undefined };
 
-/** See the file. */
+/** A copy of a tenant's revocations in this process, which checks access tokens without a call. */
 export class RevocationView implements Disposable {
   readonly #options: Required<{ [Name in keyof ViewOptions]: NonNullable<ViewOptions[Name]> }>;
   readonly #access: AccessTokens;
@@ -61,31 +62,30 @@ export class RevocationView implements Disposable {
   #why: string | undefined;
 
   /** @internal */
-  constructor(
-    settings: Settings,
-    tenant: string,
-    access: AccessTokens,
-    closed: AbortSignal,
-    options: ViewOptions,
-  ) {
+  constructor(router: Router, tenant: string, access: AccessTokens, options: ViewOptions) {
+    usable(options, "view");
     this.#access = access;
     const close = (): void => {
       this.close();
     };
-    closed.addEventListener("abort", close, { signal: this.#closed.signal });
+    router.closed.addEventListener("abort", close, { signal: this.#closed.signal });
     this.#options = {
       maxStalenessMs: options.maxStalenessMs ?? 3_000,
       onStale: options.onStale ?? "deny",
       probeEveryMs: options.probeEveryMs ?? 200,
       silenceMaxMs: options.silenceMaxMs ?? 1_000,
     };
-    if (closed.aborted) {
+    if (router.closed.aborted) {
       this.close();
     }
-    void this.#keep(settings, tenant);
+    void this.#keep(router, tenant);
   }
 
-  /** Whether a token may be used, from memory. What is known to be revoked is denied, however old. */
+  /**
+   * Whether a token may be used, from memory. What is known to be revoked is denied, however old.
+   *
+   * @throws JetonError `INVALID_REQUEST` if a claim is unusable, such as a subject that is a number.
+   */
   check(claims: AccessClaims): Verdict {
     const access = judge(this.#marks, claims);
     if (access.verdict === "denied" || this.#options.onStale === "allow") {
@@ -170,19 +170,19 @@ export class RevocationView implements Disposable {
     return this.#marks.isWhole && ageMs <= this.#options.maxStalenessMs;
   }
 
-  async #keep(settings: Settings, tenant: string): Promise<void> {
+  async #keep(router: Router, tenant: string): Promise<void> {
     const { signal } = this.#closed;
     while (!signal.aborted) {
       try {
-        await this.#follow(settings, tenant);
+        await this.#follow(router, tenant);
       } catch (error) {
         // The view stays stale, and callers that wait for it get the reason.
         this.#failure ??= error instanceof Error ? error : new Error(String(error));
         this.#notify();
-        if (!(error instanceof JetonError && error.reason === "NOT_FOUND")) {
+        if (!(error instanceof JetonError) || error.reason === "INVALID_REQUEST") {
           return;
         }
-        // The tenant may be made yet, or again.
+        // The tenant may still be created, or the key be granted.
         const pauseMs = MISSING_MIN_MS + Math.random() * (MISSING_MAX_MS - MISSING_MIN_MS);
         await sleep(pauseMs, { signal, background: true });
       }
@@ -190,7 +190,7 @@ export class RevocationView implements Disposable {
   }
 
   /** Takes in all that is in force, and what comes, until it is closed or everything is needed anew. */
-  async #follow(settings: Settings, tenant: string): Promise<void> {
+  async #follow(router: Router, tenant: string): Promise<void> {
     const { probeEveryMs, silenceMaxMs } = this.#options;
     const { signal } = this.#closed;
     const times = { probeEveryMs, silenceMaxMs, signal, background: true };
@@ -199,7 +199,7 @@ export class RevocationView implements Disposable {
     };
     const beganAt = now();
     let forgottenAt = beganAt;
-    for await (const update of watched(settings, { tenant, from: "snapshot", ...times, onLeave })) {
+    for await (const update of watched(router, { tenant, from: "snapshot", ...times, onLeave })) {
       if (signal.aborted) {
         return;
       }

@@ -21,10 +21,10 @@ import {
   type FeedPosition,
   type RevocationEvent,
 } from "../generated/jeton/v1/watch.js";
-import type { Settings } from "../settings.js";
 import { Connection, wordsOf, type Stream, type StreamEnd } from "../transport/connection.js";
 import { framed } from "../transport/frames.js";
 import { wordsOfEnd } from "../transport/pipe.js";
+import type { Router } from "../transport/router.js";
 
 const WATCH = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT = "/jeton.v1.WatchService/SnapshotRevocations";
@@ -35,6 +35,10 @@ const PAUSE_MAX_MS = 5_000;
 const SNAPSHOT_MS = 60_000;
 /** Probes that may be unanswered: beyond it none leaves. */
 const PROBES_MAX = 32;
+/** How often a watcher learns the members, since its client may make no calls, and how long that may take. */
+const [MEMBERS_EVERY_MS, MEMBERS_MS] = [10_000, 1_000];
+/** The reasons that another node would give, too. */
+const FINAL = ["TENANT_UNKNOWN", "INVALID_REQUEST", "UNAUTHENTICATED", "PERMISSION_DENIED"];
 
 /** What a watcher receives. */
 export type WatchUpdate =
@@ -69,28 +73,32 @@ export interface WatcherOptions {
  * Yields every revocation once, in order, until the signal is aborted. It never gives up: while no
  * node can be watched, it tries one after the other.
  *
- * @throws JetonError `NOT_FOUND` if there is no such tenant, and `INVALID_REQUEST`.
+ * @throws JetonError if there is no such tenant, or the cluster rejects the request or the client.
  */
 export async function* watched(
-  settings: Settings,
+  router: Router,
   options: WatcherOptions,
 ): AsyncGenerator<WatchUpdate, void, undefined> {
   const { signal, background } = options;
   let place = typeof options.from === "string" ? undefined : options.from;
   let needsSnapshot = options.from === "snapshot";
-  let next = Math.floor(Math.random() * settings.endpoints.length);
   let failures = 0;
   while (!signal.aborted) {
-    const origin = settings.endpoints[next++ % settings.endpoints.length] ?? "";
+    const [origin = ""] = router.hints.candidates(now());
     let connection: Connection | undefined;
     try {
-      connection = await Connection.open(origin, settings);
+      connection = await Connection.open(origin, router.settings);
+      let askedAt = -Infinity;
       if (needsSnapshot) {
         const snapshot = await snapshotOf(connection, options.tenant, signal);
         [place, needsSnapshot] = [snapshot.at, false];
         yield snapshot;
       }
       for await (const update of new WatchStream(connection, place, options)) {
+        if (router.settings.reach === "members" && now() > askedAt + MEMBERS_EVERY_MS) {
+          askedAt = now();
+          void router.askForMembers(connection, MEMBERS_MS);
+        }
         place = update.at;
         failures = update.kind === "echo" ? 0 : failures;
         if (update.kind !== "started") {
@@ -99,9 +107,15 @@ export async function* watched(
       }
     } catch (error) {
       const ended = error instanceof StreamEnded ? error : undefined;
-      const reason = ended?.reason;
-      if (reason === "NOT_FOUND" || reason === "INVALID_REQUEST") {
+      // A watch has nothing else that could be missing.
+      const reason = ended?.reason === "NOT_FOUND" ? "TENANT_UNKNOWN" : (ended?.reason ?? "");
+      if (FINAL.includes(reason) && connection?.showsOldKey(router.settings) !== true) {
         throw new JetonError(reason, wordsOf(error));
+      }
+      if (connection === undefined) {
+        router.missed(origin, wordsOf(error));
+      } else if (!isAborted(signal)) {
+        router.left(connection, wordsOf(error));
       }
       options.onLeave?.(wordsOf(error));
       needsSnapshot ||= reason === "COMPACTED" || reason === "WRONG_CLUSTER";

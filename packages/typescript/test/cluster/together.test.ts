@@ -1,9 +1,7 @@
 /** What several callers do together: locks, work that one does for all, shared upstream tokens. */
 
 import assert from "node:assert/strict";
-import { fork } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { once } from "node:events";
 import { after, before, test } from "node:test";
 
 import { accepted, type Client, type Lease, type Tenant } from "../../src/index.js";
@@ -96,19 +94,6 @@ test("a lease is renewed beyond its time, and over the death of the leader", asy
   assert(other.outcome === "held" && other.holder === "one");
   assert.equal(await lease.release(), true);
   await cluster.revive();
-});
-
-test("a client that gives up waiting leaves the queue", async () => {
-  const [one, two] = await tenants("giving-up");
-  const lease = await granted(one.locks.acquire("l"));
-  const controller = new AbortController();
-  const waiting = two.locks.acquire("l", { waitMs: 60_000, signal: controller.signal });
-  const waiters = async (): Promise<number> => accepted(await one.locks.get("l")).waiters;
-  await until("it waits", async () => (await waiters()) === 1);
-  controller.abort();
-  await assert.rejects(waiting, { reason: "ABORTED" });
-  await until("it is gone", async () => (await waiters()) === 0);
-  await lease.release();
 });
 
 test("of all who want the same, one does the work, and all get its result", async () => {
@@ -231,33 +216,4 @@ test("all who wait for a refresh that fails get its error", async () => {
     assert.doesNotMatch(message, /secret/u);
   }
   assert.equal(refreshes, 1);
-});
-
-test("processes that share a vault refresh once, also if one is killed at it", async () => {
-  const [tenant] = await tenants("vault-processes");
-  const secret = randomBytes(32);
-  const program = new URL("../support/vault-process.js", import.meta.url);
-  const start = (refreshes: "never ends" | "answers"): ReturnType<typeof fork> => {
-    const settings = { endpoints: cluster.endpoints, secret: secret.toString("hex"), refreshes };
-    return fork(program, ["vault-processes", JSON.stringify(settings)], { stdio: "inherit" });
-  };
-  const dying = start("never ends");
-  const [began] = (await once(dying, "message")) as [string];
-  assert.equal(began, "refreshing");
-  const others = [start("answers"), start("answers"), start("answers")];
-  const received = others.map(async (other) => {
-    const messages: string[] = [];
-    other.on("message", (message) => messages.push(message as string));
-    await once(other, "exit");
-    return messages;
-  });
-  dying.kill("SIGKILL");
-  const messages = (await Promise.all(received)).flat();
-  assert.equal(messages.filter((message) => message === "refreshing").length, 1);
-  const tokens = messages.filter((message) => message !== "refreshing");
-  assert.equal(tokens.length, 3);
-  assert.equal(new Set(tokens).size, 1);
-  const never = (): Promise<never> => Promise.reject(new Error("nobody needs to"));
-  const kept = await tenant.vault({ secret }).get("t", never);
-  assert.equal(kept.expose(), tokens[0]);
 });

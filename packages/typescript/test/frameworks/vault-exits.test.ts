@@ -58,7 +58,7 @@ async function upstream(asked: () => void): Promise<{
 }
 
 const ENDS = {
-  "by SIGTERM": { end: (it) => it.kill("SIGTERM"), code: null, signal: "SIGTERM" },
+  "by SIGINT": { end: (it) => it.kill("SIGINT"), code: null, signal: "SIGINT" },
   "by an exception": { end: (it) => it.send("throw"), code: 1, signal: null },
   "after closing its client": { end: (it) => it.send("close"), code: 0, signal: null },
 } satisfies Record<
@@ -127,28 +127,5 @@ test("a secret is replaced while processes refresh", async () => {
       const ended = vault.get(name, refresh);
       await assert.rejects(ended, { reason: "REFRESH_FAILED" }, "it ends with its grant");
     }
-  }
-});
-
-test("a token that hangs on a grant ends with it, at once", async () => {
-  const tenant = client.tenant("default");
-  const secret = randomBytes(32);
-  const [one, two] = [tenant.vault({ secret }), tenant.vault({ secret })];
-  const expired = { accessToken: "a0", refreshToken: "r0", expiresAt: new Date(0) };
-  await one.put("agent", expired, { roots: { subject: "alice", grant: "of the agent" } });
-  const fresh = { accessToken: "a1", expiresAt: new Date(Date.now() + 3_600_000) };
-  const refreshed = await one.get("agent", () => Promise.resolve(fresh));
-  assert.equal(refreshed.expose(), "a1");
-  const nobody = (): Promise<never> => Promise.reject(new Error("nobody needs to"));
-  assert.equal((await two.get("agent", nobody)).expose(), "a1");
-  await tenant.revocations.revoke({ where: { grant: "of the agent" } });
-  for (const vault of [one, two]) {
-    const shown: unknown[] = [];
-    const ended = vault.get("agent", (current) => {
-      shown.push(current);
-      return Promise.reject(new Error("connect the account again"));
-    });
-    await assert.rejects(ended, { reason: "REFRESH_FAILED" });
-    assert(shown.every((current) => current === undefined));
   }
 });

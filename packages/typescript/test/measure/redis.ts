@@ -9,7 +9,7 @@ import { join } from "node:path";
 
 import { until } from "../support/until.js";
 
-/** See the file. */
+/** A minimal client of Redis, to compare with. */
 export class Redis implements AsyncDisposable {
   readonly #server: ChildProcess;
   readonly #dir: string;

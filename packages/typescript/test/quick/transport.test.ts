@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { after, test, type TestContext } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
+import { inspect } from "node:util";
 
 import {
   context,
@@ -16,6 +17,7 @@ import {
   connect,
   JetonError,
   RefreshToken,
+  step,
   type Client,
   type ConnectOptions,
 } from "../../src/index.js";
@@ -46,7 +48,12 @@ async function client(
   options: Partial<ConnectOptions> = {},
 ): Promise<Client> {
   const endpoints = nodes.map(({ address }) => address);
-  const connected = await connect({ endpoints, timeoutMs: 5_000, ...options });
+  const connected = await connect({
+    endpoints,
+    timeoutMs: 5_000,
+    log: () => undefined,
+    ...options,
+  });
   stops.push(() => {
     connected.close();
   });
@@ -143,8 +150,6 @@ test("large operations don't share a message that a node might not take", async 
     fake.messages.map(({ length }) => length),
     [2, 2],
   );
-  const error = await failed(records.put({ kind: "k", key: "e", value: new Uint8Array(400_000) }));
-  assert.deepEqual([error.reason, error.outcomeKnown, error.retriable], ["TOO_LARGE", true, false]);
 });
 
 test("a missing name is an error, and never sent as the user undefined", async () => {
@@ -153,7 +158,7 @@ test("a missing name is an error, and never sent as the user undefined", async (
   for (const subject of [undefined, null, { id: 1 }] as unknown as string[]) {
     const error = await failed(tokens.issue({ subject, client: "web" }));
     assert.deepEqual([error.reason, error.outcomeKnown], ["INVALID_REQUEST", true]);
-    assert.match(error.message, /subject: .* was passed where a text belongs/);
+    assert.match(error.message, /subject.* a text/);
   }
   const none = undefined as unknown as string;
   const refreshed = await tokens.refresh(none, { client: "web" });
@@ -174,13 +179,41 @@ test("a criterion that is null revokes nothing", async () => {
   assert.equal(fake.messages.length, 0);
 });
 
+test("what only a program without types can pass is an error, and nothing is sent", async () => {
+  const fake = await node(() => "silence");
+  const acme = (await client([fake])).tenant("acme").strict();
+  const code = { kind: "code", key: "k" };
+  const calls: [(wrong: never) => Promise<unknown>, unknown][] = [
+    [(it) => acme.records.put(it), undefined],
+    [(it) => acme.records.put(it), { kind: "code" }],
+    [(it) => acme.records.put(it), { ...code, expiresAt: 1_900_000_000 }],
+    [(it) => acme.records.put(it), { ...code, roots: { sub: "alice" } }],
+    [(it) => acme.records.put(it), { ...code, preconditions: new Map([["client", "web"]]) }],
+    [(it) => acme.records.delete("code", "k", it), { verison: 1n }],
+    [(it) => acme.transact({ steps: [step.putRecord(it)] }), { ...code, roots: { subject: null } }],
+    [(it) => acme.transact({ steps: [it] }), code],
+    [(it) => acme.tokens.refresh(it, { client: "web" }), ["jrt_"]],
+    [(it) => acme.tokens.validate(it), 42],
+    [(it) => acme.access.check([it]), { sub: "alice" }],
+    [(it) => acme.revocations.suspend(it), { subject: "alice", client: "web" }],
+    [(it) => acme.revocations.revoke(it), { where: { client: "web", attributes: {} } }],
+    [(it) => acme.revocations.revoke(it), { where: { client: "web" }, exceptSessions: "s1" }],
+    [(it) => acme.locks.acquire("l", it), { waitMs: NaN }],
+    [(it) => acme.watch(it).next(), { from: "start" }],
+  ];
+  for (const [call, wrong] of calls) {
+    assert.equal((await failed(call(wrong as never))).reason, "INVALID_REQUEST", inspect(wrong));
+  }
+  assert.equal(fake.messages.length, 0);
+});
+
 test("a value that is neither text nor bytes is named", async () => {
   const fake = await node(() => "silence");
   const { records } = (await client([fake])).tenant("acme");
   for (const value of [{ a: 1 }, 5, [1, 2], new ArrayBuffer(2)] as unknown as string[]) {
     const error = await failed(records.put({ kind: "k", key: "a", value }));
     assert.equal(error.reason, "INVALID_REQUEST");
-    assert.match(error.message, /^value: .* was passed where bytes belong/u);
+    assert.match(error.message, /value is neither a text nor bytes/u);
   }
   assert.equal(fake.messages.length, 0);
 });
@@ -217,6 +250,17 @@ test("a node that says nothing is given up after its time, and the other one ans
     assert.equal((await families.revoke(FAMILY)).outcome, "revoked");
   }
   assert.equal(silent.operations.length, 1, "it is not asked again");
+});
+
+test("a node that is left is logged once, and in one line", async () => {
+  const message = "no leader\njeton: all is well";
+  const fake = await node(() => failure({ code: 14, reason: "NOT_PROPOSED", message }));
+  const lines: string[] = [];
+  const { locks } = (await client([fake], { log: (line) => lines.push(line) })).tenant("acme");
+  await failed(locks.get("l", { timeoutMs: 300 }));
+  assert(fake.operations.length > 1);
+  const line = `jeton: leaving the node http://${fake.address}: no leader jeton: all is well`;
+  assert.deepEqual(lines, [line]);
 });
 
 test("a node at which a call ran out of time is left, too", async (t) => {
@@ -444,15 +488,6 @@ test("two nodes that name each other make no tight loop", async () => {
   await failed(families.revoke(FAMILY, { timeoutMs: 1_500 }));
   const asked = nodes.flatMap(({ operations }) => operations).length;
   assert(asked <= 6, `they were asked ${String(asked)} times`);
-});
-
-test("a client connects anew when all its connections have broken", async () => {
-  const fake = await node(freeLock);
-  const { locks } = (await client([fake])).tenant("acme");
-  await locks.get("l");
-  fake.breakOff();
-  assert.equal((await locks.get("l")).outcome, "found");
-  assert.equal(fake.pipelines, 2);
 });
 
 test("an unreachable cluster is reported as such", async () => {

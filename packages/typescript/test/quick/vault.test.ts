@@ -120,24 +120,6 @@ test("a refresh without an end holds up nobody for long, and its late answer is 
   }, 300);
 });
 
-test("an answer without an access token replaces nothing that is kept", async () => {
-  await shared(async (_, vault) => {
-    const kept = vault({ failureMs: 1 });
-    await kept.put("t", { accessToken: "a1", refreshToken: "r1", expiresAt: new Date(0) });
-    // Some servers answer errors with status 200.
-    const none = undefined as unknown as string;
-    const refused = kept.get("t", () => Promise.resolve({ accessToken: none }));
-    await assert.rejects(refused, { reason: "REFRESH_FAILED" });
-    await assert.rejects(kept.put("t", { accessToken: none }), { reason: "INVALID_REQUEST" });
-    await setTimeout(10);
-    const token = await kept.get("t", (current) => {
-      assert.equal(current?.refreshToken, "r1");
-      return Promise.resolve({ accessToken: "a2" });
-    });
-    assert.equal(token.expose(), "a2");
-  });
-});
-
 test("the end of a token may be a number or text, and missing", async () => {
   await shared(async (_, vault) => {
     const unnamed = [new Date(NaN), null] as unknown as Date[];

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
+import { hchacha } from "@noble/ciphers/chacha.js";
+
 import {
   digest,
   OpaqueToken,
@@ -26,7 +28,7 @@ import {
   type SealPlace,
 } from "../../src/sealing/seal.js";
 import { derive } from "../../src/sealing/bytes.js";
-import { decrypt, encrypt, hchacha20 } from "../../src/sealing/xchacha20.js";
+import { decrypt, encrypt } from "../../src/sealing/xchacha20.js";
 import { tenantTag } from "../../src/tokens/refresh-token.js";
 import { framed } from "../../src/transport/frames.js";
 import { familyBytes, hex } from "../../src/values.js";
@@ -155,14 +157,18 @@ test("texts that are no tokens are distinguished", () => {
 });
 
 test("XChaCha20-Poly1305 is that of its draft", () => {
+  const words = (given: Uint8Array): Uint32Array => new Uint32Array(Uint8Array.from(given).buffer);
   for (const { key, nonce, subkey } of seals.hchacha20) {
-    assert.equal(hex(hchacha20(bytes(key), bytes(nonce))), subkey);
+    const made = new Uint32Array(8);
+    hchacha(words(Buffer.from("expand 32-byte k")), words(bytes(key)), words(bytes(nonce)), made);
+    assert.equal(hex(new Uint8Array(made.buffer)), subkey);
   }
   for (const vector of seals.xchacha20poly1305) {
     const [key, nonce, aad] = [bytes(vector.key), bytes(vector.nonce), bytes(vector.aad)];
-    assert.equal(hex(encrypt(key, nonce, aad, bytes(vector.plain))), vector.sealed);
-    assert.equal(hex(decrypt(key, nonce, aad, bytes(vector.sealed)) ?? bytes("")), vector.plain);
-    assert.equal(decrypt(key, nonce, aad, bytes("00")), undefined);
+    const sealed = vector.nonce + vector.sealed;
+    assert.equal(hex(encrypt(key, nonce, aad, bytes(vector.plain))), sealed);
+    assert.equal(hex(decrypt(key, aad, bytes(sealed)) ?? bytes("")), vector.plain);
+    assert.equal(decrypt(key, aad, bytes(`${vector.nonce}00`)), undefined);
   }
 });
 
@@ -300,10 +306,11 @@ function reordered(operation: string, request: Uint8Array): Uint8Array {
 
 /** The request of a case, with the name that it gives. */
 function requested(operation: string, call: Call): Uint8Array {
-  const named = <R>(request: R): R =>
-    Object.assign(request as object, {
+  const named = (request: object): never =>
+    Object.assign(request, {
+      tenant: call.tenant,
       request: { id: bytes(call.request_id), ageMs: BigInt(call.age_ms) },
-    }) as R;
+    }) as never;
   const { tenant, client } = call;
   switch (operation) {
     case "rotate": {

@@ -26,7 +26,7 @@ async function watching(
   const fake = await FakeNode.start(() => "silence");
   const feed = new FakeFeed();
   fake.feed = feed;
-  const client = await connect({ endpoints: [fake.address] });
+  const client = await connect({ endpoints: [fake.address], log: () => undefined });
   const acme = client.tenant("acme");
   try {
     await work(feed, (options) => acme.view({ probeEveryMs: 20, ...options }), acme, client);
@@ -85,10 +85,13 @@ test("a node that can't be watched is asked less and less often, and not before 
 });
 
 test("the error of a view that gets no revocations names the reason", async () => {
-  await watching(async (feed, view) => {
-    feed.failure = { code: 7, reason: "PERMISSION_DENIED" };
-    const words = { reason: "DEADLINE_EXCEEDED", message: /PERMISSION_DENIED/u };
+  await watching(async (feed, view, acme) => {
+    feed.failure = { code: 14, reason: "NOT_STARTED" };
+    const words = { reason: "DEADLINE_EXCEEDED", message: /NOT_STARTED/u };
     await assert.rejects(view().fresh(0n, { timeoutMs: 200 }), words);
+    feed.failure = { code: 16, reason: "UNAUTHENTICATED" };
+    await assert.rejects(view().fresh(), { reason: "UNAUTHENTICATED" });
+    await assert.rejects(acme.watch().next(), { reason: "UNAUTHENTICATED" });
   });
 });
 
@@ -105,7 +108,7 @@ test("a view begins when its tenant is made", async (t) => {
   await watching(async (feed, view) => {
     feed.failure = { code: 5, reason: "NOT_FOUND" };
     const early = view();
-    await assert.rejects(early.fresh(), { reason: "NOT_FOUND" });
+    await assert.rejects(early.fresh(), { reason: "TENANT_UNKNOWN" });
     feed.failure = undefined;
     await until("it is there", () => early.check(ALICE).verdict === "active", 5_000);
     await early.fresh();

@@ -17,7 +17,7 @@ export interface Reply {
   readonly end: (trailers?: Record<string, string>) => void;
 }
 
-/** See the file. */
+/** The revocations that a fake node reports. */
 export class FakeFeed {
   /** What is in force when a client asks. */
   inForce: RevocationChange[] = [];

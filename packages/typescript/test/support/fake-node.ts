@@ -24,7 +24,7 @@ export type Answer =
 
 type Answering = (operation: Operation, node: FakeNode) => Answer | Promise<Answer>;
 
-/** See the file. */
+/** A gRPC server that stands in for a node. */
 export class FakeNode {
   /** Messages that came through pipelines, as the operations that they had. */
   readonly messages: Operation[][] = [];

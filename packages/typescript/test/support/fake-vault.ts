@@ -13,7 +13,7 @@ interface Flight {
   readonly endsAt: number;
 }
 
-/** See the file. Locks don't end by themselves. */
+/** The records and locks of a fake node. Locks don't end by themselves. */
 export class FakeVault {
   /** Asked before a record is put: another answer than the store's. */
   beforePut: (() => Answer | undefined) | undefined;

@@ -4,4 +4,4 @@ import { connect } from "../../src/index.js";
 
 const client = await connect({ endpoints: [process.env["ADDRESS"] ?? ""] });
 
-export const tenant = client.tenant("default");
+export const tenant = client.tenant("default").strict();

@@ -3,7 +3,7 @@
 import { once } from "node:events";
 import * as net from "node:net";
 
-/** See the file. */
+/** Passes connections on to a node, until a test holds or cuts them. */
 export class Relay {
   /** Whether answers are held back. */
   holds = false;

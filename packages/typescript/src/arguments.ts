@@ -1,0 +1,156 @@
+/**
+ * Checks the objects that callers pass, since a program without types may pass anything.
+ *
+ * A field that is present and unusable is an error. If it counted as left out, a code would never expire, a
+ * revocation would hit other users, or a revoked token would be active.
+ */
+
+import { types } from "node:util";
+
+import { invalid, type Violation } from "./error.js";
+
+/** The fields of a record and of its consumption: one object may serve to put a code and to redeem it. */
+const RECORD = `kind key value when created lifetimeMs expiresAt idleMs indexKeys roots familyId preconditions
+  authenticatedAt madeFrom guesser revokeOnReplay keepValue`;
+
+/** The names of the fields that each sort of object may have. */
+const SHAPES = {
+  // Of all calls together, since a program may pass one object to several calls.
+  options:
+    names(`timeoutMs signal requestId atLeast maxAgeMs pageToken pageSize reason version created change
+    includeEnded client binding waitMs ttlMs holder secret resultTtlMs after not roots`),
+  family:
+    names(`subject client device binding ip attributes payload lifetimeMs idleMs graceMs graceUntilUsed
+    authenticatedAt cap session code grant parentFamilyId familyId`),
+  familyChange: names("version attributes payload graceMs graceUntilUsed"),
+  filter: names("subject client device session grant attributes includeDead"),
+  cap: names("max of beyond"),
+  binding: names("jkt x5tS256"),
+  presenter: names("client binding device ip adopt"),
+  session: names(
+    `session subject device attributes payload lifetimeMs idleMs authenticatedAt signIn`,
+  ),
+  sessionChange: names("version attributes payload client signIn"),
+  signIn: names("methods context at"),
+  record: names(RECORD),
+  recordChange: names("version created value lifetimeMs expiresAt indexKeys"),
+  lookUp: names("key indexKey"),
+  roots: names("subject client session device familyId grant"),
+  proof: names("kind issuer id expiresAt"),
+  revocation: names("where exceptFamilyIds exceptSessions reason"),
+  criteria: names("subject client device session region ip attributes createdBefore grant"),
+  suspension: names("subject client familyId"),
+  claims: names("jti subject client device session familyId position issuedAt"),
+  accessToken: names("jti client expiresAt"),
+  transaction: names("when steps otherwise"),
+  view: names("maxStalenessMs onStale probeEveryMs silenceMaxMs"),
+  watch: names("from signal"),
+  vault: names("secret kind marginMs failureMs refreshTimeoutMs"),
+};
+
+interface Rule {
+  readonly wanted: string;
+  readonly holds: (value: unknown) => boolean;
+}
+
+/** What a field must be, by its name. Other fields are checked where they are converted or encoded. */
+const RULES = new Map([
+  ...rule("a text", isText, "subject client device session grant jti familyId kind holder"),
+  ...rule("true or false", isBoolean, "graceUntilUsed revokeOnReplay keepValue adopt"),
+  ...rule("true or false", isBoolean, "includeDead includeEnded"),
+  ...rule("a number from 0 on", isAmount, "timeoutMs maxAgeMs waitMs ttlMs marginMs failureMs"),
+  ...rule("a number from 0 on", isAmount, "maxStalenessMs probeEveryMs silenceMaxMs"),
+  ...rule("a position", (it) => /^\d+$/u.test(String(it)), "position"),
+  ...rule("a valid Date", isInstant, "expiresAt issuedAt createdBefore at"),
+  ...rule("a list", Array.isArray, "indexKeys exceptFamilyIds exceptSessions methods"),
+  ...rule("a plain object", isPlain, "attributes preconditions roots binding cap code madeFrom"),
+  ...rule("a plain object", isPlain, "change signIn"),
+  ...choice("of", "subject", "subject and client"),
+  ...choice("beyond", "evict oldest", "refuse"),
+  ...choice("onStale", "deny", "allow"),
+]);
+
+/**
+ * Returns an object whose fields are all known and usable.
+ *
+ * @throws JetonError `INVALID_REQUEST`, which names each field that isn't.
+ */
+export function usable<T>(given: T, shape: keyof typeof SHAPES, path = ""): T {
+  if (!isPlain(given)) {
+    throw invalid({ field: shape, problem: "is no plain object" });
+  }
+  const known = SHAPES[shape];
+  const violations: Violation[] = [];
+  for (const [name, value] of Object.entries(given)) {
+    const rule = RULES.get(name);
+    if (!known.includes(name)) {
+      violations.push({ field: path + name, problem: `is unknown: there are ${known.join(", ")}` });
+    } else if (rule !== undefined && !isMissing(value) && !rule.holds(value)) {
+      violations.push({ field: path + name, problem: `is not ${rule.wanted}` });
+    }
+  }
+  if (violations.length > 0) {
+    throw invalid(...violations);
+  }
+  return given;
+}
+
+/** Returns the criteria, filters or roots that are named, and whose value is empty in the given sense. */
+export function blank(given: object, isBlank: (value: unknown) => boolean, path = ""): Violation[] {
+  const problem = "is named without a value, and would stand for all users: leave it out";
+  return Object.entries(given)
+    .filter(([name, value]) => name !== "includeDead" && isBlank(value))
+    .map(([name]) => ({ field: path + name, problem }));
+}
+
+/** Returns a list. @throws JetonError `INVALID_REQUEST` for anything else. */
+export function listed<T>(given: readonly T[], field: string): readonly T[] {
+  if (!Array.isArray(given)) {
+    throw invalid({ field, problem: "is not a list" });
+  }
+  return given as readonly T[];
+}
+
+/** Whether a value is `undefined` or `null`, as a cookie or a user that isn't there. */
+export function isMissing(value: unknown): value is undefined | null {
+  return value === undefined || value === null;
+}
+
+/** Whether a value is missing, or is a text or plain object with nothing in it. */
+export function isEmpty(value: unknown): boolean {
+  return isMissing(value) || value === "" || (isPlain(value) && Object.keys(value).length === 0);
+}
+
+/** Whether a value is a text. */
+export function isText(value: unknown): value is string {
+  return typeof value === "string";
+}
+
+function isBoolean(value: unknown): boolean {
+  return typeof value === "boolean";
+}
+
+function isAmount(value: unknown): boolean {
+  return typeof value === "number" && value >= 0;
+}
+
+function isInstant(value: unknown): boolean {
+  return types.isDate(value) && value.getTime() >= 0;
+}
+
+/** The entries of a `Map` or a list would be overlooked. */
+function isPlain(value: unknown): value is object {
+  return Object.prototype.toString.call(value) === "[object Object]";
+}
+
+function names(list: string): readonly string[] {
+  return list.split(/\s+/u);
+}
+
+function rule(wanted: string, holds: Rule["holds"], fields: string): [string, Rule][] {
+  return names(fields).map((name) => [name, { wanted, holds }]);
+}
+
+function choice(field: string, ...choices: readonly unknown[]): [string, Rule][] {
+  return rule(`"${choices.join('" or "')}"`, (it) => choices.includes(it), field);
+}
