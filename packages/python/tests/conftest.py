@@ -25,7 +25,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.getoption("--quick"):
-        real = {"nodes", "mortal_nodes", "guarded_nodes", "stage", "endpoint"}
+        real = {"nodes", "mortal_nodes", "guarded_nodes", "endpoint"}
         slow = [
             item
             for item in items

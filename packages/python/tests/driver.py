@@ -1,85 +1,335 @@
 """Lets `conformance/run` of the repository perform its stories with this client.
 
-JETON=/path/to/jeton conformance/run .venv/bin/python tests/driver.py
+It passes each argument on as it came, so that the client's own checks are what the stories test.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import os
 import sys
+import threading
+import urllib.error
+import urllib.request
+from contextlib import suppress
+from functools import partial
 from typing import Any
-
-from test_steps import outcome
 
 import jeton
 
-
-def issued(answer: Any) -> dict[str, Any]:
-    """The fields of a new token."""
-    ends = round(answer.expires_at.timestamp() * 1000)
-    fields = {"token": answer.token.expose(), "position": answer.position, "expires_at_ms": ends}
-    return {**fields, "family": answer.family.hex()}
+Json = dict[str, Any]
+handles: dict[str, Any] = {}
+running: dict[int, asyncio.Task[None]] = {}
+last_grants: dict[tuple[str, str], jeton.Grant] = {}
 
 
-async def answer(acme: jeton.Tenant, asked: dict[str, Any]) -> dict[str, Any]:
-    """The reply to one question."""
-    seconds = {
-        name: asked[f"{name}_ms"] / 1000 for name in ("lifetime", "grace") if f"{name}_ms" in asked
-    }
-    place = asked.get("kind", ""), asked.get("key", "")
-    did: Any = None
+def seconds(ms: Any) -> Any:
+    return float("nan") if ms == "NaN" else ms / 1000 if isinstance(ms, int) else ms
+
+
+class Question(dict[str, Any]):
+    def pick(self, *names: str, **renamed: str) -> Json:
+        """The fields that are present, as keywords. `x` also finds `x_ms`."""
+        picked = dict(self.get("misspelt", {}))
+        for ours, theirs in {**{name: name for name in (*names, "timeout")}, **renamed}.items():
+            if theirs in self:
+                picked[ours] = self[theirs]
+            elif f"{theirs}_ms" in self:
+                picked[ours] = seconds(self[f"{theirs}_ms"])
+        if "roots" in picked:
+            picked["roots"] = jeton.Roots(**picked["roots"])
+        return picked
+
+    @property
+    def claims(self) -> jeton.Claims:
+        names = "subject", "client", "jti", "device", "session", "family", "position", "issued_at"
+        claims = Question(self["claims"]).pick(*names)
+        if claims.get("position") == "NaN":
+            claims["position"] = float("nan")
+        return jeton.Claims(**claims)
+
+
+def issued(outcome: str, it: jeton.Issued) -> Json:
+    ends = round(it.expires_at.timestamp() * 1000)
+    fields = {"token": it.token.expose(), "position": it.position, "expires_at_ms": ends}
+    return {"outcome": outcome, **fields, "family": it.family.hex()}
+
+
+def verdict(access: jeton.Access) -> Json:
+    return {"outcome": "active" if access else "stale" if access.stale else "denied"}
+
+
+async def refresh_upstream(url: str, old: jeton.Grant | None) -> Any:
+    body = json.dumps({"refresh_token": old and old.refresh_token}).encode()
+    done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+
+    def post() -> None:
+        try:
+            settle = partial(done.set_result, json.load(urllib.request.urlopen(url, body)))
+        except urllib.error.HTTPError as error:
+            settle = partial(done.set_exception, error if error.code == 400 else MemoryError())
+        done.get_loop().call_soon_threadsafe(settle)
+
+    threading.Thread(target=post, daemon=True).start()
+    return await done
+
+
+async def work(asked: Question, _: jeton.Lease) -> bytes:
+    await asyncio.sleep(asked.get("work_ms", 0) / 1000)
+    if "work" in asked:
+        raise ValueError if asked["work"] == "fails" else MemoryError
+    result: str = asked["result"]
+    return result.encode()
+
+
+async def of_tokens(tenant: jeton.Tenant, asked: Question) -> Json | None:
+    pick, ok = asked.pick, jeton.unwrap
+    family = bytes.fromhex(asked.get("family", ""))
     match asked["do"]:
         case "issue":
-            did = await acme.create_family(asked["subject"], asked["client"], **seconds)
-            return {"outcome": "issued", **issued(jeton.unwrap(did))}
+            names = "subject", "client", "device", "session", "grace", "lifetime"
+            created = await tenant.create_family(**pick(*names, "authenticated_at"))
+            return issued("issued", ok(created))
         case "refresh":
-            did = await acme.refresh(asked["token"], asked["client"])
-            return {"outcome": outcome(did), **(issued(did) if did else {})}
+            it = await tenant.refresh(**pick("token", "client"))
+            if isinstance(it, jeton.Superseded):
+                return {"outcome": "superseded"}
+            return issued("replayed" if ok(it).replayed else "rotated", ok(it))
         case "validate":
-            return {"outcome": outcome(await acme.validate(asked["token"]))}
+            ok(await tenant.validate(**pick("token")))
+            return {"outcome": "active"}
+        case "touch":
+            ok(await tenant.touch(**pick("token")))
+            return {"outcome": "touched"}
         case "family":
-            did = jeton.unwrap(await acme.get_family(bytes.fromhex(asked["family"])))
-            return {"outcome": "found", "generation": did.generation}
-        case "revoke":
-            did = jeton.unwrap(await acme.revoke_family(bytes.fromhex(asked["family"])))
-            return {"outcome": "revoked", "position": did.position}
+            found = ok(await tenant.get_family(family))
+            names = "generation", "subject", "version"
+            return {"outcome": "found", **{name: getattr(found, name) for name in names}}
+        case "update_family":
+            ok(await tenant.update_family(family, **pick("version", "attributes")))
+            return {"outcome": "updated"}
+        case "list_families":
+            families = tenant.list_families(**pick("subject", "client"))
+            return {"outcome": "found", "subjects": [it.subject async for it in families]}
+        case "count_families":
+            count = ok(await tenant.count_families(**pick("subject", "client")))
+            return {"outcome": "found", "count": count.count}
+        case "create_session":
+            ok(await tenant.create_session(**pick("session", "subject", "device")))
+            return {"outcome": "created"}
+        case "touch_session":
+            ok(await tenant.touch_session(asked["session"]))
+            return {"outcome": "touched"}
+        case "get_session":
+            session = ok(await tenant.get_session(asked["session"]))
+            return {"outcome": "found", "subject": session.subject}
+        case "list_sessions":
+            sessions = tenant.list_sessions(asked["subject"])
+            return {"outcome": "found", "sessions": [it.id async for it in sessions]}
+        case "list_session_clients":
+            clients = tenant.list_session_clients(asked["session"])
+            return {"outcome": "found", "clients": [it async for it in clients]}
+        case "end_session":
+            ended = ok(await tenant.end_session(asked["session"]))
+            return {"outcome": "ended", "clients": list(ended.clients)}
+    return None
+
+
+async def of_records(tenant: jeton.Tenant, asked: Question) -> Json | None:
+    pick, ok = asked.pick, jeton.unwrap
+    place, value = (asked.get("kind", ""), asked.get("key", "")), asked.get("value", "").encode()
+    match asked["do"]:
         case "put":
-            did = await acme.put_record(
-                *place,
-                asked["value"].encode(),
-                preconditions=asked.get("preconditions"),
-                index_keys=asked.get("index_keys", ()),
-                **seconds,
-            )
-            return {"outcome": "put" if did else outcome(did)}
+            names = "lifetime", "preconditions", "index_keys", "roots"
+            ok(await tenant.put_record(*place, value, **pick(*names)))
+            return {"outcome": "put"}
+        case "update":
+            ok(await tenant.update_record(*place, value=value))
+            return {"outcome": "updated"}
+        case "get":
+            return {"outcome": "found", "value": ok(await tenant.get_record(*place)).value.decode()}
+        case "look_up":
+            record = ok(await tenant.look_up_record(**pick("kind", "guesser", "key")))
+            return {"outcome": "found", "value": record.value.decode()}
         case "consume":
-            did = await acme.consume(*place, shown=asked.get("preconditions"))
-            return {"outcome": outcome(did), **({"value": did.value.decode()} if did else {})}
+            consumed = ok(await tenant.consume(*place, **pick(shown="preconditions")))
+            return {"outcome": "first", "value": consumed.value.decode()}
+        case "seen_once":
+            ok(await tenant.seen_once(**pick("kind", "issuer", "expires_at", id="key")))
+            return {"outcome": "first"}
         case "find":
-            found = acme.find_records(asked["kind"], asked["index_key"])
+            found = tenant.find_records(asked["kind"], asked["index_key"])
             return {"outcome": "found", "values": [it.value.decode() async for it in found]}
+        case "delete":
+            ok(await tenant.delete_record(*place))
+            return {"outcome": "deleted"}
         case "delete_all":
-            did = await acme.delete_records(asked["kind"], asked["index_key"])
-            return {"outcome": "deleted" if did else outcome(did)}
-    return {"outcome": "unsupported"}
+            ok(await tenant.delete_records(**pick("kind", "index_key")))
+            return {"outcome": "deleted"}
+        case "collect_expired":
+            ok(await tenant.collect_expired(**pick("kind", "before")))
+            return {"outcome": "collected"}
+        case "transact":
+            put = tenant.step.put_record
+            steps = [put(it["kind"], it["key"], it["value"].encode()) for it in asked["puts"]]
+            absent = asked.get("absent")
+            when = [jeton.When.record_absent(absent["kind"], absent["key"])] if absent else []
+            done: Any = ok(await tenant.transact(*steps, when=when))
+            return {"outcome": "done" if done.unmet is None else "unmet"}
+    return None
+
+
+async def of_revocations(tenant: Any, asked: Question) -> Json | None:
+    pick, ok = asked.pick, jeton.unwrap
+    match asked["do"]:
+        case "revoke":
+            did = await tenant.revoke_family(bytes.fromhex(asked["family"]), **pick())
+        case "revoke_token":
+            did = await tenant.revoke_token(**pick("token", "client"))
+        case "revoke_access":
+            did = await tenant.revoke_access_token(**pick("jti", "client"))
+        case "revoke_where":
+            did = await tenant.revoke_where(**pick("subject", "client", "device"))
+        case "log_out":
+            did = await tenant.log_out(**pick("subject"))
+        case "reauthenticate":
+            did = await tenant.require_reauthentication(**pick("subject"))
+        case "suspend" | "resume" as verb:
+            ok(await getattr(tenant, verb)(**pick("subject")))
+            return {"outcome": "suspended" if verb == "suspend" else "resumed"}
+        case "get_revocation":
+            ok(await tenant.get_revocation(asked["position"]))
+            return {"outcome": "found"}
+        case "wait_for_all":
+            return {
+                "outcome": "applied" if await tenant.wait_for_all(asked["position"]) else "lags"
+            }
+        case "position":
+            return {"outcome": "found", "position": await tenant.position(**pick())}
+        case "check":
+            return verdict(ok(await tenant.check_access([asked.claims]))[0])
+        case "track_access":
+            place = ok(await tenant.track_access_token(asked.claims))
+            return {"outcome": "tracked", "uri": place.uri}
+        case "send_signal":
+            details = json.loads(asked["details"])
+            ok(await tenant.send_signal(asked["subject"], asked["event"], details))
+            return {"outcome": "sent"}
+        case _:
+            return None
+    return {"outcome": "revoked", "position": ok(did).position}
+
+
+async def of_handles(tenant: Any, asked: Question) -> Json | None:
+    pick, ok = asked.pick, jeton.unwrap
+    handle: Any = handles.get(asked.get("handle", ""))
+    name = asked.get("as", "")
+    match asked["do"]:
+        case "connect":
+            only = asked.get("reach") == "configured"
+            handles[name] = jeton.Client(asked["endpoints"], only_endpoints=only, **pick())
+            return {"outcome": "connected"}
+        case "close":
+            if handle is not None and (closing := handle.close()) is not None:
+                await closing
+            return {"outcome": "closed"}
+        case "cancel":
+            running[asked["of"]].cancel()
+            return {"outcome": "cancelled"}
+        case "lock":
+            handles[name] = lease = ok(await tenant.acquire(**pick("lock", "ttl", "wait")))
+            return {"outcome": "granted", "fence": lease.fence}
+        case "get_lock":
+            state = ok(await tenant.get_lock(asked["lock"]))
+            return {"outcome": "found", "held": bool(state.holder)}
+        case "is_held":
+            return {"outcome": "found", "held": handle.is_held}
+        case "release":
+            await handle.release()
+            return {"outcome": "released"}
+        case "single_flight":
+            secret = asked["secret"].encode()
+            landed = await tenant.single_flight(asked["lock"], secret, partial(work, asked))
+            return {"outcome": "landed", "result": landed.result.decode(), "shared": landed.shared}
+        case "view":
+            handles[name] = tenant.view()
+            await handles[name].fresh()
+            return {"outcome": "fresh"}
+        case "view_check":
+            return verdict(handle.check(asked.claims))
+        case "view_ask":
+            return verdict(await handle.check_or_ask(asked.claims))
+        case "watch":
+            handles[name] = tenant.watch(snapshot=True)
+            return {"outcome": "watching"}
+        case "next":
+            notice = await anext(handle)
+            if isinstance(notice, jeton.Snapshot):
+                return {"outcome": "snapshot"}
+            return {"outcome": "event", "position": notice.position}
+        case "vault":
+            handles[name] = tenant.vault([it.encode() for it in asked["secrets"]])
+            return {"outcome": "opened"}
+        case "vault_put":
+            tokens = pick("access_token", "refresh_token", "expires_in")
+            await handle.put(asked["name"], tokens, **pick("roots"))
+            return {"outcome": "put"}
+        case "vault_get":
+            entry = asked["handle"], asked["name"]
+            refused = {"refused": last_grants[entry]} if asked.get("refused") else {}
+            refresh = partial(refresh_upstream, asked["upstream"])
+            last_grants[entry] = grant = await handle.get(entry[1], refresh, **refused, **pick())
+            return {"outcome": "token", "access_token": grant.access_token}
+        case "vault_delete":
+            await handle.delete(asked["name"])
+            return {"outcome": "deleted"}
+    return None
+
+
+async def response_to(asked: Question) -> Json:
+    try:
+        tenant = handles[asked.get("via", "default")].tenant(asked["tenant"])
+        tenant = tenant.strict() if asked.get("strict") else tenant
+        for group in (of_handles, of_tokens, of_records, of_revocations):
+            if response := await group(tenant, asked):
+                return response
+        return {"outcome": "unsupported"}
+    except jeton.Refused as refused:
+        return {"outcome": refused.refusal.code.name}
+    except jeton.Error as error:
+        known = error.outcome_known
+        return {
+            "outcome": "error",
+            "reason": error.reason,
+            "outcome_known": known,
+            "why": str(error),
+        }
+    except (Exception, asyncio.CancelledError) as error:
+        # Python itself refuses a keyword that doesn't exist.
+        is_untypable = isinstance(error, TypeError) and "misspelt" in asked
+        return {"outcome": "untypable" if is_untypable else "error", "why": repr(error)}
+
+
+async def respond(asked: Question) -> None:
+    print(json.dumps({"id": asked["id"], **await response_to(asked)}), flush=True)
+    del running[asked["id"]]
 
 
 async def main() -> None:
+    logging.basicConfig(level=logging.INFO)
+    questions = asyncio.StreamReader(limit=1 << 24)
+    protocol = partial(asyncio.StreamReaderProtocol, questions)
+    await asyncio.get_running_loop().connect_read_pipe(protocol, sys.stdin)
     client = jeton.Client(os.environ["JETON_ENDPOINTS"], timeout=30, only_endpoints=True)
-
-    async def respond(asked: dict[str, Any]) -> None:
-        reply = await answer(client.tenant(asked["tenant"]), asked)
-        print(json.dumps({"id": asked["id"], **reply}), flush=True)
-
-    loop = asyncio.get_running_loop()
+    handles["default"] = client
     async with client:
-        asking = set()
-        while line := await loop.run_in_executor(None, sys.stdin.readline):
-            asking.add(asyncio.create_task(respond(json.loads(line))))
-        await asyncio.gather(*asking)
+        async for line in questions:
+            asked = Question(json.loads(line))
+            running[asked["id"]] = asyncio.create_task(respond(asked))
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    with suppress(KeyboardInterrupt):
+        asyncio.run(main())

@@ -96,6 +96,22 @@ def test_a_watcher_that_is_turned_away_pauses_ever_longer(face: Face) -> None:
         face.run(story())
 
 
+def test_a_rejected_key_is_an_error_and_a_view_keeps_trying(face: Face) -> None:
+    async def story() -> None:
+        async with face.client(node.endpoint) as client:
+            acme = client.tenant("acme")
+            view = acme.view()
+            for waiting in (acme.watch().next, view.fresh):
+                with pytest.raises(jeton.Denied, match="who are you"):
+                    await waiting()
+            node.ends_watches = None
+            await until(face, lambda: bool(view.check(jeton.Claims("alice", "web"))))
+
+    with FakeNode() as node:
+        node.ends_watches = lambda it: it.abort(grpc.StatusCode.UNAUTHENTICATED, "who are you?")
+        face.run(story())
+
+
 def test_a_snapshot_arrives_though_its_node_ends_the_watch(face: Face) -> None:
     async def story() -> None:
         async with face.client(node.endpoint) as client:

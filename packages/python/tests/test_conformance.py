@@ -15,6 +15,7 @@ from jeton._refreshes import Presented
 from jeton._transport.blocking import run
 from jeton._transport.pipeline import Request
 from jeton.errors import SealError
+from jeton.flight import _context
 from jeton.sync import Client
 from jeton.vault import _grant, _text
 
@@ -167,7 +168,8 @@ def test_a_vault_is_kept_alike(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(sealing, "draw", lambda size: h(VAULT["random"])[:size])
         assert vault._seal(VAULT["name"], text) == h(VAULT["sealed"])
         failure = VAULT["failure"]
-        place, fence, plain = vault._place(lock), int(failure["fence"]), failure["text"].encode()
+        place = _context(vault._tenant, lock)
+        fence, plain = int(failure["fence"]), failure["text"].encode()
         nonce = h(failure["nonce"])
         sealed = sealing.seal_flight(place, fence, vault._flights, plain, nonce)
         assert sealed == h(failure["sealed"])

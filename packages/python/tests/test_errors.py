@@ -19,16 +19,38 @@ HALF = "half of a character: \ud800"
 
 def test_wrong_arguments_are_named() -> None:
     client = Client("127.0.0.1:1", timeout=0.1)
-    acme = client.tenant("acme")
+    acme: Any = client.tenant("acme")
     calls: list[Any] = [
         lambda: client.tenant(HALF),
         lambda: acme.get_record("code", HALF),
         lambda: acme.create_family(HALF, "web"),
         lambda: acme.consume("code", "c", shown={"client": HALF}),
-        lambda: acme.create_family(5, "web"),  # type: ignore[arg-type]
-        lambda: acme.put_record("code", "c", "a text"),  # type: ignore[arg-type]
+        lambda: acme.create_family(5, "web"),
+        lambda: acme.put_record("code", "c", "a text"),
         lambda: acme.put_record("code", "c", lifetime=float("nan")),
         lambda: acme.put_record("code", "c", expires_at=float("inf")),
+        lambda: acme.put_record("code", 5),
+        lambda: acme.put_record("code", "c", roots="alice"),
+        lambda: acme.put_record("code", "c", roots=jeton.Roots(subject=0)),  # type: ignore[arg-type]
+        lambda: acme.put_record("code", "c", index_keys="alice"),
+        lambda: acme.put_record("code", "c", version=-1),
+        lambda: acme.put_record("code", "c", version="1"),
+        lambda: acme.create_family("alice", "web", attributes="paid"),
+        lambda: acme.create_family("alice", "web", token="a text that is long enough"),
+        lambda: acme.refresh(5, "web"),
+        lambda: acme.revoke_family("alice's"),
+        lambda: acme.revoke_where(subject="alice", except_sessions="s1"),
+        lambda: acme.revoke_where(client="web", attributes={}),
+        lambda: acme.list_families(subject="", client="web"),
+        lambda: acme.strict().suspend(subject=None, client="web"),
+        lambda: acme.transact(acme.strict().step.revoke_where(subject=None, client="web")),
+        lambda: acme.check_access([{"sub": "alice"}]),
+        lambda: acme.position(timeout="5s"),
+        lambda: acme.single_flight("report", None, bytes),
+        lambda: acme.view(on_stale="alow"),
+        lambda: acme.watch(7),
+        lambda: acme.vault(32),
+        lambda: acme.vault(bytes(32), margin=-1),
         lambda: jeton.Pepper(b"short"),
         lambda: jeton.Grant({"refresh_token": "r"}),
     ]
@@ -78,7 +100,7 @@ def test_one_client_in_several_event_loops_at_once() -> None:
         # One of the threads closes the client for all.
         if gate.wait() == 0:
             await client.close()
-        while acme._core.states[asyncio.get_running_loop()].router.links[0].is_open:
+        while acme._core.states[asyncio.get_running_loop()].router._current.is_open:
             await asyncio.sleep(0.001)
 
     def run() -> None:

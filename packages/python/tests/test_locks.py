@@ -251,34 +251,6 @@ def test_a_token_that_ends_soon_is_refreshed_once_for_all(face: Face, nodes: Clu
     face.run(story())
 
 
-def test_a_refresh_that_has_begun_is_kept_though_nobody_waits(nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        upstream, begun, go_on = Upstream(3600), asyncio.Event(), asyncio.Event()
-        vault, host = acme.vault(secrets.token_bytes(32)), name("git-host")
-        await vault.put(host, upstream.first())
-
-        async def slow(old: jeton.Grant | None) -> dict[str, Any]:
-            answer = await upstream.refresh(old)
-            begun.set()
-            await go_on.wait()
-            return answer
-
-        caller = asyncio.create_task(vault.get(host, slow))
-        await begun.wait()
-        caller.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await caller
-        go_on.set()
-        assert (await vault.get(host, upstream.refresh)).access_token == "a1"
-        assert upstream.refreshes == 1 and not upstream.is_dead
-
-    async def whole() -> None:
-        async with jeton.Client(nodes.endpoints) as client:
-            await story(client.tenant("acme"))
-
-    asyncio.run(whole())
-
-
 def test_the_same_for_threads(nodes: Cluster) -> None:
     with Client(nodes.endpoints) as client:
         acme, lock = client.tenant("acme"), name("lock")

@@ -35,7 +35,7 @@ def test_nothing_of_a_secret_is_shown(secret: Any) -> None:
 def test_a_key_is_taken_as_databases_return_it() -> None:
     key = bytes(range(32, 64))
     assert secrets(memoryview(key)) == secrets([bytearray(key)]) == [key]  # type: ignore[arg-type]
-    with pytest.raises(TypeError):
+    with pytest.raises(jeton.InvalidRequest):
         secrets(list(key))  # type: ignore[arg-type]
 
 

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -80,6 +81,29 @@ def test_files_that_are_no_good_are_named(tmp_path: Path) -> None:
             Client(**options)  # type: ignore[arg-type]
         (violation,) = error.value.violations
         assert violation.field == field and words in violation.problem
+
+
+def test_settings_are_taken_as_programs_have_them() -> None:
+    settings = Client(tls=None, timeout=timedelta(seconds=2))._core.settings
+    assert settings.encryption is None and settings.timeout == 2
+    assert wrong(endpoints=[7401], tls="yes", timeout="5s") == ["endpoints[0]", "tls", "timeout"]
+
+
+def test_a_family_may_be_given_in_hexadecimal_digits() -> None:
+    family: Any = bytes(range(16)).hex()
+    step = Client().tenant("acme").step
+    for call in [
+        step.revoke_family(family),
+        step.update_family(family, 1),
+        step.suspend(family=family),
+        step.create_family("alice", "web", parent=family),
+        step.revoke_where(subject="alice", except_families=[family]),
+        step.put_record("code", "c", family=family),
+        step.put_record("code", "c", roots=jeton.Roots(family=family)),
+        step.consume("code", "c", family=family),
+    ]:
+        assert bytes(range(16)) in call.send(None).message.encode()
+        call.close()
 
 
 def test_a_call_has_a_deadline() -> None:

@@ -19,5 +19,5 @@ def test_a_missing_program_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("JETON")
     monkeypatch.setenv("PATH", "/nowhere")
     monkeypatch.setattr(testing.sysconfig, "get_path", lambda _: "/nowhere")
-    with pytest.raises(FileNotFoundError, match="jeton-server, or set JETON"):
+    with pytest.raises(FileNotFoundError, match="PATH, or set JETON"):
         testing.binary()

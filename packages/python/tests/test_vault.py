@@ -41,6 +41,8 @@ class Shelf:
         return v1("GetRecordResponse")(record=v1("Record")(version=version, value=value))
 
     def on_put_record(self, it: Any) -> Any:
+        if it.index_keys:  # The marker.
+            return v1("PutRecordResponse")()
         version = 0 if self.record is None else self.record[0]
         if it.WhichOneof("when") is not None and it.version != version:
             return v1("PutRecordResponse")(refusal=v1("Refusal")(code=VERSION_MISMATCH))
@@ -139,6 +141,37 @@ def test_an_odd_answer_loses_no_token(shelf: Any, odd: dict[str, Any]) -> None:
         for grant in (made, kept):
             assert (grant.access_token, grant.refresh_token, grant["scope"]) == ("a1", "r1", "all")
             assert grant.expires_at is None
+
+
+def test_an_answer_that_was_not_stored_outlasts_its_vault(
+    face: Face, shelf: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("jeton.vault._SAVING", 0.1)
+    shown = []
+
+    async def refresh(old: Any) -> dict[str, Any]:
+        shown.append(old.refresh_token)
+        return {"access_token": "a1", "refresh_token": "r1"}
+
+    async def story() -> None:
+        async with face.client(shelf.endpoint) as client:
+            acme = client.tenant("acme")
+            await acme.vault(KEY).put("host", OLD)
+            shelf.on_update_record = lambda _: None
+            with pytest.raises(jeton.RefreshFailed):
+                await acme.vault(KEY).get("host", refresh)
+            del shelf.on_update_record
+            shelf.published = None
+            assert (await acme.vault(KEY).get("host", refresh)).access_token == "a1"
+            assert shown == ["r0"]
+
+    face.run(story())
+
+
+def test_a_vault_takes_its_key_under_both_released_names() -> None:
+    acme = jeton.Client().tenant("acme")
+    vaults = jeton.Vault(acme, key=KEY, margin=5), jeton.Vault(acme, keys=[KEY], margin=5)
+    assert {it._digest("host") for it in vaults} == {acme.vault(KEY)._digest("host")}
 
 
 def test_a_grant_may_end_at_a_datetime() -> None:

@@ -2,7 +2,7 @@
 
 ```python
 async with jeton.Client("10.0.0.1:7401, 10.0.0.2:7401") as client:
-    acme = client.tenant("acme")
+    acme = client.tenant("acme").strict()
     if issued := await acme.refresh(token, "web"):
         respond(issued.token.expose())
 ```
@@ -67,6 +67,7 @@ from jeton.model import (
     Superseded,
     Suspension,
     TouchedSession,
+    Tracked,
     Updated,
     unwrap,
 )
@@ -143,6 +144,7 @@ __all__ = [
     "Tenant",
     "Tls",
     "TouchedSession",
+    "Tracked",
     "Transacted",
     "Unavailable",
     "Updated",

@@ -6,9 +6,9 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
-from jeton.errors import InvalidRequest, SealError, Violation
-from jeton.model import Record, Refusal, RefusalCode, Refused
-from jeton.tokens import Secret
+from jeton.errors import SealError
+from jeton.model import Record, Refusal, RefusalCode, Refused, is_list
+from jeton.tokens import Secret, long_enough
 
 T = TypeVar("T")
 Keys = bytes | str | Sequence[bytes | str]
@@ -37,14 +37,8 @@ class Sealer(Protocol):
 
 def secrets(keys: Keys) -> list[bytes]:
     """The keys of a storage: at least 16 random bytes each. Raises `InvalidRequest`."""
-    given = [keys] if isinstance(keys, (bytes, bytearray, memoryview, str)) else keys
-    # `bytes` alone makes zeros of a number.
-    made = [key.encode() if isinstance(key, str) else bytes(memoryview(key)) for key in given]
-    shortest = min(map(len, made), default=0)
-    if shortest < 16:
-        words = f"has {shortest} bytes: give at least 16 random ones"
-        raise InvalidRequest([Violation("key", words)])
-    return made
+    given: list[Any] = list(keys) if is_list(keys) else [keys]
+    return [long_enough(key, "key") for key in given or [b""]]
 
 
 def seal(

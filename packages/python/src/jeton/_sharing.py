@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, TypeVar
 
@@ -12,14 +13,12 @@ from jeton.errors import DeadlineExceeded
 T = TypeVar("T")
 
 
+@dataclass(slots=True)
 class _Question:
-    __slots__ = ("answer", "has_answer", "is_over", "waiting")
-
-    def __init__(self) -> None:
-        self.answer: Any = None
-        self.has_answer = False
-        self.is_over = False
-        self.waiting: list[Signal] = []
+    answers: list[Any] = field(default_factory=list)
+    """The answer, unless the work has failed."""
+    is_over: bool = False
+    waiting: list[Signal] = field(default_factory=list)
 
 
 class Sharing:
@@ -43,10 +42,8 @@ class Sharing:
             question = self._questions.setdefault(key, own)
             if question is own:
                 try:
-                    own.answer = await work()
-                    own.has_answer = True
-                    answer: T = own.answer
-                    return answer, False
+                    own.answers.append(await work())
+                    return own.answers[0], False
                 finally:
                     del self._questions[key]
                     own.is_over = True
@@ -59,6 +56,5 @@ class Sharing:
                 error = DeadlineExceeded("the deadline passed while another caller was asking")
                 error.outcome_known = False
                 raise error
-            if question.has_answer:
-                answer = question.answer
-                return answer, True
+            if question.answers:
+                return question.answers[0], True

@@ -9,7 +9,6 @@ import weakref
 from asyncio import AbstractEventLoop
 from collections.abc import Iterable
 from time import monotonic
-from types import TracebackType
 
 from jeton._sharing import Sharing
 from jeton._shelter import Shelter, forked
@@ -18,9 +17,11 @@ from jeton._transport.identity import Tls
 from jeton._transport.router import Router
 from jeton._transport.runtime import Runtime
 from jeton._transport.settings import Settings
-from jeton.errors import InvalidRequest, Violation, encoded
+from jeton.errors import encoded, invalid
 from jeton.locks import Keeper
+from jeton.model import Seconds
 from jeton.tenant import Tenant
+from jeton.vault import _Memory
 from jeton.view import RevocationView
 from jeton.watching import Watcher
 
@@ -61,6 +62,8 @@ class Core:
         self.runtime = runtime
         self.settings = settings
         self.states: dict[AbstractEventLoop | None, State] = {}
+        self.vaults: dict[tuple[str, bytes], _Memory] = {}
+        """By tenant and secret: a program may make a new `Vault` for each request."""
         self._is_closed = False
         _cores.add(self)
 
@@ -91,7 +94,7 @@ class Core:
     def tenant(self, name: str) -> Tenant:
         """The operations of one tenant."""
         if not 0 < len(encoded(name, "tenant")) <= 256:
-            raise InvalidRequest([Violation("tenant", "has to have 1 to 256 bytes")])
+            raise invalid("tenant", "has to have 1 to 256 bytes")
         return Tenant(self, name)
 
     async def connect(self) -> None:
@@ -142,13 +145,13 @@ class Options:
         self,
         endpoints: str | Iterable[str] = "127.0.0.1:7401",
         *,
-        tls: bool | Tls | ssl.SSLContext = False,
+        tls: bool | Tls | ssl.SSLContext | None = False,
         api_key: str | None = None,
         api_key_file: str | os.PathLike[str] | None = None,
-        timeout: float = 5.0,
-        connect_timeout: float = 1.0,
-        attempt_timeout: float = 3.0,
-        keep_alive: float = 1.0,
+        timeout: Seconds = 5.0,
+        connect_timeout: Seconds = 1.0,
+        attempt_timeout: Seconds = 3.0,
+        keep_alive: Seconds = 1.0,
         only_endpoints: bool = False,
         prefer_leader: bool | None = None,
     ) -> None:
@@ -167,8 +170,8 @@ class Options:
           take twice as long.
         * `keep_alive`: how often a node that owes answers is asked for a sign of life, and how
           long that may take.
-        * `only_endpoints`: connects to `endpoints` alone. Else also to those that a node's status
-          names as members' when a failure names one of them as leader.
+        * `only_endpoints`: connects to `endpoints` alone. Else also to the other members of the
+          cluster, whose addresses the client learns from a node's status.
         * `prefer_leader`: looks for the leader once a second, and calls it: among nodes that are
           near each other a read takes two thirds of the time then. `None`: if the leader is one of
           `endpoints`. `False`: clients stay spread over all nodes, each near its own.
@@ -178,13 +181,12 @@ class Options:
             tls,
             api_key,
             api_key_file,
-            timeout,
-            connect_timeout,
-            attempt_timeout,
-            keep_alive,
-            only_endpoints,
-            prefer_leader,
+            timeout=timeout,
+            connect_timeout=connect_timeout,
+            attempt_timeout=attempt_timeout,
+            keep_alive=keep_alive,
         )
+        settings.members, settings.prefer_leader = not only_endpoints, prefer_leader
         self._core = Core(self._new_runtime(), settings)
 
     def __repr__(self) -> str:
@@ -196,7 +198,7 @@ class Client(Options):
 
     ```python
     async with jeton.Client("10.0.0.1:7401, 10.0.0.2:7401, 10.0.0.3:7401") as client:
-        acme = client.tenant("acme")
+        acme = client.tenant("acme").strict()
     ```
 
     Everything that is outstanding at the same time travels together on one stream: use one client
@@ -221,10 +223,5 @@ class Client(Options):
         await self.connect()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
         await self.close()

@@ -51,6 +51,16 @@ class InvalidRequest(Error, ValueError):
         super().__init__("; ".join(f"{field} {problem}" for field, problem in self.violations))
 
 
+def invalid(field: str, problem: str) -> InvalidRequest:
+    """The error for one wrong field."""
+    return InvalidRequest([Violation(field, problem)])
+
+
+def mistyped(field: str, value: object, wanted: str) -> InvalidRequest:
+    """The error for a value of the wrong type."""
+    return invalid(field, f"has the type {type(value).__name__}: pass {wanted}")
+
+
 def encoded(text: str, field: str = "text") -> bytes:
     """A text in UTF-8.
 
@@ -60,10 +70,18 @@ def encoded(text: str, field: str = "text") -> bytes:
     try:
         return text.encode()
     except UnicodeEncodeError:
-        raise InvalidRequest([Violation(field, "has half of a character: send UTF-8")]) from None
+        raise invalid(field, "has half of a character: send UTF-8") from None
     except AttributeError:
-        problem = f"has the type {type(text).__name__}: pass a str"
-        raise InvalidRequest([Violation(field, problem)]) from None
+        raise mistyped(field, text, "a str") from None
+
+
+def as_bytes(value: str | bytes, field: str) -> bytes:
+    """Bytes as they are, or a text in UTF-8. Raises `InvalidRequest` for anything else."""
+    try:
+        # `bytes` alone makes zeros of a number.
+        return encoded(value, field) if isinstance(value, str) else bytes(memoryview(value))
+    except TypeError:
+        raise mistyped(field, value, "bytes or a str") from None
 
 
 class DeadlineExceeded(Error, TimeoutError):

@@ -12,10 +12,11 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from jeton import _sealing as sealing
-from jeton._operations import locks as calls
-from jeton.errors import DeadlineExceeded, Error
+from jeton._operations.asker import unless_refused
+from jeton._wire import messages as m
+from jeton.errors import DeadlineExceeded, Error, invalid, mistyped
 from jeton.locks import Guard, Lease, acquire, give_back
-from jeton.model import RefusalCode, Refused, Seconds, ms
+from jeton.model import RefusalCode, Refused, Seconds, ms, unwrap
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -45,16 +46,21 @@ async def fly(
     timeout: Seconds | None,
 ) -> Landed:
     """See `Tenant.single_flight`."""
+    # Wrong arguments are found before the work is done.
+    result_ttl = ms(result_ttl, "result_ttl") / 1000
     found = await join(tenant, lock, secret, ttl=ttl, after=after, timeout=tenant._seconds(timeout))
     if isinstance(found, Landed):
         return found
     try:
         async with Guard(found):
             result = await work(found)
-    except BaseException:
+        if not isinstance(result, bytes | bytearray | memoryview):
+            raise mistyped("result", result, "bytes")
+        error = await land(tenant, found, secret, result, result_ttl, tenant._seconds(None))
+    finally:
         await give_back(found)
-        raise
-    await land(tenant, found, secret, result, result_ttl, tenant._core.settings.timeout)
+    if error is not None and error.reason in ("INVALID_REQUEST", "TOO_LARGE"):
+        raise invalid("result", f"can't be shared with the other callers: {error}")
     return Landed(result, found.fence, shared=False)
 
 
@@ -66,15 +72,9 @@ async def join(
     They `land` with its result, or give the lock back.
     """
     deadline = monotonic() + timeout
-    pace = tenant._core.settings.attempt_timeout
 
     async def landed(wait: float) -> Landed | None:
-        left = max(0.001, deadline - monotonic())
-        seen = await calls.await_result(tenant, lock, after, wait, left, pace)
-        if isinstance(seen, bool):
-            return None
-        result = sealing.open_flight(_context(tenant, lock), seen.fence, secret, seen.sealed)
-        return Landed(result, seen.fence, shared=True)
+        return await await_landing(tenant, lock, secret, after, wait, deadline - monotonic())
 
     while True:
         left = deadline - monotonic()
@@ -100,20 +100,46 @@ async def join(
             return seen
 
 
+async def await_landing(
+    tenant: Tenant, lock: str, secret: bytes, after: int, wait: float, timeout: float
+) -> Landed | None:
+    """The result of a later flight than `after`. None: no caller works, or the wait is over."""
+    ends, pace = monotonic() + wait, wait + tenant._core.settings.attempt_timeout
+
+    def rest() -> bytes:
+        left = max(0.0, ends - monotonic())
+        return m.AwaitRequest(lock=lock, after_fence=after, wait_ms=ms(left)).encode()
+
+    answer = await tenant._ask(m.AWAIT, m.AwaitRequest(), max(0.001, timeout), pace=pace, rest=rest)
+    seen = unwrap(unless_refused(answer, lambda: answer.landed))
+    if seen is None:
+        return None
+    result = sealing.open_flight(_context(tenant, lock), seen.fence, secret, seen.sealed_result)
+    return Landed(result, seen.fence, shared=True)
+
+
 async def land(
     tenant: Tenant, lease: Lease, secret: bytes, result: bytes, ttl: Seconds, timeout: float
-) -> None:
-    """The work is done, and its result is valid, even if the others don't receive it."""
+) -> Error | None:
+    """Publishes a result for the waiting callers, and releases the lock in the same step.
+
+    The work is done, and its result is valid even if they don't receive it: so an error is
+    returned, not raised.
+    """
     nonce = sealing.draw(sealing.NONCE_BYTES)
-    context = _context(tenant, lease.lock)
-    sealed = sealing.seal_flight(context, lease.fence, secret, result, nonce)
+    sealed = sealing.seal_flight(_context(tenant, lease.lock), lease.fence, secret, result, nonce)
+    request = m.PublishRequest(
+        lease=lease._name, sealed_result=sealed, ttl_ms=ms(ttl), release=True
+    )
     try:
-        await calls.publish(tenant, lease._name, sealed, ms(ttl) / 1000, timeout)
-    except Error:
+        answer = await tenant._ask(m.PUBLISH, request, timeout)
+        unwrap(unless_refused(answer, lambda: None))
+    except Error as error:
         await give_back(lease)
-    else:
-        lease._is_released = True
-        lease._end()
+        return error
+    lease._is_released = True
+    lease._end()
+    return None
 
 
 def _context(tenant: Tenant, lock: str) -> bytes:

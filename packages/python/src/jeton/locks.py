@@ -14,23 +14,24 @@ the guarded resource refuse a smaller one than it has seen.
 
 from __future__ import annotations
 
+import sys
 import threading
 import weakref
-from asyncio import CancelledError
+from asyncio import CancelledError, Task, current_task
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from jeton import _sealing as sealing
 from jeton._clock import uptime
-from jeton._operations import locks as calls
+from jeton._operations.asker import unless_refused
 from jeton._wire import messages as m
+from jeton._wire.codec import Operation
 from jeton.errors import Error, LeaseLost
-from jeton.model import Refusal, RefusalCode, Refused, Seconds, ms
+from jeton.model import Refusal, RefusalCode, Seconds, ms, unwrap
 
 if TYPE_CHECKING:
-    from jeton._transport.runtime import Caller, Job, Runtime, Signal
+    from jeton._transport.runtime import Cancel, Runtime, Signal
     from jeton.tenant import Tenant
 
 TTL = 15.0
@@ -105,7 +106,15 @@ class Lease:
         # From here on the holder must not act on it, however long the release takes.
         self._is_released = True
         self._end()
-        return await calls.release(self._tenant, self._name, timeout)
+        request = m.ReleaseRequest(lease=self._name)
+        try:
+            answer = await self._tenant._ask(m.RELEASE, request, timeout)
+        except CancelledError:
+            _tidy(self._tenant, m.RELEASE, request)
+            raise
+        if answer.refusal is not None and answer.refusal.code is RefusalCode.LOST:
+            return False
+        return unwrap(unless_refused(answer, lambda: True))
 
     def _renewed(self, sent: float) -> None:
         """The cluster has renewed it, on what was sent then. What was lost meanwhile stays so."""
@@ -121,7 +130,7 @@ class Lease:
     async def _renew_first(self, timeout: float) -> bool:
         """Renews a grant of unknown age: it is unknown how much of it is left."""
         sent = uptime()
-        if await calls.renew(self._tenant, [self._name], timeout):
+        if await _send_renewal([self], timeout):
             return False
         self._until = sent + self._ttl * _SHARE
         self._due = sent + self._ttl / _RENEW_PART
@@ -140,7 +149,7 @@ class Keeper:
         self._lock = threading.Lock()
         self._runs = False
         self._more = runtime.signal()
-        self._job: Job | None = None
+        self._cancel: Cancel = lambda: None
 
     def take(self, lease: Lease) -> None:
         """Keeps one more."""
@@ -152,7 +161,7 @@ class Keeper:
                 self._more = self._runtime.signal()
             more = self._more
         if begins:
-            self._job = self._runtime.start(partial(self._run, more), "jeton-leases")
+            self._cancel = self._runtime.start(partial(self._run, more), "jeton-leases")
         more.set()
 
     def close(self) -> None:
@@ -160,8 +169,7 @@ class Keeper:
         with self._lock:
             self._leases.clear()
         self._more.set()
-        if self._job is not None:
-            self._job.cancel()
+        self._cancel()
 
     async def _run(self, more: Signal) -> None:
         try:
@@ -195,35 +203,35 @@ class Keeper:
                     tenants.setdefault(lease._tenant.name, []).append(lease)
             for leases in tenants.values():
                 for at in range(0, len(leases), _RENEWED_AT_ONCE):
-                    self._start_renewal(leases[at : at + _RENEWED_AT_ONCE])
+                    renew = partial(self._renew, leases[at : at + _RENEWED_AT_ONCE])
+                    self._runtime.start(renew, "jeton-renewal")
         return max(0.0, min(lease._due for lease in held) - uptime())
 
-    def _start_renewal(self, leases: list[Lease]) -> None:
-        async def work() -> None:
-            await _renew(leases)
-            self._more.set()
-
-        self._runtime.start(work, "jeton-renewal")
-
-
-async def _renew(leases: list[Lease]) -> None:
-    """Renews leases of one tenant."""
-    sent = uptime()
-    timeout = min(lease._until for lease in leases) - sent
-    pace = min(lease._ttl for lease in leases) / _PACE_PART
-    names = [lease._name for lease in leases]
-    try:
-        lost = await calls.renew(leases[0]._tenant, names, max(0.001, timeout), pace)
-    except Error:
-        # They end at their own deadline. Until then it is tried again.
-        for lease in leases:
-            lease._due = uptime() + lease._ttl / _AGAIN_PART
-        return
-    for place, lease in enumerate(leases):
-        if place in lost:
-            lease._end()
+    async def _renew(self, leases: list[Lease]) -> None:
+        """Renews leases of one tenant."""
+        sent = uptime()
+        timeout = min(lease._until for lease in leases) - sent
+        pace = min(lease._ttl for lease in leases) / _PACE_PART
+        try:
+            lost = await _send_renewal(leases, max(0.001, timeout), pace)
+        except Error:
+            # They end at their own deadline. Until then it is tried again.
+            for lease in leases:
+                lease._due = uptime() + lease._ttl / _AGAIN_PART
         else:
-            lease._renewed(sent)
+            for place, lease in enumerate(leases):
+                if place in lost:
+                    lease._end()
+                else:
+                    lease._renewed(sent)
+        self._more.set()
+
+
+async def _send_renewal(leases: list[Lease], timeout: float, pace: float = 0.0) -> list[int]:
+    """Returns the places of the leases that were lost."""
+    request = m.RenewRequest(leases=[lease._name for lease in leases])
+    answer = await leases[0]._tenant._ask(m.RENEW, request, timeout, pace=pace)
+    return unwrap(unless_refused(answer, lambda: answer.lost))
 
 
 async def acquire(
@@ -236,7 +244,7 @@ async def acquire(
     timeout: Seconds | None = None,
 ) -> Lease | Refusal:
     """See `Tenant.acquire`."""
-    ttl_ms, wait_s = ms(ttl), ms(wait) / 1000
+    ttl_ms, wait_s = ms(ttl, "ttl"), ms(wait, "wait") / 1000
     extra = tenant._seconds(timeout)
     ends = uptime() + wait_s
     name = holder or sealing.draw(16).hex()
@@ -258,7 +266,7 @@ async def acquire(
                 tenant._core.state.keeper.take(lease)
                 return lease
         except BaseException:
-            tenant._core.runtime.start(partial(give_back, lease), "jeton-withdrawal")
+            _tidy(tenant, m.RELEASE, m.ReleaseRequest(lease=lease_name))
             raise
         if uptime() >= ends:
             return Refusal(RefusalCode.LOST, "the lease had ended when its grant came")
@@ -275,14 +283,18 @@ async def _ask_for(
         return await tenant._ask(m.ACQUIRE, request, wait + extra, request_id, pace)
     except BaseException as error:
         if not isinstance(error, Error) or not error.outcome_known:
-
-            async def work() -> None:
-                # Its wait or its lease ends by itself.
-                with suppress(Error):
-                    await calls.withdraw(tenant, request.lock, request_id, _TIDY)
-
-            tenant._core.runtime.start(work, "jeton-withdrawal")
+            _tidy(tenant, m.WITHDRAW, m.WithdrawRequest(lock=request.lock, acquire_id=request_id))
         raise
+
+
+def _tidy(tenant: Tenant, operation: Operation[Any, Any], request: Any) -> None:
+    """Ends the wait or lease of a caller that is gone. If that fails, it ends by itself."""
+
+    async def work() -> None:
+        with suppress(Error):
+            await tenant._ask(operation, request, _TIDY)
+
+    tenant._core.runtime.start(work, "jeton-withdrawal")
 
 
 class Held(AbstractAsyncContextManager[Lease]):
@@ -297,34 +309,25 @@ class Held(AbstractAsyncContextManager[Lease]):
         holder: str | None,
         timeout: Seconds | None,
     ) -> None:
-        self._tenant = tenant
-        self._asked = (lock, ttl, wait, holder, timeout)
-        self._lease: Lease | None = None
+        self._acquire = partial(
+            acquire, tenant, lock, ttl=ttl, wait=wait, holder=holder, timeout=timeout
+        )
         self._guard: Guard | None = None
 
     async def __aenter__(self) -> Lease:
-        lock, ttl, wait, holder, timeout = self._asked
-        lease = await acquire(
-            self._tenant, lock, ttl=ttl, wait=wait, holder=holder, timeout=timeout
-        )
-        if isinstance(lease, Refusal):
-            raise Refused(lease)
-        self._lease = lease
+        lease = unwrap(await self._acquire())
         self._guard = Guard(lease)
         await self._guard.__aenter__()
         return lease
 
     async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
+        self, kind: type[BaseException] | None, error: object, traceback: object
     ) -> None:
-        assert self._lease is not None and self._guard is not None
+        assert self._guard is not None
         try:
             await self._guard.__aexit__(kind, error, traceback)
         finally:
-            await give_back(self._lease)
+            await give_back(self._guard._lease)
 
 
 async def give_back(lease: Lease) -> None:
@@ -343,31 +346,27 @@ class Guard(AbstractAsyncContextManager[None]):
 
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
-        self._caller: Caller | None = None
-        self._job: Job | None = None
-        self._interrupted = False
+        self._cancel: Cancel = lambda: None
+        self._interrupted: Task[Any] | None = None
 
     async def __aenter__(self) -> None:
         runtime = self._lease._tenant._core.runtime
-        self._caller = runtime.caller()
-        if self._caller is not None:
-            self._job = runtime.start(self._watch, "jeton-guard")
+        if runtime.loop() is not None and (caller := current_task()) is not None:
+            self._cancel = runtime.start(partial(self._watch, caller), "jeton-guard")
 
-    async def _watch(self) -> None:
+    async def _watch(self, caller: Task[Any]) -> None:
         await self._lease.lost()
-        if self._caller is not None and not self._lease._is_released:
-            self._interrupted = True
-            self._caller.interrupt()
+        if not self._lease._is_released:
+            self._interrupted = caller
+            caller.cancel()
 
     async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
+        self, kind: type[BaseException] | None, error: object, traceback: object
     ) -> None:
-        if self._job is not None:
-            self._job.cancel()
-        is_own = self._interrupted and self._caller is not None and self._caller.forgive()
+        self._cancel()
+        # From 3.11 on, Python counts cancellations: another one may have come, too.
+        caller = self._interrupted
+        is_own = caller is not None and (sys.version_info < (3, 11) or caller.uncancel() == 0)
         is_cancelled = kind is not None and issubclass(kind, CancelledError)
         if (kind is None and not self._lease._is_released) or (is_own and is_cancelled):
             self._lease.check()

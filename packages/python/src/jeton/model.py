@@ -13,15 +13,15 @@ if issued := await acme.refresh(token, "web"):
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from numbers import Number
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar
 
 from jeton._wire import messages as m
-from jeton.errors import Error, InvalidRequest, Violation
+from jeton.errors import Error, invalid, mistyped
 from jeton.tokens import OpaqueToken, RefreshToken
 
 RefusalCode = m.RefusalCode
@@ -34,6 +34,7 @@ Seconds = float | timedelta
 """A duration."""
 
 T = TypeVar("T")
+_NO_ID = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
 def instant(unix_ms: int) -> datetime:
@@ -49,31 +50,57 @@ def maybe_instant(unix_ms: int | None) -> datetime | None:
     return None if unix_ms is None else instant(unix_ms)
 
 
-def unix_ms(at: datetime | float) -> int:
+def unix_ms(at: datetime | float, field: str = "time") -> int:
     """An instant as the cluster takes it: of a `datetime`, or of seconds since 1970.
 
     A `datetime` without a time zone is local time.
     """
-    return _whole((at.timestamp() if isinstance(at, datetime) else at) * 1000)
+    return _milliseconds(at.timestamp() if isinstance(at, datetime) else at, field)
 
 
-def ms(duration: Seconds) -> int:
+def maybe_unix_ms(at: datetime | float | None) -> int | None:
+    """The same of what may be unset."""
+    return None if at is None else unix_ms(at)
+
+
+def ms(duration: Seconds, field: str = "time") -> int:
     """A duration as the cluster takes it."""
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    return _whole(seconds * 1000)
+    return _milliseconds(seconds, field)
 
 
-def _whole(number: float) -> int:
-    try:
-        return round(number)
-    except (OverflowError, ValueError):
-        words = f"is {number}: give a number of seconds"
-        raise InvalidRequest([Violation("time", words)]) from None
+def _milliseconds(seconds: float, field: str) -> int:
+    with suppress(ArithmeticError, TypeError):
+        if seconds >= 0:
+            return round(seconds * 1000)
+    raise invalid(field, f"is {seconds!r}: give a number of seconds that is not negative")
 
 
 def maybe_ms(duration: Seconds | None) -> int | None:
     """The same of what may be unset."""
     return None if duration is None else ms(duration)
+
+
+def family_id(family: bytes | str | None) -> bytes:
+    """The id of a family, also from hexadecimal digits, as access tokens have it. Empty: none."""
+    with suppress(TypeError, ValueError):
+        made = bytes.fromhex(family) if isinstance(family, str) else family
+        if made is None or len(made) in (0, 16):
+            return bytes(made or b"")
+    raise invalid("family", "must have 16 bytes, or 32 hexadecimal digits")
+
+
+def is_list(values: object) -> bool:
+    """Whether these are several values. A text is one value, and no list of its letters."""
+    is_one = isinstance(values, (str, bytes, bytearray, memoryview))
+    return isinstance(values, Iterable) and not is_one
+
+
+def listed(values: Iterable[T], field: str) -> list[T]:
+    """Several values. Raises `InvalidRequest` for a single one."""
+    if not is_list(values):
+        raise mistyped(field, values, "a list")
+    return list(values)
 
 
 @dataclass(slots=True)
@@ -497,26 +524,18 @@ class Claims:
     """`iat`."""
 
     def __post_init__(self) -> None:
-        family: Any = self.family or b""
+        for name in ("subject", "client", "jti", "device", "session"):
+            text = getattr(self, name)
+            if text is not None and (not isinstance(text, str) or _NO_ID.search(text)):
+                raise invalid(name, "must be text, without control characters")
         position: Any = self.position
         with suppress(ValueError):
-            family = bytes.fromhex(family) if isinstance(family, str) else family
-        with suppress(ValueError):
             position = int(position) if isinstance(position, str) else position
-        wrong = [
-            Violation(name, "must be text")
-            for name in ("subject", "client", "jti", "device", "session")
-            if not isinstance(getattr(self, name), str | None)
-        ]
-        if not isinstance(family, bytes | bytearray | memoryview) or len(family) not in (0, 16):
-            wrong.append(Violation("family", "must have 16 bytes, or 32 hexadecimal digits"))
-        if not isinstance(position, int | None):
-            wrong.append(Violation("position", "must be a whole number"))
-        if not isinstance(self.issued_at, datetime | Number | None):
-            wrong.append(Violation("issued_at", "must be a datetime or a number of seconds"))
-        if wrong:
-            raise InvalidRequest(wrong)
-        object.__setattr__(self, "family", bytes(family))
+        if position is not None and not (isinstance(position, int) and 0 <= position < 1 << 64):
+            raise invalid("position", "must be a whole number that is not negative")
+        if self.issued_at is not None:
+            unix_ms(self.issued_at, "issued_at")
+        object.__setattr__(self, "family", family_id(self.family))
         object.__setattr__(self, "position", position)
 
     def message(self) -> m.AccessClaims:
@@ -528,7 +547,7 @@ class Claims:
             device=self.device,
             family_id=self.family,
             position=self.position,
-            issued_at_unix_ms=None if self.issued_at is None else unix_ms(self.issued_at),
+            issued_at_unix_ms=maybe_unix_ms(self.issued_at),
             session=self.session,
         )
 
@@ -550,6 +569,16 @@ class Access:
 
     def __bool__(self) -> bool:
         return self.active
+
+
+@dataclass(frozen=True, slots=True)
+class Tracked:
+    """An access token's place in a status list: `uri` and `idx` of its claim `status_list`."""
+
+    position: int
+    """The token's `jpos`, unless it has another one."""
+    uri: str
+    idx: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -597,8 +626,8 @@ class Proof:
 
     def message(self) -> m.Proof:
         """As the cluster takes it."""
-        at = None if self.at is None else unix_ms(self.at)
-        return m.Proof(methods=list(self.methods), context=self.context, at_unix_ms=at)
+        methods = listed(self.methods, "methods")
+        return m.Proof(methods=methods, context=self.context, at_unix_ms=maybe_unix_ms(self.at))
 
     @classmethod
     def of(cls, it: m.Proof) -> Proof:
@@ -674,7 +703,7 @@ class Roots:
             client=self.client,
             session=self.session,
             device=self.device,
-            family_id=self.family,
+            family_id=family_id(self.family),
             grant=self.grant,
         )
 

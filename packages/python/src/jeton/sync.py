@@ -4,7 +4,7 @@
 from jeton.sync import Client
 
 with Client("10.0.0.1:7401, 10.0.0.2:7401, 10.0.0.3:7401") as client:
-    acme = client.tenant("acme")
+    acme = client.tenant("acme").strict()
     if issued := acme.refresh(token, "web"):
         respond(issued.token.expose())
 ```
@@ -19,7 +19,6 @@ import functools
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import copy_context
-from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from jeton import _documents as documents
@@ -36,7 +35,7 @@ from jeton.client import Options
 from jeton.flight import Landed
 from jeton.model import Access, Claims, Refusal, Roots, Seconds
 from jeton.transactions import Step, Steps, Stopped, Transacted, When
-from jeton.vault import Grant
+from jeton.vault import MARGIN, Grant
 from jeton.view import OnStale
 from jeton.watching import Event, Place, Snapshot
 
@@ -44,10 +43,11 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class _Face:
+class _Face(Generic[T]):
     """Has the asynchronous object that does the work."""
 
-    _it: Any
+    def __init__(self, it: T) -> None:
+        self._it = it
 
     def __repr__(self) -> str:
         return repr(self._it)
@@ -59,7 +59,7 @@ def _blocking(
     """The same method, which returns when it is done."""
 
     @functools.wraps(method)
-    def call(self: _Face, /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def call(self: _Face[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return run(method(self._it, *args, **kwargs))
 
     return call
@@ -71,7 +71,7 @@ def _listed(
     """The same method, whose answer is an iterator."""
 
     @functools.wraps(method)
-    def call(self: _Face, /, *args: P.args, **kwargs: P.kwargs) -> Listing[T]:
+    def call(self: _Face[Any], /, *args: P.args, **kwargs: P.kwargs) -> Listing[T]:
         return Listing(method(self._it, *args, **kwargs))
 
     return call
@@ -81,7 +81,7 @@ def _same(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any,
     """The same method: it makes no call."""
 
     @functools.wraps(method)
-    def call(self: _Face, /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def call(self: _Face[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return method(self._it, *args, **kwargs)
 
     return call
@@ -100,11 +100,8 @@ class Listing(Iterator[T], Generic[T]):
             raise StopIteration from None
 
 
-class Lease(_Face):
+class Lease(_Face[locks.Lease]):
     """A lock that is held. The client renews it until it is released or no longer referenced."""
-
-    def __init__(self, it: locks.Lease) -> None:
-        self._it: locks.Lease = it
 
     @property
     def lock(self) -> str:
@@ -140,20 +137,12 @@ class Held(AbstractContextManager[Lease]):
     def __enter__(self) -> Lease:
         return Lease(run(self._it.__aenter__()))
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: object, traceback: object) -> None:
         run(self._it.__aexit__(kind, error, traceback))
 
 
-class Watcher(_Face, Iterator[Snapshot | Event]):
+class Watcher(_Face[watching.Watcher], Iterator[Snapshot | Event]):
     """Receives every revocation of a tenant once, in order. See `Tenant.watch`."""
-
-    def __init__(self, it: watching.Watcher) -> None:
-        self._it: watching.Watcher = it
 
     @property
     def place(self) -> Place | None:
@@ -169,11 +158,8 @@ class Watcher(_Face, Iterator[Snapshot | Event]):
     close = _same(watching.Watcher.close)
 
 
-class RevocationView(_Face):
+class RevocationView(_Face[view.RevocationView]):
     """What is revoked in a tenant, in memory. See `Tenant.view`."""
-
-    def __init__(self, it: view.RevocationView) -> None:
-        self._it: view.RevocationView = it
 
     def check(self, claims: Claims) -> Access:
         """Whether an access token may be used. Its signature and expiry are yours."""
@@ -204,20 +190,12 @@ class RevocationView(_Face):
         run(self._it.__aenter__())
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
         self.close()
 
 
-class Vault(_Face):
+class Vault(_Face[vault.Vault]):
     """Tokens of another server that many processes share. See `Tenant.vault`."""
-
-    def __init__(self, it: vault.Vault) -> None:
-        self._it: vault.Vault = it
 
     def get(
         self,
@@ -225,38 +203,36 @@ class Vault(_Face):
         refresh: Callable[[Grant | None], Grant | Mapping[str, Any]],
         *,
         roots: Roots | None = None,
+        refused: Grant | str | None = None,
         timeout: Seconds | None = None,
     ) -> Grant:
         """A grant whose access token is good.
 
-        If it has expired, one caller in all processes refreshes it, and all waiting callers get the
-        result. `refresh` is given the old grant, `None` if there is none, and gives the token
-        endpoint's answer. Raises `RefreshFailed` for all of them if it fails, or takes longer than
-        a minute. A caller with less time gets `DeadlineExceeded`, and the refresh continues: so
-        `refresh` is called in a thread of its own, with the caller's context variables. `roots` is
-        what the first grant belongs to, if `refresh` makes it: see `put`.
+        See `jeton.Vault.get`. A refresh continues if its caller has no time left: so `refresh` is
+        called in a thread of its own, with the caller's context variables.
         """
         context = copy_context()
 
         async def work(old: Grant | None) -> Grant | Mapping[str, Any]:
             return context.run(refresh, old)
 
-        return run(self._it.get(name, work, roots=roots, timeout=timeout))
+        return run(self._it.get(name, work, roots=roots, refused=refused, timeout=timeout))
 
     put = _blocking(vault.Vault.put)
     delete = _blocking(vault.Vault.delete)
 
 
-class Tenant(_Face):
+class Tenant(_Face[tenant.Tenant]):
     """The operations of one tenant: those of `jeton.Tenant`, which return when they are done."""
-
-    def __init__(self, it: tenant.Tenant) -> None:
-        self._it: tenant.Tenant = it
 
     @property
     def name(self) -> str:
         """The tenant."""
         return self._it.name
+
+    def strict(self) -> Tenant:
+        """The same tenant, on which a server's own mistakes are exceptions. Use this form."""
+        return Tenant(self._it.strict())
 
     create_family = _blocking(Families.create_family)
     refresh = _blocking(Families.refresh)
@@ -297,9 +273,12 @@ class Tenant(_Face):
     resume = _blocking(Revocations.resume)
     check_access = _blocking(Revocations.check_access)
     position = _blocking(Revocations.position)
+    track_access_token = _blocking(Revocations.track_access_token)
+    send_signal = _blocking(Revocations.send_signal)
 
     get_lock = _blocking(LockStates.get_lock)
 
+    log_out = _blocking(tenant.Tenant.log_out)
     wait_for_all = _blocking(tenant.Tenant.wait_for_all)
 
     def acquire(
@@ -432,7 +411,7 @@ class Tenant(_Face):
         """
         return RevocationView(self._it.view(max_staleness=max_staleness, on_stale=on_stale))
 
-    def vault(self, key: documents.Keys, *, margin: Seconds = 60.0) -> Vault:
+    def vault(self, key: documents.Keys, *, margin: Seconds = MARGIN) -> Vault:
         """Tokens of another server that many processes share.
 
         `key` is what seals them: at least 16 random bytes, the same in all processes. To replace
@@ -463,10 +442,5 @@ class Client(Options):
         self.connect()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
         self.close()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from copy import copy
 from dataclasses import replace
-from datetime import timedelta
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -20,10 +21,11 @@ from jeton._refreshes import GRACE, Answer, Presented, Refreshes
 from jeton._transport.pipeline import Request
 from jeton._wire import messages as m
 from jeton._wire.codec import Message, Operation, WireError, put_text
-from jeton.errors import Error, InvalidRequest, ProtocolError, Violation
-from jeton.model import Everywhere, Issued, Refusal, Seconds, ms
+from jeton.errors import Error, InvalidRequest, ProtocolError, as_bytes, invalid
+from jeton.model import Cutoff, Everywhere, Issued, Refusal, RefusalCode, Seconds, ms, unwrap
+from jeton.tokens import long_enough
 from jeton.transactions import Step, Steps, Stopped, Transacted, When
-from jeton.vault import Vault
+from jeton.vault import MARGIN, Vault
 from jeton.view import OnStale, RevocationView
 from jeton.watching import Place, Watcher
 
@@ -34,6 +36,8 @@ Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
 
 _WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll"
+_OWN_TROUBLE = (RefusalCode.TENANT_UNKNOWN, RefusalCode.NAME_REUSED, RefusalCode.STALE_REQUEST)
+"""Refusals that are about the calling server, and not about its user."""
 TIMEOUT_MAX = 600.0
 """The longest that a call may take: beyond it, its name is no longer remembered."""
 
@@ -49,7 +53,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
 
     def __init__(self, core: Core, name: str) -> None:
         head = bytearray()
-        put_text(head, b"\x0a", name)
+        put_text(head, b"\x0a", name, "tenant")
         self.name = name
         self._core = core
         self._head = bytes(head)
@@ -57,12 +61,23 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     def __repr__(self) -> str:
         return f"Tenant({self.name!r})"
 
+    def strict(self) -> Tenant:
+        """The same tenant, on which a server's own mistakes are exceptions. Use this form.
+
+        It raises an `Error` for `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`, in place of a
+        refusal. It raises `InvalidRequest` for a criterion or root that is `None`, and for a
+        single flight's secret of less than 16 bytes.
+        """
+        strict = copy(self)
+        strict._is_strict = True
+        return strict
+
     def _seconds(self, timeout: Seconds | None) -> float:
         if timeout is None:
             return self._core.settings.timeout
-        seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
-        if not seconds > 0:
-            raise InvalidRequest([Violation("timeout", f"is {seconds} s: give more than nothing")])
+        if not timeout:
+            raise invalid("timeout", f"is {timeout!r}: give more than nothing")
+        seconds = TIMEOUT_MAX if timeout == inf else max(1, ms(timeout, "timeout")) / 1000
         return min(seconds, TIMEOUT_MAX)
 
     async def _ask(
@@ -74,23 +89,27 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         pace: float | None = None,
         rest: Callable[[], bytes] | None = None,
     ) -> R:
-        seconds = self._core.settings.timeout if timeout is None else self._seconds(timeout)
+        """The first attempt may take `pace` seconds. `rest` makes the message anew for each."""
+        seconds = self._seconds(timeout)
         name = None
         if operation.named:
-            name = sealing.draw(16) if request_id is None else request_id
+            name = sealing.draw(16) if request_id is None else as_bytes(request_id, "request_id")
             if len(name) != 16:
-                words = f"has {len(name)} bytes: it must have exactly 16"
-                raise InvalidRequest([Violation("request_id", words)])
+                raise invalid("request_id", f"has {len(name)} bytes: it must have exactly 16")
         request = Request(operation.key, self._head, name, rest or message.encode())
         try:
             data = await self._core.state.router.call(request, request.first + seconds, pace)
+            answer = _decoded(operation.decode, data)
+            refusal = getattr(answer, "refusal", None)
+            if refusal is not None and refusal.code in _OWN_TROUBLE:
+                trouble = Error(refusal.message)
+                trouble.reason = refusal.code.name
+                trouble.outcome_known = refusal.code is not RefusalCode.STALE_REQUEST
+                self._raise_if_strict(trouble, "the call returns a refusal, as for a bad token")
         except Error as error:
             error.request_id = name
             raise
-        try:
-            return operation.decode(data)
-        except WireError as error:
-            raise ProtocolError(f"the answer breaks the protocol: {error}") from None
+        return answer
 
     async def _shared(
         self,
@@ -98,12 +117,19 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         work: Callable[[], Awaitable[Refreshed]],
         timeout: Seconds | None,
     ) -> Refreshed:
-        seconds = self._seconds(timeout)
-        answer, is_shared = await self._core.state.sharing.share((self.name, key), work, seconds)
+        key = self.name, self._is_strict, key
+        answer, is_shared = await self._core.state.sharing.share(key, work, self._seconds(timeout))
         # Of all callers that get one successor, one has rotated.
         if is_shared and isinstance(answer, Issued):
             return replace(answer, replayed=True)
         return answer
+
+    async def log_out(
+        self, subject: str, *, reason: str = "", timeout: Seconds | None = None
+    ) -> Cutoff:
+        """Revokes all logins, sessions and records of a subject. Raises an `Error` if it didn't."""
+        revoked = await self.strict().revoke_where(subject=subject, reason=reason, timeout=timeout)
+        return unwrap(revoked)
 
     async def wait_for_all(
         self, position: int, *, wait: Seconds = 10.0, timeout: Seconds | None = None
@@ -117,10 +143,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         deadline = monotonic() + seconds + self._seconds(timeout)
         request = m.WaitForAllRequest(position=position, wait_ms=ms(seconds)).encode()
         data = await self._core.state.router.ask(_WAIT_FOR_ALL, request, deadline)
-        try:
-            answer = m.WaitForAllResponse.decode(data)
-        except WireError as error:
-            raise ProtocolError(f"the answer breaks the protocol: {error}") from None
+        answer = _decoded(m.WaitForAllResponse.decode, data)
         pending = tuple(it.client_addr for it in answer.pending)
         return Everywhere(pending, answer.bounded_reads_safe_after_ms / 1000)
 
@@ -174,16 +197,13 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         caller that finds it stale requests one `after` its fence. If the work fails, its caller
         gets the exception, and the next one does it.
         """
-        known = secret.encode() if isinstance(secret, str) else secret
+        known = as_bytes(secret, "secret")
+        try:
+            long_enough(known, "secret")
+        except InvalidRequest as error:
+            self._raise_if_strict(error, "the cluster could read this single flight's result")
         return await flight.fly(
-            self,
-            lock,
-            known,
-            work,
-            ttl=ttl,
-            result_ttl=result_ttl,
-            after=after,
-            timeout=timeout,
+            self, lock, known, work, ttl=ttl, result_ttl=result_ttl, after=after, timeout=timeout
         )
 
     async def answer_refresh(
@@ -209,7 +229,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     @property
     def step(self) -> Steps:
         """The operations again, to be done together by `transact`."""
-        return Steps(self.name)
+        return Steps(self.name, self._is_strict)
 
     async def transact(
         self,
@@ -245,7 +265,8 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
 
         From now on; or after a `Place` that was received before; or with `snapshot` all that is in
         force first. A snapshot also comes if the place is no longer known. After `silence_max`
-        without a message, the client changes to another node.
+        without a message, the client changes to another node. It raises an `Error` if the tenant is
+        unknown, or if the cluster rejects this client.
         """
         watcher = Watcher(self, begin, snapshot, ms(probe_every) / 1000, ms(silence_max) / 1000)
         self._core.state.watchers.add(watcher)
@@ -257,16 +278,22 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         Beyond `max_staleness` it reports no token as active, unless `on_stale` allows it. It is
         stale until its first snapshot is there: `async with tenant.view() as view:` waits for that.
         """
-        watcher = self.watch(snapshot=True)
-        view = RevocationView(self, watcher, ms(max_staleness) / 1000, on_stale)
+        view = RevocationView(self, self.watch(snapshot=True), ms(max_staleness) / 1000, on_stale)
         self._core.state.views.add(view)
         return view
 
-    def vault(self, key: documents.Keys, *, margin: Seconds = 60.0) -> Vault:
+    def vault(self, key: documents.Keys, *, margin: Seconds = MARGIN) -> Vault:
         """Tokens of another server that many processes share.
 
         `key` is what seals them: at least 16 random bytes, the same in all processes. To replace
         it, give a list: the first one stores, all read. An access token is refreshed when it lasts
         for `margin` or less.
         """
-        return Vault(self, key, ms(margin) / 1000)
+        return Vault(self, key, margin)
+
+
+def _decoded(decode: Callable[[bytes], R], data: bytes) -> R:
+    try:
+        return decode(data)
+    except WireError as error:
+        raise ProtocolError(f"the answer breaks the protocol: {error}") from None

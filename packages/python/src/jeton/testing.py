@@ -10,7 +10,7 @@ These are fixtures of pytest, which finds them by itself:
 ```python
 def test_refresh(jeton_endpoint: str, jeton_tenant: str) -> None:
     with jeton.sync.Client(jeton_endpoint) as client:
-        acme = client.tenant(jeton_tenant)
+        acme = client.tenant(jeton_tenant).strict()
 ```
 
 In other places use `with start_jeton() as endpoint:`. Its tenant is called `default`.
@@ -38,12 +38,11 @@ _START = 60.0
 
 
 def binary() -> str:
-    """The program: of the variable `JETON`, the package `jeton-server`, or the search path."""
+    """The program: of the variable `JETON`, this environment's scripts, or the search path."""
     scripts = sysconfig.get_path("scripts")
     found = os.environ.get("JETON") or shutil.which("jeton", path=scripts) or shutil.which("jeton")
     if found is None:
-        words = "the program jeton is missing: install the package jeton-server, or set JETON to it"
-        raise FileNotFoundError(words)
+        raise FileNotFoundError("the program jeton is missing: put it on the PATH, or set JETON")
     return found
 
 

@@ -14,7 +14,7 @@ from typing import NoReturn, TypeVar
 
 from jeton._sealing import draw
 from jeton._wire.messages import PresentedToken
-from jeton.errors import Error, InvalidRequest, Violation, encoded
+from jeton.errors import Error, as_bytes, invalid
 
 PREFIX = "jrt_"
 """What every native token begins with: secret scanners can know it."""
@@ -43,7 +43,7 @@ class Secret:
     __slots__ = ("_bytes",)
 
     def __init__(self, secret: bytes | str) -> None:
-        self._bytes = encoded(secret) if isinstance(secret, str) else bytes(secret)
+        self._bytes = as_bytes(secret, "secret")
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(…)"
@@ -196,7 +196,15 @@ def parse_token(text: str) -> Token:
 
 def digest(key: str | bytes) -> bytes:
     """What the cluster receives of a random key: the first half of its SHA-256."""
-    return hashlib.sha256(encoded(key) if isinstance(key, str) else key).digest()[:16]
+    return hashlib.sha256(as_bytes(key, "key")).digest()[:16]
+
+
+def long_enough(secret: str | bytes, field: str) -> bytes:
+    """The bytes of a secret. Raises `InvalidRequest` if the cluster could guess so few."""
+    secret = as_bytes(secret, field)
+    if len(secret) < 16:
+        raise invalid(field, f"has {len(secret)} bytes: give at least 16 random ones")
+    return secret
 
 
 def tenant_tag(tenant: str) -> bytes:
@@ -215,18 +223,15 @@ class Pepper(Secret):
 
     def __init__(self, secret: bytes) -> None:
         """At least 16 random bytes, the same at all servers of a tenant."""
-        if len(secret) < 16:
-            words = f"has {len(secret)} bytes: give at least 16 random ones"
-            raise InvalidRequest([Violation("pepper", words)])
-        super().__init__(secret)
+        super().__init__(long_enough(secret, "pepper"))
 
     def digest(self, key: str | bytes) -> bytes:
         """What the cluster knows a key by that could be guessed."""
-        return self._mac(encoded(key) if isinstance(key, str) else key)[:16]
+        return self._mac(as_bytes(key, "key"))[:16]
 
     def opener(self, key: str | bytes) -> Secret:
         """What opens a value that is sealed under that key."""
-        return Secret(self._mac(b"open:" + (encoded(key) if isinstance(key, str) else key)))
+        return Secret(self._mac(b"open:" + as_bytes(key, "key")))
 
     def _mac(self, data: bytes) -> bytes:
         return hmac.digest(self._bytes, data, "sha256")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Coroutine, Generator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -13,9 +13,9 @@ from jeton._operations.revocations import Revocations
 from jeton._operations.sessions import Sessions
 from jeton._wire import messages as m
 from jeton._wire.codec import Message, Operation
-from jeton.errors import InvalidRequest, ProtocolError, Violation
+from jeton.errors import ProtocolError, invalid
 from jeton.locks import Lease
-from jeton.model import Refusal, Seconds, Superseded
+from jeton.model import Refusal, Seconds, Superseded, family_id
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -54,9 +54,9 @@ class When:
         return cls(m.Comparison(record_version=record))
 
     @classmethod
-    def family_alive(cls, family: bytes) -> When:
+    def family_alive(cls, family: bytes | str) -> When:
         """The family is neither revoked, nor suspended, nor expired."""
-        return cls(m.Comparison(family_alive=family))
+        return cls(m.Comparison(family_alive=family_id(family)))
 
     @classmethod
     def held(cls, lease: Lease) -> When:
@@ -104,8 +104,9 @@ class _Question:
 class Steps(Families, Sessions, Records, Revocations):
     """The operations of a tenant, to be done together: see `Tenant.transact`."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, is_strict: bool = False) -> None:
         self.name = name
+        self._is_strict = is_strict
 
     async def _ask(
         self,
@@ -113,8 +114,6 @@ class Steps(Families, Sessions, Records, Revocations):
         message: Q,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
-        pace: float | None = None,
-        rest: Callable[[], bytes] | None = None,
     ) -> R:
         answer: R = await _Question(operation, message)
         return answer
@@ -136,8 +135,7 @@ class _Branch:
                 return
             name = question.operation.name if isinstance(question, _Question) else "this"
             if name not in _PARTS:
-                words = f"{name} can't be part of a transaction"
-                raise InvalidRequest([Violation(f"{field}[{place}]", words)])
+                raise invalid(f"{field}[{place}]", f"{name} can't be part of a transaction")
             operation = m.TransactOperation()
             setattr(operation, name, question.message)
             self.operations.append(operation)

@@ -18,6 +18,7 @@ It is a record, a lock and a single flight, all under the vault's key, which the
           sealed as records are, under the secret of records
  lock     `vault/` and the record's key in hexadecimal digits
  result   the same value, or {"failed": "…"}; sealed as flights are, under the secret of flights
+ marker   an empty record under the name NUL + "marker", with the index key `jeton/vault/1/marker`
 ```
 
 `rest` has what else the token endpoint has answered, `failed` the kind of an error. Clients in
@@ -27,7 +28,8 @@ A refresh that has begun continues to its end even if its caller is interrupted,
 left, and the end of the client, its event loop or the process waits for it (`jeton._shelter`):
 upstream may have rotated, and the new refresh token is nowhere else until the record has it. One
 that takes too long counts as failed, so that the next caller may try. If its answer comes after
-all, it is kept unless another one was kept meanwhile.
+all, it is kept unless another one was kept meanwhile. An answer that could not be stored stays in
+the client, which stores it before its next refresh.
 
 A record can belong to a user, a grant or a session, and ends with it, also while it is refreshed.
 """
@@ -36,9 +38,11 @@ from __future__ import annotations
 
 import hmac
 import json
+import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from time import monotonic, time
@@ -46,45 +50,36 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from jeton import _documents as documents
 from jeton import _sealing as sealing
-from jeton._operations import locks as calls
+from jeton import flight
+from jeton._operations.asker import pairs
 from jeton._operations.records import Records
 from jeton._shelter import put_off_termination
-from jeton.errors import DeadlineExceeded, Error, InvalidRequest, Violation
+from jeton.errors import DeadlineExceeded, Error, invalid
 from jeton.locks import Lease, acquire, give_back
-from jeton.model import (
-    Refusal,
-    RefusalCode,
-    Refused,
-    Roots,
-    Seconds,
-    Updated,
-    instant,
-    ms,
-    unwrap,
-)
+from jeton.model import Record, Refusal, RefusalCode, Refused, Roots, Seconds, instant, ms, unwrap
 from jeton.tokens import Pepper, Secret
 from jeton.transactions import Step, Stopped
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
+MARGIN = 30.0
+"""How long before its end an access token is refreshed by default."""
 _KIND = "vault"
+_MARKER, _MARKERS = "\0marker", "jeton/vault/1/marker"
+"""The name of the record that shows that a secret is in use, and the index key of all of them."""
 _SECONDS_MAX = 1e11
 _WORDS = "the upstream token was not refreshed"
-_TTL = 30.0
-"""How long others wait for a process that crashed while it refreshed."""
 _ERROR_TTL = 2.0
 """How long later callers get the error of a failed refresh, before one of them tries again."""
 _REFRESHING = 60.0
 """How long a refresh may take, before it counts as failed for others."""
 _SAVING = 60.0
 """How long a refreshed token may take to be kept: it is nowhere else."""
-
-
 _LIFETIME = 400 * 86_400.0
+"""How long something that can end with a user or a grant is kept after its last refresh."""
 _ANSWERED = 3_600.0
 """However late another server answers, it does so within this time."""
-"""How long something that can end with a user or a grant is kept after its last refresh."""
 
 
 class Grant:
@@ -98,10 +93,9 @@ class Grant:
         `expires_in` counts from now, unless there is `expires_at`, a `datetime` or in seconds since
         1970. Others are ignored, and what JSON can't hold is left out: the tokens are worth more.
         """
-        members = {name: value for name, value in answer.items() if _is_json(name, value)}
+        members = {name: it for name, it in pairs(answer, "grant").items() if _is_json(name, it)}
         if not isinstance(members.get("access_token"), str):
-            words = "is missing: give the token endpoint's answer"
-            raise InvalidRequest([Violation("access_token", words)])
+            raise invalid("access_token", "is missing: give the token endpoint's answer")
         seconds = _seconds(members.pop("expires_in", None))
         members.pop("expires_at", None)
         at = _seconds(answer.get("expires_at"))
@@ -174,7 +168,7 @@ class RefreshFailed(Error):
 
     reason = "REFRESH_FAILED"
     unsaved: Grant | None = None
-    """What was refreshed and could not be kept: it is nowhere else."""
+    """What was refreshed and could not be stored. After an outage, the client stores it later."""
 
 
 Refresh = Callable[[Grant | None], Awaitable[Grant | Mapping[str, Any]]]
@@ -184,19 +178,28 @@ Refresh = Callable[[Grant | None], Awaitable[Grant | Mapping[str, Any]]]
 class Vault:
     """See the module and `Tenant.vault`."""
 
-    def __init__(self, tenant: Tenant, keys: documents.Keys, margin: float) -> None:
-        self._tenant = tenant
-        key, *older = documents.secrets(keys)
+    def __init__(
+        self,
+        tenant: Tenant,
+        keys: documents.Keys = (),
+        margin: Seconds = MARGIN,
+        *,
+        key: documents.Keys = (),
+    ) -> None:
+        """`key` is another name for `keys`."""
+        self._tenant = tenant.strict()
+        first, *older = documents.secrets(keys or key)
         self._older = [Vault(tenant, it, margin) for it in older]
         # One secret for each purpose.
         names, records, flights = (
-            hmac.digest(key, f"jeton/vault/1/{purpose}".encode(), "sha256")
+            hmac.digest(first, f"jeton/vault/1/{purpose}".encode(), "sha256")
             for purpose in ("names", "records", "flights")
         )
         self._pepper = Pepper(names)
         self._opener = Secret(records)
         self._flights = flights
-        self._margin = margin
+        self._margin = ms(margin, "margin") / 1000
+        self._memory = tenant._core.vaults.setdefault((tenant.name, names), _Memory())
         put_off_termination()
 
     async def get(
@@ -205,6 +208,7 @@ class Vault:
         refresh: Refresh,
         *,
         roots: Roots | None = None,
+        refused: Grant | str | None = None,
         timeout: Seconds | None = None,
     ) -> Grant:
         """A grant whose access token is good.
@@ -214,17 +218,19 @@ class Vault:
         endpoint's answer. Raises `RefreshFailed` for all of them if it fails, or takes longer than
         a minute. A caller with less time gets `DeadlineExceeded`, and the refresh continues.
 
-        `roots` is what the first grant belongs to, if `refresh` makes it: see `put`.
+        `roots` is what the first grant belongs to, if `refresh` makes it: see `put`. `refused` is a
+        grant or access token that upstream has refused: it counts as expired.
         """
         deadline = monotonic() + self._tenant._seconds(timeout)
-        kept = await self._read(name, deadline)
-        if kept.grant is not None and kept.grant.lasts(self._margin):
-            return kept.grant
-        grant, _ = await self._tenant._core.state.sharing.share(
-            ("vault", self._tenant.name, self._opener, name),
-            lambda: self._fly(name, refresh, roots, deadline),
-            deadline - monotonic(),
-        )
+        bad = refused.access_token if isinstance(refused, Grant) else refused
+        if not isinstance(bad, str | None):
+            raise invalid("refused", "must be a Grant, or its access token")
+        wanted = _Wanted(name, refresh, roots, bad, deadline)
+        if grant := self._usable(await self._read(name, deadline), wanted):
+            return grant
+        key = "vault", self._tenant.name, self._opener, name, bad
+        sharing = self._tenant._core.state.sharing
+        grant, _ = await sharing.share(key, partial(self._fly, wanted), deadline - monotonic())
         return grant
 
     async def put(
@@ -241,50 +247,62 @@ class Vault:
         for example. Waits for a refresh that is under way. `timeout` is for all of it.
         """
         made = grant if isinstance(grant, Grant) else Grant(grant)
+        if not made.access_token:
+            raise invalid("access_token", "is empty: give the token endpoint's answer")
         seconds = self._tenant._seconds(timeout)
         deadline = monotonic() + seconds
         # The rest is for the way there and back, and for the record.
         wait, rest = seconds * 0.7, seconds * 0.3
-        lease = await acquire(self._tenant, self._lock(name), ttl=_TTL, wait=wait, timeout=rest)
-        if isinstance(lease, Refusal):
-            raise Refused(lease)
+        lease = unwrap(await acquire(self._tenant, self._lock(name), wait=wait, timeout=rest))
         try:
             value = self._seal(name, _text(made, lease.fence))
-            left = max(0.001, deadline - monotonic())
             lifetime = None if roots is None else _LIFETIME
-            await self._replace(
-                name,
-                lambda it: it.put_record(
-                    *(_KIND, self._digest(name), value),
-                    roots=roots,
-                    lifetime=lifetime,
-                    timeout=left,
-                ),
-                left,
-            )
+            put = partial(Records.put_record, value=value, roots=roots, lifetime=lifetime)
+            await self._replace(name, put, _left(deadline))
+            await self._mark(_left(deadline))
         finally:
             # What was kept is kept, however long giving the lock back takes.
             with suppress(DeadlineExceeded):
-                left = max(0.0, deadline - monotonic())
-                await self._tenant._core.state.shelter.run(partial(give_back, lease), left)
+                shelter = self._tenant._core.state.shelter
+                await shelter.run(partial(give_back, lease), _left(deadline))
 
     async def delete(self, name: str) -> None:
         """Forgets a grant."""
-        await self._replace(name, lambda it: it.delete_record(_KIND, self._digest(name)))
+        await self._replace(name, Records.delete_record)
 
     async def _replace(
-        self, name: str, change: Callable[[Records], Step], timeout: Seconds | None = None
+        self, name: str, change: Callable[..., Step], timeout: Seconds | None = None
     ) -> None:
         """Changes the record, and removes those that were stored with older keys."""
         if not self._older:
-            unwrap(await change(self._tenant))
+            unwrap(await change(self._tenant, _KIND, self._digest(name), timeout=timeout))
+        else:
+            step = self._tenant.step
+            removals = (step.delete_record(_KIND, it._digest(name)) for it in self._older)
+            changed = change(step, _KIND, self._digest(name))
+            done = await self._tenant.transact(changed, *removals, timeout=timeout)
+            unwrap(done.answer if isinstance(done, Stopped) else done)
+        self._memory.unsaved.pop(name, None)
+
+    async def _mark(self, timeout: float | None = None) -> None:
+        """Shows once that this secret is in use, so that a vault with a wrong one can warn."""
+        if not self._memory.is_marked:
+            self._memory.is_marked = True
+            key = self._digest(_MARKER)
+            with suppress(Error):
+                await self._tenant.put_record(_KIND, key, index_keys=[_MARKERS], timeout=timeout)
+
+    async def _check_secret(self) -> None:
+        """Warns once if only other secrets have stored anything. They may be another program's."""
+        if self._memory.is_checked:
             return
-        step = self._tenant.step
-        removals = (step.delete_record(_KIND, it._digest(name)) for it in self._older)
-        done = await self._tenant.transact(change(step), *removals, timeout=timeout)
-        if isinstance(done, Stopped):
-            raise Refused(done.answer)
-        unwrap(done)
+        self._memory.is_checked = True
+        get = partial(self._tenant.get_record, _KIND)
+        with suppress(Error):
+            own = [await get(it._digest(_MARKER)) for it in (self, *self._older)]
+            if not any(own) and await get(index_key=_MARKERS):
+                words = "a vault's secret may be wrong: in the tenant %r, only others have entries"
+                logging.getLogger("jeton").warning(words, self._tenant.name)
 
     def _digest(self, name: str) -> bytes:
         return self._pepper.digest(name)
@@ -298,112 +316,128 @@ class Vault:
     async def _read(self, name: str, deadline: float) -> _Kept:
         """What is kept."""
         key = self._digest(name)
-        left = max(0.001, deadline - monotonic())
-        record = documents.found(await self._tenant.get_record(_KIND, key, timeout=left))
+        record = documents.found(await self._tenant.get_record(_KIND, key, timeout=_left(deadline)))
         if record is None:
-            return _Kept(None, None, None, 0, None)
-        value = json.loads(self._tenant.open_value(_KIND, key, record.value, self._opener))
-        lifetime = None if record.expires_at is None else _LIFETIME
-        fence = int(value["fence"])
-        return _Kept(_grant(value), record.version, record.created_position, fence, lifetime)
+            return _Kept(None, None, 0)
+        value = documents.opened(self._tenant, _KIND, key, record, self._opener)
+        return _Kept(_grant(value), record, int(value["fence"]))
 
-    async def _fly(
-        self, name: str, refresh: Refresh, roots: Roots | None, deadline: float
-    ) -> Grant:
+    def _usable(self, kept: _Kept, wanted: _Wanted, refreshed: int | None = None) -> Grant | None:
+        """The grant, if it lasts or was refreshed just now: then it is as good as it gets."""
+        if kept.grant is None or kept.grant.access_token in ("", wanted.refused):
+            return None
+        margin = 0 if refreshed == kept.fence else self._margin
+        return kept.grant if kept.grant.lasts(margin) else None
+
+    async def _fly(self, wanted: _Wanted) -> Grant:
         """Refreshes for all, or waits for the caller that does."""
-        lock = self._lock(name)
-        while True:
-            left = deadline - monotonic()
-            if left <= 0:
-                raise DeadlineExceeded("no process refreshed the token before the deadline")
-            lease = await acquire(self._tenant, lock, ttl=_TTL, timeout=left)
+        lock, deadline = self._lock(wanted.name), wanted.deadline
+        while monotonic() < deadline:
+            lease = await acquire(self._tenant, lock, timeout=_left(deadline))
             if isinstance(lease, Lease):
-                work = partial(self._refresh, name, refresh, roots, lease, deadline)
+                work = partial(self._refresh, wanted, lease)
                 return await self._tenant._core.state.shelter.run(work, deadline - monotonic())
             if lease.code is not RefusalCode.HELD:
                 raise Refused(lease)
             # Results that are older than the grant that is kept are ignored.
-            after = (await self._read(name, deadline)).fence
-            refreshed = await self._await_refresh(
-                lock, after, max(0.001, deadline - monotonic()) * 0.9
-            )
-            kept = await self._read(name, deadline)
-            if kept.grant is not None and self._is_good(kept, refreshed):
-                return kept.grant
-
-    def _is_good(self, kept: _Kept, refreshed: int | None) -> bool:
-        """Whether a grant lasts, or was refreshed just now: then it is as good as it gets."""
-        margin = 0 if refreshed == kept.fence else self._margin
-        return kept.grant is not None and kept.grant.lasts(margin)
+            after = (await self._read(wanted.name, deadline)).fence
+            refreshed = await self._await_refresh(lock, after, _left(deadline) * 0.9)
+            if grant := self._usable(await self._read(wanted.name, deadline), wanted, refreshed):
+                return grant
+        raise DeadlineExceeded("no process refreshed the token before the deadline")
 
     async def _await_refresh(self, lock: str, after: int, wait: float) -> int | None:
         """Waits until another caller has refreshed: then the record has the grant, under its fence.
 
         Raises `RefreshFailed` if it has failed, now or a moment ago.
         """
-        timeout, pace = wait + 1, self._tenant._core.settings.attempt_timeout
-        seen = await calls.await_result(self._tenant, lock, after, wait, timeout, pace)
-        if not isinstance(seen, bool):
-            place = self._place(lock)
-            result = sealing.open_flight(place, seen.fence, self._flights, seen.sealed)
-            failed = json.loads(result).get("failed")
-            if failed is not None:
-                raise RefreshFailed(f"{_WORDS}: {failed}")
-            return seen.fence
-        return None
+        seen = await flight.await_landing(self._tenant, lock, self._flights, after, wait, wait + 1)
+        if seen is None:
+            return None
+        if (failed := json.loads(seen.result).get("failed")) is not None:
+            raise RefreshFailed(f"{_WORDS}: {failed}")
+        return seen.fence
 
-    def _place(self, lock: str) -> bytes:
-        return sealing.text(self._tenant.name) + sealing.text(lock)
-
-    async def _refresh(
-        self, name: str, refresh: Refresh, roots: Roots | None, lease: Lease, deadline: float
-    ) -> Grant:
+    async def _refresh(self, wanted: _Wanted, lease: Lease) -> Grant:
         """Refreshes for all, with the lock held."""
+        name, deadline = wanted.name, wanted.deadline
         try:
+            if unsaved := self._memory.unsaved.get(name):
+                await self._store(unsaved, lease, _left(deadline))
             # Another one may have refreshed between the look and the grant, or failed.
             kept = await self._read(name, deadline)
             if kept.grant is None and await self._move(name, lease, deadline):
                 kept = await self._read(name, deadline)
-            old = kept.grant
+            if kept.grant is None:
+                await self._check_secret()
             refreshed = await self._await_refresh(lease.lock, max(0, kept.fence - 1), 0.0)
-            if old is not None and self._is_good(kept, refreshed):
-                await give_back(lease)
-                return old
-        except BaseException:
+            return self._usable(kept, wanted, refreshed) or await self._renew(wanted, kept, lease)
+        finally:
             await give_back(lease)
-            raise
 
+    async def _renew(self, wanted: _Wanted, kept: _Kept, lease: Lease) -> Grant:
+        """Asks upstream, and saves its answer."""
         source: tuple[str, bytes] | None = None
-        try:
-            if kept.version is None and roots is not None:
-                # What revokes a root during the refresh also revokes what is made from this.
-                source = (_KIND, sealing.draw(16))
-                begun = self._tenant.put_record(*source, b"", roots=roots, lifetime=_ANSWERED)
-                unwrap(await begun)
-        except BaseException:
-            await give_back(lease)
-            raise
+        if kept.record is None and wanted.roots is not None:
+            # What revokes a root during the refresh also revokes what is made from this.
+            source = (_KIND, sealing.draw(16))
+            unwrap(await self._tenant.put_record(*source, roots=wanted.roots, lifetime=_ANSWERED))
 
-        async def ask() -> Grant:
-            answer = await refresh(old)
-            grant = answer if isinstance(answer, Grant) else Grant(answer)
-            if grant.refresh_token is None and old is not None and old.refresh_token is not None:
-                # RFC 6749 section 6: the old one stays good.
-                grant = Grant({**grant._members, "refresh_token": old.refresh_token})
-            return grant
+        async def ask() -> _Refreshed:
+            grant, is_usable = _successor(kept.grant, await wanted.refresh(kept.grant))
+            return _Refreshed(wanted, grant, is_usable, kept.record, source)
 
-        async def keep(late: Grant) -> None:
+        async def keep(late: _Refreshed) -> None:
             # No caller waits for it any more.
             with suppress(Error):
-                await self._save(name, late, kept, roots, lease, source)
+                await self._store(late, lease, _SAVING)
 
         try:
-            grant = await self._tenant._core.state.shelter.run(ask, _REFRESHING, keep)
+            new = await self._tenant._core.state.shelter.run(ask, _REFRESHING, keep)
         except Exception as error:
-            kind = _kind(error)
-            await self._publish(lease, {"failed": kind})
-            raise RefreshFailed(f"{_WORDS}: {kind}") from error
-        return await self._save(name, grant, kept, roots, lease, source)
+            raise await self._fail(lease, _kind(error)) from error
+        return await self._save(new, lease)
+
+    async def _save(self, new: _Refreshed, lease: Lease) -> Grant:
+        """Stores a new grant, unless another one was stored meanwhile: then returns that."""
+        try:
+            if (refusal := await self._store(new, lease, _SAVING)) is not None:
+                kept = await self._read(new.wanted.name, monotonic() + _SAVING)
+                if grant := self._usable(kept, new.wanted):
+                    return grant
+                raise Refused(refusal)
+        except Exception as error:
+            # For any error, other callers must learn of it, and this one must have the grant.
+            await self._fail(lease, "it was not kept")
+            failed = RefreshFailed(f"the refreshed token was not kept: {error}")
+            failed.unsaved = new.grant
+            raise failed from error
+        if not new.is_usable:
+            raise await self._fail(lease, "the answer has no access token")
+        await self._publish(lease, _text(new.grant, lease.fence))
+        await self._mark()
+        return new.grant
+
+    async def _store(self, new: _Refreshed, lease: Lease, timeout: float) -> Refusal | None:
+        """Replaces the record that was refreshed. The client keeps the grant until that is decided.
+
+        However late it is, and also if the lease was lost: no other caller has this refresh token.
+        """
+        name, roots, old = new.wanted.name, new.wanted.roots, new.old
+        value = self._seal(name, _text(new.grant, lease.fence))
+        self._memory.unsaved.setdefault(name, new)
+        if old is None:
+            store = partial(self._tenant.put_record, absent=True, roots=roots, made_from=new.source)
+        else:
+            # The version alone isn't enough: a record that is made anew begins at 1 again.
+            update = self._tenant.update_record
+            store = partial(update, version=old.version, created=old.created_position)
+        lifetime = _LIFETIME if (roots if old is None else old.expires_at) else None
+        key = self._digest(name)
+        answer = await store(_KIND, key, value=value, lifetime=lifetime, timeout=timeout)
+        if self._memory.unsaved.get(name) is new:
+            self._memory.unsaved.pop(name, None)
+        return answer if isinstance(answer, Refusal) else None
 
     async def _move(self, name: str, lease: Lease, deadline: float) -> bool:
         """Stores with the first key what was stored with an older one. Returns whether there was.
@@ -413,112 +447,96 @@ class Vault:
         for older in self._older:
             if (await older._read(name, deadline)).grant is None:
                 continue
-            wait = max(0.001, deadline - monotonic()) / 2
-            held = await acquire(self._tenant, older._lock(name), ttl=_TTL, wait=wait, timeout=wait)
-            if isinstance(held, Refusal):
-                raise Refused(held)
+            wait = _left(deadline) / 2
+            held = unwrap(await acquire(self._tenant, older._lock(name), wait=wait, timeout=wait))
             try:
-                place = older._digest(name)
-                record = documents.found(await self._tenant.get_record(_KIND, place))
-                if record is not None:
-                    value = self._tenant.open_value(_KIND, place, record.value, older._opener)
-                    moved = json.dumps({**json.loads(value), "fence": str(lease.fence)}).encode()
+                if unsaved := older._memory.unsaved.get(name):
+                    await older._store(unsaved, held, _left(deadline))
+                grant, record, _ = await older._read(name, deadline)
+                if grant is not None and record is not None:
                     put = partial(
                         Records.put_record,
-                        kind=_KIND,
-                        key=self._digest(name),
-                        value=self._seal(name, moved),
+                        value=self._seal(name, _text(grant, lease.fence)),
                         roots=record.roots,
                         lifetime=None if record.expires_at is None else _LIFETIME,
-                        made_from=(_KIND, place),
+                        made_from=(_KIND, record.key),
                     )
                     await self._replace(name, put)
+                    await self._mark()
                     return True
             finally:
                 await give_back(held)
         return False
 
-    async def _save(
-        self,
-        name: str,
-        grant: Grant,
-        old: _Kept,
-        roots: Roots | None,
-        lease: Lease,
-        source: tuple[str, bytes] | None,
-    ) -> Grant:
-        """Stores a new grant, unless another one was stored meanwhile: then returns that.
+    async def _fail(self, lease: Lease, why: str) -> RefreshFailed:
+        """Publishes a failure, and returns it for this caller."""
+        await self._publish(lease, json.dumps({"failed": why}).encode())
+        return RefreshFailed(f"{_WORDS}: {why}")
 
-        However late it is, and also if the lease was lost: no other caller has this refresh token.
-        """
-        cause = None
-        try:
-            text = _text(grant, lease.fence)
-            key, value = self._digest(name), self._seal(name, text)
-            answer: Updated | Refusal
-            if old.version is None:
-                lifetime = None if roots is None else _LIFETIME
-                answer = await self._tenant.put_record(
-                    *(_KIND, key, value),
-                    absent=True,
-                    roots=roots,
-                    made_from=source,
-                    lifetime=lifetime,
-                    timeout=_SAVING,
-                )
-            else:
-                answer = await self._tenant.update_record(
-                    *(_KIND, key),
-                    version=old.version,
-                    created=old.created,
-                    value=value,
-                    lifetime=old.lifetime,
-                    timeout=_SAVING,
-                )
-            if not isinstance(answer, Refusal):
-                await self._publish(lease, json.loads(text))
-                return grant
-            kept = (await self._read(name, monotonic() + _SAVING)).grant
-            if kept is not None and kept.lasts(self._margin):
-                await give_back(lease)
-                return kept
-            words = answer.message
-        except Exception as error:
-            # For any error, other callers must learn of it, and this one must have the grant.
-            words, cause = str(error), error
-        await self._publish(lease, {"failed": "it was not kept"})
-        failed = RefreshFailed(f"the refreshed token was not kept: {words}")
-        failed.unsaved = grant
-        raise failed from cause
+    async def _publish(self, lease: Lease, result: bytes) -> None:
+        """Publishes the result for all waiting callers, and releases the lock."""
+        timeout = self._tenant._seconds(None)
+        await flight.land(self._tenant, lease, self._flights, result, _ERROR_TTL, timeout)
 
-    async def _publish(self, lease: Lease, result: dict[str, Any]) -> None:
-        """Publishes the result for all waiting callers, and releases the lock: once."""
-        if lease._is_released:
-            return
-        nonce, plain = sealing.draw(sealing.NONCE_BYTES), json.dumps(result).encode()
-        place = self._place(lease.lock)
-        sealed = sealing.seal_flight(place, lease.fence, self._flights, plain, nonce)
-        timeout = self._tenant._core.settings.timeout
-        try:
-            await calls.publish(self._tenant, lease._name, sealed, ms(_ERROR_TTL) / 1000, timeout)
-        except Error:
-            await give_back(lease)
-        else:
-            lease._is_released = True
-            lease._end()
+
+class _Wanted(NamedTuple):
+    """What a caller of `get` asks for."""
+
+    name: str
+    refresh: Refresh
+    roots: Roots | None
+    refused: str | None
+    deadline: float
 
 
 class _Kept(NamedTuple):
     """What is kept under a name."""
 
     grant: Grant | None
-    version: int | None
-    created: int | None
-    """Its version counts only with this: one that is made anew begins at version 1 again."""
+    record: Record | None
     fence: int
     """Which grant of the lock it was made under."""
-    lifetime: float | None
-    """How long it is kept from now on. None: until it is deleted."""
+
+
+class _Refreshed(NamedTuple):
+    """Upstream's answer, and the record that it replaces or is made from."""
+
+    wanted: _Wanted
+    grant: Grant
+    is_usable: bool
+    old: Record | None
+    source: tuple[str, bytes] | None
+
+
+@dataclass(slots=True)
+class _Memory:
+    """What a client keeps for the vaults of one secret."""
+
+    unsaved: dict[str, _Refreshed] = field(default_factory=dict)
+    is_marked: bool = False
+    is_checked: bool = False
+
+
+def _left(deadline: float) -> float:
+    return max(0.001, deadline - monotonic())
+
+
+def _successor(old: Grant | None, answer: Grant | Mapping[str, Any]) -> tuple[Grant, bool]:
+    """What to store of upstream's answer, and whether that has a new access token."""
+    members = dict(answer._members if isinstance(answer, Grant) else answer)
+    access, refresh = members.get("access_token"), members.pop("refresh_token", None)
+    is_rotated = isinstance(refresh, str) and refresh != ""
+    if not is_rotated:
+        # RFC 6749 section 6: the old one stays good.
+        refresh = None if old is None else old.refresh_token
+    tokens = {} if refresh is None else {"refresh_token": refresh}
+    if isinstance(access, str) and access:
+        return Grant({**members, **tokens}), True
+    if not is_rotated:
+        raise invalid("access_token", "is missing: give the token endpoint's answer")
+    # The new refresh token is the only one left. All clients read this as a token that has expired.
+    before = {"access_token": ""} if old is None else old._members
+    return Grant({**before, **tokens, "expires_at": 0.001}), False
 
 
 def _kind(error: Exception) -> str:

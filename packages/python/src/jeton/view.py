@@ -9,21 +9,20 @@ be revoked is denied however old it is.
 from __future__ import annotations
 
 from datetime import datetime
-from types import TracebackType
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple, get_args
 
 from jeton._clock import uptime
 from jeton._transport.runtime import Signal
-from jeton.errors import DeadlineExceeded, Error
-from jeton.model import Access, Basis, Cause, Claims, Refusal, Refused, Seconds, instant, unix_ms
-from jeton.watching import Change, Event, Fresh, Snapshot, Watcher
+from jeton.errors import DeadlineExceeded, Error, invalid, mistyped
+from jeton.model import Access, Basis, Cause, Claims, Seconds, instant, unix_ms, unwrap
+from jeton.watching import Change, Event, Fresh, Notice, Snapshot, Watcher
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
 OnStale = Literal["deny", "ask", "allow"]
-"""What a view does when it is too old: it reports no token as active; or the same, but
-`check_or_ask` asks the cluster; or it uses the old data, and may accept revoked tokens."""
+"""What a view does when it is too old. With `deny` and `ask`, `check` reports no token as active,
+and `check_or_ask` asks the cluster. With `allow` it uses old data, and may accept revoked ones."""
 
 _FOREIGN = "this view was made before this process was forked: make one of its own here"
 _FORGET_EVERY = 60.0
@@ -158,17 +157,22 @@ class RevocationView:
     """What is revoked in a tenant, in memory. See `Tenant.view`."""
 
     def __init__(self, tenant: Tenant, watcher: Watcher, max_staleness: float, on_stale: OnStale):
-        self._tenant = tenant
+        if on_stale not in get_args(OnStale):
+            raise invalid("on_stale", 'must be "deny", "ask" or "allow"')
+        self._tenant = tenant.strict()
         self._watcher = watcher
         self._max_staleness = max_staleness
         self._on_stale = on_stale
         self._marks = Marks()
         self._confirmed: float | None = None
+        self._forget_at = uptime() + _FORGET_EVERY
         self._position = 0
+        self._error: Error | None = None
+        """The watch's latest error."""
         self._waiting: list[Signal] = []
         self._is_foreign = False
         """Whether it was left behind in the process that this one was forked from."""
-        self._job = tenant._core.runtime.start(self._keep, "jeton-view")
+        self._cancel = tenant._core.runtime.start(self._keep, "jeton-view")
 
     def _forked(self) -> None:
         """Continues in a forked process, with its data: only threads can begin there so soon."""
@@ -179,33 +183,43 @@ class RevocationView:
         if runtime.outlives_fork:
             self._watcher = self._tenant.watch(snapshot=True)
             self._tenant._core.state.views.add(self)
-            self._job = runtime.start(self._keep, "jeton-view")
+            self._cancel = runtime.start(self._keep, "jeton-view")
         else:
             self._is_foreign = True
 
     async def _keep(self) -> None:
-        forget_at = uptime() + _FORGET_EVERY
-        while (notice := await self._watcher.next()) is not None:
-            if isinstance(notice, Snapshot):
-                marks = Marks()
-                for event in notice.events:
-                    marks.take(event)
-                self._marks = marks
-            elif isinstance(notice, Fresh):
-                self._confirmed = notice.sent
-                if uptime() >= forget_at:
-                    forget_at = uptime() + _FORGET_EVERY
-                    self._marks.forget(instant(notice.place.unix_ms))
-            else:
-                self._marks.take(notice)
-            self._position = notice.place.position
+        while True:
+            try:
+                if (notice := await self._watcher.next()) is None:
+                    return
+                self._take(notice)
+            except Error as error:
+                # The tenant or the key may come yet.
+                self._error = error
             for signal in list(self._waiting):
                 signal.set()
+
+    def _take(self, notice: Notice) -> None:
+        if isinstance(notice, Snapshot):
+            marks = Marks()
+            for event in notice.events:
+                marks.take(event)
+            self._marks = marks
+        elif isinstance(notice, Fresh):
+            self._confirmed = notice.sent
+            if uptime() >= self._forget_at:
+                self._forget_at = uptime() + _FORGET_EVERY
+                self._marks.forget(instant(notice.place.unix_ms))
+        else:
+            self._marks.take(notice)
+        self._position = notice.place.position
 
     def check(self, claims: Claims) -> Access:
         """Whether an access token may be used. Its signature and expiry are yours."""
         if self._is_foreign:
             raise Error(_FOREIGN)
+        if not isinstance(claims, Claims):
+            raise mistyped("claims", claims, "a jeton.Claims")
         # Read before the marks, and compared with a clock that is read after them: a process that
         # is stopped in between treats its view as stale, though it may have caught up by then.
         confirmed = self._confirmed
@@ -219,17 +233,14 @@ class RevocationView:
         return Access(active=True)
 
     async def check_or_ask(self, claims: Claims, *, timeout: Seconds | None = None) -> Access:
-        """The same, but asks the cluster where the view is stale and may ask (`"ask"`).
+        """The same, but asks the cluster where the view is stale.
 
         Raises what `check_access` raises: the token must not be used then.
         """
         access = self.check(claims)
-        if not access.stale or self._on_stale != "ask":
+        if not access.stale:
             return access
-        answers = await self._tenant.check_access([claims], timeout=timeout)
-        if isinstance(answers, Refusal):
-            raise Refused(answers)
-        return answers[0]
+        return unwrap(await self._tenant.check_access([claims], timeout=timeout))[0]
 
     @property
     def staleness(self) -> float | None:
@@ -252,13 +263,13 @@ class RevocationView:
     async def fresh(self, position: int = 0, *, timeout: Seconds | None = None) -> None:
         """Waits until it is fresh, and has received everything up to `position`.
 
-        Raises `DeadlineExceeded`.
+        Raises `DeadlineExceeded`, or what `Tenant.watch` raises if the view has never loaded.
         """
         self._tenant._core.notice_fork()
         if self._is_foreign:
             raise Error(_FOREIGN)
         deadline = uptime() + self._tenant._seconds(timeout)
-        signal = self._tenant._core.runtime.signal()
+        signal, earlier = self._tenant._core.runtime.signal(), self._error
         self._waiting.append(signal)
         try:
             while True:
@@ -266,6 +277,8 @@ class RevocationView:
                 age = self.staleness
                 if age is not None and age <= self._max_staleness and self._position >= position:
                     return
+                if age is None and self._error is not None and self._error is not earlier:
+                    raise self._error
                 if not await signal.wait(deadline - uptime()):
                     why = self._watcher.why_left
                     words = f"the view did not become fresh{': ' if why else ''}{why}"
@@ -276,7 +289,7 @@ class RevocationView:
     def close(self) -> None:
         """Ends the watch."""
         self._watcher.close()
-        self._job.cancel()
+        self._cancel()
 
     async def __aenter__(self) -> RevocationView:
         try:
@@ -286,10 +299,5 @@ class RevocationView:
             raise
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
         self.close()

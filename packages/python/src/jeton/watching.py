@@ -25,6 +25,7 @@ from jeton._transport.link import Call, Link
 from jeton._transport.runtime import Signal
 from jeton._wire import messages as m
 from jeton._wire.codec import WireError
+from jeton.errors import mistyped
 from jeton.model import Cause, instant, maybe_instant
 
 if TYPE_CHECKING:
@@ -36,6 +37,8 @@ _PAUSE_FIRST = 0.05
 _PAUSE_MAX = 3.0
 _SNAPSHOT_TIME = 60.0
 _PROBES_MAX = 32
+_HOPELESS = ("TENANT_UNKNOWN", "INVALID_REQUEST")
+"""Failures that every node would report."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +124,7 @@ class Fresh:
 Notice = Snapshot | Event | Fresh
 
 
-def _change(it: m.RevocationChange) -> Change | None:
+def _change(it: m.RevocationChange) -> Change:
     if it.family_revoked is not None:
         family = it.family_revoked
         return Change("family_revoked", family=family.family_id, cause=family.cause)
@@ -149,7 +152,8 @@ def _change(it: m.RevocationChange) -> Change | None:
         )
     root = it.suspended or it.resumed
     if root is None:
-        return None
+        # It may be a revocation of a kind that this release doesn't know: not to be passed over.
+        raise WireError("the node sent a change that this client doesn't know: upgrade it")
     return Change(
         "suspended" if it.suspended else "resumed",
         subject=root.subject or "",
@@ -160,12 +164,7 @@ def _change(it: m.RevocationChange) -> Change | None:
 
 
 def _event(it: m.RevocationEvent) -> Event:
-    changes = [_change(change) for change in it.changes]
-    if None in changes:
-        # It may be a revocation of a kind that this release doesn't know: not to be passed over.
-        raise WireError("the node sent a change that this client doesn't know: upgrade it")
-    known = tuple(change for change in changes if change is not None)
-    return Event(Place.of(it.at), maybe_instant(it.until_unix_ms), known)
+    return Event(Place.of(it.at), maybe_instant(it.until_unix_ms), tuple(map(_change, it.changes)))
 
 
 class _Open:
@@ -195,9 +194,6 @@ class _Open:
                 return at
         return None
 
-    def close(self) -> None:
-        self.link.close()
-
 
 class Watcher:
     """Receives every revocation of a tenant once, in order. See `Tenant.watch`."""
@@ -210,15 +206,19 @@ class Watcher:
         probe_every: float,
         silence: float,
     ) -> None:
+        self._open: _Open | None = None
+        if not isinstance(begin, Place | None):
+            raise mistyped("begin", begin, "a jeton.Place")
         self._tenant = tenant
         self._snapshot = snapshot
         self._probe_every = probe_every
         self._silence = silence
         self._next = random.randrange(len(tenant._core.settings.addresses))
-        self._open: _Open | None = None
+        self._address = tenant._core.settings.addresses[0]
         self._is_closed = False
         self._left = 0
         """How many nodes were left since the last message."""
+        self._pause_until = 0.0
         self._pausing: Signal | None = None
         self.place = begin
         """Where it is: to begin there another time."""
@@ -244,8 +244,9 @@ class Watcher:
     async def next(self) -> Notice | None:
         """What comes next; `None` once it was closed.
 
-        It never gives up: while no node can be watched it tries one after the other. Pauses between
-        them are random below a bound that doubles, and no shorter than a node has asked for.
+        While no node can be watched it tries one after the other. Pauses between them are random
+        below a bound that doubles, and no shorter than a node has asked for. Raises an `Error` if
+        the tenant is unknown or this client is rejected; the next call tries again.
         """
         self._tenant._core.notice_fork()
         while not self._is_closed:
@@ -254,46 +255,56 @@ class Watcher:
                 if notice is not None:
                     return notice
             except Failed as error:
+                failure, is_new = error.failure, self._open is None
+                if failure.reason == "NOT_FOUND":
+                    failure.reason = "TENANT_UNKNOWN"
                 # The place is older than 24 hours, or one of another cluster.
-                if error.failure.reason in ("COMPACTED", "WRONG_CLUSTER"):
+                if failure.reason in ("COMPACTED", "WRONG_CLUSTER"):
                     self._snapshot = True
-                await self._leave(str(error), error.failure.retry_after or 0.0)
+                self._leave(str(error), failure.retry_after or 0.0)
+                # Only a new connection proves that the newest key is rejected.
+                if is_new and (failure.is_denial or failure.reason in _HOPELESS):
+                    raise failure.error() from None
             except (CallError, WireError) as error:
-                await self._leave(str(error))
+                self._leave(str(error))
         return None
 
     def close(self) -> None:
         """Watches no more."""
         self._is_closed = True
         if self._open is not None:
-            self._open.close()
+            self._open.link.close()
         if self._pausing is not None:
             self._pausing.set()
 
-    async def _leave(self, why: str, at_least: float = 0.0) -> None:
+    def _leave(self, why: str, at_least: float = 0.0) -> None:
         self.why_left = why
+        if not self._is_closed:
+            self._tenant._core.state.router.report(self._address, why)
         if self._open is not None:
-            self._open.close()
+            self._open.link.close()
             self._open = None
         bound = min(_PAUSE_FIRST * (1 << min(self._left, 16)), _PAUSE_MAX)
         self._left += 1
-        self._pausing = self._tenant._core.runtime.signal()
-        # Checked after the signal is there: if the watcher is closed now, either the signal is set
-        # or this check sees it.
-        if not self._is_closed:
-            await self._pausing.wait(at_least + random.uniform(0, bound))
+        self._pause_until = monotonic() + at_least + random.uniform(0, bound)
 
     async def _reopen(self) -> Notice | None:
-        """Tries the next endpoint. Gives a snapshot, if one was needed."""
+        """Tries the next endpoint or member, after the pause. Gives a snapshot, if one is due."""
         core = self._tenant._core
-        addresses = core.settings.addresses
-        address = addresses[self._next % len(addresses)]
+        self._pausing = core.runtime.signal()
+        # Checked after the signal is there: if the watcher is closed now, either the signal is set
+        # or this check sees it.
+        if self._is_closed or await self._pausing.wait(max(0.0, self._pause_until - monotonic())):
+            return None
+        addresses = core.state.router.hints.addresses
+        self._address = addresses[self._next % len(addresses)]
         self._next += 1
         deadline = monotonic() + core.settings.connect_timeout
-        link = await core.runtime.connect(address, core.settings, deadline, pipeline=False)
+        link = await core.runtime.connect(self._address, core.settings, deadline, pipeline=False)
         # The place changes only with the answer: interrupted callers have received nothing.
         notice, begin = None, self.place
         try:
+            await core.state.router.meet(link, deadline)
             if self._snapshot:
                 notice = await self._take_snapshot(link)
                 begin = notice.place
@@ -309,7 +320,7 @@ class Watcher:
             raise
         self._snapshot = False
         if self._is_closed and self._open is not None:
-            self._open.close()
+            self._open.link.close()
         return notice
 
     async def _take_snapshot(self, link: Link) -> Snapshot:

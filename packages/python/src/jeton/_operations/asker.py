@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Generic, TypeVar
+from functools import wraps
+from inspect import iscoroutinefunction
+from typing import Any, Generic, Protocol, TypeVar, cast
 
 from jeton._wire import messages as m
 from jeton._wire.codec import Message, Operation
-from jeton.errors import InvalidRequest, ProtocolError, Violation
-from jeton.model import Refusal, Refused, Seconds, ms
+from jeton.errors import Error, ProtocolError, invalid, mistyped
+from jeton.model import ReadMark, Refusal, Refused, Seconds, ms
 from jeton.tokens import digest
 
 Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
+
+_TEXT_CRITERIA = ("subject", "client", "device", "session", "grant", "region", "ip")
+_CRITERIA = {*_TEXT_CRITERIA, "family", "attributes", "created_before"}
+_warned: set[str] = set()
+"""The dangers that this process has been warned of."""
 
 Key = str | bytes
 """A key's text, which leaves this process as a digest only; or that digest, 16 bytes."""
@@ -25,6 +34,7 @@ class Asker(ABC):
 
     name: str
     """The tenant."""
+    _is_strict = False
 
     @abstractmethod
     async def _ask(
@@ -33,14 +43,87 @@ class Asker(ABC):
         message: Q,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
-        pace: float | None = None,
-        rest: Callable[[], bytes] | None = None,
     ) -> R:
-        """The answer to an operation. `message` has neither tenant nor name.
+        """The answer to an operation. `message` has neither tenant nor name."""
 
-        The first attempt may take `pace` seconds. What changes from one attempt to the next is
-        made by `rest`, in place of the message.
-        """
+    def _list(
+        self,
+        operation: Operation[Any, Any],
+        request: Any,
+        timeout: Seconds | None,
+        items: Callable[[Any, ReadMark], list[T]],
+    ) -> Listing[T]:
+        """Repeats a request for each page, of which `items` makes what is listed."""
+
+        async def fetch(page_token: str) -> Page[T] | Refusal:
+            request.page_token = page_token or request.page_token
+            answer = await self._ask(operation, request, timeout)
+            if answer.refusal is not None:
+                return Refusal.of(answer.refusal)
+            page = given(answer.page, "page")
+            return items(page, ReadMark.of(answer.read)), page.next_page_token
+
+        return Listing(fetch)
+
+    def _raise_if_strict(self, error: Error, otherwise: str) -> None:
+        """Other tenants keep their released result, `otherwise`, and warn of it once."""
+        if self._is_strict:
+            raise error
+        if otherwise not in _warned:
+            _warned.add(otherwise)
+            advice = "To get an exception instead, call client.tenant(name).strict()"
+            logging.getLogger("jeton").warning("%r: %s. %s", str(error), otherwise, advice)
+
+    def _check_named(self, values: Mapping[str, object]) -> None:
+        """Checks criteria or roots for `None`, as from a user that was never set."""
+        for name, value in values.items():
+            if value is None:
+                error = invalid(name, "is None: leave it out if you don't mean it")
+                self._raise_if_strict(error, "it counts as left out, which may affect other users")
+
+
+def with_criteria(method: F) -> F:
+    """Checks the criteria that a caller names, even by their default: without one, more matches."""
+
+    @wraps(method)
+    def checked(self: Asker, /, **arguments: Any) -> Any:
+        named = {name: value for name, value in arguments.items() if name in _CRITERIA}
+        self._check_named(named)
+        for name, value in named.items():
+            if value is not None and not value and name != "created_before":
+                wanted = "be text, and not empty" if name in _TEXT_CRITERIA else "not be empty"
+                raise invalid(name, f"must {wanted}: leave it out if you don't mean it")
+        return method(self, **arguments)
+
+    @wraps(method)
+    async def awaited(self: Asker, /, **arguments: Any) -> Any:
+        return await checked(self, **arguments)
+
+    return cast(F, awaited if iscoroutinefunction(method) else checked)
+
+
+class _Answer(Protocol):
+    refusal: m.Refusal | None
+
+
+def unless_refused(answer: _Answer, result: Callable[[], T]) -> T | Refusal:
+    """The refusal that an answer contains, or else its result."""
+    return result() if answer.refusal is None else Refusal.of(answer.refusal)
+
+
+def message_of(part: Any, kind: type[Any]) -> Any:
+    """An optional part of a request, such as a `Binding`, as the cluster takes it."""
+    if part is not None and not isinstance(part, kind):
+        raise mistyped(kind.__name__.lower(), part, f"a jeton.{kind.__name__}")
+    return None if part is None else part.message()
+
+
+def pairs(mapping: Mapping[str, T] | None, field: str = "attributes") -> dict[str, T]:
+    """A copy of an optional mapping."""
+    try:
+        return {} if mapping is None else dict(mapping)
+    except (TypeError, ValueError):
+        raise mistyped(field, mapping, "a dict") from None
 
 
 def key_digest(key: Key) -> bytes:
@@ -50,15 +133,14 @@ def key_digest(key: Key) -> bytes:
 
 def preconditions(shown: Mapping[str, Key] | None) -> list[m.Precondition]:
     """What was fixed when a record was made."""
-    return [
-        m.Precondition(name=name, digest=key_digest(value)) for name, value in (shown or {}).items()
-    ]
+    named = pairs(shown, "preconditions").items()
+    return [m.Precondition(name=name, digest=key_digest(value)) for name, value in named]
 
 
 def consistency(at_least: int | None, max_age: Seconds | None) -> m.Consistency | None:
     """How fresh a read must be."""
     if at_least is not None and max_age is not None:
-        raise InvalidRequest([Violation("max_age", "is given together with at_least: choose one")])
+        raise invalid("max_age", "is given together with at_least: choose one")
     if at_least is not None:
         return m.Consistency(at_least_position=at_least)
     return None if max_age is None else m.Consistency(bounded_max_age_ms=ms(max_age))

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
 from jeton import _sealing as sealing
 from jeton._operations.asker import (
     Asker,
     Key,
     Listing,
-    Page,
     consistency,
     given,
     key_digest,
+    message_of,
+    pairs,
     preconditions,
+    unless_refused,
+    with_criteria,
 )
 from jeton._wire import messages as m
-from jeton.errors import InvalidRequest, ProtocolError, SealError, Violation
+from jeton.errors import ProtocolError, SealError, encoded, invalid, mistyped
 from jeton.model import (
     Binding,
     Cap,
@@ -31,6 +35,7 @@ from jeton.model import (
     Seconds,
     Superseded,
     Updated,
+    family_id,
     instant,
     maybe_ms,
 )
@@ -51,8 +56,10 @@ NO_TOKEN = Refusal(RefusalCode.NOT_FOUND, "there is no such token")
 
 def parsed(token: Token | str) -> Token | None:
     """A token; `None`: this text can't be one, so there is none."""
-    if not isinstance(token, str):
+    if isinstance(token, Token | None):
         return token
+    if not isinstance(token, str):
+        raise mistyped("token", token, "a token or its text")
     try:
         return parse_token(token)
     except InvalidToken:
@@ -108,7 +115,7 @@ class Families(Asker):
         cap: Cap | None = None,
         code: Code | None = None,
         grant: str = "",
-        parent: bytes = b"",
+        parent: bytes | str = b"",
         token: OpaqueToken | None = None,
         timeout: Seconds | None = None,
     ) -> Issued | Refusal:
@@ -121,29 +128,29 @@ class Families(Asker):
         `grant` is a name of yours: `revoke_where` ends all that belongs to it. `parent` is the
         family whose token was exchanged for this one, which ends with it at the latest.
         """
-        secret = sealing.draw(32) if token is None else b""
+        own = _opaque(token, "token") or sealing.draw(32)
         family = sealing.draw(16)
         request = m.CreateFamilyRequest(
             family_id=family,
-            secret_digest=digest(secret) if token is None else token.digest,
+            secret_digest=_digest(own),
             subject=subject,
             client=client,
             device=device,
-            binding=None if binding is None else binding.message(),
+            binding=message_of(binding, Binding),
             ip=ip,
-            attributes=dict(attributes or {}),
+            attributes=pairs(attributes),
             payload=payload,
             lifetime_ms=maybe_ms(lifetime),
             idle_ms=maybe_ms(idle),
             grace_ms=maybe_ms(grace),
             grace_until_used=grace_until_used,
             authenticated_at_position=authenticated_at,
-            cap=None if cap is None else cap.message(),
+            cap=message_of(cap, Cap),
             session=session,
             opaque=token is not None,
-            code=None if code is None else code.message(),
+            code=message_of(code, Code),
             grant=grant,
-            parent_family_id=parent,
+            parent_family_id=family_id(parent),
         )
         answer = await self._ask(m.CREATE_FAMILY, request, timeout)
         if answer.refusal is not None:
@@ -151,13 +158,10 @@ class Families(Asker):
         created = given(answer.created, "token")
         if created.family_id != family or created.generation:
             raise ProtocolError("the first token is of another family or generation")
-        return self._issued(
-            created,
-            answer.position,
-            secret if token is None else token,
-            evicted=tuple(answer.evicted_family_ids),
-            over_soft_quota=answer.over_soft_quota,
-        )
+        issued = self._issued(created, answer.position, own)
+        issued.evicted = tuple(answer.evicted_family_ids)
+        issued.over_soft_quota = answer.over_soft_quota
+        return issued
 
     async def refresh(
         self,
@@ -185,16 +189,19 @@ class Families(Asker):
             return NO_TOKEN
         if isinstance(shown, RefreshToken) and (successor is not None or adopt):
             field = "adopt" if adopt else "successor"
-            raise InvalidRequest([Violation(field, "is for opaque tokens: this one is native")])
-        if successor is not None or adopt or request_id is not None:
-            return await self._rotate(
-                shown, client, binding, device, ip, successor, adopt, timeout, request_id
-            )
-        return await self._shared(
-            (shown, client, binding),
-            lambda: self._rotate(shown, client, binding, device, ip, None, False, timeout, None),
-            timeout,
+            raise invalid(field, "is for opaque tokens: this one is native")
+        request = m.RotateRequest(
+            token=shown._presented(),
+            client=client,
+            binding=message_of(binding, Binding),
+            origin=m.Origin(device=device, ip=ip) if device or ip else None,
+            losers=m.Losers.ADOPT if adopt else m.Losers.UNSPECIFIED,
         )
+        successor = _opaque(successor, "successor")
+        rotate = partial(self._rotate, shown, request, successor, timeout, request_id)
+        if successor is not None or adopt or request_id is not None:
+            return await rotate()
+        return await self._shared((shown, encoded(client, "client"), binding), rotate, timeout)
 
     async def _shared(
         self,
@@ -208,51 +215,40 @@ class Families(Asker):
     async def _rotate(
         self,
         token: Token,
-        client: str,
-        binding: Binding | None,
-        device: str,
-        ip: str,
+        request: m.RotateRequest,
         successor: OpaqueToken | None,
-        adopt: bool,
         timeout: Seconds | None,
         request_id: bytes | None,
     ) -> Refreshed:
         own: bytes | OpaqueToken
+        client, nonce = request.client, sealing.draw(sealing.NONCE_BYTES)
         if isinstance(token, RefreshToken):
             own = sealing.draw(32)
             context = sealing.native_context(self.name, token.family, token.generation)
-            nonce = sealing.draw(sealing.NONCE_BYTES)
             seal = sealing.seal_native(context, client, token._secret, own, nonce)
-            own_digest = digest(own)
         else:
             own = successor or OpaqueToken()
             context = sealing.text(self.name) + token.digest
-            nonce = sealing.draw(sealing.NONCE_BYTES)
             seal = sealing.seal_opaque(context, client, token._bytes, own._bytes, nonce)
-            own_digest = own.digest
-        request = m.RotateRequest(
-            token=token._presented(),
-            successor=m.Successor(secret_digest=own_digest, seal=seal),
-            client=client,
-            binding=None if binding is None else binding.message(),
-            origin=m.Origin(device=device, ip=ip) if device or ip else None,
-            losers=m.Losers.ADOPT if adopt else m.Losers.UNSPECIFIED,
-        )
+        request.successor = m.Successor(secret_digest=_digest(own), seal=seal)
         answer = await self._ask(m.ROTATE, request, timeout, request_id)
-        if answer.rotated is not None:
-            return self._successor(token, answer.rotated, answer.position, own)
-        if answer.replayed is not None:
-            issued = given(answer.replayed.token, "token")
-            opened = self._opened(token, client, context, answer.replayed.seal)
-            # What an earlier attempt of this very call did is this call's own rotation.
-            return self._successor(token, issued, answer.position, opened, replayed=opened != own)
-        if answer.adopted is not None:
-            if not adopt:
-                raise ProtocolError("a successor was adopted without a request for that")
-            return self._successor(token, answer.adopted, answer.position, own, adopted=True)
         if answer.superseded is not None:
             return Superseded(answer.superseded.head_generation, answer.position)
-        return Refusal.of(given(answer.refusal, "outcome"))
+        if answer.refusal is not None:
+            return Refusal.of(answer.refusal)
+        if answer.adopted is not None and request.losers is not m.Losers.ADOPT:
+            raise ProtocolError("a successor was adopted without a request for that")
+        it, secret = answer.rotated or answer.adopted, own
+        if answer.replayed is not None:
+            it = answer.replayed.token
+            secret = self._opened(token, client, context, answer.replayed.seal)
+        issued = self._issued(given(it, "token"), answer.position, secret)
+        place = issued.family, issued.generation - 1
+        if isinstance(token, RefreshToken) and place != (token.family, token.generation):
+            raise ProtocolError("the successor is not of the next generation")
+        # What an earlier attempt of this very call did is this call's own rotation.
+        issued.replayed, issued.adopted = secret != own, answer.adopted is not None
+        return issued
 
     @staticmethod
     def _opened(token: Token, client: str, context: bytes, seal: bytes) -> bytes | OpaqueToken:
@@ -265,33 +261,7 @@ class Families(Asker):
         except ValueError:
             raise SealError("what was sealed is no token") from None
 
-    def _successor(
-        self,
-        token: Token,
-        issued: m.IssuedToken,
-        position: int,
-        own: bytes | OpaqueToken,
-        *,
-        replayed: bool = False,
-        adopted: bool = False,
-    ) -> Issued:
-        if isinstance(token, RefreshToken):
-            place = (token.family, token.generation + 1)
-            if (issued.family_id, issued.generation) != place:
-                raise ProtocolError("the successor is not of the next generation")
-        return self._issued(issued, position, own, replayed=replayed, adopted=adopted)
-
-    def _issued(
-        self,
-        it: m.IssuedToken,
-        position: int,
-        own: bytes | OpaqueToken,
-        *,
-        replayed: bool = False,
-        adopted: bool = False,
-        evicted: tuple[bytes, ...] = (),
-        over_soft_quota: bool = False,
-    ) -> Issued:
+    def _issued(self, it: m.IssuedToken, position: int, own: bytes | OpaqueToken) -> Issued:
         """A token, made of its secret and of what the cluster adds to it."""
         is_opaque = isinstance(own, OpaqueToken)
         if is_opaque == bool(it.mac) or (it.mac and (len(it.mac) != 16 or len(it.family_id) != 16)):
@@ -309,10 +279,6 @@ class Families(Asker):
             position=position,
             expires_at=instant(it.expires_at_unix_ms),
             idle_expires_at=instant(it.idle_expires_at_unix_ms),
-            replayed=replayed,
-            adopted=adopted,
-            evicted=evicted,
-            over_soft_quota=over_soft_quota,
         )
 
     async def validate(
@@ -332,13 +298,11 @@ class Families(Asker):
         request = m.ValidateRequest(
             token=shown._presented(),
             client=client,
-            binding=None if binding is None else binding.message(),
+            binding=message_of(binding, Binding),
             consistency=consistency(at_least, max_age),
         )
         answer = await self._ask(m.VALIDATE, request, timeout)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Family.of(given(answer.active, "family"), ReadMark.of(answer.read))
+        return unless_refused(answer, lambda: _family(answer.active, answer.read))
 
     async def touch(
         self,
@@ -357,13 +321,11 @@ class Families(Asker):
             return NO_TOKEN
         request = m.TouchRequest(token=shown._presented())
         answer = await self._ask(m.TOUCH, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Done(answer.position)
+        return unless_refused(answer, lambda: Done(answer.position))
 
     async def update_family(
         self,
-        family: bytes,
+        family: bytes | str,
         version: int,
         *,
         attributes: Mapping[str, str] | None = None,
@@ -375,17 +337,15 @@ class Families(Asker):
     ) -> Updated | Refusal:
         """Changes a family, if it is still at the version that was read. What is None stays."""
         request = m.UpdateFamilyRequest(
-            family_id=family,
+            family_id=family_id(family),
             version=version,
-            attributes=None if attributes is None else m.Attributes(values=dict(attributes)),
+            attributes=None if attributes is None else m.Attributes(values=pairs(attributes)),
             payload=payload,
             grace_ms=maybe_ms(grace),
             grace_until_used=grace_until_used,
         )
         answer = await self._ask(m.UPDATE_FAMILY, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Updated(answer.position, answer.version)
+        return unless_refused(answer, lambda: Updated(answer.position, answer.version))
 
     async def get_family(
         self,
@@ -395,7 +355,10 @@ class Families(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Family | Refusal:
-        """Returns a family, active or not: by its id, or by any of its tokens, newest or old."""
+        """Returns a family, active or not: by its id, or by any of its tokens, newest or old.
+
+        Only here a text is never an id: opaque tokens may look alike, and ids are not secret.
+        """
         shown = None if isinstance(family, bytes) else parsed(family)
         if shown is None and not isinstance(family, bytes):
             return NO_TOKEN
@@ -405,10 +368,9 @@ class Families(Asker):
             token=None if shown is None else shown._presented(),
         )
         answer = await self._ask(m.GET_FAMILY, request, timeout)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Family.of(given(answer.family, "family"), ReadMark.of(answer.read))
+        return unless_refused(answer, lambda: _family(answer.family, answer.read))
 
+    @with_criteria
     def list_families(
         self,
         *,
@@ -429,23 +391,18 @@ class Families(Asker):
         A subject, client, device, session or grant has to be. Whichever matches all the while
         appears exactly once. `timeout` is for each page.
         """
-        matching = _filter(subject, client, device, session, grant, attributes, include_dead)
+        request = m.ListFamiliesRequest(
+            filter=_filter(subject, client, device, session, grant, attributes, include_dead),
+            page_size=page_size,
+            consistency=consistency(at_least, max_age),
+        )
 
-        async def fetch(page_token: str) -> Page[Family] | Refusal:
-            request = m.ListFamiliesRequest(
-                filter=matching,
-                page_size=page_size,
-                page_token=page_token,
-                consistency=consistency(at_least, max_age),
-            )
-            answer = await self._ask(m.LIST_FAMILIES, request, timeout)
-            if answer.refusal is not None:
-                return Refusal.of(answer.refusal)
-            page, read = given(answer.page, "page"), ReadMark.of(answer.read)
-            return [Family.of(it, read) for it in page.families], page.next_page_token
+        def families(page: m.FamilyPage, read: ReadMark) -> list[Family]:
+            return [Family.of(it, read) for it in page.families]
 
-        return Listing(fetch)
+        return self._list(m.LIST_FAMILIES, request, timeout, families)
 
+    @with_criteria
     async def count_families(
         self,
         *,
@@ -472,6 +429,20 @@ class Families(Asker):
         return Count(count.families, count.at_least)
 
 
+def _opaque(token: OpaqueToken | None, field: str) -> OpaqueToken | None:
+    if not isinstance(token, OpaqueToken | None):
+        raise mistyped(field, token, "a jeton.OpaqueToken")
+    return token
+
+
+def _digest(own: bytes | OpaqueToken) -> bytes:
+    return own.digest if isinstance(own, OpaqueToken) else digest(own)
+
+
+def _family(it: m.Family | None, read: m.ReadMark | None) -> Family:
+    return Family.of(given(it, "family"), ReadMark.of(read))
+
+
 def _filter(
     subject: str,
     client: str,
@@ -487,6 +458,6 @@ def _filter(
         device=device,
         session=session,
         grant=grant,
-        attributes=dict(attributes or {}),
+        attributes=pairs(attributes),
         include_dead=include_dead,
     )

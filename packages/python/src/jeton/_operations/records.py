@@ -10,15 +10,16 @@ from jeton._operations.asker import (
     Asker,
     Key,
     Listing,
-    Page,
     consistency,
     given,
     key_digest,
+    message_of,
+    unless_refused,
 )
 from jeton._operations.asker import preconditions as fixed
 from jeton._operations.families import Code
 from jeton._wire import messages as m
-from jeton.errors import InvalidRequest, Violation
+from jeton.errors import invalid
 from jeton.model import (
     Collected,
     Consumed,
@@ -30,9 +31,12 @@ from jeton.model import (
     Roots,
     Seconds,
     Updated,
+    family_id,
     instant,
+    listed,
     maybe_instant,
     maybe_ms,
+    maybe_unix_ms,
     unix_ms,
 )
 from jeton.tokens import Secret
@@ -55,7 +59,7 @@ class Records(Asker):
         idle: Seconds | None = None,
         index_keys: Iterable[Key] = (),
         roots: Roots | None = None,
-        family: bytes = b"",
+        family: bytes | str = b"",
         preconditions: Mapping[str, Key] | None = None,
         authenticated_at: int | None = None,
         made_from: tuple[str, Key] | None = None,
@@ -72,10 +76,9 @@ class Records(Asker):
         nor updated for so long. `made_from` is the kind and key of the record that it is made from:
         what was revoked since that one was made holds for this one, too.
         """
-        if absent and version is not None:
-            raise InvalidRequest([Violation("version", "is given together with absent")])
-        if absent and created is not None:
-            raise InvalidRequest([Violation("created", "is given together with absent")])
+        if absent and (version, created) != (None, None):
+            field = "created" if version is None else "version"
+            raise invalid(field, "is given together with absent")
         request = m.PutRecordRequest(
             kind=kind,
             key=key_digest(key),
@@ -83,11 +86,11 @@ class Records(Asker):
             version=version,
             value=value,
             lifetime_ms=maybe_ms(lifetime),
-            expires_at_unix_ms=None if expires_at is None else unix_ms(expires_at),
+            expires_at_unix_ms=maybe_unix_ms(expires_at),
             idle_ms=maybe_ms(idle),
-            index_keys=[key_digest(it) for it in index_keys],
-            roots=None if roots is None else roots.message(),
-            family_id=family,
+            index_keys=_digests(index_keys),
+            roots=message_of(roots, Roots),
+            family_id=family_id(family),
             preconditions=fixed(preconditions),
             authenticated_at_position=authenticated_at,
             made_from=None
@@ -95,10 +98,10 @@ class Records(Asker):
             else m.RecordKey(kind=made_from[0], key=key_digest(made_from[1])),
             created_position=created,
         )
+        if request.roots is not None:
+            self._check_named({name: getattr(roots, name) for name in Roots.__slots__})
         answer = await self._ask(m.PUT_RECORD, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Updated(answer.position, answer.version)
+        return unless_refused(answer, lambda: Updated(answer.position, answer.version))
 
     async def update_record(
         self,
@@ -119,21 +122,18 @@ class Records(Asker):
         With `version` only the one at that version, with `created` only the one that was created at
         that position. Renews an idle lifetime, too.
         """
-        keys = None if index_keys is None else [key_digest(it) for it in index_keys]
         request = m.UpdateRecordRequest(
             kind=kind,
             key=key_digest(key),
             version=version,
             value=value,
             lifetime_ms=maybe_ms(lifetime),
-            expires_at_unix_ms=None if expires_at is None else unix_ms(expires_at),
-            index_keys=None if keys is None else m.IndexKeys(keys=keys),
+            expires_at_unix_ms=maybe_unix_ms(expires_at),
+            index_keys=None if index_keys is None else m.IndexKeys(keys=_digests(index_keys)),
             created_position=created,
         )
         answer = await self._ask(m.UPDATE_RECORD, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Updated(answer.position, answer.version)
+        return unless_refused(answer, lambda: Updated(answer.position, answer.version))
 
     async def get_record(
         self,
@@ -154,9 +154,8 @@ class Records(Asker):
             consistency=consistency(at_least, max_age),
         )
         answer = await self._ask(m.GET_RECORD, request, timeout)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Record.of(given(answer.record, "record"), ReadMark.of(answer.read))
+        read = ReadMark.of(answer.read)
+        return unless_refused(answer, lambda: Record.of(given(answer.record, "record"), read))
 
     def find_records(
         self,
@@ -169,22 +168,17 @@ class Records(Asker):
         timeout: Seconds | None = None,
     ) -> Listing[Record]:
         """The records that have an index key. `timeout` is for each page."""
+        request = m.FindRecordsRequest(
+            kind=kind,
+            index_key=key_digest(index_key),
+            page_size=page_size,
+            consistency=consistency(at_least, max_age),
+        )
 
-        async def fetch(page_token: str) -> Page[Record] | Refusal:
-            request = m.FindRecordsRequest(
-                kind=kind,
-                index_key=key_digest(index_key),
-                page_size=page_size,
-                page_token=page_token,
-                consistency=consistency(at_least, max_age),
-            )
-            answer = await self._ask(m.FIND_RECORDS, request, timeout)
-            if answer.refusal is not None:
-                return Refusal.of(answer.refusal)
-            page, read = given(answer.page, "page"), ReadMark.of(answer.read)
-            return [Record.of(it, read) for it in page.records], page.next_page_token
+        def records(page: m.RecordPage, read: ReadMark) -> list[Record]:
+            return [Record.of(it, read) for it in page.records]
 
-        return Listing(fetch)
+        return self._list(m.FIND_RECORDS, request, timeout, records)
 
     async def look_up_record(
         self,
@@ -208,9 +202,8 @@ class Records(Asker):
             guesser=key_digest(guesser),
         )
         answer = await self._ask(m.LOOK_UP_RECORD, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Record.of(given(answer.record, "record"), ReadMark(answer.position, None))
+        read = ReadMark(answer.position, None)
+        return unless_refused(answer, lambda: Record.of(given(answer.record, "record"), read))
 
     async def delete_record(
         self,
@@ -231,9 +224,7 @@ class Records(Asker):
             kind=kind, key=key_digest(key), version=version, created_position=created
         )
         answer = await self._ask(m.DELETE_RECORD, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Deleted(answer.position, answer.existed)
+        return unless_refused(answer, lambda: Deleted(answer.position, answer.existed))
 
     async def delete_records(
         self,
@@ -246,9 +237,7 @@ class Records(Asker):
         """Deletes all records that have an index key: gone at once, however many they are."""
         request = m.DeleteRecordsRequest(kind=kind, index_key=key_digest(index_key))
         answer = await self._ask(m.DELETE_RECORDS, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Done(answer.position)
+        return unless_refused(answer, lambda: Done(answer.position))
 
     async def collect_expired(
         self,
@@ -264,9 +253,7 @@ class Records(Asker):
             kind=kind, before_unix_ms=unix_ms(before), records_max=records_max
         )
         answer = await self._ask(m.COLLECT_EXPIRED, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Collected(answer.position, answer.count, answer.more)
+        return unless_refused(answer, lambda: Collected(answer.position, answer.count, answer.more))
 
     async def consume(
         self,
@@ -277,7 +264,7 @@ class Records(Asker):
         guesser: Key = b"",
         revoke_on_replay: bool = False,
         keep_value: bool = False,
-        family: bytes = b"",
+        family: bytes | str = b"",
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Consumed | Refusal:
@@ -288,7 +275,7 @@ class Records(Asker):
         from it. To make that in the same step, give a `Code` to `create_family`.
         """
         record = Code(kind, key, shown, guesser, revoke_on_replay, keep_value).message()
-        request = m.ConsumeRequest(record=record, family_id=family)
+        request = m.ConsumeRequest(record=record, family_id=family_id(family))
         answer = await self._ask(m.CONSUME, request, timeout, request_id)
         if answer.refusal is not None:
             return Refusal.of(answer.refusal)
@@ -320,9 +307,7 @@ class Records(Asker):
             kind=kind, issuer=issuer, key=key_digest(id), expires_at_unix_ms=unix_ms(expires_at)
         )
         answer = await self._ask(m.SEEN_ONCE, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Done(answer.position)
+        return unless_refused(answer, lambda: Done(answer.position))
 
     def seal_value(self, kind: str, key: Key, value: bytes, openers: Sequence[Secret]) -> bytes:
         """Seals a value for this record, to be opened by the holder of any of its openers.
@@ -332,8 +317,7 @@ class Records(Asker):
         9.
         """
         if not 0 < len(openers) <= sealing.OPENERS_MAX:
-            words = f"has {len(openers)}: give 1 to {sealing.OPENERS_MAX}"
-            raise InvalidRequest([Violation("openers", words)])
+            raise invalid("openers", f"has {len(openers)}: give 1 to {sealing.OPENERS_MAX}")
         random = sealing.draw(sealing.KEY_BYTES + (len(openers) + 1) * sealing.NONCE_BYTES)
         secrets = [opener._bytes for opener in openers]
         return sealing.seal_record(self._place(kind, key), secrets, value, random)
@@ -349,6 +333,10 @@ class Records(Asker):
         return sealing.text(self.name) + sealing.text(kind) + key_digest(key)
 
 
+def _digests(index_keys: Iterable[Key]) -> list[bytes]:
+    return [key_digest(it) for it in listed(index_keys, "index_keys")]
+
+
 def _one_of(key: Key | None, index_key: Key | None) -> None:
     if (key is None) == (index_key is None):
-        raise InvalidRequest([Violation("key", "or index_key has to be given, one of them")])
+        raise invalid("key", "or index_key has to be given, one of them")

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from jeton._operations.asker import Asker, consistency, given
+from jeton._operations.asker import (
+    Asker,
+    consistency,
+    given,
+    message_of,
+    pairs,
+    unless_refused,
+    with_criteria,
+)
 from jeton._operations.families import NO_TOKEN, parsed
 from jeton._wire import messages as m
-from jeton.errors import InvalidRequest, ProtocolError, Violation
+from jeton.errors import ProtocolError, invalid
 from jeton.model import (
     Access,
     Claims,
@@ -18,14 +27,17 @@ from jeton.model import (
     Matched,
     ReadMark,
     Refusal,
-    Refused,
     Revocation,
     RevocationProgress,
     Seconds,
     Suspension,
+    Tracked,
+    family_id,
     instant,
+    listed,
     maybe_instant,
-    unix_ms,
+    maybe_unix_ms,
+    unwrap,
 )
 from jeton.tokens import Token
 
@@ -54,14 +66,14 @@ class Revocations(Asker):
 
     async def revoke_family(
         self,
-        family: bytes,
+        family: bytes | str,
         *,
         reason: str = "",
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Revocation | Refusal:
         """Revokes one family. Refused callers see the reason."""
-        request = m.RevokeFamilyRequest(family_id=family, reason=reason)
+        request = m.RevokeFamilyRequest(family_id=family_id(family), reason=reason)
         return _revocation(await self._ask(m.REVOKE_FAMILY, request, timeout, request_id))
 
     async def revoke_access_token(
@@ -77,10 +89,11 @@ class Revocations(Asker):
         request = m.RevokeAccessTokenRequest(
             jti=jti,
             client=client,
-            expires_at_unix_ms=None if expires_at is None else unix_ms(expires_at),
+            expires_at_unix_ms=maybe_unix_ms(expires_at),
         )
         return _revocation(await self._ask(m.REVOKE_ACCESS_TOKEN, request, timeout, request_id))
 
+    @with_criteria
     async def revoke_where(
         self,
         *,
@@ -94,7 +107,7 @@ class Revocations(Asker):
         attributes: Mapping[str, str] | None = None,
         created_before: datetime | float | None = None,
         whole_tenant: bool = False,
-        except_families: Iterable[bytes] = (),
+        except_families: Iterable[bytes | str] = (),
         except_sessions: Iterable[str] = (),
         reason: str = "",
         dry_run: bool = False,
@@ -106,47 +119,28 @@ class Revocations(Asker):
         `grant` stands alone: it ends all that belongs to it, and what is made later from such
         records. With `dry_run` nothing is revoked, and only `matched` is answered.
         """
-        criteria: dict[str, Any] = {
-            "subject": subject,
-            "client": client,
-            "device": device,
-            "session": session,
-            "grant": grant,
-            "region": region,
-            "ip": ip,
-        }
-        named = {name: value for name, value in criteria.items() if value is not None}
-        # Without an empty criterion, as from a variable that was never set, all users would match.
-        wrong = [name for name, value in named.items() if not (value and isinstance(value, str))]
-        if wrong:
-            words = "must be text, and not empty: leave it out to revoke without it"
-            raise InvalidRequest(Violation(name, words) for name in wrong)
         request = m.RevokeWhereRequest(
-            **named,
-            attributes=dict(attributes or {}),
-            created_before_unix_ms=None if created_before is None else unix_ms(created_before),
+            subject=subject or "",
+            client=client or "",
+            device=device or "",
+            session=session or "",
+            grant=grant or "",
+            region=region or "",
+            ip=ip or "",
+            attributes=pairs(attributes),
+            created_before_unix_ms=maybe_unix_ms(created_before),
             whole_tenant=whole_tenant,
-            except_family_ids=list(except_families),
-            except_sessions=list(except_sessions),
+            except_family_ids=[family_id(it) for it in listed(except_families, "except_families")],
+            except_sessions=listed(except_sessions, "except_sessions"),
             reason=reason,
             dry_run=dry_run,
         )
         answer = await self._ask(m.REVOKE_WHERE, request, timeout, request_id)
         if answer.refusal is not None:
             return Refusal.of(answer.refusal)
-        matched = answer.matched
         return Cutoff(
             position=answer.position,
-            matched=None
-            if matched is None
-            else Matched(
-                matched.families,
-                matched.sessions,
-                matched.exact,
-                matched.records,
-                matched.redis_keys,
-                matched.others_exact,
-            ),
+            matched=None if answer.matched is None else _matched(answer.matched),
             predicate=answer.predicate,
             kept_families=tuple(answer.kept_family_ids),
             kept_sessions=tuple(answer.kept_sessions),
@@ -195,16 +189,15 @@ class Revocations(Asker):
         """Revokes what was made from an earlier authentication of a subject."""
         request = m.RequireReauthenticationRequest(subject=subject, reason=reason)
         answer = await self._ask(m.REQUIRE_REAUTHENTICATION, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Done(answer.position)
+        return unless_refused(answer, lambda: Done(answer.position))
 
+    @with_criteria
     async def suspend(
         self,
         *,
         subject: str | None = None,
         client: str | None = None,
-        family: bytes | None = None,
+        family: bytes | str | None = None,
         whole_tenant: bool = False,
         reason: str = "",
         timeout: Seconds | None = None,
@@ -214,16 +207,15 @@ class Revocations(Asker):
         what = _suspendable(subject, client, family, whole_tenant)
         request = m.SuspendRequest(what=what, reason=reason)
         answer = await self._ask(m.SUSPEND, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Suspension(answer.position, answer.already)
+        return unless_refused(answer, lambda: Suspension(answer.position, answer.already))
 
+    @with_criteria
     async def resume(
         self,
         *,
         subject: str | None = None,
         client: str | None = None,
-        family: bytes | None = None,
+        family: bytes | str | None = None,
         whole_tenant: bool = False,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
@@ -231,9 +223,7 @@ class Revocations(Asker):
         """Ends a suspension. What was not revoked otherwise is active again."""
         request = m.ResumeRequest(what=_suspendable(subject, client, family, whole_tenant))
         answer = await self._ask(m.RESUME, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        return Suspension(answer.position, answer.already)
+        return unless_refused(answer, lambda: Suspension(answer.position, answer.already))
 
     async def check_access(
         self,
@@ -244,10 +234,12 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
     ) -> list[Access] | Refusal:
         """Whether access tokens may still be used: an answer for each of 1 to 256, in order."""
-        answer = await self._check([it.message() for it in tokens], at_least, max_age, timeout)
+        claims = [message_of(it, Claims) for it in listed(tokens, "tokens")]
+        request = m.CheckAccessRequest(tokens=claims, consistency=consistency(at_least, max_age))
+        answer = await self._ask(m.CHECK_ACCESS, request, timeout)
         if answer.refusal is not None:
             return Refusal.of(answer.refusal)
-        if len(answer.answers) != len(tokens):
+        if len(answer.answers) != len(claims):
             raise ProtocolError("there are not as many answers as access tokens")
         return [_access(it) for it in answer.answers]
 
@@ -255,31 +247,59 @@ class Revocations(Asker):
         """Where the order of everything is now: for `authenticated_at`.
 
         Read it when you check the user's credentials, and keep it until the family or
-        session is made: what is revoked meanwhile then holds for it, too. Raises
-        `Refused` if there is no such tenant.
+        session is made: what is revoked meanwhile then holds for it, too. Raises an
+        `Error` if there is no such tenant.
         """
-        answer = await self._check([m.AccessClaims()], None, None, timeout)
-        if answer.refusal is not None:
-            raise Refused(Refusal.of(answer.refusal))
-        return given(answer.read, "position").position
+        request = m.CheckAccessRequest(tokens=[m.AccessClaims()])
+        answer = await self._ask(m.CHECK_ACCESS, request, timeout)
+        return unwrap(unless_refused(answer, lambda: given(answer.read, "position").position))
 
-    async def _check(
+    async def track_access_token(
         self,
-        tokens: list[m.AccessClaims],
-        at_least: int | None,
-        max_age: Seconds | None,
-        timeout: Seconds | None,
-    ) -> m.CheckAccessResponse:
-        request = m.CheckAccessRequest(tokens=tokens, consistency=consistency(at_least, max_age))
-        return await self._ask(m.CHECK_ACCESS, request, timeout)
+        claims: Claims,
+        *,
+        expires_at: datetime | float | None = None,
+        timeout: Seconds | None = None,
+        request_id: bytes | None = None,
+    ) -> Tracked | Refusal:
+        """Gives an access token that you are about to issue its place in a status list."""
+        request = m.TrackAccessTokenRequest(
+            claims=message_of(claims, Claims), expires_at_unix_ms=maybe_unix_ms(expires_at)
+        )
+        answer = await self._ask(m.TRACK_ACCESS_TOKEN, request, timeout, request_id)
+        if answer.refusal is not None:
+            return Refusal.of(answer.refusal)
+        place = given(answer.place, "place")
+        return Tracked(answer.position, place.uri, place.idx)
+
+    async def send_signal(
+        self,
+        subject: str,
+        event: str,
+        details: Mapping[str, Any],
+        *,
+        timeout: Seconds | None = None,
+        request_id: bytes | None = None,
+    ) -> Done | Refusal:
+        """Sends an event of OpenID CAEP, such as `credential-change`, to the tenant's receivers."""
+        try:
+            text = json.dumps(dict(details))
+        except (TypeError, ValueError):
+            raise invalid("details", "must be a dict that JSON can represent") from None
+        request = m.SendSignalRequest(subject=subject, event=event, details=text)
+        answer = await self._ask(m.SEND_SIGNAL, request, timeout, request_id)
+        return unless_refused(answer, lambda: Done(answer.position))
 
 
 def _revocation(
     answer: m.RevokeTokenResponse | m.RevokeFamilyResponse | m.RevokeAccessTokenResponse,
 ) -> Revocation | Refusal:
-    if answer.refusal is not None:
-        return Refusal.of(answer.refusal)
-    return Revocation(answer.position, given(answer.result, "result"))
+    result = answer.result
+    return unless_refused(answer, lambda: Revocation(answer.position, given(result, "result")))
+
+
+def _matched(it: m.MatchCount) -> Matched:
+    return Matched(it.families, it.sessions, it.exact, it.records, it.redis_keys, it.others_exact)
 
 
 def _access(it: m.Access) -> Access:
@@ -291,12 +311,12 @@ def _access(it: m.Access) -> Access:
 
 
 def _suspendable(
-    subject: str | None, client: str | None, family: bytes | None, whole_tenant: bool
+    subject: str | None, client: str | None, family: bytes | str | None, whole_tenant: bool
 ) -> m.Suspendable:
     named = [subject, client, family, whole_tenant or None]
     if sum(it is not None for it in named) != 1:
-        words = "has to be one of subject, client, family and whole_tenant"
-        raise InvalidRequest([Violation("what", words)])
+        raise invalid("what", "has to be one of subject, client, family and whole_tenant")
+    family = None if family is None else family_id(family)
     return m.Suspendable(
         subject=subject, client=client, family_id=family, whole_tenant=whole_tenant or None
     )

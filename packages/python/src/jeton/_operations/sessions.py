@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from jeton._operations.asker import Asker, Listing, Page, consistency, given
+from jeton._operations.asker import Asker, Listing, consistency, given, message_of, pairs
 from jeton._wire import messages as m
 from jeton.model import (
     CreatedSession,
@@ -46,12 +46,12 @@ class Sessions(Asker):
             session=session,
             subject=subject,
             device=device,
-            attributes=dict(attributes or {}),
+            attributes=pairs(attributes),
             payload=payload,
             lifetime_ms=maybe_ms(lifetime),
             idle_ms=maybe_ms(idle),
             authenticated_at_position=authenticated_at,
-            proof=None if proof is None else proof.message(),
+            proof=message_of(proof, Proof),
         )
         answer = await self._ask(m.CREATE_SESSION, request, timeout, request_id)
         if answer.refusal is not None:
@@ -80,10 +80,10 @@ class Sessions(Asker):
         request = m.TouchSessionRequest(
             session=session,
             version=version,
-            attributes=None if attributes is None else m.Attributes(values=dict(attributes)),
+            attributes=None if attributes is None else m.Attributes(values=pairs(attributes)),
             payload=payload,
             client=client,
-            proof=None if proof is None else proof.message(),
+            proof=message_of(proof, Proof),
         )
         answer = await self._ask(m.TOUCH_SESSION, request, timeout, request_id)
         if answer.refusal is not None:
@@ -135,22 +135,17 @@ class Sessions(Asker):
         timeout: Seconds | None = None,
     ) -> Listing[Session]:
         """A subject's sessions. `timeout` is for each page."""
+        request = m.ListSessionsRequest(
+            subject=subject,
+            include_ended=include_ended,
+            page_size=page_size,
+            consistency=consistency(at_least, max_age),
+        )
 
-        async def fetch(page_token: str) -> Page[Session] | Refusal:
-            request = m.ListSessionsRequest(
-                subject=subject,
-                include_ended=include_ended,
-                page_size=page_size,
-                page_token=page_token,
-                consistency=consistency(at_least, max_age),
-            )
-            answer = await self._ask(m.LIST_SESSIONS, request, timeout)
-            if answer.refusal is not None:
-                return Refusal.of(answer.refusal)
-            page, read = given(answer.page, "page"), ReadMark.of(answer.read)
-            return [Session.of(it, read) for it in page.sessions], page.next_page_token
+        def sessions(page: m.SessionPage, read: ReadMark) -> list[Session]:
+            return [Session.of(it, read) for it in page.sessions]
 
-        return Listing(fetch)
+        return self._list(m.LIST_SESSIONS, request, timeout, sessions)
 
     def list_session_clients(
         self,
@@ -166,18 +161,10 @@ class Sessions(Asker):
 
         With the page token of an `EndedSession` it lists those that are not in that.
         """
-
-        async def fetch(following: str) -> Page[str] | Refusal:
-            request = m.ListSessionClientsRequest(
-                session=session,
-                page_size=page_size,
-                page_token=following or page_token,
-                consistency=consistency(at_least, max_age),
-            )
-            answer = await self._ask(m.LIST_SESSION_CLIENTS, request, timeout)
-            if answer.refusal is not None:
-                return Refusal.of(answer.refusal)
-            page = given(answer.page, "page")
-            return page.clients, page.next_page_token
-
-        return Listing(fetch)
+        request = m.ListSessionClientsRequest(
+            session=session,
+            page_size=page_size,
+            page_token=page_token,
+            consistency=consistency(at_least, max_age),
+        )
+        return self._list(m.LIST_SESSION_CLIENTS, request, timeout, lambda page, _: page.clients)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import sys
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext, suppress
@@ -17,7 +16,7 @@ from jeton._transport.failure import NotSent
 from jeton._transport.http2 import Broken
 from jeton._transport.identity import Shown
 from jeton._transport.link import Link, Waiter
-from jeton._transport.runtime import PATIENCE, Caller, Job, Mutex, Runtime, Signal
+from jeton._transport.runtime import PATIENCE, Cancel, Mutex, Runtime, Signal
 from jeton._transport.settings import Address, Settings
 
 T = TypeVar("T")
@@ -191,26 +190,6 @@ class _Lasting(asyncio.Task[T]):
         return super().cancel(msg)
 
 
-class _Job(Job):
-    def __init__(self, task: asyncio.Task[None]) -> None:
-        self._task = task
-
-    def cancel(self) -> None:
-        self._task.cancel()
-
-
-class _Caller(Caller):
-    def __init__(self, task: asyncio.Task[Any]) -> None:
-        self._task = task
-
-    def interrupt(self) -> None:
-        self._task.cancel()
-
-    def forgive(self) -> bool:
-        # Python counts cancellations from 3.11 on.
-        return sys.version_info < (3, 11) or self._task.uncancel() == 0
-
-
 def _close_late(reaching: Future[socket.socket]) -> None:
     """Closes a connection that comes after its caller has given up."""
     if not reaching.cancelled() and reaching.exception() is None:
@@ -284,29 +263,19 @@ class AsyncRuntime(Runtime):
             raise
         return link
 
-    async def sleep(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
-
     def signal(self) -> Signal:
         return _Signal()
 
     def mutex(self) -> Mutex:
         return _Mutex()
 
-    def caller(self) -> Caller | None:
-        task = asyncio.current_task()
-        return None if task is None else _Caller(task)
-
     def start(
         self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, lasting: bool = False
-    ) -> Job:
+    ) -> Cancel:
         loop = asyncio.get_running_loop()
-        task = (
-            _Lasting(work(), loop=loop, name=name)
-            if lasting
-            else loop.create_task(work(), name=name)
-        )
+        create = partial(_Lasting, loop=loop) if lasting else loop.create_task
+        task = create(work(), name=name)
         # The event loop itself holds tasks weakly.
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        return _Job(task)
+        return task.cancel

@@ -30,7 +30,7 @@ from jeton._transport.failure import NotSent
 from jeton._transport.http2 import Broken
 from jeton._transport.identity import Shown
 from jeton._transport.link import Link, Waiter
-from jeton._transport.runtime import PATIENCE, Caller, Job, Mutex, Runtime, Signal
+from jeton._transport.runtime import PATIENCE, Cancel, Mutex, Runtime, Signal
 from jeton._transport.settings import Address, Settings
 
 T = TypeVar("T")
@@ -325,11 +325,6 @@ class _Mutex(Mutex):
         self._lock.release()
 
 
-class _Job(Job):
-    def cancel(self) -> None:
-        """Threads can't be ended: their work looks whether it is still wanted."""
-
-
 class BlockingRuntime(Runtime):
     """Threads."""
 
@@ -386,27 +381,21 @@ class BlockingRuntime(Runtime):
             raise
         return link
 
-    async def sleep(self, seconds: float) -> None:
-        sleep(seconds)
-
     def signal(self) -> Signal:
         return _Signal()
 
     def mutex(self) -> Mutex:
         return _Mutex()
 
-    def caller(self) -> Caller | None:
-        return None
-
     def start(
         self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, lasting: bool = False
-    ) -> Job:
+    ) -> Cancel:
         thread = threading.Thread(target=lambda: run(work()), name=name, daemon=True)
         thread.start()
         if lasting:
             _lasting.add(thread)
             _outlast_worker()
-        return _Job()
+        return lambda: None
 
 
 _lasting: weakref.WeakSet[threading.Thread] = weakref.WeakSet()

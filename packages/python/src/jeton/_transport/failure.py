@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
+from jeton import errors
 from jeton._transport.hpack import Headers
 from jeton._wire import messages as m
 from jeton._wire.codec import WireError
@@ -85,6 +86,27 @@ class Failure:
         with suppress(WireError, binascii.Error):
             failure._add_details(found.get(b"grpc-status-details-bin", b""))
         return failure
+
+    @property
+    def is_denial(self) -> bool:
+        """Whether the node doesn't let this client in."""
+        return self.code in (PERMISSION_DENIED, UNAUTHENTICATED)
+
+    def error(self) -> errors.Error:
+        """As the caller gets it."""
+        error: errors.Error
+        if self.violations:
+            error = errors.InvalidRequest(errors.Violation(*it) for it in self.violations)
+        elif self.code == RESOURCE_EXHAUSTED:
+            error = errors.Overloaded(self.message)
+            error.retry_after = self.retry_after
+        elif self.is_denial:
+            error = errors.Denied(self.message)
+        else:
+            name = NAMES[self.code] if 0 <= self.code < len(NAMES) else "UNKNOWN"
+            error = errors.Error(f"{self.message} ({name})")
+        error.reason = self.reason
+        return error
 
     def _add_details(self, encoded: bytes) -> None:
         if not encoded:

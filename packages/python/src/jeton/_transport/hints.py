@@ -1,4 +1,4 @@
-"""The leader that nodes report, and which of these addresses a client may call.
+"""The members and the leader that nodes report, and which of them a client may call.
 
 A failure names the leader, and an attacker might forge one. So a hint alone opens no connection:
 its address must be configured, or be a member's in the status of a connected node.
@@ -30,15 +30,20 @@ class Hints:
     """See the module."""
 
     def __init__(self, settings: Settings) -> None:
-        self._configured = frozenset(settings.addresses)
+        self._configured = settings.addresses
         self._learns = settings.members
-        self._members: frozenset[Address] = frozenset()
+        self._members: list[Address] = []
         self._asked = float("-inf")
         self._unreachable: dict[Address, float] = {}
 
     def knows(self, address: Address) -> bool:
         """Whether it was given to the client, or is a member's by the newest status."""
-        return address in self._configured or (self._learns and address in self._members)
+        return address in self._configured or address in self._members
+
+    @property
+    def addresses(self) -> list[Address]:
+        """The configured nodes, and then the other members."""
+        return list(dict.fromkeys([*self._configured, *self._members]))
 
     def judge(self, address: Address, now: float) -> Verdict:
         """Whether to call that address. Returns `ASK` only now and then: it costs a status."""
@@ -53,7 +58,7 @@ class Hints:
 
     def name_members(self, addresses: Iterable[Address]) -> None:
         """Keeps where the members are, in place of what was known of them."""
-        self._members = frozenset(list(addresses)[:ENDPOINTS_MAX])
+        self._members = list(addresses)[:ENDPOINTS_MAX] if self._learns else []
 
     def unreachable(self, address: Address, now: float) -> None:
         """That address doesn't answer."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from jeton._wire.codec import varint
+
 Headers = list[tuple[bytes, bytes]]
 
 TABLE_BYTES = 4096
@@ -100,21 +102,9 @@ def encode(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     for name, value in headers:
         out += b"\x00"
         for part in (name, value):
-            _put_length(out, len(part))
+            out += varint(len(part)) if len(part) < 127 else b"\x7f" + varint(len(part) - 127)
             out += part
     return bytes(out)
-
-
-def _put_length(out: bytearray, length: int) -> None:
-    if length < 127:
-        out.append(length)
-        return
-    out.append(127)
-    length -= 127
-    while length > 127:
-        out.append(length & 127 | 128)
-        length >>= 7
-    out.append(length)
 
 
 def _codes() -> dict[tuple[int, int], int]:

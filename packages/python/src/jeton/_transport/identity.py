@@ -98,8 +98,10 @@ class Encryption:
         if isinstance(tls, ssl.SSLContext):
             tls.set_alpn_protocols(["h2"])
             self._made = b"", tls
-        else:
+        elif isinstance(tls, Tls):
             self._made = tls._digest(), tls.context()
+        else:
+            raise ValueError("must be True, a jeton.Tls or an ssl.SSLContext")
 
     def context(self) -> ssl.SSLContext:
         """As the files are now. Raises `ValueError`."""
@@ -117,7 +119,7 @@ class ApiKey:
 
     def __init__(self, text: str | None, file: File | None) -> None:
         """Raises `ValueError` if there is none that a header can hold."""
-        self._text = None if text is None else _as_pasted(text)
+        self._text = _as_pasted(text) if isinstance(text, str) else None
         self._file = file
         self.header()
 

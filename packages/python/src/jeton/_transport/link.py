@@ -14,8 +14,6 @@ from typing import Protocol
 from jeton._transport.failure import (
     CANCELLED,
     INTERNAL,
-    PERMISSION_DENIED,
-    UNAUTHENTICATED,
     UNAVAILABLE,
     UNKNOWN,
     CallError,
@@ -90,7 +88,7 @@ class Link(ABC):
         self.flush()
         await self.wait(waiter, deadline)
         refused = self.pipeline.refused
-        if refused is not None and refused.code in (PERMISSION_DENIED, UNAUTHENTICATED):
+        if refused is not None and refused.is_denial:
             raise Failed(refused)
         if not self.is_open and self.waits is None:
             raise NotSent(self.broken or self.pipeline.refused_why())

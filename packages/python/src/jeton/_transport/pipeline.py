@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from time import monotonic
 
 from jeton._transport import trace
@@ -75,20 +76,18 @@ class Request:
         return b"%b\x12%c%b%b" % (self.head, len(aged), aged, rest)
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Slot:
     """An operation that waits for its answer."""
 
-    __slots__ = ("answer", "deadline", "request", "sent", "tag", "wake")
-
-    def __init__(self, request: Request, deadline: float, wake: Callable[[], None]) -> None:
-        self.request = request
-        self.deadline = deadline
-        self.wake = wake
-        """Called once, when the answer is there."""
-        self.tag = 0
-        self.sent = 0
-        """Its bytes, once it has left."""
-        self.answer: bytes | CallError | None = None
+    request: Request
+    deadline: float
+    wake: Callable[[], None]
+    """Called once, when the answer is there."""
+    tag: int = 0
+    sent: int = 0
+    """Its bytes, once it has left."""
+    answer: bytes | CallError | None = None
 
 
 class Pipeline:

@@ -25,10 +25,11 @@ from dataclasses import dataclass
 from jeton import errors
 from jeton._transport import failure as f
 from jeton._transport.failure import CallError, Failure
-from jeton._transport.settings import Settings
 
 HOPS_MAX = 3
 """How often one operation goes where a failure pointed."""
+_PAUSE_FIRST = 0.01
+_PAUSE_MAX = 0.2
 _LAST_TRY = 0.05
 """What an attempt needs at least, if the cluster has answered one before it."""
 _PASSING = (f.UNAVAILABLE, f.DEADLINE_EXCEEDED, f.CANCELLED)
@@ -51,10 +52,9 @@ class Again:
 class Retry:
     """The attempts at one operation so far."""
 
-    def __init__(self, settings: Settings, named: bool, deadline: float, pace: float) -> None:
-        self._settings = settings
+    def __init__(self, named: bool, deadline: float, pace: float) -> None:
         self._named = named
-        self._deadline = deadline
+        self.deadline = deadline
         self._pace = pace
         self._attempts = 0
         self._timeouts = 0
@@ -76,7 +76,7 @@ class Retry:
         node must not get the time in which another one would answer.
         """
         self._attempts += 1
-        self._end = min(now + self._pace * (1 << min(self._timeouts, 16)), self._deadline)
+        self._end = min(now + self._pace * (1 << min(self._timeouts, 16)), self.deadline)
         return self._end
 
     def followed(self) -> None:
@@ -110,27 +110,29 @@ class Retry:
         if not failure.not_executed and (is_passing or is_load or failure.code == f.INTERNAL):
             self._may_have_happened()
         if not (is_passing or is_load or (is_limit and self._unknown)):
-            raise self._error(failure)
+            error = failure.error()
+            # What an earlier attempt did is not known: a plain "nothing happened" would lie.
+            error.outcome_known = not self._unknown
+            raise error
         self._said = failure.message
         hint = failure.metadata.get("leader") if is_passing and self._hops < HOPS_MAX else None
         try:
             again = self._again(failure.retry_after or 0.0, is_passing, failure.message, now)
         except errors.Error:
             # There is no time for the pause, but the way to a leader has none.
-            if not hint or self._hops or now >= self._deadline:
+            if not hint or self._hops or now >= self.deadline:
                 raise
-            again = Again(max(0.0, self._deadline - now), elsewhere=True)
+            again = Again(max(0.0, self.deadline - now), elsewhere=True)
         again.leader = hint
         again.leader_pause = again.pause if self._hops else 0.0
         return again
 
     def _again(self, at_least: float, elsewhere: bool, why: str, now: float) -> Again:
-        settings = self._settings
-        bound = settings.backoff_first * (1 << min(max(self._attempts - 1, 0), 16))
-        pause = at_least + random.uniform(0, min(bound, settings.backoff_max))
+        bound = _PAUSE_FIRST * (1 << min(max(self._attempts - 1, 0), 16))
+        pause = at_least + random.uniform(0, min(bound, _PAUSE_MAX))
         # The cluster's answer is worth more than a last attempt without time.
         spare = _LAST_TRY if self._said and not self._unknown else 0.0
-        if now + pause + spare < self._deadline:
+        if now + pause + spare < self.deadline:
             self._before = why
             return Again(pause, elsewhere)
         # A last attempt that was too short for an answer hides none that came before.
@@ -156,20 +158,3 @@ class Retry:
     def _may_have_happened(self) -> None:
         self._reached = True
         self._unknown = self._unknown or self._named
-
-    def _error(self, failure: Failure) -> errors.Error:
-        error: errors.Error
-        if failure.violations:
-            error = errors.InvalidRequest(errors.Violation(*it) for it in failure.violations)
-        elif failure.code == f.RESOURCE_EXHAUSTED:
-            error = errors.Overloaded(failure.message)
-            error.retry_after = failure.retry_after
-        elif failure.code in (f.PERMISSION_DENIED, f.UNAUTHENTICATED):
-            error = errors.Denied(failure.message)
-        else:
-            name = f.NAMES[failure.code] if 0 <= failure.code < len(f.NAMES) else "UNKNOWN"
-            error = errors.Error(f"{failure.message} ({name})")
-        error.reason = failure.reason
-        # What an earlier attempt did is not known: a plain "nothing happened" would lie.
-        error.outcome_known = not self._unknown
-        return error

@@ -1,8 +1,9 @@
 """Which node to call, and when to leave it.
 
 One node is *current*, and gets all calls, so that one stream carries them. When it breaks or
-reports that it can't serve, the next endpoint that answers becomes current; connections that still
-work are kept for coming back. An operation whose failure names the leader goes there alone.
+reports that it can't serve, the next endpoint or member that answers becomes current; connections
+that still work are kept for coming back. An operation whose failure names the leader goes there
+alone.
 
 Calls to the leader are fastest. So once a second, after an answered call, the client asks the node
 for the leader, which becomes current; with `prefer_leader=False` clients that are spread over all
@@ -11,7 +12,10 @@ nodes stay so.
 
 from __future__ import annotations
 
+import logging
 import random
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from time import monotonic
 
@@ -22,7 +26,7 @@ from jeton._transport.link import Link
 from jeton._transport.pipeline import Request
 from jeton._transport.retry import Retry
 from jeton._transport.runtime import Runtime
-from jeton._transport.settings import ENDPOINTS_MAX, Address, Settings
+from jeton._transport.settings import Address, Settings
 from jeton._wire import messages as m
 from jeton.errors import DeadlineExceeded
 
@@ -31,6 +35,10 @@ _SEEK_EVERY = 1.0
 """How often a node is asked for the leader."""
 _SEEK_WITHIN = 0.25
 """How long a call that was answered may wait for that."""
+_MEET_EVERY = 60.0
+"""How often a new connection is used to learn the members."""
+_REPORT_EVERY = 5.0
+"""How often the log says that one node was left."""
 
 
 def _is_stranger(error: CallError) -> bool:
@@ -43,24 +51,21 @@ class Router:
     def __init__(self, runtime: Runtime, settings: Settings) -> None:
         self.runtime = runtime
         self.settings = settings
-        self._hints = Hints(settings)
+        self.hints = Hints(settings)
         self._current: Link | None = None
-        self._links: dict[Address, Link | None] = dict.fromkeys(settings.addresses)
+        self._links: dict[Address, Link] = {}
         self._next = random.randrange(len(settings.addresses))
         self._connecting = runtime.mutex()
         self._shelter = Shelter(runtime)
         self._seek_at = 0.0 if settings.prefer_leader is not False else float("inf")
+        self._meet_at = 0.0 if settings.members else float("inf")
+        self._reported: dict[Address, float] = {}
         self.is_closed = False
-
-    @property
-    def links(self) -> list[Link]:
-        """The connections that there are."""
-        return [link for link in list(self._links.values()) if link is not None]
 
     def close(self) -> None:
         """Ends all connections."""
         self.is_closed = True
-        for link in self.links:
+        for link in list(self._links.values()):
             link.close()
 
     async def call(self, request: Request, deadline: float, pace: float | None = None) -> bytes:
@@ -69,44 +74,70 @@ class Router:
         The first attempt may take `pace` seconds. Raises `errors.Error`.
         """
         link, tried = self._current, None
+        pace = pace or self.settings.attempt_timeout
         # Most calls need no more than this.
         if link is not None and link.is_open:
-            end = request.first + (pace or self.settings.attempt_timeout)
             try:
-                answer = await link.call(request, min(end, deadline))
+                answer = await link.call(request, min(request.first + pace, deadline))
             except CallError as error:
-                tried = link, error
+                tried = request.first, link, error
             else:
                 if monotonic() >= self._seek_at:
                     await self._seek_leader(link)
                 return answer
-        return await self._repeat(request, deadline, pace, tried)
+        retry = Retry(request.name is not None, deadline, pace)
+        return await self._repeat(lambda link, end: link.call(request, end), retry, tried)
+
+    async def ask(self, path: str, message: bytes, deadline: float) -> bytes:
+        """A call that has no place in the pipeline, and changes nothing."""
+        retry = Retry(False, deadline, deadline - monotonic())
+        return await self._repeat(lambda link, end: link.ask(path, message, end), retry)
+
+    async def connect(self, deadline: float) -> None:
+        """Connects to any endpoint that answers."""
+
+        async def serves(link: Link, _: float) -> bytes:
+            if link.waits is not None:
+                raise Failed(link.waits)
+            return b""
+
+        await self._repeat(serves, Retry(False, deadline, self.settings.connect_timeout))
+
+    async def meet(self, link: Link, end: float) -> None:
+        """Learns the other members from a new connection, in case its node fails."""
+        if monotonic() >= self._meet_at:
+            await self._learn_members(link, end)
+
+    def report(self, address: Address, why: object) -> None:
+        """Logs that a node was left, unless that was just logged."""
+        now = monotonic()
+        if not self.is_closed and now >= self._reported.get(address, now):
+            self._reported[address] = now + _REPORT_EVERY
+            logging.getLogger("jeton").warning("leaving the node %s: %r", address, str(why))
 
     async def _repeat(
         self,
-        request: Request,
-        deadline: float,
-        pace: float | None,
-        tried: tuple[Link, CallError] | None,
+        attempt: Callable[[Link, float], Awaitable[bytes]],
+        retry: Retry,
+        tried: tuple[float, Link, CallError] | None = None,
     ) -> bytes:
-        pace = pace or self.settings.attempt_timeout
-        retry = Retry(self.settings, request.name is not None, deadline, pace)
+        """Attempts until one succeeds. `tried`: when and where a first one began, and its error."""
         leader: Address | None = None
         link: Link | None
         while True:
-            end = retry.begin(request.first if tried else monotonic())
+            end = retry.begin(tried[0] if tried else monotonic())
             if tried is not None:
-                (link, error), tried = tried, None
+                (_, link, error), tried = tried, None
             else:
                 link = None
                 try:
                     link = await self._link_to(leader, end)
-                    return await link.call(request, end)
+                    return await attempt(link, end)
                 except CallError as raised:
                     error = raised
             if link is not None and isinstance(error, TimedOut):
                 # Also if this call has no time for another one: the next call has.
-                self._leave(link)
+                self._leave(link, error)
             if link is not None and _is_stranger(error) and link.is_outdated:
                 # Its key or certificate has ended, and there is a newer one.
                 link.close()
@@ -114,51 +145,16 @@ class Router:
             again = retry.judge(error, monotonic())
             if self.is_closed:
                 raise retry.over("the client was closed")
-            leader = None
+            leader, pause = None, again.pause
             if again.leader is not None and link is not None:
-                leader = await self._follow(again.leader, link, deadline)
+                leader = await self._follow(again.leader, link, retry.deadline)
             if leader is not None:
                 retry.followed()
                 pause = again.leader_pause
-            else:
-                pause = again.pause
             if link is not None and (leader is not None or again.elsewhere):
-                self._leave(link)
+                self._leave(link, error)
             if pause:
                 await self.runtime.sleep(pause)
-
-    async def ask(self, path: str, message: bytes, deadline: float) -> bytes:
-        """A call that has no place in the pipeline, and changes nothing."""
-        retry = Retry(self.settings, False, deadline, deadline - monotonic())
-        while True:
-            retry.begin(monotonic())
-            link = None
-            try:
-                link = await self._link(deadline)
-                return await link.ask(path, message, deadline)
-            except CallError as error:
-                if link is not None and isinstance(error, TimedOut):
-                    self._leave(link)
-                again = retry.judge(error, monotonic())
-            if self.is_closed:
-                raise retry.over("the client was closed")
-            if link is not None and again.elsewhere:
-                self._leave(link)
-            await self.runtime.sleep(again.pause)
-
-    async def connect(self, deadline: float) -> None:
-        """Connects to any endpoint that answers."""
-        retry = Retry(self.settings, False, deadline, self.settings.connect_timeout)
-        while True:
-            end = retry.begin(monotonic())
-            try:
-                link = await self._link(end)
-                if link.waits is None:
-                    return
-                raise Failed(link.waits)
-            except CallError as error:
-                again = retry.judge(error, monotonic())
-            await self.runtime.sleep(again.pause)
 
     async def _link_to(self, leader: Address | None, end: float) -> Link:
         """The node at `leader`; if it doesn't answer, the one to use otherwise."""
@@ -168,12 +164,12 @@ class Router:
             await self._enter(half)
             try:
                 # An earlier caller may have found that no node answers there.
-                if self._hints.judge(leader, monotonic()) is Verdict.FOLLOW:
+                if self.hints.judge(leader, monotonic()) is Verdict.FOLLOW:
                     return await self._open(leader, half)
             except CallError:
                 # Too little time proves nothing about the leader.
                 if monotonic() < half:
-                    self._hints.unreachable(leader, monotonic())
+                    self.hints.unreachable(leader, monotonic())
             finally:
                 self._connecting.release()
         return await self._link(end)
@@ -184,7 +180,7 @@ class Router:
             raise NotSent("no endpoint answered in time")
 
     async def _link(self, end: float) -> Link:
-        """The current node, or else the next endpoint that answers."""
+        """The current node, or else the next endpoint or member that answers."""
         link = self._current
         if link is not None and link.is_open:
             return link
@@ -194,24 +190,29 @@ class Router:
             link = self._current
             if link is not None and link.is_open:
                 return link
+            if link is not None:
+                self._leave(link, link.broken or "the node ended the stream")
             self._forget_gone()
             whys: list[str] = []
             waiting = None
-            for _ in range(len(self._links)):
+            addresses = self.hints.addresses
+            for _ in addresses:
                 if self.is_closed:
                     raise NotSent("the client was closed")
                 if whys and monotonic() >= end:
                     break
-                addresses = list(self._links)
-                address = addresses[self._next % len(addresses)]
+                self._next %= len(addresses)
+                address = addresses[self._next]
                 self._next += 1
                 try:
                     link = await self._open(address, end)
                 except NotSent as error:
                     whys.append(f"{address}: {error}")
+                    self.report(address, error)
                     continue
                 if link.waits is None:
                     self._current = link
+                    await self.meet(link, (monotonic() + end) / 2)
                     return link
                 waiting = link
             if waiting is not None:
@@ -221,12 +222,10 @@ class Router:
             self._connecting.release()
 
     async def _open(self, address: Address, end: float) -> Link:
-        """The connection to a node, made if need be. What was learned is kept once it answers."""
+        """The connection to a node, made if need be."""
         known = self._links.get(address)
         if known is not None and known.is_open:
             return known
-        if address not in self._links and len(self._links) >= ENDPOINTS_MAX:
-            raise NotSent(f"{ENDPOINTS_MAX} endpoints are known already")
         if known is not None:
             known.close()
         link = self._keep(address, await self._connect(address, end))
@@ -266,17 +265,16 @@ class Router:
             link.close()
         return link
 
-    def _leave(self, link: Link) -> None:
+    def _leave(self, link: Link, why: object) -> None:
         """Changes to another node, if this is still the current one."""
         if self._current is link:
             self._current = None
+            self.report(link.address, why)
 
     def _forget_gone(self) -> None:
         """Drops what was learned and is no member's address any more."""
-        for address in [it for it in self._links if not self._hints.knows(it)]:
-            link = self._links.pop(address)
-            if link is not None:
-                link.close()
+        for address in [it for it in list(self._links) if not self.hints.knows(it)]:
+            self._links.pop(address).close()
 
     async def _follow(self, hint: str, link: Link, deadline: float) -> Address | None:
         """Which node to call when a failure names this leader."""
@@ -287,10 +285,10 @@ class Router:
         # A node that names itself may be about to step down: asking it again needs a pause.
         if leader == link.address:
             return None
-        verdict = self._hints.judge(leader, monotonic())
+        verdict = self.hints.judge(leader, monotonic())
         if verdict is Verdict.ASK:
             await self._learn_members(link, deadline)
-            verdict = self._hints.judge(leader, monotonic())
+            verdict = self.hints.judge(leader, monotonic())
         return leader if verdict is Verdict.FOLLOW else None
 
     async def _seek_leader(self, link: Link) -> None:
@@ -318,9 +316,8 @@ class Router:
             return None
         addresses = {}
         for member in status.members:
-            try:
+            with suppress(ValueError):
                 addresses[member.node_id] = Address.parse(member.client_address)
-            except ValueError:
-                continue
-        self._hints.name_members(addresses.values())
+        self.hints.name_members(addresses.values())
+        self._meet_at = max(self._meet_at, monotonic() + _MEET_EVERY)
         return addresses.get(status.leader_id)

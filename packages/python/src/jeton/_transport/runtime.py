@@ -18,6 +18,8 @@ from jeton._transport.settings import Address, Settings
 PATIENCE = 60.0
 """How long the end of an event loop, a client or a process waits for work that has to be finished.
 """
+Cancel = Callable[[], object]
+"""Ends work where it waits. Threads can't be ended: their work looks whether it is still wanted."""
 
 
 class Signal(ABC):
@@ -48,26 +50,6 @@ class Mutex(ABC):
         """Gives it back."""
 
 
-class Job(ABC):
-    """Work that runs beside its caller."""
-
-    @abstractmethod
-    def cancel(self) -> None:
-        """Ends it where it waits. Work that doesn't wait has to look by itself."""
-
-
-class Caller(ABC):
-    """A caller whose work can be interrupted."""
-
-    @abstractmethod
-    def interrupt(self) -> None:
-        """Interrupts them where they wait."""
-
-    @abstractmethod
-    def forgive(self) -> bool:
-        """The caller has handled it, and can continue. False: another interruption came, too."""
-
-
 class Runtime(ABC):
     """See the module."""
 
@@ -95,9 +77,9 @@ class Runtime(ABC):
         Raises `NotSent`, and `Failed` if the node doesn't let this client in.
         """
 
-    @abstractmethod
     async def sleep(self, seconds: float) -> None:
         """Lets time pass."""
+        await self.signal().wait(seconds)
 
     @abstractmethod
     def signal(self) -> Signal:
@@ -108,13 +90,9 @@ class Runtime(ABC):
         """A new lock."""
 
     @abstractmethod
-    def caller(self) -> Caller | None:
-        """The current caller; `None`: it can't be interrupted."""
-
-    @abstractmethod
     def start(
         self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, lasting: bool = False
-    ) -> Job:
+    ) -> Cancel:
         """Starts work that runs beside its caller.
 
         The end of the event loop or the interpreter waits for `lasting` work, for at most

@@ -5,13 +5,16 @@ from __future__ import annotations
 import ssl
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any
 
 from jeton._transport.failure import NotSent
 from jeton._transport.identity import ApiKey, Encryption, File, Shown, Tls, is_near
 from jeton.errors import InvalidRequest, Violation
+from jeton.model import Seconds, listed
 
 ENDPOINTS_MAX = 64
-"""Most endpoints that a client keeps, those that it learned about included."""
+"""Most endpoints that a client is given, and most members that it learns."""
 PORT = 7401
 
 
@@ -56,14 +59,12 @@ class Settings:
     """See `jeton.Client`, which takes the same."""
 
     addresses: list[Address]
-    encryption: Encryption | None = field(default=None, repr=False)
-    api_key: ApiKey | None = None
-    timeout: float = 5.0
-    connect_timeout: float = 1.0
-    attempt_timeout: float = 3.0
-    keep_alive: float = 1.0
-    backoff_first: float = 0.01
-    backoff_max: float = 0.2
+    encryption: Encryption | None = field(repr=False)
+    api_key: ApiKey | None
+    timeout: float
+    connect_timeout: float
+    attempt_timeout: float
+    keep_alive: float
     members: bool = True
     prefer_leader: bool | None = None
 
@@ -91,28 +92,24 @@ class Settings:
     def of(
         cls,
         endpoints: str | Iterable[str],
-        tls: bool | Tls | ssl.SSLContext,
+        tls: bool | Tls | ssl.SSLContext | None,
         api_key: str | None,
         api_key_file: File | None,
-        timeout: float,
-        connect_timeout: float,
-        attempt_timeout: float,
-        keep_alive: float,
-        only_endpoints: bool,
-        prefer_leader: bool | None,
+        **durations: Seconds,
     ) -> Settings:
         """All that is given, checked.
 
         Raises `InvalidRequest` that names everything that is wrong.
         """
         wrong: list[Violation] = []
-        texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+        named = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        texts = [it.strip() if isinstance(it, str) else "" for it in listed(named, "endpoints")]
         if not 0 < len(texts) <= ENDPOINTS_MAX:
             wrong.append(Violation("endpoints", f"has {len(texts)}: give 1 to {ENDPOINTS_MAX}"))
         addresses = []
-        encrypted = tls is not False or any(it.strip().startswith("https://") for it in texts)
+        encrypted = tls not in (False, None) or any(it.startswith("https://") for it in texts)
         for place, text in enumerate(texts):
-            scheme, separator, bare = text.strip().partition("://")
+            scheme, separator, bare = text.partition("://")
             if not separator:
                 scheme, bare = "https" if encrypted else "http", scheme
             try:
@@ -137,28 +134,14 @@ class Settings:
         encryption = None
         if encrypted:
             try:
-                encryption = Encryption(Tls() if isinstance(tls, bool) else tls)
+                encryption = Encryption(Tls() if tls is None or isinstance(tls, bool) else tls)
             except ValueError as error:
                 wrong.append(Violation("tls", str(error)))
-        durations = {
-            "timeout": timeout,
-            "connect_timeout": connect_timeout,
-            "attempt_timeout": attempt_timeout,
-            "keep_alive": keep_alive,
-        }
-        for name, seconds in durations.items():
-            if not 0.001 <= seconds <= 600:
-                wrong.append(Violation(name, f"is {seconds} s: give 0.001 to 600"))
+        seconds: dict[str, Any] = {}
+        for name, given in durations.items():
+            seconds[name] = it = given.total_seconds() if isinstance(given, timedelta) else given
+            if not isinstance(it, int | float) or not 0.001 <= it <= 600:
+                wrong.append(Violation(name, f"is {it!r} s: give 0.001 to 600"))
         if wrong:
             raise InvalidRequest(wrong)
-        return cls(
-            addresses,
-            encryption,
-            key,
-            timeout,
-            connect_timeout,
-            attempt_timeout,
-            keep_alive,
-            members=not only_endpoints,
-            prefer_leader=prefer_leader,
-        )
+        return cls(addresses, encryption, key, **seconds)

@@ -10,7 +10,7 @@ import enum
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from jeton.errors import InvalidRequest, Violation, encoded
+from jeton.errors import encoded, invalid, mistyped
 
 Q = TypeVar("Q", bound="Message")
 R = TypeVar("R", bound="Message")
@@ -83,33 +83,40 @@ _SMALL = [bytes([number]) for number in range(128)]
 _WORD = (1 << 64) - 1
 
 
-def put_number(out: bytearray, tag: bytes, value: int) -> None:
-    """Adds a number; negative ones as two's complement."""
-    out += tag
-    out += varint(value if value >= 0 else value & _WORD)
-
-
-def put_bytes(out: bytearray, tag: bytes, value: bytes) -> None:
-    """Adds bytes, or a message's."""
-    out += tag
-    out += varint(len(value))
+def put_number(out: bytearray, tag: bytes, value: int, field: str) -> None:
+    """Adds a number that has no sign."""
     try:
+        if not 0 <= value <= _WORD:
+            raise invalid(field, "is negative or too large: pass a whole number from 0")
+        out += tag + varint(value)
+    except TypeError:
+        raise mistyped(field, value, "an int") from None
+
+
+def put_signed(out: bytearray, tag: bytes, value: int, field: str) -> None:
+    """Adds a number as two's complement."""
+    put_number(out, tag, value & _WORD, field)
+
+
+def put_bytes(out: bytearray, tag: bytes, value: bytes, field: str = "value") -> None:
+    """Adds bytes, or a message's."""
+    try:
+        out += tag + varint(len(value))
         out += value
     except TypeError:
-        problem = f"has the type {type(value).__name__}: pass bytes"
-        raise InvalidRequest([Violation("value", problem)]) from None
+        raise mistyped(field, value, "bytes") from None
 
 
-def put_text(out: bytearray, tag: bytes, value: str) -> None:
+def put_text(out: bytearray, tag: bytes, value: str, field: str) -> None:
     """Adds a text."""
-    put_bytes(out, tag, encoded(value))
+    put_bytes(out, tag, encoded(value, field))
 
 
-def put_entry(out: bytearray, tag: bytes, name: str, value: str) -> None:
+def put_entry(out: bytearray, tag: bytes, name: str, value: str, field: str) -> None:
     """Adds an entry of a map."""
     entry = bytearray()
-    put_text(entry, b"\x0a", name)
-    put_text(entry, b"\x12", value)
+    put_text(entry, b"\x0a", name, field)
+    put_text(entry, b"\x12", value, field)
     put_bytes(out, tag, bytes(entry))
 
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from jeton._wire.codec import (
     Message, Operation, WireEnum, fields, packed, put_bytes, put_entry, put_number,
-    put_packed, put_pair, put_text, text,
+    put_packed, put_pair, put_signed, put_text, text,
 )
 
 
@@ -194,10 +194,10 @@ class Any(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.type_url:
-            put_text(out, b"\x0a", self.type_url)
+        if self.type_url not in ("", None):
+            put_text(out, b"\x0a", self.type_url, 'type_url')
         if self.value:
-            put_bytes(out, b"\x12", self.value)
+            put_bytes(out, b"\x12", self.value, 'value')
         return bytes(out)
 
     @classmethod
@@ -228,9 +228,9 @@ class Duration(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.seconds:
-            put_number(out, b"\x08", self.seconds)
+            put_signed(out, b"\x08", self.seconds, 'seconds')
         if self.nanos:
-            put_number(out, b"\x10", self.nanos)
+            put_signed(out, b"\x10", self.nanos, 'nanos')
         return bytes(out)
 
     @classmethod
@@ -261,9 +261,9 @@ class RequestName(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.id:
-            put_bytes(out, b"\x0a", self.id)
+            put_bytes(out, b"\x0a", self.id, 'id')
         if self.age_ms:
-            put_number(out, b"\x10", self.age_ms)
+            put_number(out, b"\x10", self.age_ms, 'age_ms')
         return bytes(out)
 
     @classmethod
@@ -304,19 +304,19 @@ class PresentedToken(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.kid:
-            put_number(out, b"\x08", self.kid)
+            put_number(out, b"\x08", self.kid, 'kid')
         if self.family_id:
-            put_bytes(out, b"\x12", self.family_id)
+            put_bytes(out, b"\x12", self.family_id, 'family_id')
         if self.generation:
-            put_number(out, b"\x18", self.generation)
+            put_number(out, b"\x18", self.generation, 'generation')
         if self.secret_digest:
-            put_bytes(out, b"\x22", self.secret_digest)
+            put_bytes(out, b"\x22", self.secret_digest, 'secret_digest')
         if self.mac:
-            put_bytes(out, b"\x2a", self.mac)
+            put_bytes(out, b"\x2a", self.mac, 'mac')
         if self.opaque_digest:
-            put_bytes(out, b"\x32", self.opaque_digest)
-        if self.text:
-            put_text(out, b"\x3a", self.text)
+            put_bytes(out, b"\x32", self.opaque_digest, 'opaque_digest')
+        if self.text not in ("", None):
+            put_text(out, b"\x3a", self.text, 'text')
         return bytes(out)
 
     @classmethod
@@ -356,10 +356,10 @@ class Binding(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.jkt:
-            put_text(out, b"\x0a", self.jkt)
-        if self.x5t_s256:
-            put_text(out, b"\x12", self.x5t_s256)
+        if self.jkt not in ("", None):
+            put_text(out, b"\x0a", self.jkt, 'jkt')
+        if self.x5t_s256 not in ("", None):
+            put_text(out, b"\x12", self.x5t_s256, 'x5t_s256')
         return bytes(out)
 
     @classmethod
@@ -389,10 +389,10 @@ class Origin(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.device:
-            put_text(out, b"\x0a", self.device)
-        if self.ip:
-            put_text(out, b"\x12", self.ip)
+        if self.device not in ("", None):
+            put_text(out, b"\x0a", self.device, 'device')
+        if self.ip not in ("", None):
+            put_text(out, b"\x12", self.ip, 'ip')
         return bytes(out)
 
     @classmethod
@@ -425,11 +425,11 @@ class Consistency(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.linearizable is not None:
-            put_number(out, b"\x08", self.linearizable)
+            put_number(out, b"\x08", self.linearizable, 'linearizable')
         if self.at_least_position is not None:
-            put_number(out, b"\x10", self.at_least_position)
+            put_number(out, b"\x10", self.at_least_position, 'at_least_position')
         if self.bounded_max_age_ms is not None:
-            put_number(out, b"\x18", self.bounded_max_age_ms)
+            put_number(out, b"\x18", self.bounded_max_age_ms, 'bounded_max_age_ms')
         return bytes(out)
 
     @classmethod
@@ -462,9 +462,9 @@ class Successor(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.secret_digest:
-            put_bytes(out, b"\x0a", self.secret_digest)
+            put_bytes(out, b"\x0a", self.secret_digest, 'secret_digest')
         if self.seal:
-            put_bytes(out, b"\x12", self.seal)
+            put_bytes(out, b"\x12", self.seal, 'seal')
         return bytes(out)
 
     @classmethod
@@ -515,9 +515,9 @@ class Refusal(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.code:
-            put_number(out, b"\x08", self.code)
-        if self.message:
-            put_text(out, b"\x12", self.message)
+            put_number(out, b"\x08", self.code, 'code')
+        if self.message not in ("", None):
+            put_text(out, b"\x12", self.message, 'message')
         if self.revoked is not None:
             put_bytes(out, b"\x1a", self.revoked.encode())
         if self.expired is not None:
@@ -525,17 +525,17 @@ class Refusal(Message):
         if self.reused is not None:
             put_bytes(out, b"\x2a", self.reused.encode())
         if self.current_version:
-            put_number(out, b"\x30", self.current_version)
+            put_number(out, b"\x30", self.current_version, 'current_version')
         if self.head_generation:
-            put_number(out, b"\x38", self.head_generation)
-        if self.limit:
-            put_text(out, b"\x42", self.limit)
+            put_number(out, b"\x38", self.head_generation, 'head_generation')
+        if self.limit not in ("", None):
+            put_text(out, b"\x42", self.limit, 'limit')
         if self.limit_max:
-            put_number(out, b"\x48", self.limit_max)
+            put_number(out, b"\x48", self.limit_max, 'limit_max')
         if self.already is not None:
             put_bytes(out, b"\xc2\x02", self.already.encode())
         if self.retry_after_ms:
-            put_number(out, b"\xc8\x02", self.retry_after_ms)
+            put_number(out, b"\xc8\x02", self.retry_after_ms, 'retry_after_ms')
         if self.held is not None:
             put_bytes(out, b"\x92\x03", self.held.encode())
         return bytes(out)
@@ -587,10 +587,10 @@ class Held(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.holder:
-            put_text(out, b"\x0a", self.holder)
+        if self.holder not in ("", None):
+            put_text(out, b"\x0a", self.holder, 'holder')
         if self.remaining_ms:
-            put_number(out, b"\x10", self.remaining_ms)
+            put_number(out, b"\x10", self.remaining_ms, 'remaining_ms')
         return bytes(out)
 
     @classmethod
@@ -621,9 +621,9 @@ class Already(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.at_unix_ms:
-            put_number(out, b"\x08", self.at_unix_ms)
+            put_number(out, b"\x08", self.at_unix_ms, 'at_unix_ms')
         if self.family_id:
-            put_bytes(out, b"\x12", self.family_id)
+            put_bytes(out, b"\x12", self.family_id, 'family_id')
         return bytes(out)
 
     @classmethod
@@ -653,10 +653,10 @@ class Precondition(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.name:
-            put_text(out, b"\x0a", self.name)
+        if self.name not in ("", None):
+            put_text(out, b"\x0a", self.name, 'name')
         if self.digest:
-            put_bytes(out, b"\x12", self.digest)
+            put_bytes(out, b"\x12", self.digest, 'digest')
         return bytes(out)
 
     @classmethod
@@ -694,18 +694,18 @@ class Consumption(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.kind:
-            put_text(out, b"\x0a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x0a", self.kind, 'kind')
         if self.key:
-            put_bytes(out, b"\x12", self.key)
+            put_bytes(out, b"\x12", self.key, 'key')
         for in_preconditions in self.preconditions:
             put_bytes(out, b"\x1a", in_preconditions.encode())
         if self.guesser:
-            put_bytes(out, b"\x22", self.guesser)
+            put_bytes(out, b"\x22", self.guesser, 'guesser')
         if self.revoke_on_replay:
-            put_number(out, b"\x28", self.revoke_on_replay)
+            put_number(out, b"\x28", self.revoke_on_replay, 'revoke_on_replay')
         if self.keep_value:
-            put_number(out, b"\x30", self.keep_value)
+            put_number(out, b"\x30", self.keep_value, 'keep_value')
         return bytes(out)
 
     @classmethod
@@ -743,10 +743,10 @@ class RecordKey(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.kind:
-            put_text(out, b"\x0a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x0a", self.kind, 'kind')
         if self.key:
-            put_bytes(out, b"\x12", self.key)
+            put_bytes(out, b"\x12", self.key, 'key')
         return bytes(out)
 
     @classmethod
@@ -781,13 +781,13 @@ class Revoked(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.cause:
-            put_number(out, b"\x08", self.cause)
+            put_number(out, b"\x08", self.cause, 'cause')
         if self.position:
-            put_number(out, b"\x10", self.position)
+            put_number(out, b"\x10", self.position, 'position')
         if self.at_unix_ms:
-            put_number(out, b"\x18", self.at_unix_ms)
-        if self.reason:
-            put_text(out, b"\x22", self.reason)
+            put_number(out, b"\x18", self.at_unix_ms, 'at_unix_ms')
+        if self.reason not in ("", None):
+            put_text(out, b"\x22", self.reason, 'reason')
         return bytes(out)
 
     @classmethod
@@ -822,9 +822,9 @@ class Expired(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.absolute_unix_ms:
-            put_number(out, b"\x08", self.absolute_unix_ms)
+            put_number(out, b"\x08", self.absolute_unix_ms, 'absolute_unix_ms')
         if self.idle_unix_ms:
-            put_number(out, b"\x10", self.idle_unix_ms)
+            put_number(out, b"\x10", self.idle_unix_ms, 'idle_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -863,17 +863,17 @@ class Reused(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.class_:
-            put_number(out, b"\x08", self.class_)
+            put_number(out, b"\x08", self.class_, 'class_')
         if self.age_ms is not None:
-            put_number(out, b"\x10", self.age_ms)
+            put_number(out, b"\x10", self.age_ms, 'age_ms')
         if self.generation_gap:
-            put_number(out, b"\x18", self.generation_gap)
+            put_number(out, b"\x18", self.generation_gap, 'generation_gap')
         if self.same_device is not None:
-            put_number(out, b"\x20", self.same_device)
+            put_number(out, b"\x20", self.same_device, 'same_device')
         if self.same_ip is not None:
-            put_number(out, b"\x28", self.same_ip)
+            put_number(out, b"\x28", self.same_ip, 'same_ip')
         if self.revoked:
-            put_number(out, b"\x30", self.revoked)
+            put_number(out, b"\x30", self.revoked, 'revoked')
         return bytes(out)
 
     @classmethod
@@ -955,54 +955,54 @@ class CreateFamilyRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.family_id:
-            put_bytes(out, b"\x1a", self.family_id)
+            put_bytes(out, b"\x1a", self.family_id, 'family_id')
         if self.secret_digest:
-            put_bytes(out, b"\x22", self.secret_digest)
-        if self.subject:
-            put_text(out, b"\x2a", self.subject)
-        if self.client:
-            put_text(out, b"\x32", self.client)
-        if self.device:
-            put_text(out, b"\x3a", self.device)
+            put_bytes(out, b"\x22", self.secret_digest, 'secret_digest')
+        if self.subject not in ("", None):
+            put_text(out, b"\x2a", self.subject, 'subject')
+        if self.client not in ("", None):
+            put_text(out, b"\x32", self.client, 'client')
+        if self.device not in ("", None):
+            put_text(out, b"\x3a", self.device, 'device')
         if self.binding is not None:
             put_bytes(out, b"\x42", self.binding.encode())
-        if self.ip:
-            put_text(out, b"\x4a", self.ip)
+        if self.ip not in ("", None):
+            put_text(out, b"\x4a", self.ip, 'ip')
         for name, text in self.attributes.items():
-            put_entry(out, b"\x52", name, text)
+            put_entry(out, b"\x52", name, text, 'attributes')
         if self.payload:
-            put_bytes(out, b"\x5a", self.payload)
+            put_bytes(out, b"\x5a", self.payload, 'payload')
         if self.lifetime_ms is not None:
-            put_number(out, b"\x60", self.lifetime_ms)
+            put_number(out, b"\x60", self.lifetime_ms, 'lifetime_ms')
         if self.idle_ms is not None:
-            put_number(out, b"\x68", self.idle_ms)
+            put_number(out, b"\x68", self.idle_ms, 'idle_ms')
         if self.grace_ms is not None:
-            put_number(out, b"\x70", self.grace_ms)
+            put_number(out, b"\x70", self.grace_ms, 'grace_ms')
         if self.authenticated_at_position is not None:
-            put_number(out, b"\x78", self.authenticated_at_position)
+            put_number(out, b"\x78", self.authenticated_at_position, 'authenticated_at_position')
         if self.grace_until_used:
-            put_number(out, b"\x80\x01", self.grace_until_used)
-        if self.session:
-            put_text(out, b"\xa2\x01", self.session)
+            put_number(out, b"\x80\x01", self.grace_until_used, 'grace_until_used')
+        if self.session not in ("", None):
+            put_text(out, b"\xa2\x01", self.session, 'session')
         if self.cap is not None:
             put_bytes(out, b"\xf2\x01", self.cap.encode())
         if self.opaque:
-            put_number(out, b"\xf8\x01", self.opaque)
+            put_number(out, b"\xf8\x01", self.opaque, 'opaque')
         if self.code is not None:
             put_bytes(out, b"\xc2\x02", self.code.encode())
-        if self.grant:
-            put_text(out, b"\xca\x02", self.grant)
+        if self.grant not in ("", None):
+            put_text(out, b"\xca\x02", self.grant, 'grant')
         if self.parent_family_id:
-            put_bytes(out, b"\xd2\x02", self.parent_family_id)
+            put_bytes(out, b"\xd2\x02", self.parent_family_id, 'parent_family_id')
         if self.mint:
-            put_number(out, b"\xd8\x02", self.mint)
+            put_number(out, b"\xd8\x02", self.mint, 'mint')
         if self.issued_at_unix_ms is not None:
-            put_number(out, b"\xe0\x02", self.issued_at_unix_ms)
+            put_number(out, b"\xe0\x02", self.issued_at_unix_ms, 'issued_at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -1079,11 +1079,11 @@ class FamilyCap(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.max:
-            put_number(out, b"\x08", self.max)
+            put_number(out, b"\x08", self.max, 'max')
         if self.scope:
-            put_number(out, b"\x10", self.scope)
+            put_number(out, b"\x10", self.scope, 'scope')
         if self.policy:
-            put_number(out, b"\x18", self.policy)
+            put_number(out, b"\x18", self.policy, 'policy')
         return bytes(out)
 
     @classmethod
@@ -1124,17 +1124,17 @@ class CreateFamilyResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.created is not None:
             put_bytes(out, b"\x12", self.created.encode())
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         for in_evicted_family_ids in self.evicted_family_ids:
-            put_bytes(out, b"\xf2\x01", in_evicted_family_ids)
+            put_bytes(out, b"\xf2\x01", in_evicted_family_ids, 'evicted_family_ids')
         if self.over_soft_quota:
-            put_number(out, b"\xf8\x01", self.over_soft_quota)
-        if self.token:
-            put_text(out, b"\x82\x02", self.token)
+            put_number(out, b"\xf8\x01", self.over_soft_quota, 'over_soft_quota')
+        if self.token not in ("", None):
+            put_text(out, b"\x82\x02", self.token, 'token')
         return bytes(out)
 
     @classmethod
@@ -1181,17 +1181,17 @@ class IssuedToken(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.generation:
-            put_number(out, b"\x08", self.generation)
+            put_number(out, b"\x08", self.generation, 'generation')
         if self.kid:
-            put_number(out, b"\x10", self.kid)
+            put_number(out, b"\x10", self.kid, 'kid')
         if self.mac:
-            put_bytes(out, b"\x1a", self.mac)
+            put_bytes(out, b"\x1a", self.mac, 'mac')
         if self.expires_at_unix_ms:
-            put_number(out, b"\x20", self.expires_at_unix_ms)
+            put_number(out, b"\x20", self.expires_at_unix_ms, 'expires_at_unix_ms')
         if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x28", self.idle_expires_at_unix_ms)
+            put_number(out, b"\x28", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
         if self.family_id:
-            put_bytes(out, b"\x32", self.family_id)
+            put_bytes(out, b"\x32", self.family_id, 'family_id')
         return bytes(out)
 
     @classmethod
@@ -1241,22 +1241,22 @@ class RotateRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.token is not None:
             put_bytes(out, b"\x1a", self.token.encode())
         if self.successor is not None:
             put_bytes(out, b"\x22", self.successor.encode())
-        if self.client:
-            put_text(out, b"\x2a", self.client)
+        if self.client not in ("", None):
+            put_text(out, b"\x2a", self.client, 'client')
         if self.binding is not None:
             put_bytes(out, b"\x32", self.binding.encode())
         if self.origin is not None:
             put_bytes(out, b"\x3a", self.origin.encode())
         if self.losers:
-            put_number(out, b"\xf0\x01", self.losers)
+            put_number(out, b"\xf0\x01", self.losers, 'losers')
         return bytes(out)
 
     @classmethod
@@ -1309,7 +1309,7 @@ class RotateResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.rotated is not None:
             put_bytes(out, b"\x12", self.rotated.encode())
         if self.replayed is not None:
@@ -1320,8 +1320,8 @@ class RotateResponse(Message):
             put_bytes(out, b"\x2a", self.refusal.encode())
         if self.adopted is not None:
             put_bytes(out, b"\xf2\x01", self.adopted.encode())
-        if self.token:
-            put_text(out, b"\xfa\x01", self.token)
+        if self.token not in ("", None):
+            put_text(out, b"\xfa\x01", self.token, 'token')
         return bytes(out)
 
     @classmethod
@@ -1364,7 +1364,7 @@ class ReplayedToken(Message):
         if self.token is not None:
             put_bytes(out, b"\x0a", self.token.encode())
         if self.seal:
-            put_bytes(out, b"\x12", self.seal)
+            put_bytes(out, b"\x12", self.seal, 'seal')
         return bytes(out)
 
     @classmethod
@@ -1393,7 +1393,7 @@ class Superseded(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.head_generation:
-            put_number(out, b"\x08", self.head_generation)
+            put_number(out, b"\x08", self.head_generation, 'head_generation')
         return bytes(out)
 
     @classmethod
@@ -1427,12 +1427,12 @@ class ValidateRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.token is not None:
             put_bytes(out, b"\x12", self.token.encode())
-        if self.client:
-            put_text(out, b"\x1a", self.client)
+        if self.client not in ("", None):
+            put_text(out, b"\x1a", self.client, 'client')
         if self.binding is not None:
             put_bytes(out, b"\x22", self.binding.encode())
         if self.consistency is not None:
@@ -1512,9 +1512,9 @@ class ReadMark(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.age_ms is not None:
-            put_number(out, b"\x10", self.age_ms)
+            put_number(out, b"\x10", self.age_ms, 'age_ms')
         return bytes(out)
 
     @classmethod
@@ -1546,8 +1546,8 @@ class TouchRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.token is not None:
@@ -1584,7 +1584,7 @@ class TouchResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.refusal is not None:
             put_bytes(out, b"\x12", self.refusal.encode())
         return bytes(out)
@@ -1615,7 +1615,7 @@ class Attributes(Message):
     def encode(self) -> bytes:
         out = bytearray()
         for name, text in self.values.items():
-            put_entry(out, b"\x0a", name, text)
+            put_entry(out, b"\x0a", name, text, 'values')
         return bytes(out)
 
     @classmethod
@@ -1655,22 +1655,22 @@ class UpdateFamilyRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.family_id:
-            put_bytes(out, b"\x1a", self.family_id)
+            put_bytes(out, b"\x1a", self.family_id, 'family_id')
         if self.version:
-            put_number(out, b"\x20", self.version)
+            put_number(out, b"\x20", self.version, 'version')
         if self.attributes is not None:
             put_bytes(out, b"\x2a", self.attributes.encode())
         if self.payload is not None:
-            put_bytes(out, b"\x32", self.payload)
+            put_bytes(out, b"\x32", self.payload, 'payload')
         if self.grace_ms is not None:
-            put_number(out, b"\x38", self.grace_ms)
+            put_number(out, b"\x38", self.grace_ms, 'grace_ms')
         if self.grace_until_used:
-            put_number(out, b"\x40", self.grace_until_used)
+            put_number(out, b"\x40", self.grace_until_used, 'grace_until_used')
         return bytes(out)
 
     @classmethod
@@ -1715,9 +1715,9 @@ class UpdateFamilyResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.version:
-            put_number(out, b"\x10", self.version)
+            put_number(out, b"\x10", self.version, 'version')
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         return bytes(out)
@@ -1755,10 +1755,10 @@ class GetFamilyRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.family_id:
-            put_bytes(out, b"\x12", self.family_id)
+            put_bytes(out, b"\x12", self.family_id, 'family_id')
         if self.consistency is not None:
             put_bytes(out, b"\x1a", self.consistency.encode())
         if self.token is not None:
@@ -1880,53 +1880,53 @@ class Family(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.family_id:
-            put_bytes(out, b"\x0a", self.family_id)
-        if self.subject:
-            put_text(out, b"\x12", self.subject)
-        if self.client:
-            put_text(out, b"\x1a", self.client)
-        if self.device:
-            put_text(out, b"\x22", self.device)
+            put_bytes(out, b"\x0a", self.family_id, 'family_id')
+        if self.subject not in ("", None):
+            put_text(out, b"\x12", self.subject, 'subject')
+        if self.client not in ("", None):
+            put_text(out, b"\x1a", self.client, 'client')
+        if self.device not in ("", None):
+            put_text(out, b"\x22", self.device, 'device')
         if self.binding is not None:
             put_bytes(out, b"\x2a", self.binding.encode())
-        if self.ip:
-            put_text(out, b"\x32", self.ip)
+        if self.ip not in ("", None):
+            put_text(out, b"\x32", self.ip, 'ip')
         for name, text in self.attributes.items():
-            put_entry(out, b"\x3a", name, text)
+            put_entry(out, b"\x3a", name, text, 'attributes')
         if self.payload:
-            put_bytes(out, b"\x42", self.payload)
+            put_bytes(out, b"\x42", self.payload, 'payload')
         if self.version:
-            put_number(out, b"\x48", self.version)
+            put_number(out, b"\x48", self.version, 'version')
         if self.generation:
-            put_number(out, b"\x50", self.generation)
+            put_number(out, b"\x50", self.generation, 'generation')
         if self.created_position:
-            put_number(out, b"\x58", self.created_position)
+            put_number(out, b"\x58", self.created_position, 'created_position')
         if self.created_at_unix_ms:
-            put_number(out, b"\x60", self.created_at_unix_ms)
+            put_number(out, b"\x60", self.created_at_unix_ms, 'created_at_unix_ms')
         if self.origin_position:
-            put_number(out, b"\x68", self.origin_position)
+            put_number(out, b"\x68", self.origin_position, 'origin_position')
         if self.rotated_at_unix_ms:
-            put_number(out, b"\x70", self.rotated_at_unix_ms)
+            put_number(out, b"\x70", self.rotated_at_unix_ms, 'rotated_at_unix_ms')
         if self.expires_at_unix_ms:
-            put_number(out, b"\x78", self.expires_at_unix_ms)
+            put_number(out, b"\x78", self.expires_at_unix_ms, 'expires_at_unix_ms')
         if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x80\x01", self.idle_expires_at_unix_ms)
+            put_number(out, b"\x80\x01", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
         if self.grace_ms:
-            put_number(out, b"\x88\x01", self.grace_ms)
+            put_number(out, b"\x88\x01", self.grace_ms, 'grace_ms')
         if self.dead is not None:
             put_bytes(out, b"\x92\x01", self.dead.encode())
         if self.grace_until_used:
-            put_number(out, b"\x98\x01", self.grace_until_used)
-        if self.session:
-            put_text(out, b"\xa2\x01", self.session)
+            put_number(out, b"\x98\x01", self.grace_until_used, 'grace_until_used')
+        if self.session not in ("", None):
+            put_text(out, b"\xa2\x01", self.session, 'session')
         if self.authenticated_at_position is not None:
-            put_number(out, b"\xa8\x01", self.authenticated_at_position)
+            put_number(out, b"\xa8\x01", self.authenticated_at_position, 'authenticated_at_position')
         if self.opaque:
-            put_number(out, b"\xf0\x01", self.opaque)
-        if self.grant:
-            put_text(out, b"\xfa\x01", self.grant)
+            put_number(out, b"\xf0\x01", self.opaque, 'opaque')
+        if self.grant not in ("", None):
+            put_text(out, b"\xfa\x01", self.grant, 'grant')
         if self.parent_family_id:
-            put_bytes(out, b"\x82\x02", self.parent_family_id)
+            put_bytes(out, b"\x82\x02", self.parent_family_id, 'parent_family_id')
         return bytes(out)
 
     @classmethod
@@ -2006,14 +2006,14 @@ class ListFamiliesRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.filter is not None:
             put_bytes(out, b"\x12", self.filter.encode())
         if self.page_size:
-            put_number(out, b"\x18", self.page_size)
-        if self.page_token:
-            put_text(out, b"\x22", self.page_token)
+            put_number(out, b"\x18", self.page_size, 'page_size')
+        if self.page_token not in ("", None):
+            put_text(out, b"\x22", self.page_token, 'page_token')
         if self.consistency is not None:
             put_bytes(out, b"\x2a", self.consistency.encode())
         return bytes(out)
@@ -2061,20 +2061,20 @@ class FamilyFilter(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.subject:
-            put_text(out, b"\x0a", self.subject)
-        if self.client:
-            put_text(out, b"\x12", self.client)
-        if self.device:
-            put_text(out, b"\x1a", self.device)
-        if self.session:
-            put_text(out, b"\x22", self.session)
+        if self.subject not in ("", None):
+            put_text(out, b"\x0a", self.subject, 'subject')
+        if self.client not in ("", None):
+            put_text(out, b"\x12", self.client, 'client')
+        if self.device not in ("", None):
+            put_text(out, b"\x1a", self.device, 'device')
+        if self.session not in ("", None):
+            put_text(out, b"\x22", self.session, 'session')
         for name, text in self.attributes.items():
-            put_entry(out, b"\x2a", name, text)
+            put_entry(out, b"\x2a", name, text, 'attributes')
         if self.include_dead:
-            put_number(out, b"\x30", self.include_dead)
-        if self.grant:
-            put_text(out, b"\x3a", self.grant)
+            put_number(out, b"\x30", self.include_dead, 'include_dead')
+        if self.grant not in ("", None):
+            put_text(out, b"\x3a", self.grant, 'grant')
         return bytes(out)
 
     @classmethod
@@ -2155,8 +2155,8 @@ class FamilyPage(Message):
         out = bytearray()
         for in_families in self.families:
             put_bytes(out, b"\x0a", in_families.encode())
-        if self.next_page_token:
-            put_text(out, b"\x12", self.next_page_token)
+        if self.next_page_token not in ("", None):
+            put_text(out, b"\x12", self.next_page_token, 'next_page_token')
         return bytes(out)
 
     @classmethod
@@ -2188,8 +2188,8 @@ class CountFamiliesRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.filter is not None:
             put_bytes(out, b"\x12", self.filter.encode())
         if self.consistency is not None:
@@ -2265,9 +2265,9 @@ class FamilyCount(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.families:
-            put_number(out, b"\x08", self.families)
+            put_number(out, b"\x08", self.families, 'families')
         if self.at_least:
-            put_number(out, b"\x10", self.at_least)
+            put_number(out, b"\x10", self.at_least, 'at_least')
         return bytes(out)
 
     @classmethod
@@ -2303,16 +2303,16 @@ class RevokeAccessTokenRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.jti:
-            put_text(out, b"\x1a", self.jti)
-        if self.client:
-            put_text(out, b"\x22", self.client)
+        if self.jti not in ("", None):
+            put_text(out, b"\x1a", self.jti, 'jti')
+        if self.client not in ("", None):
+            put_text(out, b"\x22", self.client, 'client')
         if self.expires_at_unix_ms is not None:
-            put_number(out, b"\x28", self.expires_at_unix_ms)
+            put_number(out, b"\x28", self.expires_at_unix_ms, 'expires_at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -2351,9 +2351,9 @@ class RevokeAccessTokenResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.result is not None:
-            put_number(out, b"\x10", self.result)
+            put_number(out, b"\x10", self.result, 'result')
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         return bytes(out)
@@ -2389,8 +2389,8 @@ class CheckAccessRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         for in_tokens in self.tokens:
             put_bytes(out, b"\x12", in_tokens.encode())
         if self.consistency is not None:
@@ -2438,22 +2438,22 @@ class AccessClaims(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.jti:
-            put_text(out, b"\x0a", self.jti)
-        if self.subject:
-            put_text(out, b"\x12", self.subject)
-        if self.client:
-            put_text(out, b"\x1a", self.client)
-        if self.device:
-            put_text(out, b"\x22", self.device)
+        if self.jti not in ("", None):
+            put_text(out, b"\x0a", self.jti, 'jti')
+        if self.subject not in ("", None):
+            put_text(out, b"\x12", self.subject, 'subject')
+        if self.client not in ("", None):
+            put_text(out, b"\x1a", self.client, 'client')
+        if self.device not in ("", None):
+            put_text(out, b"\x22", self.device, 'device')
         if self.family_id:
-            put_bytes(out, b"\x2a", self.family_id)
+            put_bytes(out, b"\x2a", self.family_id, 'family_id')
         if self.position is not None:
-            put_number(out, b"\x30", self.position)
+            put_number(out, b"\x30", self.position, 'position')
         if self.issued_at_unix_ms is not None:
-            put_number(out, b"\x38", self.issued_at_unix_ms)
-        if self.session:
-            put_text(out, b"\x42", self.session)
+            put_number(out, b"\x38", self.issued_at_unix_ms, 'issued_at_unix_ms')
+        if self.session not in ("", None):
+            put_text(out, b"\x42", self.session, 'session')
         return bytes(out)
 
     @classmethod
@@ -2535,7 +2535,7 @@ class Access(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.active is not None:
-            put_number(out, b"\x08", self.active)
+            put_number(out, b"\x08", self.active, 'active')
         if self.denied is not None:
             put_bytes(out, b"\x12", self.denied.encode())
         return bytes(out)
@@ -2568,7 +2568,7 @@ class AccessDenied(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.basis:
-            put_number(out, b"\x08", self.basis)
+            put_number(out, b"\x08", self.basis, 'basis')
         if self.revoked is not None:
             put_bytes(out, b"\x12", self.revoked.encode())
         return bytes(out)
@@ -2604,14 +2604,14 @@ class TrackAccessTokenRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.claims is not None:
             put_bytes(out, b"\x1a", self.claims.encode())
         if self.expires_at_unix_ms is not None:
-            put_number(out, b"\x20", self.expires_at_unix_ms)
+            put_number(out, b"\x20", self.expires_at_unix_ms, 'expires_at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -2648,7 +2648,7 @@ class TrackAccessTokenResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.place is not None:
             put_bytes(out, b"\x12", self.place.encode())
         if self.refusal is not None:
@@ -2684,10 +2684,10 @@ class StatusPlace(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.uri:
-            put_text(out, b"\x0a", self.uri)
+        if self.uri not in ("", None):
+            put_text(out, b"\x0a", self.uri, 'uri')
         if self.idx:
-            put_number(out, b"\x10", self.idx)
+            put_number(out, b"\x10", self.idx, 'idx')
         return bytes(out)
 
     @classmethod
@@ -2721,14 +2721,14 @@ class RevokeTokenRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.token is not None:
             put_bytes(out, b"\x1a", self.token.encode())
-        if self.client:
-            put_text(out, b"\x22", self.client)
+        if self.client not in ("", None):
+            put_text(out, b"\x22", self.client, 'client')
         return bytes(out)
 
     @classmethod
@@ -2765,9 +2765,9 @@ class RevokeTokenResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.result is not None:
-            put_number(out, b"\x10", self.result)
+            put_number(out, b"\x10", self.result, 'result')
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         return bytes(out)
@@ -2805,14 +2805,14 @@ class RevokeFamilyRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.family_id:
-            put_bytes(out, b"\x1a", self.family_id)
-        if self.reason:
-            put_text(out, b"\x22", self.reason)
+            put_bytes(out, b"\x1a", self.family_id, 'family_id')
+        if self.reason not in ("", None):
+            put_text(out, b"\x22", self.reason, 'reason')
         return bytes(out)
 
     @classmethod
@@ -2849,9 +2849,9 @@ class RevokeFamilyResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.result is not None:
-            put_number(out, b"\x10", self.result)
+            put_number(out, b"\x10", self.result, 'result')
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         return bytes(out)
@@ -2913,38 +2913,38 @@ class RevokeWhereRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.subject:
-            put_text(out, b"\x1a", self.subject)
-        if self.client:
-            put_text(out, b"\x22", self.client)
-        if self.device:
-            put_text(out, b"\x2a", self.device)
+        if self.subject not in ("", None):
+            put_text(out, b"\x1a", self.subject, 'subject')
+        if self.client not in ("", None):
+            put_text(out, b"\x22", self.client, 'client')
+        if self.device not in ("", None):
+            put_text(out, b"\x2a", self.device, 'device')
         if self.whole_tenant:
-            put_number(out, b"\x30", self.whole_tenant)
-        if self.reason:
-            put_text(out, b"\x3a", self.reason)
-        if self.session:
-            put_text(out, b"\xa2\x01", self.session)
-        if self.region:
-            put_text(out, b"\xb2\x04", self.region)
-        if self.ip:
-            put_text(out, b"\xba\x04", self.ip)
+            put_number(out, b"\x30", self.whole_tenant, 'whole_tenant')
+        if self.reason not in ("", None):
+            put_text(out, b"\x3a", self.reason, 'reason')
+        if self.session not in ("", None):
+            put_text(out, b"\xa2\x01", self.session, 'session')
+        if self.region not in ("", None):
+            put_text(out, b"\xb2\x04", self.region, 'region')
+        if self.ip not in ("", None):
+            put_text(out, b"\xba\x04", self.ip, 'ip')
         for name, text in self.attributes.items():
-            put_entry(out, b"\xc2\x04", name, text)
+            put_entry(out, b"\xc2\x04", name, text, 'attributes')
         if self.created_before_unix_ms is not None:
-            put_number(out, b"\xc8\x04", self.created_before_unix_ms)
+            put_number(out, b"\xc8\x04", self.created_before_unix_ms, 'created_before_unix_ms')
         for in_except_family_ids in self.except_family_ids:
-            put_bytes(out, b"\xd2\x04", in_except_family_ids)
+            put_bytes(out, b"\xd2\x04", in_except_family_ids, 'except_family_ids')
         for in_except_sessions in self.except_sessions:
-            put_text(out, b"\xda\x04", in_except_sessions)
+            put_text(out, b"\xda\x04", in_except_sessions, 'except_sessions')
         if self.dry_run:
-            put_number(out, b"\xe0\x04", self.dry_run)
-        if self.grant:
-            put_text(out, b"\xea\x04", self.grant)
+            put_number(out, b"\xe0\x04", self.dry_run, 'dry_run')
+        if self.grant not in ("", None):
+            put_text(out, b"\xea\x04", self.grant, 'grant')
         return bytes(out)
 
     @classmethod
@@ -3011,17 +3011,17 @@ class MatchCount(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.families:
-            put_number(out, b"\x08", self.families)
+            put_number(out, b"\x08", self.families, 'families')
         if self.sessions:
-            put_number(out, b"\x10", self.sessions)
+            put_number(out, b"\x10", self.sessions, 'sessions')
         if self.exact:
-            put_number(out, b"\x18", self.exact)
+            put_number(out, b"\x18", self.exact, 'exact')
         if self.records:
-            put_number(out, b"\x20", self.records)
+            put_number(out, b"\x20", self.records, 'records')
         if self.redis_keys:
-            put_number(out, b"\x28", self.redis_keys)
+            put_number(out, b"\x28", self.redis_keys, 'redis_keys')
         if self.others_exact:
-            put_number(out, b"\x30", self.others_exact)
+            put_number(out, b"\x30", self.others_exact, 'others_exact')
         return bytes(out)
 
     @classmethod
@@ -3068,17 +3068,17 @@ class RevokeWhereResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.refusal is not None:
             put_bytes(out, b"\x12", self.refusal.encode())
         if self.matched is not None:
             put_bytes(out, b"\xb2\x04", self.matched.encode())
         if self.predicate:
-            put_number(out, b"\xb8\x04", self.predicate)
+            put_number(out, b"\xb8\x04", self.predicate, 'predicate')
         for in_kept_family_ids in self.kept_family_ids:
-            put_bytes(out, b"\xc2\x04", in_kept_family_ids)
+            put_bytes(out, b"\xc2\x04", in_kept_family_ids, 'kept_family_ids')
         for in_kept_sessions in self.kept_sessions:
-            put_text(out, b"\xca\x04", in_kept_sessions)
+            put_text(out, b"\xca\x04", in_kept_sessions, 'kept_sessions')
         return bytes(out)
 
     @classmethod
@@ -3118,10 +3118,10 @@ class GetRevocationRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.revocation:
-            put_number(out, b"\x10", self.revocation)
+            put_number(out, b"\x10", self.revocation, 'revocation')
         if self.consistency is not None:
             put_bytes(out, b"\x1a", self.consistency.encode())
         return bytes(out)
@@ -3205,17 +3205,17 @@ class Revocation(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.revocation:
-            put_number(out, b"\x08", self.revocation)
+            put_number(out, b"\x08", self.revocation, 'revocation')
         if self.at_unix_ms:
-            put_number(out, b"\x10", self.at_unix_ms)
-        if self.reason:
-            put_text(out, b"\x1a", self.reason)
+            put_number(out, b"\x10", self.at_unix_ms, 'at_unix_ms')
+        if self.reason not in ("", None):
+            put_text(out, b"\x1a", self.reason, 'reason')
         if self.criteria is not None:
             put_bytes(out, b"\x22", self.criteria.encode())
         for in_kept_family_ids in self.kept_family_ids:
-            put_bytes(out, b"\x2a", in_kept_family_ids)
+            put_bytes(out, b"\x2a", in_kept_family_ids, 'kept_family_ids')
         for in_kept_sessions in self.kept_sessions:
-            put_text(out, b"\x32", in_kept_sessions)
+            put_text(out, b"\x32", in_kept_sessions, 'kept_sessions')
         if self.sweep is not None:
             put_bytes(out, b"\x3a", self.sweep.encode())
         return bytes(out)
@@ -3264,15 +3264,15 @@ class RevocationSweep(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.rows_looked_at:
-            put_number(out, b"\x08", self.rows_looked_at)
+            put_number(out, b"\x08", self.rows_looked_at, 'rows_looked_at')
         if self.rows_estimate:
-            put_number(out, b"\x10", self.rows_estimate)
+            put_number(out, b"\x10", self.rows_estimate, 'rows_estimate')
         if self.families_marked:
-            put_number(out, b"\x18", self.families_marked)
+            put_number(out, b"\x18", self.families_marked, 'families_marked')
         if self.sessions_marked:
-            put_number(out, b"\x20", self.sessions_marked)
+            put_number(out, b"\x20", self.sessions_marked, 'sessions_marked')
         if self.done_at_unix_ms is not None:
-            put_number(out, b"\x28", self.done_at_unix_ms)
+            put_number(out, b"\x28", self.done_at_unix_ms, 'done_at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -3309,9 +3309,9 @@ class WaitForAllRequest(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.wait_ms:
-            put_number(out, b"\x10", self.wait_ms)
+            put_number(out, b"\x10", self.wait_ms, 'wait_ms')
         return bytes(out)
 
     @classmethod
@@ -3344,7 +3344,7 @@ class WaitForAllResponse(Message):
         for in_pending in self.pending:
             put_bytes(out, b"\x0a", in_pending.encode())
         if self.bounded_reads_safe_after_ms:
-            put_number(out, b"\x10", self.bounded_reads_safe_after_ms)
+            put_number(out, b"\x10", self.bounded_reads_safe_after_ms, 'bounded_reads_safe_after_ms')
         return bytes(out)
 
     @classmethod
@@ -3375,9 +3375,9 @@ class PendingNode(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.node:
-            put_number(out, b"\x08", self.node)
-        if self.client_addr:
-            put_text(out, b"\x12", self.client_addr)
+            put_number(out, b"\x08", self.node, 'node')
+        if self.client_addr not in ("", None):
+            put_text(out, b"\x12", self.client_addr, 'client_addr')
         return bytes(out)
 
     @classmethod
@@ -3412,13 +3412,13 @@ class Suspendable(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.subject is not None:
-            put_text(out, b"\x0a", self.subject)
+            put_text(out, b"\x0a", self.subject, 'subject')
         if self.client is not None:
-            put_text(out, b"\x12", self.client)
+            put_text(out, b"\x12", self.client, 'client')
         if self.family_id is not None:
-            put_bytes(out, b"\x1a", self.family_id)
+            put_bytes(out, b"\x1a", self.family_id, 'family_id')
         if self.whole_tenant is not None:
-            put_number(out, b"\x20", self.whole_tenant)
+            put_number(out, b"\x20", self.whole_tenant, 'whole_tenant')
         return bytes(out)
 
     @classmethod
@@ -3456,14 +3456,14 @@ class SuspendRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.what is not None:
             put_bytes(out, b"\x1a", self.what.encode())
-        if self.reason:
-            put_text(out, b"\x22", self.reason)
+        if self.reason not in ("", None):
+            put_text(out, b"\x22", self.reason, 'reason')
         return bytes(out)
 
     @classmethod
@@ -3500,9 +3500,9 @@ class SuspendResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.already:
-            put_number(out, b"\x10", self.already)
+            put_number(out, b"\x10", self.already, 'already')
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         return bytes(out)
@@ -3538,8 +3538,8 @@ class ResumeRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.what is not None:
@@ -3578,9 +3578,9 @@ class ResumeResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.already:
-            put_number(out, b"\x10", self.already)
+            put_number(out, b"\x10", self.already, 'already')
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         return bytes(out)
@@ -3618,14 +3618,14 @@ class RequireReauthenticationRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.subject:
-            put_text(out, b"\x1a", self.subject)
-        if self.reason:
-            put_text(out, b"\x22", self.reason)
+        if self.subject not in ("", None):
+            put_text(out, b"\x1a", self.subject, 'subject')
+        if self.reason not in ("", None):
+            put_text(out, b"\x22", self.reason, 'reason')
         return bytes(out)
 
     @classmethod
@@ -3660,7 +3660,7 @@ class RequireReauthenticationResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.refusal is not None:
             put_bytes(out, b"\x12", self.refusal.encode())
         return bytes(out)
@@ -3698,16 +3698,16 @@ class SendSignalRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.subject:
-            put_text(out, b"\x1a", self.subject)
-        if self.event:
-            put_text(out, b"\x22", self.event)
-        if self.details:
-            put_text(out, b"\x2a", self.details)
+        if self.subject not in ("", None):
+            put_text(out, b"\x1a", self.subject, 'subject')
+        if self.event not in ("", None):
+            put_text(out, b"\x22", self.event, 'event')
+        if self.details not in ("", None):
+            put_text(out, b"\x2a", self.details, 'details')
         return bytes(out)
 
     @classmethod
@@ -3744,7 +3744,7 @@ class SendSignalResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.refusal is not None:
             put_bytes(out, b"\x12", self.refusal.encode())
         return bytes(out)
@@ -3794,26 +3794,26 @@ class CreateSessionRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.session:
-            put_text(out, b"\x1a", self.session)
-        if self.subject:
-            put_text(out, b"\x22", self.subject)
-        if self.device:
-            put_text(out, b"\x2a", self.device)
+        if self.session not in ("", None):
+            put_text(out, b"\x1a", self.session, 'session')
+        if self.subject not in ("", None):
+            put_text(out, b"\x22", self.subject, 'subject')
+        if self.device not in ("", None):
+            put_text(out, b"\x2a", self.device, 'device')
         for name, text in self.attributes.items():
-            put_entry(out, b"\x32", name, text)
+            put_entry(out, b"\x32", name, text, 'attributes')
         if self.payload:
-            put_bytes(out, b"\x3a", self.payload)
+            put_bytes(out, b"\x3a", self.payload, 'payload')
         if self.lifetime_ms is not None:
-            put_number(out, b"\x40", self.lifetime_ms)
+            put_number(out, b"\x40", self.lifetime_ms, 'lifetime_ms')
         if self.idle_ms is not None:
-            put_number(out, b"\x48", self.idle_ms)
+            put_number(out, b"\x48", self.idle_ms, 'idle_ms')
         if self.authenticated_at_position is not None:
-            put_number(out, b"\x50", self.authenticated_at_position)
+            put_number(out, b"\x50", self.authenticated_at_position, 'authenticated_at_position')
         if self.proof is not None:
             put_bytes(out, b"\x5a", self.proof.encode())
         return bytes(out)
@@ -3866,11 +3866,11 @@ class Proof(Message):
     def encode(self) -> bytes:
         out = bytearray()
         for in_methods in self.methods:
-            put_text(out, b"\x0a", in_methods)
-        if self.context:
-            put_text(out, b"\x12", self.context)
+            put_text(out, b"\x0a", in_methods, 'methods')
+        if self.context not in ("", None):
+            put_text(out, b"\x12", self.context, 'context')
         if self.at_unix_ms is not None:
-            put_number(out, b"\x18", self.at_unix_ms)
+            put_number(out, b"\x18", self.at_unix_ms, 'at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -3905,7 +3905,7 @@ class CreateSessionResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.created is not None:
             put_bytes(out, b"\x12", self.created.encode())
         if self.refusal is not None:
@@ -3942,9 +3942,9 @@ class CreatedSession(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.expires_at_unix_ms:
-            put_number(out, b"\x08", self.expires_at_unix_ms)
+            put_number(out, b"\x08", self.expires_at_unix_ms, 'expires_at_unix_ms')
         if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x10", self.idle_expires_at_unix_ms)
+            put_number(out, b"\x10", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -3986,20 +3986,20 @@ class TouchSessionRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.session:
-            put_text(out, b"\x1a", self.session)
+        if self.session not in ("", None):
+            put_text(out, b"\x1a", self.session, 'session')
         if self.version is not None:
-            put_number(out, b"\x20", self.version)
+            put_number(out, b"\x20", self.version, 'version')
         if self.attributes is not None:
             put_bytes(out, b"\x2a", self.attributes.encode())
         if self.payload is not None:
-            put_bytes(out, b"\x32", self.payload)
-        if self.client:
-            put_text(out, b"\x3a", self.client)
+            put_bytes(out, b"\x32", self.payload, 'payload')
+        if self.client not in ("", None):
+            put_text(out, b"\x3a", self.client, 'client')
         if self.proof is not None:
             put_bytes(out, b"\x42", self.proof.encode())
         return bytes(out)
@@ -4046,7 +4046,7 @@ class TouchSessionResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.touched is not None:
             put_bytes(out, b"\x12", self.touched.encode())
         if self.refusal is not None:
@@ -4083,9 +4083,9 @@ class TouchedSession(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.version:
-            put_number(out, b"\x08", self.version)
+            put_number(out, b"\x08", self.version, 'version')
         if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x10", self.idle_expires_at_unix_ms)
+            put_number(out, b"\x10", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -4119,14 +4119,14 @@ class EndSessionRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.session:
-            put_text(out, b"\x1a", self.session)
-        if self.reason:
-            put_text(out, b"\x22", self.reason)
+        if self.session not in ("", None):
+            put_text(out, b"\x1a", self.session, 'session')
+        if self.reason not in ("", None):
+            put_text(out, b"\x22", self.reason, 'reason')
         return bytes(out)
 
     @classmethod
@@ -4163,7 +4163,7 @@ class EndSessionResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.ended is not None:
             put_bytes(out, b"\x12", self.ended.encode())
         if self.refusal is not None:
@@ -4202,11 +4202,11 @@ class EndedSession(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.result:
-            put_number(out, b"\x08", self.result)
+            put_number(out, b"\x08", self.result, 'result')
         for in_clients in self.clients:
-            put_text(out, b"\x12", in_clients)
-        if self.next_page_token:
-            put_text(out, b"\x1a", self.next_page_token)
+            put_text(out, b"\x12", in_clients, 'clients')
+        if self.next_page_token not in ("", None):
+            put_text(out, b"\x1a", self.next_page_token, 'next_page_token')
         return bytes(out)
 
     @classmethod
@@ -4240,10 +4240,10 @@ class GetSessionRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
-        if self.session:
-            put_text(out, b"\x12", self.session)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
+        if self.session not in ("", None):
+            put_text(out, b"\x12", self.session, 'session')
         if self.consistency is not None:
             put_bytes(out, b"\x1a", self.consistency.encode())
         return bytes(out)
@@ -4342,32 +4342,32 @@ class Session(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.session:
-            put_text(out, b"\x0a", self.session)
-        if self.subject:
-            put_text(out, b"\x12", self.subject)
-        if self.device:
-            put_text(out, b"\x1a", self.device)
+        if self.session not in ("", None):
+            put_text(out, b"\x0a", self.session, 'session')
+        if self.subject not in ("", None):
+            put_text(out, b"\x12", self.subject, 'subject')
+        if self.device not in ("", None):
+            put_text(out, b"\x1a", self.device, 'device')
         for name, text in self.attributes.items():
-            put_entry(out, b"\x22", name, text)
+            put_entry(out, b"\x22", name, text, 'attributes')
         if self.payload:
-            put_bytes(out, b"\x2a", self.payload)
+            put_bytes(out, b"\x2a", self.payload, 'payload')
         if self.version:
-            put_number(out, b"\x30", self.version)
+            put_number(out, b"\x30", self.version, 'version')
         if self.clients:
-            put_number(out, b"\x38", self.clients)
+            put_number(out, b"\x38", self.clients, 'clients')
         if self.created_position:
-            put_number(out, b"\x40", self.created_position)
+            put_number(out, b"\x40", self.created_position, 'created_position')
         if self.created_at_unix_ms:
-            put_number(out, b"\x48", self.created_at_unix_ms)
+            put_number(out, b"\x48", self.created_at_unix_ms, 'created_at_unix_ms')
         if self.authenticated_at_position:
-            put_number(out, b"\x50", self.authenticated_at_position)
+            put_number(out, b"\x50", self.authenticated_at_position, 'authenticated_at_position')
         if self.touched_at_unix_ms:
-            put_number(out, b"\x58", self.touched_at_unix_ms)
+            put_number(out, b"\x58", self.touched_at_unix_ms, 'touched_at_unix_ms')
         if self.expires_at_unix_ms:
-            put_number(out, b"\x60", self.expires_at_unix_ms)
+            put_number(out, b"\x60", self.expires_at_unix_ms, 'expires_at_unix_ms')
         if self.idle_expires_at_unix_ms:
-            put_number(out, b"\x68", self.idle_expires_at_unix_ms)
+            put_number(out, b"\x68", self.idle_expires_at_unix_ms, 'idle_expires_at_unix_ms')
         if self.dead is not None:
             put_bytes(out, b"\x72", self.dead.encode())
         if self.proof is not None:
@@ -4435,16 +4435,16 @@ class ListSessionsRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
-        if self.subject:
-            put_text(out, b"\x12", self.subject)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
+        if self.subject not in ("", None):
+            put_text(out, b"\x12", self.subject, 'subject')
         if self.include_ended:
-            put_number(out, b"\x18", self.include_ended)
+            put_number(out, b"\x18", self.include_ended, 'include_ended')
         if self.page_size:
-            put_number(out, b"\x20", self.page_size)
-        if self.page_token:
-            put_text(out, b"\x2a", self.page_token)
+            put_number(out, b"\x20", self.page_size, 'page_size')
+        if self.page_token not in ("", None):
+            put_text(out, b"\x2a", self.page_token, 'page_token')
         if self.consistency is not None:
             put_bytes(out, b"\x32", self.consistency.encode())
         return bytes(out)
@@ -4525,8 +4525,8 @@ class SessionPage(Message):
         out = bytearray()
         for in_sessions in self.sessions:
             put_bytes(out, b"\x0a", in_sessions.encode())
-        if self.next_page_token:
-            put_text(out, b"\x12", self.next_page_token)
+        if self.next_page_token not in ("", None):
+            put_text(out, b"\x12", self.next_page_token, 'next_page_token')
         return bytes(out)
 
     @classmethod
@@ -4562,14 +4562,14 @@ class ListSessionClientsRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
-        if self.session:
-            put_text(out, b"\x12", self.session)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
+        if self.session not in ("", None):
+            put_text(out, b"\x12", self.session, 'session')
         if self.page_size:
-            put_number(out, b"\x18", self.page_size)
-        if self.page_token:
-            put_text(out, b"\x22", self.page_token)
+            put_number(out, b"\x18", self.page_size, 'page_size')
+        if self.page_token not in ("", None):
+            put_text(out, b"\x22", self.page_token, 'page_token')
         if self.consistency is not None:
             put_bytes(out, b"\x2a", self.consistency.encode())
         return bytes(out)
@@ -4647,9 +4647,9 @@ class ClientPage(Message):
     def encode(self) -> bytes:
         out = bytearray()
         for in_clients in self.clients:
-            put_text(out, b"\x0a", in_clients)
-        if self.next_page_token:
-            put_text(out, b"\x12", self.next_page_token)
+            put_text(out, b"\x0a", in_clients, 'clients')
+        if self.next_page_token not in ("", None):
+            put_text(out, b"\x12", self.next_page_token, 'next_page_token')
         return bytes(out)
 
     @classmethod
@@ -4687,18 +4687,18 @@ class RecordRoots(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.subject:
-            put_text(out, b"\x0a", self.subject)
-        if self.client:
-            put_text(out, b"\x12", self.client)
-        if self.session:
-            put_text(out, b"\x1a", self.session)
-        if self.device:
-            put_text(out, b"\x22", self.device)
+        if self.subject not in ("", None):
+            put_text(out, b"\x0a", self.subject, 'subject')
+        if self.client not in ("", None):
+            put_text(out, b"\x12", self.client, 'client')
+        if self.session not in ("", None):
+            put_text(out, b"\x1a", self.session, 'session')
+        if self.device not in ("", None):
+            put_text(out, b"\x22", self.device, 'device')
         if self.family_id:
-            put_bytes(out, b"\x2a", self.family_id)
-        if self.grant:
-            put_text(out, b"\x32", self.grant)
+            put_bytes(out, b"\x2a", self.family_id, 'family_id')
+        if self.grant not in ("", None):
+            put_text(out, b"\x32", self.grant, 'grant')
         return bytes(out)
 
     @classmethod
@@ -4766,40 +4766,40 @@ class PutRecordRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.kind:
-            put_text(out, b"\x1a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x1a", self.kind, 'kind')
         if self.key:
-            put_bytes(out, b"\x22", self.key)
+            put_bytes(out, b"\x22", self.key, 'key')
         if self.absent is not None:
-            put_number(out, b"\x28", self.absent)
+            put_number(out, b"\x28", self.absent, 'absent')
         if self.version is not None:
-            put_number(out, b"\x30", self.version)
+            put_number(out, b"\x30", self.version, 'version')
         if self.value:
-            put_bytes(out, b"\x3a", self.value)
+            put_bytes(out, b"\x3a", self.value, 'value')
         if self.lifetime_ms is not None:
-            put_number(out, b"\x40", self.lifetime_ms)
+            put_number(out, b"\x40", self.lifetime_ms, 'lifetime_ms')
         for in_index_keys in self.index_keys:
-            put_bytes(out, b"\x4a", in_index_keys)
+            put_bytes(out, b"\x4a", in_index_keys, 'index_keys')
         if self.roots is not None:
             put_bytes(out, b"\x52", self.roots.encode())
         if self.family_id:
-            put_bytes(out, b"\x5a", self.family_id)
+            put_bytes(out, b"\x5a", self.family_id, 'family_id')
         for in_preconditions in self.preconditions:
             put_bytes(out, b"\x62", in_preconditions.encode())
         if self.authenticated_at_position is not None:
-            put_number(out, b"\x68", self.authenticated_at_position)
+            put_number(out, b"\x68", self.authenticated_at_position, 'authenticated_at_position')
         if self.expires_at_unix_ms is not None:
-            put_number(out, b"\x70", self.expires_at_unix_ms)
+            put_number(out, b"\x70", self.expires_at_unix_ms, 'expires_at_unix_ms')
         if self.idle_ms is not None:
-            put_number(out, b"\x78", self.idle_ms)
+            put_number(out, b"\x78", self.idle_ms, 'idle_ms')
         if self.made_from is not None:
             put_bytes(out, b"\x82\x01", self.made_from.encode())
         if self.created_position is not None:
-            put_number(out, b"\x88\x01", self.created_position)
+            put_number(out, b"\x88\x01", self.created_position, 'created_position')
         return bytes(out)
 
     @classmethod
@@ -4862,9 +4862,9 @@ class PutRecordResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.version:
-            put_number(out, b"\x10", self.version)
+            put_number(out, b"\x10", self.version, 'version')
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         return bytes(out)
@@ -4897,7 +4897,7 @@ class IndexKeys(Message):
     def encode(self) -> bytes:
         out = bytearray()
         for in_keys in self.keys:
-            put_bytes(out, b"\x0a", in_keys)
+            put_bytes(out, b"\x0a", in_keys, 'keys')
         return bytes(out)
 
     @classmethod
@@ -4941,26 +4941,26 @@ class UpdateRecordRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.kind:
-            put_text(out, b"\x1a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x1a", self.kind, 'kind')
         if self.key:
-            put_bytes(out, b"\x22", self.key)
+            put_bytes(out, b"\x22", self.key, 'key')
         if self.version is not None:
-            put_number(out, b"\x28", self.version)
+            put_number(out, b"\x28", self.version, 'version')
         if self.value is not None:
-            put_bytes(out, b"\x32", self.value)
+            put_bytes(out, b"\x32", self.value, 'value')
         if self.lifetime_ms is not None:
-            put_number(out, b"\x38", self.lifetime_ms)
+            put_number(out, b"\x38", self.lifetime_ms, 'lifetime_ms')
         if self.expires_at_unix_ms is not None:
-            put_number(out, b"\x40", self.expires_at_unix_ms)
+            put_number(out, b"\x40", self.expires_at_unix_ms, 'expires_at_unix_ms')
         if self.index_keys is not None:
             put_bytes(out, b"\x4a", self.index_keys.encode())
         if self.created_position is not None:
-            put_number(out, b"\x50", self.created_position)
+            put_number(out, b"\x50", self.created_position, 'created_position')
         return bytes(out)
 
     @classmethod
@@ -5009,9 +5009,9 @@ class UpdateRecordResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.version:
-            put_number(out, b"\x10", self.version)
+            put_number(out, b"\x10", self.version, 'version')
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         return bytes(out)
@@ -5069,34 +5069,34 @@ class Record(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.kind:
-            put_text(out, b"\x0a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x0a", self.kind, 'kind')
         if self.key:
-            put_bytes(out, b"\x12", self.key)
+            put_bytes(out, b"\x12", self.key, 'key')
         if self.value:
-            put_bytes(out, b"\x1a", self.value)
+            put_bytes(out, b"\x1a", self.value, 'value')
         if self.version:
-            put_number(out, b"\x20", self.version)
+            put_number(out, b"\x20", self.version, 'version')
         if self.created_position:
-            put_number(out, b"\x28", self.created_position)
+            put_number(out, b"\x28", self.created_position, 'created_position')
         if self.created_at_unix_ms:
-            put_number(out, b"\x30", self.created_at_unix_ms)
+            put_number(out, b"\x30", self.created_at_unix_ms, 'created_at_unix_ms')
         if self.origin_position:
-            put_number(out, b"\x38", self.origin_position)
+            put_number(out, b"\x38", self.origin_position, 'origin_position')
         if self.expires_at_unix_ms is not None:
-            put_number(out, b"\x40", self.expires_at_unix_ms)
+            put_number(out, b"\x40", self.expires_at_unix_ms, 'expires_at_unix_ms')
         if self.expired:
-            put_number(out, b"\x48", self.expired)
+            put_number(out, b"\x48", self.expired, 'expired')
         if self.consumed_at_unix_ms is not None:
-            put_number(out, b"\x50", self.consumed_at_unix_ms)
+            put_number(out, b"\x50", self.consumed_at_unix_ms, 'consumed_at_unix_ms')
         for in_index_keys in self.index_keys:
-            put_bytes(out, b"\x5a", in_index_keys)
+            put_bytes(out, b"\x5a", in_index_keys, 'index_keys')
         if self.roots is not None:
             put_bytes(out, b"\x62", self.roots.encode())
         if self.family_id:
-            put_bytes(out, b"\x6a", self.family_id)
+            put_bytes(out, b"\x6a", self.family_id, 'family_id')
         if self.idle_ms is not None:
-            put_number(out, b"\x70", self.idle_ms)
+            put_number(out, b"\x70", self.idle_ms, 'idle_ms')
         return bytes(out)
 
     @classmethod
@@ -5156,16 +5156,16 @@ class GetRecordRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
-        if self.kind:
-            put_text(out, b"\x12", self.kind)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
+        if self.kind not in ("", None):
+            put_text(out, b"\x12", self.kind, 'kind')
         if self.key:
-            put_bytes(out, b"\x1a", self.key)
+            put_bytes(out, b"\x1a", self.key, 'key')
         if self.consistency is not None:
             put_bytes(out, b"\x22", self.consistency.encode())
         if self.index_key:
-            put_bytes(out, b"\x2a", self.index_key)
+            put_bytes(out, b"\x2a", self.index_key, 'index_key')
         return bytes(out)
 
     @classmethod
@@ -5248,16 +5248,16 @@ class FindRecordsRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
-        if self.kind:
-            put_text(out, b"\x12", self.kind)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
+        if self.kind not in ("", None):
+            put_text(out, b"\x12", self.kind, 'kind')
         if self.index_key:
-            put_bytes(out, b"\x1a", self.index_key)
+            put_bytes(out, b"\x1a", self.index_key, 'index_key')
         if self.page_size:
-            put_number(out, b"\x20", self.page_size)
-        if self.page_token:
-            put_text(out, b"\x2a", self.page_token)
+            put_number(out, b"\x20", self.page_size, 'page_size')
+        if self.page_token not in ("", None):
+            put_text(out, b"\x2a", self.page_token, 'page_token')
         if self.consistency is not None:
             put_bytes(out, b"\x32", self.consistency.encode())
         return bytes(out)
@@ -5299,8 +5299,8 @@ class RecordPage(Message):
         out = bytearray()
         for in_records in self.records:
             put_bytes(out, b"\x0a", in_records.encode())
-        if self.next_page_token:
-            put_text(out, b"\x12", self.next_page_token)
+        if self.next_page_token not in ("", None):
+            put_text(out, b"\x12", self.next_page_token, 'next_page_token')
         return bytes(out)
 
     @classmethod
@@ -5377,18 +5377,18 @@ class LookUpRecordRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.kind:
-            put_text(out, b"\x1a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x1a", self.kind, 'kind')
         if self.key is not None:
-            put_bytes(out, b"\x22", self.key)
+            put_bytes(out, b"\x22", self.key, 'key')
         if self.index_key is not None:
-            put_bytes(out, b"\x2a", self.index_key)
+            put_bytes(out, b"\x2a", self.index_key, 'index_key')
         if self.guesser:
-            put_bytes(out, b"\x32", self.guesser)
+            put_bytes(out, b"\x32", self.guesser, 'guesser')
         return bytes(out)
 
     @classmethod
@@ -5429,7 +5429,7 @@ class LookUpRecordResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.record is not None:
             put_bytes(out, b"\x12", self.record.encode())
         if self.refusal is not None:
@@ -5473,18 +5473,18 @@ class DeleteRecordRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.kind:
-            put_text(out, b"\x1a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x1a", self.kind, 'kind')
         if self.key:
-            put_bytes(out, b"\x22", self.key)
+            put_bytes(out, b"\x22", self.key, 'key')
         if self.version is not None:
-            put_number(out, b"\x28", self.version)
+            put_number(out, b"\x28", self.version, 'version')
         if self.created_position is not None:
-            put_number(out, b"\x30", self.created_position)
+            put_number(out, b"\x30", self.created_position, 'created_position')
         return bytes(out)
 
     @classmethod
@@ -5525,9 +5525,9 @@ class DeleteRecordResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.existed:
-            put_number(out, b"\x10", self.existed)
+            put_number(out, b"\x10", self.existed, 'existed')
         if self.refusal is not None:
             put_bytes(out, b"\x1a", self.refusal.encode())
         return bytes(out)
@@ -5565,14 +5565,14 @@ class DeleteRecordsRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.kind:
-            put_text(out, b"\x1a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x1a", self.kind, 'kind')
         if self.index_key:
-            put_bytes(out, b"\x22", self.index_key)
+            put_bytes(out, b"\x22", self.index_key, 'index_key')
         return bytes(out)
 
     @classmethod
@@ -5607,7 +5607,7 @@ class DeleteRecordsResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.refusal is not None:
             put_bytes(out, b"\x12", self.refusal.encode())
         return bytes(out)
@@ -5645,16 +5645,16 @@ class CollectExpiredRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.kind:
-            put_text(out, b"\x1a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x1a", self.kind, 'kind')
         if self.before_unix_ms:
-            put_number(out, b"\x20", self.before_unix_ms)
+            put_number(out, b"\x20", self.before_unix_ms, 'before_unix_ms')
         if self.records_max:
-            put_number(out, b"\x28", self.records_max)
+            put_number(out, b"\x28", self.records_max, 'records_max')
         return bytes(out)
 
     @classmethod
@@ -5695,11 +5695,11 @@ class CollectExpiredResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.count:
-            put_number(out, b"\x10", self.count)
+            put_number(out, b"\x10", self.count, 'count')
         if self.more:
-            put_number(out, b"\x18", self.more)
+            put_number(out, b"\x18", self.more, 'more')
         if self.refusal is not None:
             put_bytes(out, b"\x22", self.refusal.encode())
         return bytes(out)
@@ -5739,14 +5739,14 @@ class ConsumeRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.record is not None:
             put_bytes(out, b"\x1a", self.record.encode())
         if self.family_id:
-            put_bytes(out, b"\x22", self.family_id)
+            put_bytes(out, b"\x22", self.family_id, 'family_id')
         return bytes(out)
 
     @classmethod
@@ -5787,15 +5787,15 @@ class ConsumedRecord(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.value:
-            put_bytes(out, b"\x0a", self.value)
+            put_bytes(out, b"\x0a", self.value, 'value')
         if self.created_at_unix_ms:
-            put_number(out, b"\x10", self.created_at_unix_ms)
+            put_number(out, b"\x10", self.created_at_unix_ms, 'created_at_unix_ms')
         if self.origin_position:
-            put_number(out, b"\x18", self.origin_position)
+            put_number(out, b"\x18", self.origin_position, 'origin_position')
         if self.authenticated_at_position is not None:
-            put_number(out, b"\x20", self.authenticated_at_position)
+            put_number(out, b"\x20", self.authenticated_at_position, 'authenticated_at_position')
         if self.expires_at_unix_ms is not None:
-            put_number(out, b"\x28", self.expires_at_unix_ms)
+            put_number(out, b"\x28", self.expires_at_unix_ms, 'expires_at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -5834,7 +5834,7 @@ class ConsumeResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.first is not None:
             put_bytes(out, b"\x12", self.first.encode())
         if self.refusal is not None:
@@ -5878,18 +5878,18 @@ class SeenOnceRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.kind:
-            put_text(out, b"\x1a", self.kind)
-        if self.issuer:
-            put_text(out, b"\x22", self.issuer)
+        if self.kind not in ("", None):
+            put_text(out, b"\x1a", self.kind, 'kind')
+        if self.issuer not in ("", None):
+            put_text(out, b"\x22", self.issuer, 'issuer')
         if self.key:
-            put_bytes(out, b"\x2a", self.key)
+            put_bytes(out, b"\x2a", self.key, 'key')
         if self.expires_at_unix_ms:
-            put_number(out, b"\x30", self.expires_at_unix_ms)
+            put_number(out, b"\x30", self.expires_at_unix_ms, 'expires_at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -5928,7 +5928,7 @@ class SeenOnceResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.refusal is not None:
             put_bytes(out, b"\x12", self.refusal.encode())
         return bytes(out)
@@ -5962,12 +5962,12 @@ class LeaseName(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.lock:
-            put_text(out, b"\x0a", self.lock)
-        if self.holder:
-            put_text(out, b"\x12", self.holder)
+        if self.lock not in ("", None):
+            put_text(out, b"\x0a", self.lock, 'lock')
+        if self.holder not in ("", None):
+            put_text(out, b"\x12", self.holder, 'holder')
         if self.fence:
-            put_number(out, b"\x18", self.fence)
+            put_number(out, b"\x18", self.fence, 'fence')
         return bytes(out)
 
     @classmethod
@@ -6003,14 +6003,14 @@ class LockHold(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.holder:
-            put_text(out, b"\x0a", self.holder)
+        if self.holder not in ("", None):
+            put_text(out, b"\x0a", self.holder, 'holder')
         if self.fence:
-            put_number(out, b"\x10", self.fence)
+            put_number(out, b"\x10", self.fence, 'fence')
         if self.ttl_ms:
-            put_number(out, b"\x18", self.ttl_ms)
+            put_number(out, b"\x18", self.ttl_ms, 'ttl_ms')
         if self.remaining_ms:
-            put_number(out, b"\x20", self.remaining_ms)
+            put_number(out, b"\x20", self.remaining_ms, 'remaining_ms')
         return bytes(out)
 
     @classmethod
@@ -6052,18 +6052,18 @@ class AcquireRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.lock:
-            put_text(out, b"\x1a", self.lock)
-        if self.holder:
-            put_text(out, b"\x22", self.holder)
+        if self.lock not in ("", None):
+            put_text(out, b"\x1a", self.lock, 'lock')
+        if self.holder not in ("", None):
+            put_text(out, b"\x22", self.holder, 'holder')
         if self.ttl_ms:
-            put_number(out, b"\x28", self.ttl_ms)
+            put_number(out, b"\x28", self.ttl_ms, 'ttl_ms')
         if self.wait_ms:
-            put_number(out, b"\x30", self.wait_ms)
+            put_number(out, b"\x30", self.wait_ms, 'wait_ms')
         return bytes(out)
 
     @classmethod
@@ -6104,11 +6104,11 @@ class LockGrant(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.fence:
-            put_number(out, b"\x08", self.fence)
+            put_number(out, b"\x08", self.fence, 'fence')
         if self.ttl_ms:
-            put_number(out, b"\x10", self.ttl_ms)
+            put_number(out, b"\x10", self.ttl_ms, 'ttl_ms')
         if self.waited:
-            put_number(out, b"\x18", self.waited)
+            put_number(out, b"\x18", self.waited, 'waited')
         return bytes(out)
 
     @classmethod
@@ -6143,7 +6143,7 @@ class AcquireResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.granted is not None:
             put_bytes(out, b"\x12", self.granted.encode())
         if self.refusal is not None:
@@ -6181,8 +6181,8 @@ class RenewRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         for in_leases in self.leases:
@@ -6221,7 +6221,7 @@ class RenewResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.lost:
             put_packed(out, b"\x12", self.lost)
         if self.refusal is not None:
@@ -6261,8 +6261,8 @@ class ReleaseRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.lease is not None:
@@ -6299,7 +6299,7 @@ class ReleaseResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.refusal is not None:
             put_bytes(out, b"\x12", self.refusal.encode())
         return bytes(out)
@@ -6335,14 +6335,14 @@ class WithdrawRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
-        if self.lock:
-            put_text(out, b"\x1a", self.lock)
+        if self.lock not in ("", None):
+            put_text(out, b"\x1a", self.lock, 'lock')
         if self.acquire_id:
-            put_bytes(out, b"\x22", self.acquire_id)
+            put_bytes(out, b"\x22", self.acquire_id, 'acquire_id')
         return bytes(out)
 
     @classmethod
@@ -6377,7 +6377,7 @@ class WithdrawResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.refusal is not None:
             put_bytes(out, b"\x12", self.refusal.encode())
         return bytes(out)
@@ -6417,18 +6417,18 @@ class PublishRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         if self.lease is not None:
             put_bytes(out, b"\x1a", self.lease.encode())
         if self.sealed_result:
-            put_bytes(out, b"\x22", self.sealed_result)
+            put_bytes(out, b"\x22", self.sealed_result, 'sealed_result')
         if self.ttl_ms:
-            put_number(out, b"\x28", self.ttl_ms)
+            put_number(out, b"\x28", self.ttl_ms, 'ttl_ms')
         if self.release:
-            put_number(out, b"\x30", self.release)
+            put_number(out, b"\x30", self.release, 'release')
         return bytes(out)
 
     @classmethod
@@ -6467,7 +6467,7 @@ class PublishResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.refusal is not None:
             put_bytes(out, b"\x12", self.refusal.encode())
         return bytes(out)
@@ -6505,14 +6505,14 @@ class AwaitRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
-        if self.lock:
-            put_text(out, b"\x12", self.lock)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
+        if self.lock not in ("", None):
+            put_text(out, b"\x12", self.lock, 'lock')
         if self.after_fence:
-            put_number(out, b"\x18", self.after_fence)
+            put_number(out, b"\x18", self.after_fence, 'after_fence')
         if self.wait_ms:
-            put_number(out, b"\x20", self.wait_ms)
+            put_number(out, b"\x20", self.wait_ms, 'wait_ms')
         if self.consistency is not None:
             put_bytes(out, b"\x2a", self.consistency.encode())
         return bytes(out)
@@ -6551,9 +6551,9 @@ class FlightResult(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.fence:
-            put_number(out, b"\x08", self.fence)
+            put_number(out, b"\x08", self.fence, 'fence')
         if self.sealed_result:
-            put_bytes(out, b"\x12", self.sealed_result)
+            put_bytes(out, b"\x12", self.sealed_result, 'sealed_result')
         return bytes(out)
 
     @classmethod
@@ -6596,7 +6596,7 @@ class AwaitResponse(Message):
         if self.flying is not None:
             put_bytes(out, b"\x1a", self.flying.encode())
         if self.grounded is not None:
-            put_number(out, b"\x20", self.grounded)
+            put_number(out, b"\x20", self.grounded, 'grounded')
         if self.refusal is not None:
             put_bytes(out, b"\x2a", self.refusal.encode())
         return bytes(out)
@@ -6636,10 +6636,10 @@ class GetLockRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
-        if self.lock:
-            put_text(out, b"\x12", self.lock)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
+        if self.lock not in ("", None):
+            put_text(out, b"\x12", self.lock, 'lock')
         if self.consistency is not None:
             put_bytes(out, b"\x1a", self.consistency.encode())
         return bytes(out)
@@ -6676,7 +6676,7 @@ class Lock(Message):
         if self.held is not None:
             put_bytes(out, b"\x0a", self.held.encode())
         if self.waiters:
-            put_number(out, b"\x10", self.waiters)
+            put_number(out, b"\x10", self.waiters, 'waiters')
         return bytes(out)
 
     @classmethod
@@ -6751,8 +6751,8 @@ class TransactRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.request is not None:
             put_bytes(out, b"\x12", self.request.encode())
         for in_compare in self.compare:
@@ -6809,7 +6809,7 @@ class Comparison(Message):
         if self.record_absent is not None:
             put_bytes(out, b"\x1a", self.record_absent.encode())
         if self.family_alive is not None:
-            put_bytes(out, b"\x22", self.family_alive)
+            put_bytes(out, b"\x22", self.family_alive, 'family_alive')
         if self.lock_held is not None:
             put_bytes(out, b"\x2a", self.lock_held.encode())
         return bytes(out)
@@ -6851,14 +6851,14 @@ class RecordAtVersion(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.kind:
-            put_text(out, b"\x0a", self.kind)
+        if self.kind not in ("", None):
+            put_text(out, b"\x0a", self.kind, 'kind')
         if self.key:
-            put_bytes(out, b"\x12", self.key)
+            put_bytes(out, b"\x12", self.key, 'key')
         if self.version:
-            put_number(out, b"\x18", self.version)
+            put_number(out, b"\x18", self.version, 'version')
         if self.created_position is not None:
-            put_number(out, b"\x20", self.created_position)
+            put_number(out, b"\x20", self.created_position, 'created_position')
         return bytes(out)
 
     @classmethod
@@ -6892,10 +6892,10 @@ class HeldLock(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.lock:
-            put_text(out, b"\x0a", self.lock)
+        if self.lock not in ("", None):
+            put_text(out, b"\x0a", self.lock, 'lock')
         if self.fence:
-            put_number(out, b"\x10", self.fence)
+            put_number(out, b"\x10", self.fence, 'fence')
         return bytes(out)
 
     @classmethod
@@ -7163,7 +7163,7 @@ class TransactionStopped(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.operation:
-            put_number(out, b"\x08", self.operation)
+            put_number(out, b"\x08", self.operation, 'operation')
         if self.answer is not None:
             put_bytes(out, b"\x12", self.answer.encode())
         return bytes(out)
@@ -7202,9 +7202,9 @@ class TransactResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.position:
-            put_number(out, b"\x08", self.position)
+            put_number(out, b"\x08", self.position, 'position')
         if self.unmet is not None:
-            put_number(out, b"\x10", self.unmet)
+            put_number(out, b"\x10", self.unmet, 'unmet')
         if self.done is not None:
             put_bytes(out, b"\x1a", self.done.encode())
         if self.stopped is not None:
@@ -7249,11 +7249,11 @@ class FeedPosition(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.cluster_id:
-            put_bytes(out, b"\x0a", self.cluster_id)
+            put_bytes(out, b"\x0a", self.cluster_id, 'cluster_id')
         if self.position:
-            put_number(out, b"\x10", self.position)
+            put_number(out, b"\x10", self.position, 'position')
         if self.at_unix_ms:
-            put_number(out, b"\x18", self.at_unix_ms)
+            put_number(out, b"\x18", self.at_unix_ms, 'at_unix_ms')
         return bytes(out)
 
     @classmethod
@@ -7318,8 +7318,8 @@ class WatchStart(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         if self.from_ is not None:
             put_bytes(out, b"\x12", self.from_.encode())
         return bytes(out)
@@ -7350,7 +7350,7 @@ class WatchProbe(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.nonce:
-            put_number(out, b"\x08", self.nonce)
+            put_number(out, b"\x08", self.nonce, 'nonce')
         return bytes(out)
 
     @classmethod
@@ -7418,7 +7418,7 @@ class WatchEcho(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.nonce:
-            put_number(out, b"\x08", self.nonce)
+            put_number(out, b"\x08", self.nonce, 'nonce')
         if self.at is not None:
             put_bytes(out, b"\x12", self.at.encode())
         return bytes(out)
@@ -7455,7 +7455,7 @@ class RevocationEvent(Message):
         if self.at is not None:
             put_bytes(out, b"\x0a", self.at.encode())
         if self.until_unix_ms is not None:
-            put_number(out, b"\x10", self.until_unix_ms)
+            put_number(out, b"\x10", self.until_unix_ms, 'until_unix_ms')
         for in_changes in self.changes:
             put_bytes(out, b"\x1a", in_changes.encode())
         return bytes(out)
@@ -7502,11 +7502,11 @@ class RevocationChange(Message):
         if self.family_revoked is not None:
             put_bytes(out, b"\x0a", self.family_revoked.encode())
         if self.session_ended is not None:
-            put_text(out, b"\x12", self.session_ended)
+            put_text(out, b"\x12", self.session_ended, 'session_ended')
         if self.cutoff is not None:
             put_bytes(out, b"\x1a", self.cutoff.encode())
         if self.reauthentication_of is not None:
-            put_text(out, b"\x22", self.reauthentication_of)
+            put_text(out, b"\x22", self.reauthentication_of, 'reauthentication_of')
         if self.access_token_revoked is not None:
             put_bytes(out, b"\x2a", self.access_token_revoked.encode())
         if self.suspended is not None:
@@ -7553,9 +7553,9 @@ class FamilyRevoked(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.family_id:
-            put_bytes(out, b"\x0a", self.family_id)
+            put_bytes(out, b"\x0a", self.family_id, 'family_id')
         if self.cause:
-            put_number(out, b"\x10", self.cause)
+            put_number(out, b"\x10", self.cause, 'cause')
         return bytes(out)
 
     @classmethod
@@ -7593,18 +7593,18 @@ class CutoffMade(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.subject:
-            put_text(out, b"\x0a", self.subject)
-        if self.client:
-            put_text(out, b"\x12", self.client)
-        if self.device:
-            put_text(out, b"\x1a", self.device)
-        if self.session:
-            put_text(out, b"\x22", self.session)
+        if self.subject not in ("", None):
+            put_text(out, b"\x0a", self.subject, 'subject')
+        if self.client not in ("", None):
+            put_text(out, b"\x12", self.client, 'client')
+        if self.device not in ("", None):
+            put_text(out, b"\x1a", self.device, 'device')
+        if self.session not in ("", None):
+            put_text(out, b"\x22", self.session, 'session')
         for in_except_family_ids in self.except_family_ids:
-            put_bytes(out, b"\x2a", in_except_family_ids)
+            put_bytes(out, b"\x2a", in_except_family_ids, 'except_family_ids')
         for in_except_sessions in self.except_sessions:
-            put_text(out, b"\x32", in_except_sessions)
+            put_text(out, b"\x32", in_except_sessions, 'except_sessions')
         return bytes(out)
 
     @classmethod
@@ -7642,10 +7642,10 @@ class AccessTokenRevoked(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.jti:
-            put_text(out, b"\x0a", self.jti)
-        if self.client:
-            put_text(out, b"\x12", self.client)
+        if self.jti not in ("", None):
+            put_text(out, b"\x0a", self.jti, 'jti')
+        if self.client not in ("", None):
+            put_text(out, b"\x12", self.client, 'client')
         return bytes(out)
 
     @classmethod
@@ -7680,13 +7680,13 @@ class SuspendedRoot(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.subject is not None:
-            put_text(out, b"\x0a", self.subject)
+            put_text(out, b"\x0a", self.subject, 'subject')
         if self.client is not None:
-            put_text(out, b"\x12", self.client)
+            put_text(out, b"\x12", self.client, 'client')
         if self.family_id is not None:
-            put_bytes(out, b"\x1a", self.family_id)
+            put_bytes(out, b"\x1a", self.family_id, 'family_id')
         if self.whole_tenant is not None:
-            put_number(out, b"\x20", self.whole_tenant)
+            put_number(out, b"\x20", self.whole_tenant, 'whole_tenant')
         return bytes(out)
 
     @classmethod
@@ -7718,8 +7718,8 @@ class SnapshotRevocationsRequest(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.tenant:
-            put_text(out, b"\x0a", self.tenant)
+        if self.tenant not in ("", None):
+            put_text(out, b"\x0a", self.tenant, 'tenant')
         return bytes(out)
 
     @classmethod
@@ -7791,19 +7791,19 @@ class Failure(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.code:
-            put_number(out, b"\x08", self.code)
-        if self.message:
-            put_text(out, b"\x12", self.message)
-        if self.reason:
-            put_text(out, b"\x1a", self.reason)
+            put_signed(out, b"\x08", self.code, 'code')
+        if self.message not in ("", None):
+            put_text(out, b"\x12", self.message, 'message')
+        if self.reason not in ("", None):
+            put_text(out, b"\x1a", self.reason, 'reason')
         if self.retry_after_ms is not None:
-            put_number(out, b"\x20", self.retry_after_ms)
+            put_number(out, b"\x20", self.retry_after_ms, 'retry_after_ms')
         if self.not_executed:
-            put_number(out, b"\x28", self.not_executed)
+            put_number(out, b"\x28", self.not_executed, 'not_executed')
         for in_violations in self.violations:
             put_bytes(out, b"\x32", in_violations.encode())
         for name, text in self.metadata.items():
-            put_entry(out, b"\x3a", name, text)
+            put_entry(out, b"\x3a", name, text, 'metadata')
         return bytes(out)
 
     @classmethod
@@ -7843,10 +7843,10 @@ class FieldViolation(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.field:
-            put_text(out, b"\x0a", self.field)
-        if self.description:
-            put_text(out, b"\x12", self.description)
+        if self.field not in ("", None):
+            put_text(out, b"\x0a", self.field, 'field')
+        if self.description not in ("", None):
+            put_text(out, b"\x12", self.description, 'description')
         return bytes(out)
 
     @classmethod
@@ -7879,9 +7879,9 @@ class Status(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.code:
-            put_number(out, b"\x08", self.code)
-        if self.message:
-            put_text(out, b"\x12", self.message)
+            put_signed(out, b"\x08", self.code, 'code')
+        if self.message not in ("", None):
+            put_text(out, b"\x12", self.message, 'message')
         for in_details in self.details:
             put_bytes(out, b"\x1a", in_details.encode())
         return bytes(out)
@@ -7917,12 +7917,12 @@ class ErrorInfo(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.reason:
-            put_text(out, b"\x0a", self.reason)
-        if self.domain:
-            put_text(out, b"\x12", self.domain)
+        if self.reason not in ("", None):
+            put_text(out, b"\x0a", self.reason, 'reason')
+        if self.domain not in ("", None):
+            put_text(out, b"\x12", self.domain, 'domain')
         for name, text in self.metadata.items():
-            put_entry(out, b"\x1a", name, text)
+            put_entry(out, b"\x1a", name, text, 'metadata')
         return bytes(out)
 
     @classmethod
@@ -7981,10 +7981,10 @@ class BadRequestFieldViolation(Message):
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.field:
-            put_text(out, b"\x0a", self.field)
-        if self.description:
-            put_text(out, b"\x12", self.description)
+        if self.field not in ("", None):
+            put_text(out, b"\x0a", self.field, 'field')
+        if self.description not in ("", None):
+            put_text(out, b"\x12", self.description, 'description')
         return bytes(out)
 
     @classmethod
@@ -8107,59 +8107,59 @@ class GetStatusResponse(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.cluster_id:
-            put_bytes(out, b"\x0a", self.cluster_id)
+            put_bytes(out, b"\x0a", self.cluster_id, 'cluster_id')
         if self.node_id:
-            put_number(out, b"\x10", self.node_id)
+            put_number(out, b"\x10", self.node_id, 'node_id')
         if self.leader_id:
-            put_number(out, b"\x18", self.leader_id)
+            put_number(out, b"\x18", self.leader_id, 'leader_id')
         if self.term:
-            put_number(out, b"\x20", self.term)
+            put_number(out, b"\x20", self.term, 'term')
         if self.last_log_index:
-            put_number(out, b"\x28", self.last_log_index)
+            put_number(out, b"\x28", self.last_log_index, 'last_log_index')
         if self.applied_index:
-            put_number(out, b"\x30", self.applied_index)
+            put_number(out, b"\x30", self.applied_index, 'applied_index')
         if self.position:
-            put_number(out, b"\x38", self.position)
+            put_number(out, b"\x38", self.position, 'position')
         for in_members in self.members:
             put_bytes(out, b"\x42", in_members.encode())
         if self.log_syncs:
-            put_number(out, b"\x50", self.log_syncs)
+            put_number(out, b"\x50", self.log_syncs, 'log_syncs')
         if self.log_entries:
-            put_number(out, b"\x58", self.log_entries)
+            put_number(out, b"\x58", self.log_entries, 'log_entries')
         if self.commands_applied:
-            put_number(out, b"\x60", self.commands_applied)
+            put_number(out, b"\x60", self.commands_applied, 'commands_applied')
         if self.checkpoint_index:
-            put_number(out, b"\x68", self.checkpoint_index)
+            put_number(out, b"\x68", self.checkpoint_index, 'checkpoint_index')
         if self.base_index:
-            put_number(out, b"\x70", self.base_index)
+            put_number(out, b"\x70", self.base_index, 'base_index')
         if self.ready:
-            put_number(out, b"\x78", self.ready)
-        if self.why_not_ready:
-            put_text(out, b"\x82\x01", self.why_not_ready)
-        if self.version:
-            put_text(out, b"\x8a\x01", self.version)
+            put_number(out, b"\x78", self.ready, 'ready')
+        if self.why_not_ready not in ("", None):
+            put_text(out, b"\x82\x01", self.why_not_ready, 'why_not_ready')
+        if self.version not in ("", None):
+            put_text(out, b"\x8a\x01", self.version, 'version')
         if self.started_at_unix_ms:
-            put_number(out, b"\x90\x01", self.started_at_unix_ms)
+            put_number(out, b"\x90\x01", self.started_at_unix_ms, 'started_at_unix_ms')
         if self.clock_unix_ms:
-            put_number(out, b"\x98\x01", self.clock_unix_ms)
+            put_number(out, b"\x98\x01", self.clock_unix_ms, 'clock_unix_ms')
         if self.committed_index:
-            put_number(out, b"\xa0\x01", self.committed_index)
+            put_number(out, b"\xa0\x01", self.committed_index, 'committed_index')
         if self.rotations_collapsed:
-            put_number(out, b"\xa8\x01", self.rotations_collapsed)
+            put_number(out, b"\xa8\x01", self.rotations_collapsed, 'rotations_collapsed')
         if self.commands_waiting:
-            put_number(out, b"\xb0\x01", self.commands_waiting)
+            put_number(out, b"\xb0\x01", self.commands_waiting, 'commands_waiting')
         if self.overlay_bytes:
-            put_number(out, b"\xb8\x01", self.overlay_bytes)
+            put_number(out, b"\xb8\x01", self.overlay_bytes, 'overlay_bytes')
         if self.base_bytes:
-            put_number(out, b"\xc0\x01", self.base_bytes)
+            put_number(out, b"\xc0\x01", self.base_bytes, 'base_bytes')
         for in_missing_members in self.missing_members:
-            put_text(out, b"\xda\x01", in_missing_members)
+            put_text(out, b"\xda\x01", in_missing_members, 'missing_members')
         if self.level:
-            put_number(out, b"\xe0\x01", self.level)
+            put_number(out, b"\xe0\x01", self.level, 'level')
         if self.clock_jump_ms:
-            put_number(out, b"\xf0\x01", self.clock_jump_ms)
+            put_number(out, b"\xf0\x01", self.clock_jump_ms, 'clock_jump_ms')
         for in_unprotected in self.unprotected:
-            put_text(out, b"\x82\x02", in_unprotected)
+            put_text(out, b"\x82\x02", in_unprotected, 'unprotected')
         return bytes(out)
 
     @classmethod
@@ -8260,29 +8260,29 @@ class Member(Message):
     def encode(self) -> bytes:
         out = bytearray()
         if self.node_id:
-            put_number(out, b"\x08", self.node_id)
-        if self.peer_address:
-            put_text(out, b"\x12", self.peer_address)
-        if self.client_address:
-            put_text(out, b"\x1a", self.client_address)
+            put_number(out, b"\x08", self.node_id, 'node_id')
+        if self.peer_address not in ("", None):
+            put_text(out, b"\x12", self.peer_address, 'peer_address')
+        if self.client_address not in ("", None):
+            put_text(out, b"\x1a", self.client_address, 'client_address')
         if self.voter:
-            put_number(out, b"\x20", self.voter)
+            put_number(out, b"\x20", self.voter, 'voter')
         if self.leader:
-            put_number(out, b"\x28", self.leader)
+            put_number(out, b"\x28", self.leader, 'leader')
         if self.lag_entries is not None:
-            put_number(out, b"\x30", self.lag_entries)
+            put_number(out, b"\x30", self.lag_entries, 'lag_entries')
         if self.reachable is not None:
-            put_number(out, b"\x40", self.reachable)
+            put_number(out, b"\x40", self.reachable, 'reachable')
         if self.level is not None:
-            put_number(out, b"\x48", self.level)
+            put_number(out, b"\x48", self.level, 'level')
         if self.silent_ms is not None:
-            put_number(out, b"\x50", self.silent_ms)
+            put_number(out, b"\x50", self.silent_ms, 'silent_ms')
         if self.disk_full is not None:
-            put_number(out, b"\x58", self.disk_full)
-        if self.name:
-            put_text(out, b"\x62", self.name)
-        if self.version:
-            put_text(out, b"\x6a", self.version)
+            put_number(out, b"\x58", self.disk_full, 'disk_full')
+        if self.name not in ("", None):
+            put_text(out, b"\x62", self.name, 'name')
+        if self.version not in ("", None):
+            put_text(out, b"\x6a", self.version, 'version')
         return bytes(out)
 
     @classmethod
