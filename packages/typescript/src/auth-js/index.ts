@@ -50,14 +50,12 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
   const sessions = new SealedRecords(tenant, `${prefix}session`, secrets);
   const tokens = new SealedRecords(tenant, `${prefix}verification`, secrets);
 
-  /** Whether a session is one of the database: from before this storage, and not ended since. */
-  const isOld = async (token: string): Promise<boolean> =>
-    (await sessions.find(token)) === undefined && !!(await users.getSessionAndUser?.(token));
   /** Stores a session, unless it was ended. */
   const store = async (session: AdapterSession, since?: bigint): Promise<boolean> => {
     const put = await sessions.put(session.sessionToken, JSON.stringify(session), {
       lifetimeMs: leftOf(session),
-      roots: namesSubjects ? { subject: session.userId } : undefined,
+      // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-conversion -- Some databases have numbers.
+      ...(namesSubjects && { roots: { subject: String(session.userId) } }),
       authenticatedAt: since,
     });
     if (put.outcome === "refused" && !["ALREADY", "REVOKED"].includes(put.refusal.code)) {
@@ -67,7 +65,7 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
   };
   /** Stores a session of the database here, where it can be revoked. */
   const move = async (change: Change): Promise<AdapterSession | null> => {
-    const since = await tenant.position();
+    const since = await tenant.strict().position();
     const old = await users.getSessionAndUser?.(change.sessionToken);
     if (!old) {
       return null;
@@ -115,11 +113,16 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       return (await store(session, found.record.originPosition)) ? session : null;
     },
     deleteSession: async (sessionToken) => {
-      const old = await isOld(sessionToken);
+      const found = await sessions.find(sessionToken);
+      const old = found === undefined ? await users.getSessionAndUser?.(sessionToken) : undefined;
       await sessions.end(sessionToken);
       if (old) {
         await users.deleteSession?.(sessionToken);
       }
+      // The event `signOut` receives it.
+      return found?.text === undefined
+        ? old?.session
+        : dated(JSON.parse(found.text) as AdapterSession);
     },
     createVerificationToken: async (token) => {
       const text = JSON.stringify(token);

@@ -2,7 +2,7 @@
  * Storage for `better-auth`: its sessions, one-time values and counters, in a cluster of Jeton.
  *
  * ```ts
- * betterAuth({ secondaryStorage: jetonStorage(client.tenant("default"), { secret }), ... });
+ * betterAuth({ secondaryStorage: jetonStorage(client.tenant("default").strict(), { secret }), ... });
  * ```
  */
 

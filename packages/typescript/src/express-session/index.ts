@@ -2,7 +2,7 @@
  * Sessions of `express-session`, in a cluster of Jeton. `@fastify/session` takes the same store.
  *
  * ```ts
- * app.use(session({ store: new JetonStore(client.tenant("default"), { secret }), ... }));
+ * app.use(session({ store: new JetonStore(client.tenant("default").strict(), { secret }), ... }));
  * ```
  *
  * A session that was ended stays so: its id is used up, and a request that began before can't store it again.

@@ -11,6 +11,7 @@ import { InvalidGrantError } from "@modelcontextprotocol/sdk/server/auth/errors.
 import type { OAuthServerProvider } from "@modelcontextprotocol/sdk/server/auth/provider.js";
 
 import { refreshOnce as once, type RepeatOptions } from "../refreshes/refresh-once.js";
+import { REFUSED } from "../refreshes/token-endpoint.js";
 import type { Tenant } from "../tenant.js";
 import { checkResultMs } from "../values.js";
 
@@ -27,12 +28,13 @@ export function refreshOnce<Provider extends OAuthServerProvider>(
   checkResultMs(options.graceMs, "graceMs");
   const exchange = provider.exchangeRefreshToken.bind(provider);
   provider.exchangeRefreshToken = async (client, refreshToken, ...rest) => {
-    const presented = { refreshToken, client: client.client_id };
+    const [scope, resource] = rest;
+    const presented = { refreshToken, client: client.client_id, form: { scope, resource } };
     const refresh = async (): ReturnType<typeof exchange> =>
       await exchange(client, refreshToken, ...rest);
     const tokens = await once(tenant, presented, refresh, options);
     if (tokens === undefined) {
-      throw new InvalidGrantError("the refresh token was issued to another client");
+      throw new InvalidGrantError(REFUSED.error_description);
     }
     return tokens;
   };

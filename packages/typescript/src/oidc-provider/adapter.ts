@@ -34,7 +34,7 @@ interface Known {
   readonly grantId?: string;
   readonly uid?: string;
   readonly userCode?: string;
-  readonly accountId?: string;
+  readonly accountId?: string | number;
   readonly clientId?: string;
   readonly exp?: number;
 }
@@ -236,7 +236,7 @@ export class JetonAdapter {
     }
     const old = String(context.oidc?.params?.["refresh_token"]);
     const { kind, key, version } = presented.record;
-    const { roots, madeFrom } = successor;
+    const { roots = {}, madeFrom } = successor;
     const grace = { lifetimeMs: graceMs, roots, madeFrom };
     const done = await this.#tenant.transact({
       when: [when.recordVersion(kind, key, version)],
@@ -305,14 +305,14 @@ export class JetonAdapter {
     const hangs = isText(grantId) && !OUTLIVE.has(model);
     const named = namesSubjects === true && model !== "Client";
     const roots = {
-      grant: hangs ? grants.nameOf(grantId) : undefined,
-      subject: named ? accountId : undefined,
-      client: named ? clientId : undefined,
+      ...(hangs && { grant: grants.nameOf(grantId) }),
+      ...(named && accountId !== undefined && { subject: String(accountId) }),
+      ...(named && isText(clientId) && { client: clientId }),
     };
-    const isRooted = Object.values(roots).some(isText);
+    const isRooted = Object.keys(roots).length > 0;
     return {
       others: [model === "Session" ? uid : undefined, userCode].filter(isText),
-      roots: isRooted ? roots : undefined,
+      ...(isRooted && { roots }),
       // Of the callers that present one proof at the same time, one is the first.
       when: model === "ReplayDetection" ? "absent" : undefined,
       madeFrom: hangs ? sourceOf(grantId)?.record : undefined,

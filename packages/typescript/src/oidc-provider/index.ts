@@ -2,7 +2,7 @@
  * Storage for `oidc-provider` (node-oidc-provider): everything that it keeps, in a cluster of Jeton.
  *
  * ```ts
- * new Provider(issuer, { adapter: jetonAdapter(client.tenant("default"), { secret }), ... });
+ * new Provider(issuer, { adapter: jetonAdapter(client.tenant("default").strict(), { secret }), ... });
  * ```
  */
 
@@ -46,8 +46,9 @@ export function jetonAdapter(
   tenant: Tenant,
   options: AdapterOptions,
 ): (model: string) => JetonAdapter {
+  const strict = tenant.strict();
   const { secret, prefix = "oidc:" } = options;
-  const secrets = new StorageSecrets(tenant, `${prefix}Secret`, secret);
-  const grants = new GrantEnder(tenant, secrets);
-  return (model) => new JetonAdapter(tenant, { ...options, secrets, grants, model, prefix });
+  const secrets = new StorageSecrets(strict, `${prefix}Secret`, secret);
+  const grants = new GrantEnder(strict, secrets);
+  return (model) => new JetonAdapter(strict, { ...options, secrets, grants, model, prefix });
 }

@@ -39,7 +39,7 @@ export function originOf(session: Record<string, unknown>): bigint | undefined {
   const read = seen.getStore();
   const isSame = read?.accountId === session["accountId"] && read?.loginTs === session["loginTs"];
   // Requests of one connection may share this context: nobody's session is the same as another one.
-  return isSame && typeof session["accountId"] === "string" ? read?.origin : undefined;
+  return isSame && session["accountId"] !== undefined ? read?.origin : undefined;
 }
 
 /** Remembers it for the rest of the request. Call it before anything is awaited. */

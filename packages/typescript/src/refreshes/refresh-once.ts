@@ -28,6 +28,8 @@ export interface Presenter {
 /** A refresh token, and who presents it. */
 export interface Presented extends Presenter {
   readonly refreshToken: string;
+  /** The parameters of the request. Its answer is only repeated for the same `scope` and `resource`. */
+  readonly form?: { readonly scope?: unknown; readonly resource?: unknown } | undefined;
 }
 
 /** How answers are repeated. */
@@ -39,20 +41,36 @@ export interface RepeatOptions extends CallOptions {
 /** How long a request may wait for another one, and for the cluster: longer than any failover. */
 const TIMEOUT_MS = 30_000;
 
+/** What seals the answer. Anybody can present a token that is too short for a single flight. */
+function secretOf(refreshToken: string): string {
+  return refreshToken.padEnd(16, "\0");
+}
+
 /** The lock of a refresh token, which has its answer. */
 export function lockOf(refreshToken: string): string {
-  return `refresh/${hex(firstHalf(refreshToken))}`;
+  return `refresh/${hex(firstHalf(secretOf(refreshToken)))}`;
+}
+
+type Asking = Omit<Presented, "refreshToken">;
+
+/** The scopes and resources that a form asks for, as one text in which order is no matter. */
+function askedIn(form: NonNullable<Presented["form"]>): string {
+  const wordsOf = (name: "resource" | "scope"): string[] =>
+    ([form[name]].flat().join(" ").match(/\S+/gu) ?? []).map((word) => `${name}=${word}`);
+  return [...wordsOf("resource"), ...wordsOf("scope")].sort().join(" ");
 }
 
 /** An answer as it is kept. */
-export function textOf({ client, key }: Presenter, answer: object): string {
-  return JSON.stringify({ client, key, answer });
+export function textOf({ client, key, form }: Asking, answer: object): string {
+  return JSON.stringify({ client, key, asked: form && askedIn(form), answer });
 }
 
-/** Returns the answer for the client and key that received it first, and nothing for others. */
-export function answerFor({ client, key }: Presenter, text: Uint8Array): object | undefined {
-  const kept = JSON.parse(Buffer.from(text).toString()) as Presenter & { answer: object };
-  return kept.client === client && kept.key === key ? kept.answer : undefined;
+/** Returns the answer for a request like the one that received it first, and nothing for others. */
+export function answerFor({ client, key, form }: Asking, text: Uint8Array): object | undefined {
+  type Kept = Presenter & { asked?: string; answer: object };
+  const kept = JSON.parse(Buffer.from(text).toString()) as Kept;
+  const asksSame = form === undefined || kept.asked === undefined || kept.asked === askedIn(form);
+  return kept.client === client && kept.key === key && asksSame ? kept.answer : undefined;
 }
 
 /**
@@ -61,7 +79,7 @@ export function answerFor({ client, key }: Presenter, text: Uint8Array): object 
  *
  * Call it only for clients that the server has authenticated.
  *
- * @returns The answer. Nothing: the server refuses, or another client or key has got the answer.
+ * @returns The answer. Nothing: the server refuses, or the answer was for another client, key, scope or resource.
  * @throws what `refresh` throws.
  */
 export async function refreshOnce<T extends object>(
@@ -79,20 +97,18 @@ export async function refreshOnce<T extends object>(
     }
   }
   let own: Promise<T | undefined> | undefined;
-  const flight = { secret: refreshToken, resultTtlMs, timeoutMs, signal };
+  const flight = { secret: secretOf(refreshToken), resultTtlMs, timeoutMs, signal };
   try {
-    const { result, shared } = await tenant.locks.singleFlight(
-      lockOf(refreshToken),
-      flight,
-      async () => {
+    const { result, shared } = await tenant
+      .strict()
+      .locks.singleFlight(lockOf(refreshToken), flight, async () => {
         own = (async () => await refresh())();
         const answer = await own;
         if (answer === undefined) {
           throw new Error("the server refused: the next caller asks it again");
         }
         return textOf(presented, answer);
-      },
-    );
+      });
     if (shared) {
       return answerFor(presented, result) as T | undefined;
     }

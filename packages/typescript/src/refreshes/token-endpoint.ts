@@ -17,7 +17,7 @@ export interface RefreshOptions<Request> extends RepeatOptions {
 
 /** What becomes of a request. */
 export type Turn =
-  /** It is answered already. Missing: another client or key has got the answer. */
+  /** It is answered already. Missing: the answer was for another request. */
   | { readonly is: "answered"; readonly answer: object | undefined }
   /**
    * The endpoint answers the request, and passes its answer to `answered`. It may send the answer once that has
@@ -25,10 +25,11 @@ export type Turn =
    */
   | { readonly is: "first"; readonly answered: (answer: unknown) => Promise<void> };
 
-/** What is answered to another client or key. */
+/** What is answered if the token was exchanged for another request. */
 export const REFUSED = {
   error: "invalid_grant",
-  error_description: "the refresh token was issued to another client or key",
+  error_description:
+    "the refresh token was used by another client, or for another key, scope or resource",
 } as const;
 
 /** How long an endpoint may take: then another request may try. */
@@ -36,16 +37,17 @@ const ANSWER_MS = 60_000;
 
 /** What a form of the token endpoint presents; nothing if it is no refresh, or its client isn't authenticated. */
 export async function presentedIn<Request>(
-  form: unknown,
+  body: unknown,
   request: Request,
   { authenticate }: RefreshOptions<Request>,
 ): Promise<Presented | undefined> {
-  const { grant_type: type, refresh_token: refreshToken } = (form ?? {}) as Record<string, unknown>;
+  const form = (body ?? {}) as Record<string, unknown>;
+  const { grant_type: type, refresh_token: refreshToken } = form;
   if (type !== "refresh_token" || typeof refreshToken !== "string" || refreshToken === "") {
     return undefined;
   }
   const presenter = await authenticate(request);
-  return presenter && { ...presenter, refreshToken };
+  return presenter && { ...presenter, refreshToken, form };
 }
 
 /** Waits until it is known who answers a request. */

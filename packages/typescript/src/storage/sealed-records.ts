@@ -53,7 +53,7 @@ export class SealedRecords {
 
   constructor(tenant: Tenant, kind: string, secrets: StorageSecrets) {
     this.kind = kind;
-    this.#tenant = tenant;
+    this.#tenant = tenant.strict();
     this.#secrets = secrets;
   }
 

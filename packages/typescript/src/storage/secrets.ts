@@ -33,7 +33,7 @@ export class StorageSecrets {
       throw invalid({ field: "secret", problem });
     }
     this.peppers = [Pepper.of(first), ...older.map((secret) => Pepper.of(secret))];
-    this.#tenant = tenant;
+    this.#tenant = tenant.strict();
     this.#kind = kind;
   }
 

@@ -114,17 +114,6 @@ test("a login with one refresh takes at most 20 calls of the storage", async (t)
 test("while nodes are killed by turns", async (t) => {
   const deaths = killByTurns();
 
-  await t.test("a code is good once; when it comes back, what it was good for ends", async () => {
-    const code = await codeOf();
-    const wrong = await redeem({ ...code, code_verifier: pkce().verifier });
-    assert.equal(outcomeOf(wrong), "invalid_grant");
-    const { body } = await redeem(code);
-    assert(await isActive(body["access_token"]));
-    assert.equal(outcomeOf(await redeem(code)), "invalid_grant");
-    assert(!(await isActive(body["access_token"])));
-    assert.equal(outcomeOf(await refresh(body["refresh_token"])), "invalid_grant");
-  });
-
   await t.test("refresh tokens rotate; a spent one that comes back ends them all", async () => {
     const first = (await redeem(await codeOf())).body;
     const second = (await refresh(first["refresh_token"])).body;

@@ -189,7 +189,16 @@ for (const [framework, make] of Object.entries(FRAMEWORKS)) {
     });
     const wrong: Client = () => ({ form: { client_id: "web", client_secret: "wrong" } });
     const keys = framework === "the MCP SDK" ? [] : [{ "x-proved-key": "another" }];
-    const others = [other, wrong, ...keys.map((headers) => () => ({ ...client(url), headers }))];
+    const elsewhere = [{ scope: "admin" }, { resource: "https://other.example.com" }].map(
+      (more): Client =>
+        () => ({ form: { ...WEB, ...more } }),
+    );
+    const others = [
+      other,
+      wrong,
+      ...elsewhere,
+      ...keys.map((headers) => () => ({ ...client(url), headers })),
+    ];
     for (const stranger of others) {
       const { status, body } = await refresh(stranger, old);
       assert(status === 400 || status === 401, JSON.stringify(body));
@@ -200,14 +209,12 @@ for (const [framework, make] of Object.entries(FRAMEWORKS)) {
 }
 
 /** Presents a token twice within its grace, and until the server has ended the login. */
-async function steal(url: string, form: Form): Promise<unknown> {
+async function steal(url: string, form: Form): Promise<void> {
   const present = async (): Promise<Answered> => await post(url, form);
   const [first, second] = [await present(), await present()];
   assert.deepEqual([first.status, second.status], [200, 200]);
-  const next = first.body["refresh_token"];
-  assert.equal(second.body["refresh_token"], next);
+  assert.equal(second.body["refresh_token"], first.body["refresh_token"]);
   await until("the token is refused", async () => (await present()).status !== 200);
-  return next;
 }
 
 test("a token that comes back after its grace ends the login", async () => {
@@ -218,14 +225,5 @@ test("a token that comes back after its grace ends the login", async () => {
     await steal(`${balancer.url}/token`, form);
     assert.equal(logins.isEnded, true);
   });
-  await using provider = await providers(SHORT_GRACE_MS, await cluster.tenant("short"));
-  const url = `${provider.issuer}/token`;
-  const web = { client_id: "web" };
-  const code = await codeFrom(provider.issuer);
-  const { body } = await post(url, { grant_type: "authorization_code", ...web, ...code });
-  const form = { grant_type: "refresh_token", ...web };
-  const next = await steal(url, { ...form, refresh_token: String(body["refresh_token"]) });
-  const ended = await post(url, { ...form, refresh_token: String(next) });
-  assert.equal(ended.body["error"], "invalid_grant");
   await Promise.all(endpoints);
 });

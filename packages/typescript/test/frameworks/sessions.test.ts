@@ -190,7 +190,12 @@ test("a revocation of the tenant during a slow request stays in force", async ()
 });
 
 test("Auth.js: a logout during a slow request stays a logout", async () => {
-  const alice: AdapterUser = { id: "1", email: "alice@example.com", emailVerified: null };
+  // As @auth/pg-adapter has it, whatever the types say.
+  const alice: AdapterUser = {
+    id: 1 as unknown as string,
+    email: "alice@example.com",
+    emailVerified: null,
+  };
   let isSlow = false;
   const users: Adapter = {
     ...{ createUser: unused, updateUser: unused, linkAccount: unused },
@@ -233,13 +238,13 @@ test("Auth.js: a logout during a slow request stays a logout", async () => {
     const slow = ask(token);
     await waiting;
     isSlow = false;
-    await adapter.deleteSession?.(token);
+    assert.equal((await adapter.deleteSession?.(token))?.userId, alice.id, "for the event signOut");
     gate.emit("go");
     await slow;
     assert.equal(await ask(token), undefined);
   }
   const token = await sessionToken();
-  await tenant(1).revocations.revoke({ where: { subject: alice.id } });
+  await tenant(1).logOut("1");
   assert.equal(await ask(token), undefined, "logged out everywhere");
 
   const mailed = { identifier: alice.email, token: "a token that was mailed" };

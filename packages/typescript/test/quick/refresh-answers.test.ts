@@ -27,6 +27,18 @@ test("an answer to a refresh is kept as servers in other languages keep it", () 
   }
 });
 
+test("an answer is repeated for the same scopes and resources, in any order", () => {
+  const [client, answer] = ["web", { access_token: "a" }];
+  const text = textOf({ client, form: { scope: "write read", resource: "https://a" } }, answer);
+  assert.match(text, /"asked":"resource=https:\/\/a scope=read scope=write"/u);
+  const repeated = (form: object, kept = text): unknown =>
+    answerFor({ client, form }, Buffer.from(kept));
+  assert.deepEqual(repeated({ scope: "read write", resource: ["https://a"] }), answer);
+  assert.equal(repeated({ scope: "read write" }), undefined);
+  // Earlier releases didn't store what was asked for.
+  assert.deepEqual(repeated({ scope: "read" }, textOf({ client }, answer)), answer);
+});
+
 test("a grace that is wrong is an error before a token is spent", async (t) => {
   const client = new Client({ endpoints: ["127.0.0.1:1"] });
   const tenant = client.tenant("acme");

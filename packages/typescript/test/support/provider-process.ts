@@ -1,7 +1,7 @@
 /**
  * An OpenID provider as an operator would set it up, in a process of its own: `oidc-provider` with
  * the adapter. A user who comes to its interaction is signed in as the query says, and agrees to
- * everything.
+ * everything. conformance/adapters/providers runs it, too.
  */
 
 import { createServer } from "node:http";
@@ -18,15 +18,23 @@ export interface ProviderSetup {
   readonly tenant: string;
   readonly issuer: string;
   readonly secret: string;
-  readonly jwks: NonNullable<Configuration["jwks"]>;
+  /** Missing: the provider's keys for development. */
+  readonly jwks?: NonNullable<Configuration["jwks"]>;
   readonly clients: NonNullable<Configuration["clients"]>;
   /** For how long a refresh token may be presented again. Missing: never. */
   readonly graceMs?: number;
+  /** Missing: any free one, which is sent to the test. */
+  readonly port?: number;
+  readonly lifetimeS?: number;
+  readonly timeoutMs?: number;
+  readonly reach?: "configured";
+  readonly namesSubjects?: boolean;
 }
 
 const setup = JSON.parse(process.env["SETUP"] ?? "") as ProviderSetup;
-const client = await connect({ endpoints: setup.endpoints, timeoutMs: 60_000 });
-const stored = jetonAdapter(client.tenant(setup.tenant), { secret: setup.secret });
+const { endpoints, reach, secret, namesSubjects, timeoutMs = 60_000, lifetimeS = 86_400 } = setup;
+const client = await connect({ endpoints, timeoutMs, ...(reach && { reach }) });
+const stored = jetonAdapter(client.tenant(setup.tenant), { secret, namesSubjects });
 /** How often the provider has called its storage. */
 let calls = 0;
 
@@ -44,7 +52,7 @@ const provider = new Provider(setup.issuer, {
       },
     }),
   clients: setup.clients,
-  jwks: setup.jwks,
+  ...(setup.jwks && { jwks: setup.jwks }),
   cookies: { keys: [setup.secret] },
   features: {
     devInteractions: { enabled: false },
@@ -59,7 +67,13 @@ const provider = new Provider(setup.issuer, {
   findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id }) }),
   interactions: { url: (_, { uid }) => `/interaction/${uid}` },
   rotateRefreshToken: true,
-  ttl: { Grant: 86_400, Session: 86_400, Interaction: 600, RefreshToken: 86_400 },
+  ttl: {
+    Interaction: 600,
+    Grant: lifetimeS,
+    Session: lifetimeS,
+    AccessToken: lifetimeS,
+    RefreshToken: lifetimeS,
+  },
 });
 provider.proxy = true;
 if (setup.graceMs !== undefined) {
@@ -75,7 +89,7 @@ const server = createServer((request, response) => {
   if (pathname === "/calls") {
     response.end(String(calls));
   } else if (pathname.startsWith("/interaction/")) {
-    interact(searchParams.get("as") ?? "alice").catch((error: unknown) => {
+    interact(searchParams.get("user") ?? "alice").catch((error: unknown) => {
       response.statusCode = 500;
       response.end(String(error));
     });
@@ -93,7 +107,7 @@ const server = createServer((request, response) => {
     await provider.interactionFinished(request, response, { login: { accountId }, consent });
   }
 });
-server.listen(0, "127.0.0.1", () => {
+server.listen(setup.port ?? 0, "127.0.0.1", () => {
   process.send?.((server.address() as AddressInfo).port);
 });
 // The process that started this one is gone.
