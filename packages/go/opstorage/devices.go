@@ -68,7 +68,7 @@ func (s *Storage) GetDeviceAuthorizatonState(
 	if err != nil {
 		return nil, failed(ctx, err)
 	}
-	device, err := s.deviceOf(record)
+	device, err := s.deviceOf(ctx, record)
 	if err != nil {
 		return nil, err
 	}
@@ -100,15 +100,15 @@ func (s *Storage) Device(ctx context.Context, userCode string) (*Device, error) 
 	if err != nil {
 		return nil, failed(ctx, err)
 	}
-	return s.deviceOf(record)
+	return s.deviceOf(ctx, record)
 }
 
-func (s *Storage) deviceOf(record jeton.Record) (*Device, error) {
+func (s *Storage) deviceOf(ctx context.Context, record jeton.Record) (*Device, error) {
 	if !record.ConsumedAt.IsZero() {
 		return nil, errors.New("the device has got its tokens")
 	}
 	device := &Device{key: record.Key, version: record.Version}
-	return device, s.open(record, device)
+	return device, failed(ctx, s.open(record, device))
 }
 
 // AnswerDevice stores the answer of the user who has logged in. A nil login denies the device access.

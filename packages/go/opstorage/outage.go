@@ -13,7 +13,7 @@ import (
 // exchange is what the methods of a storage must know of each other during one HTTP request.
 type exchange struct {
 	request *http.Request
-	// outage is why the cluster gave no answer.
+	// outage is the server's own trouble, such as a cluster that gave no answer.
 	outage error
 	// device is the record of the device that is getting its tokens.
 	device jeton.Digest
@@ -32,12 +32,13 @@ func exchangeOf(ctx context.Context) *exchange {
 	return new(exchange)
 }
 
-// failed returns an error in the words of OAuth. A refusal is invalid_grant. If there was no answer, the client may retry.
+// failed returns an error in the words of OAuth. A refusal is invalid_grant. After the server's own trouble, which a limit
+// of the cluster is too, the client may retry.
 func failed(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}
-	if _, ok := errors.AsType[*jeton.Refusal](err); ok {
+	if _, ok := errors.AsType[*jeton.Refusal](err); ok && !errors.Is(err, jeton.ErrLimitReached) {
 		return oidc.ErrInvalidGrant().WithParent(err)
 	}
 	exchangeOf(ctx).outage = err

@@ -25,9 +25,9 @@ const (
 	codeLifetime    = 5 * time.Minute
 )
 
-// replayGrace is for clients that send a code twice by mistake. After it, a code that is resent ends the login (RFC 6749
-// section 4.1.2). A test shortens it.
-var replayGrace = 5 * time.Second
+// replayGrace is for clients that send a code twice by mistake. After it, a code that is resent with the right client and
+// verifier ends the login (RFC 6749 section 4.1.2).
+const replayGrace = 5 * time.Second
 
 // Login says who has logged in, and how.
 type Login struct {
@@ -68,6 +68,8 @@ type Request struct {
 
 	// position was read before the user's credentials are checked.
 	position uint64
+	// isReplayed is set if the code was exchanged before the grace.
+	isReplayed bool
 }
 
 // CreateAuthRequest implements [op.Storage].
@@ -93,15 +95,11 @@ func (s *Storage) Request(ctx context.Context, id string) (*Request, error) {
 	if err != nil {
 		return nil, failed(ctx, err)
 	}
-	return s.requestOf(record)
-}
-
-func (s *Storage) requestOf(record jeton.Record) (*Request, error) {
 	if !record.ConsumedAt.IsZero() {
 		return nil, errors.New("this login was completed before")
 	}
 	request := &Request{position: record.Position}
-	return request, s.open(record, request)
+	return request, failed(ctx, s.open(record, request))
 }
 
 // Approve stores that the user has logged in, and agrees. Each request is answered once. Redirect the browser to
@@ -163,17 +161,18 @@ func (s *Storage) SaveAuthCode(ctx context.Context, id, code string) error {
 	return failed(ctx, err)
 }
 
-// AuthRequestByCode implements [op.Storage].
+// AuthRequestByCode implements [op.Storage]. It also returns a used code: the exchange refuses that, after the provider has
+// verified client and PKCE.
 func (s *Storage) AuthRequestByCode(ctx context.Context, code string) (op.AuthRequest, error) {
 	record, err := s.tenant.NewestRecord(ctx, loginKind, jeton.Key(code))
 	if err != nil {
 		return nil, failed(ctx, err)
 	}
-	if !record.ConsumedAt.IsZero() && time.Since(record.ConsumedAt) > replayGrace {
-		_, err := s.tenant.Consume(ctx, jeton.Consumption{Kind: loginKind, Key: record.Key, RevokeOnReplay: true})
-		return nil, errors.Join(failed(ctx, err), errors.New("the code was used before, and its login has ended"))
+	if len(record.Value) == 0 {
+		return nil, errors.New("the code was used before") // Earlier releases erased the value.
 	}
-	return s.requestOf(record)
+	request := &Request{isReplayed: !record.ConsumedAt.IsZero() && time.Since(record.ConsumedAt) > replayGrace}
+	return request, failed(ctx, s.open(record, request))
 }
 
 // DeleteAuthRequest implements [op.Storage]. A login that was exchanged for tokens is remembered: its code may be resent.

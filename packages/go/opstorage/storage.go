@@ -1,7 +1,7 @@
 // Package opstorage stores the logins of an OpenID provider that is built with github.com/zitadel/oidc: authorization
 // requests, codes, tokens, devices and signing keys. You add clients and people:
 //
-//	storage, err := opstorage.New(client.Tenant("acme"), directory, opstorage.Options{Secret: secret})
+//	storage, err := opstorage.New(client.Tenant("acme").Strict(), directory, opstorage.Options{Secret: secret})
 //	provider, err := opstorage.NewProvider(&op.Config{GrantTypeRefreshToken: true}, storage, op.StaticIssuer(issuer))
 //
 // Any number of provider processes share the logins, and keep no state. Your login page does the rest:
@@ -40,6 +40,9 @@ import (
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
+// lifetimeMax is the longest lifetime that the cluster accepts, less a day for clocks that differ.
+const lifetimeMax = 399 * 24 * time.Hour
+
 // Directory is what only you know: clients and people.
 type Directory interface {
 	// Client returns a client. An unknown one is an error.
@@ -63,7 +66,7 @@ type Options struct {
 	Secret []byte
 	// OtherSecrets are read, too, while a secret is being replaced: the new one first, then the old one.
 	OtherSecrets [][]byte
-	// AccessLifetime is how long access tokens are valid. 0: 5 min.
+	// AccessLifetime is how long access tokens are valid. 0: 5 min. It is shortened to 399 days.
 	AccessLifetime time.Duration
 	// ResourceServers are the clients that may introspect the tokens of all clients.
 	ResourceServers []string
@@ -102,7 +105,8 @@ func New(tenant *jeton.Tenant, directory Directory, options Options) (*Storage, 
 	if options.AccessLifetime == 0 {
 		options.AccessLifetime = 5 * time.Minute
 	}
-	storage := &Storage{tenant: tenant, directory: directory, options: options}
+	options.AccessLifetime = min(options.AccessLifetime, lifetimeMax)
+	storage := &Storage{tenant: tenant.Strict(), directory: directory, options: options}
 	for _, secret := range storage.secrets() {
 		pepper, err := jeton.NewPepper(secret)
 		if err != nil {

@@ -96,6 +96,10 @@ func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (je
 	if s.options.Family != nil {
 		s.options.Family(ctx, &family)
 	}
+	if family.Lifetime > lifetimeMax {
+		family.Lifetime = 0 // The tenant's longest.
+	}
+	family.Idle = min(family.Idle, lifetimeMax)
 	return s.tenant.CreateFamily(ctx, family)
 }
 
@@ -137,7 +141,7 @@ func (s *Storage) newAccess(request op.TokenRequest) (id string, record jeton.Ne
 func sourceOf(ctx context.Context, request op.TokenRequest) (*jeton.Consumption, error) {
 	switch it := request.(type) {
 	case *Request:
-		return &jeton.Consumption{Kind: loginKind, Key: jeton.Key(it.ID)}, nil
+		return &jeton.Consumption{Kind: loginKind, Key: jeton.Key(it.ID), RevokeOnReplay: it.isReplayed, KeepValue: true}, nil
 	case *op.DeviceAuthorizationState:
 		device := exchangeOf(ctx).device
 		if device == (jeton.Digest{}) {
