@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -12,7 +13,7 @@ from urllib.parse import parse_qs
 
 import pytest
 from nodes import Cluster, free_port
-from web import answering, script
+from web import answering, script, serving
 
 import jeton.sync
 
@@ -20,6 +21,7 @@ pytest.importorskip("fastmcp")
 
 import httpx
 from mcp_client import Login, call, exchange, parameters, post, refresh, register
+from servers.with_fastmcp import replica
 
 CALLERS = 64
 
@@ -103,6 +105,46 @@ def test_logins_outlast_a_restart_and_a_change_of_replica(nodes: Cluster, tmp_pa
             assert "alice" in call(web, token).text
             assert "alice" in call(web, refresh(web, client, token)).text
             assert "bob" in call(web, log_in(web, client, "bob")).text
+
+
+def test_replicas_present_each_upstream_token_once(nodes: Cluster) -> None:
+    presented: list[str] = []
+
+    def rotating(path: str, body: bytes) -> bytes:
+        presented.extend(parse_qs(body.decode()).get("refresh_token", []))
+        time.sleep(0.3)
+        tokens = {"access_token": "upstream-alice", "refresh_token": f"r{len(presented)}"}
+        return json.dumps({**tokens, "token_type": "Bearer", "expires_in": 3600}).encode()
+
+    with answering(rotating) as other:
+        shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
+        # With this threshold, each request refreshes the upstream token.
+        one, two = (
+            replica(*shared, token_expiry_threshold_seconds=7200).http_app(stateless_http=True)
+            for _ in range(2)
+        )
+        with (
+            serving(one) as first,
+            serving(two) as second,
+            httpx.Client(base_url=first, timeout=60) as web,
+            httpx.Client(base_url=second, timeout=60) as other_web,
+            ThreadPoolExecutor() as pool,
+        ):
+            client = register(web)
+            token = log_in(web, client, "alice")
+            calls = [pool.submit(call, it, token) for it in (web, other_web)]
+            refresh(web, client, token)
+            assert all("alice" in it.result().text for it in calls)
+    assert presented == ["r0", "r1", "r2"]
+
+
+def test_a_storage_that_fails_logs_nobody_out(nodes: Cluster) -> None:
+    address = "http://127.0.0.1:1"
+    server = replica(address, ",".join(nodes.endpoints), address, tenant="misspelt")
+    with serving(server.http_app()) as here, httpx.Client(base_url=here, timeout=60) as web:
+        auth: Any = server.auth
+        token = auth.jwt_issuer.issue_access_token(client_id="web", scopes=[], jti="of a login")
+        assert call(web, {"access_token": token}).status_code == 500
 
 
 def test_a_slow_refresh_undoes_no_revocation(mortal_nodes: Cluster, tmp_path: Path) -> None:

@@ -25,6 +25,7 @@ from key_value.aio.protocols import AsyncKeyValue
 from jeton.kv import JetonStore
 
 Story = Callable[[list[JetonStore]], Awaitable[None]]
+WRONG = "a key that is not the tenant's"
 
 
 def run_story(nodes: Cluster, story: Story) -> None:
@@ -34,7 +35,7 @@ def run_story(nodes: Cluster, story: Story) -> None:
     async def run() -> None:
         clients = [jeton.Client(endpoint, only_endpoints=True) for endpoint in nodes.endpoints]
         try:
-            await story([JetonStore(client.tenant("acme"), key) for client in clients])
+            await story([JetonStore(it.tenant("acme"), key, application=key) for it in clients])
         finally:
             for client in clients:
                 await client.close()
@@ -94,13 +95,15 @@ def test_what_cannot_be_kept_is_refused_and_nothing_is(nodes: Cluster) -> None:
                 await store.put_many(["k", "l"], [{"a": 1}, value])
         with pytest.raises(ValueTooLargeError):
             await store.put_many(["k", "l"], [{"a": 1}, {"a": "a" * 300_000}])
-        endings: list[Any] = [0, -1, True, "soon", float("nan"), 1e9]
+        endings: list[Any] = [0, -1, True, "soon", float("nan")]
         for ttl in endings:
             with pytest.raises(InvalidTTLError):
                 await store.put("k", {"a": 1}, ttl=ttl)
         with pytest.raises(ValueError, match="2 keys and 1 values"):
             await store.put_many(["k", "l"], [{}])
         assert await store.get("k") is None
+        await store.put("k", {"a": 1}, ttl=10 * 365 * 86_400)
+        assert (await store.ttl("k"))[1] == pytest.approx(400 * 86_400, abs=60)
 
     run_story(nodes, story)
 
@@ -112,7 +115,7 @@ def test_the_cluster_sees_neither_keys_nor_values(nodes: Cluster) -> None:
         digest = store._digests(None, "k")[0]
         record = jeton.unwrap(await store._tenant.get_record("kv", digest))
         assert b"clear" not in record.value and digest != jeton.digest("k")
-        other = JetonStore(store._tenant, "another key than theirs")
+        other = JetonStore(store._tenant, "another key than theirs", application="another")
         assert await other.get("k") is None
         await store._tenant.put_record("kv", other._digests(None, "k")[0], record.value)
         with pytest.raises(DeserializationError):
@@ -132,7 +135,7 @@ def test_a_value_that_moves_is_deleted(nodes: Cluster) -> None:
     async def story(replicas: list[JetonStore]) -> None:
         tenant = replicas[0]._tenant
         old, new = jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
-        before, after = JetonStore(tenant, old), JetonStore(tenant, [new, old])
+        before, after = (JetonStore(tenant, key, application=old) for key in (old, [new, old]))
         keys = [str(number) for number in range(100)]
         await before.put_many(keys, [{"n": 1}] * len(keys))
 
@@ -150,9 +153,7 @@ def test_a_value_that_moves_is_deleted(nodes: Cluster) -> None:
     run_story(nodes, story)
 
 
-def test_a_key_is_replaced_while_the_old_one_reads(
-    nodes: Cluster, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_key_is_replaced_while_the_old_one_reads(nodes: Cluster) -> None:
     tenant = jeton.OpaqueToken().expose()[:16].lower().strip("-_")
     nodes.expect("tenant", "create", f"kv-{tenant}")
     old, new = jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
@@ -161,7 +162,7 @@ def test_a_key_is_replaced_while_the_old_one_reads(
         async with jeton.Client(nodes.endpoints) as client:
             before, between, after, late, wrong = (
                 JetonStore(client.tenant(f"kv-{tenant}"), key)
-                for key in (old, [old, new], [new, old], new, "neither of these two keys")
+                for key in (old, [old, new], [new, old], new, WRONG)
             )
             await before.put_many(["a", "b", "c", "d"], [{"n": 1}] * 4)
             await before.put("e", {"n": 1}, ttl=60)
@@ -178,11 +179,12 @@ def test_a_key_is_replaced_while_the_old_one_reads(
             assert await after.get_many(["d", "e"]) == [{"n": 1}] * 2
             assert await late.get_many(["a", "c", "d"]) == [{"n": 4}, None, {"n": 1}]
             assert ends is not None and await end_of(late, "e") == ends
-            assert not caplog.messages
-            assert await wrong.get("a") is None
-            assert await wrong.get("a") is None
-            (warning,) = caplog.messages
-            assert "stored with another key" in warning
+            for call in (wrong.get("a"), wrong.put("a", {}), wrong.delete("a")):
+                with pytest.raises(jeton.SealError, match="stored with another key"):
+                    await call
+            # A second application that an earlier release has let store values keeps working.
+            await JetonStore(wrong._tenant, WRONG, application="second").put("own", {})
+            assert [await wrong.get("own"), await wrong.get("a")] == [{}, None]
 
     asyncio.run(run())
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -16,7 +15,7 @@ import jeton
 pytest.importorskip("mcp")
 
 import httpx
-from mcp.server.auth.provider import RefreshToken
+from mcp.server.auth.provider import RefreshToken, TokenError
 from mcp.shared.auth import OAuthClientInformationFull, OAuthToken
 from mcp_client import BACK, Login, call, exchange, parameters, post, refresh, register
 
@@ -67,27 +66,6 @@ def test_a_login_is_answered_once(replicas: Replicas) -> None:
     assert answer.headers["x-asks"] == "a test: ['read', 'write']"
     assert other.get("/login", params={**login.sent, "user": "alice"}).status_code == 410
     assert one.get("/login", params={"request": "x" * 43}).status_code == 410
-
-
-def test_one_of_many_gets_a_code_and_all_get_one_successor(replicas: Replicas) -> None:
-    one, other = replicas
-    client = register(one)
-    login = Login(one, client, resource=f"{one.base_url}/mcp")
-    back = parameters(other.get("/login", params={**login.sent, "user": "alice"}))
-    with ThreadPoolExecutor(64) as pool:
-
-        def together(form: dict[str, str]) -> list[httpx.Response]:
-            ask = lambda turn: post(replicas[turn % 2], "/token", client, **form)  # noqa: E731
-            return list(pool.map(ask, range(64)))
-
-        answers = together(login.form(back["code"]))
-        (token,) = [it.json() for it in answers if it.status_code == 200]
-        assert {it.json()["error"] for it in answers if it.is_error} == {"invalid_grant"}
-        form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
-        answers = together(form)
-    assert {it.status_code for it in answers} == {200}
-    assert len({it.json()["refresh_token"] for it in answers}) == 1
-    assert "alice" in call(one, answers[0].json()).text
 
 
 def test_revocation_is_in_force_at_all_replicas(replicas: Replicas) -> None:
@@ -142,9 +120,9 @@ def test_a_cancelled_exchange_continues_and_the_retry_gets_its_answer(nodes: Clu
             client = OAuthClientInformationFull(client_id="web", redirect_uris=None)
             old = jeton.OpaqueToken().expose()
 
-            async def request() -> OAuthToken:
+            async def request(*scopes: str) -> OAuthToken:
                 shown = await provider.load_refresh_token(client, old)
-                token: OAuthToken = await provider.exchange_refresh_token(client, shown, [])
+                token: OAuthToken = await provider.exchange_refresh_token(client, shown, [*scopes])
                 return token
 
             first = asyncio.create_task(request())
@@ -156,5 +134,7 @@ def test_a_cancelled_exchange_continues_and_the_retry_gets_its_answer(nodes: Clu
             await asyncio.wait([retry], timeout=0.5)
             goes_on.set()
             assert (await retry).access_token == "a1" and exchanged == [old]
+            with pytest.raises(TokenError):
+                await request("another")
 
     asyncio.run(run())

@@ -51,6 +51,8 @@ def expect_the_rules(ask: Ask, logins: Logins) -> None:
     assert ask(first, credentials(key="k1")) == (200, answer)
     for wrong in (credentials(key="k2"), credentials(), credentials("app", "k1")):
         assert ask(first, wrong)[0] == 400
+    for other in ({"scope": "admin"}, {"resource": "https://other.example.com"}):
+        assert ask(first, credentials(key="k1"), other)[0] == 400
     assert ask(first, credentials("web", "k1", secret="wrong"))[0] == 401
     assert logins.refreshed == 1
     second = ask(answer["refresh_token"], credentials(key="k1"))[1]
@@ -105,13 +107,13 @@ def test_an_asgi_server(nodes: Cluster, logins: Logins) -> None:
 
 
 def test_the_rules_with_asgi(nodes: Cluster, logins: Logins) -> None:
-    async def whole(token: str, headers: dict[str, str]) -> Answer:
+    async def whole(token: str, headers: dict[str, str], more: Any = ()) -> Answer:
         app = jeton.asgi.RefreshOnce(
             logins.asgi, client.tenant("acme"), logins.authenticate, grace=1.5
         )
         transport = httpx.ASGITransport(app)
         async with httpx.AsyncClient(transport=transport, base_url="http://id") as web:
-            answer = await web.post("/token", data=form(token), headers=headers)
+            answer = await web.post("/token", data=form(token) | dict(more), headers=headers)
             return answer.status_code, answer.json()
 
     client = jeton.Client(nodes.endpoints, timeout=60)
@@ -151,8 +153,8 @@ def test_a_wsgi_server(threads: jeton.sync.Client, logins: Logins) -> None:
     )
     with httpx.Client(transport=httpx.WSGITransport(app), base_url="http://id") as web:
 
-        def ask(token: str, headers: dict[str, str]) -> Answer:
-            answer = web.post("/token", data=form(token), headers=headers)
+        def ask(token: str, headers: dict[str, str], more: Any = ()) -> Answer:
+            answer = web.post("/token", data=form(token) | dict(more), headers=headers)
             return answer.status_code, answer.json()
 
         expect_the_rules(ask, logins)

@@ -2,14 +2,15 @@
 
 A server that rotates refresh tokens logs users out if two tabs refresh at once, or if a phone loses
 the answer. Here the first caller with a token has the server refresh it. Callers that present the
-same token within its grace, as the same client and with the same key, get the same answer. After
-that the server sees a used token, and treats it as stolen.
+same token within its grace, as the same client, with the same key, and for the same scope and
+resource, get the same answer. After that the server sees a used token, and treats it as stolen.
 
 It is a single flight, and the cluster can't read its result:
 
 ```text
  lock    `refresh/` and the token's digest in hexadecimal digits
- result  {"client": "web", "key": "<thumbprint>", "answer": {…}}, sealed under the token
+ result  {"client": "web", "key": "<thumbprint>", "asked": "scope=notes", "answer": {…}},
+         sealed under the token
 ```
 
 Clients in other languages keep the same: `conformance/vectors/refresh-answers.json`.
@@ -18,13 +19,14 @@ Clients in other languages keep the same: `conformance/vectors/refresh-answers.j
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
 from jeton import flight
-from jeton.errors import InvalidRequest, Violation, encoded
+from jeton.errors import Error, InvalidRequest, Violation, encoded
 from jeton.locks import TTL, Lease, give_back
 from jeton.model import Seconds, ms
 from jeton.tokens import digest
@@ -53,17 +55,38 @@ class Presented:
     """The client, as the server has authenticated it."""
     key: str = ""
     """The thumbprint of the key that the client has proved to have. Empty: none."""
+    asked: str | None = None
+    """What the request asks for: see `asked_in`. None: that is not known."""
+
+    @property
+    def secret(self) -> str:
+        """Seals the answer. Anybody can present a token that is too short for a single flight."""
+        return self.token.ljust(16, "\0")
 
     @property
     def lock(self) -> str:
         """Under which it is refreshed."""
-        return f"refresh/{digest(self.token).hex()}"
+        return f"refresh/{digest(self.secret).hex()}"
 
     def result(self, answer: Mapping[str, Any]) -> bytes:
         """What is kept of an answer."""
         key = {"key": self.key} if self.key else {}
-        value = {"client": self.client, **key, "answer": dict(answer)}
+        asked = {} if self.asked is None else {"asked": self.asked}
+        value = {"client": self.client, **key, **asked, "answer": dict(answer)}
         return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
+
+    def answer_in(self, result: bytes) -> Answer | None:
+        """The answer that was kept. None: it was for another client, key, scope or resource."""
+        kept = json.loads(result)
+        is_same = (kept["client"], kept.get("key", "")) == (self.client, self.key)
+        asks_same = self.asked is None or kept.get("asked", self.asked) == self.asked
+        return kept["answer"] if is_same and asks_same else None
+
+
+def asked_in(form: Mapping[str, str]) -> str:
+    """The scopes and resources that a form asks for, as one text in which order is no matter."""
+    names = ("resource", "scope")
+    return " ".join(sorted(f"{name}={it}" for name in names for it in form.get(name, "").split()))
 
 
 class Refreshes:
@@ -79,26 +102,17 @@ class Refreshes:
             raise InvalidRequest([Violation("grace", words)])
         self._timeout = TIMEOUT if timeout is None else tenant._seconds(timeout)
 
-    async def join(self, shown: Presented) -> Lease | Answer | None:
-        """The answer that a token has got, or the lock: then the server refreshes it now.
-
-        None: the answer was another client's, or for another key.
-        """
-        secret = encoded(shown.token)
+    async def join(self, shown: Presented) -> Lease | bytes:
+        """The result that a token has got, or the lock: then the server refreshes it now."""
+        secret = encoded(shown.secret)
         found = await flight.join(
             self._tenant, shown.lock, secret, ttl=TTL, after=0, timeout=self._timeout
         )
-        if isinstance(found, Lease):
-            return found
-        kept = json.loads(found.result)
-        if (kept["client"], kept.get("key", "")) != (shown.client, shown.key):
-            return None
-        answer: Answer = kept["answer"]
-        return answer
+        return found if isinstance(found, Lease) else found.result
 
     async def land(self, shown: Presented, lease: Lease, answer: Mapping[str, Any]) -> None:
         """Stores the answer for callers that present the token again."""
-        secret, result = encoded(shown.token), shown.result(answer)
+        secret, result = encoded(shown.secret), shown.result(answer)
         await flight.land(self._tenant, lease, secret, result, self._grace, self._timeout)
 
     async def answer(
@@ -107,7 +121,7 @@ class Refreshes:
         """See `Tenant.answer_refresh`."""
         found = await self.join(shown)
         if not isinstance(found, Lease):
-            return found
+            return shown.answer_in(found)
         lease = found
 
         async def whole() -> Answer | None:
@@ -141,7 +155,7 @@ class TokenRequest:
     def presented(self, who: str | tuple[str, str]) -> Presented:
         """What was presented, by a client that is known now."""
         client, key = (who, "") if isinstance(who, str) else who
-        return Presented(self.form["refresh_token"], client, key)
+        return Presented(self.form["refresh_token"], client, key, asked_in(self.form))
 
 
 def refresh_request(headers: Mapping[str, str], body: bytes, native: Any) -> TokenRequest | None:
@@ -185,9 +199,11 @@ def response(answer: Answer | None) -> tuple[int, bytes]:
     """Status and body for a token that is presented again."""
     if answer is not None:
         return 200, json.dumps(answer).encode()
-    words = "this refresh token was used by another client, or with another key"
+    words = "this refresh token was used by another client, or for another key, scope or resource"
     return 400, json.dumps({"error": "invalid_grant", "error_description": words}).encode()
 
 
-UNAVAILABLE = 503, b'{"error":"temporarily_unavailable"}'
-"""The cluster doesn't answer. Nothing was refreshed."""
+def unavailable(error: Error) -> tuple[int, bytes]:
+    """Status and body if the cluster has failed. Nothing was refreshed."""
+    logging.getLogger("jeton").warning("a refresh got the status 503: %s", error)
+    return 503, b'{"error":"temporarily_unavailable"}'

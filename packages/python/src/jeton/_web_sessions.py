@@ -20,8 +20,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from jeton import _documents as documents
+from jeton._adapters import LIFETIME_MAX, shortened
 from jeton._sealing import draw
-from jeton.model import Refusal, RefusalCode, Refused, Roots, Seconds, ms, unwrap
+from jeton.model import Refusal, RefusalCode, Refused, Roots, Seconds, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import Secret
 from jeton.transactions import Stopped, When
@@ -31,8 +32,6 @@ _REPLACED = "web/replaced"
 """Ids of sessions that continue under another one."""
 _IN_PROGRESS = 60.0
 """The longest that a request takes."""
-LIFETIME = 400 * 86_400.0
-"""The longest that a session lasts, and a browser keeps a cookie."""
 
 Parts = Mapping[str, str]
 """What a session holds: each value as a text."""
@@ -53,9 +52,9 @@ class Sessions:
     """See the module."""
 
     def __init__(
-        self, tenant: Tenant, *, lifetime: Seconds = LIFETIME, idle: Seconds | None = None
+        self, tenant: Tenant, *, lifetime: Seconds = LIFETIME_MAX, idle: Seconds | None = None
     ) -> None:
-        self._tenant = tenant
+        self._tenant = tenant.strict()
         self._lifetime = lifetime
         self._idle = idle
 
@@ -150,8 +149,8 @@ class Sessions:
             documents.seal(self._tenant, _KIND, id, parts, Secret(id)),
             absent=version is None,
             version=version,
-            lifetime=_allowed(self._lifetime if lifetime is None else lifetime),
-            idle=None if self._idle is None else _allowed(self._idle),
+            lifetime=shortened(self._lifetime if lifetime is None else lifetime),
+            idle=None if self._idle is None else shortened(self._idle),
             roots=Roots(subject=user),
         )
         return answer if isinstance(answer, Refusal) else answer.version
@@ -160,8 +159,3 @@ class Sessions:
 def named(user: object) -> str:
     """The subject of a user's id, which may be the number 0. Empty: nobody has logged in."""
     return "" if user is None else str(user)
-
-
-def _allowed(duration: Seconds) -> float:
-    """Applications may be set to more than sessions can last: ten years, for example."""
-    return min(ms(duration) / 1000, LIFETIME)

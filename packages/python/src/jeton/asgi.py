@@ -11,12 +11,12 @@ from jeton._refreshes import (
     FORM_BYTES_MAX,
     GRACE,
     HEADERS,
-    UNAVAILABLE,
     Refreshes,
     TokenRequest,
     refresh_request,
     response,
     tokens,
+    unavailable,
 )
 from jeton.errors import Error
 from jeton.model import Seconds
@@ -36,8 +36,8 @@ Client = str | tuple[str, str] | None
 class RefreshOnce:
     """Calls your token endpoint once for each refresh token, and repeats its answer.
 
-    Callers that present the same token within `grace`, as the same client and with the same key,
-    get the same answer. All else goes to your application as it came.
+    Callers that present the same token within `grace`, as the same client, with the same key, and
+    for the same scope and resource, get the same answer. All else goes to your application.
 
     ```python
     app.add_middleware(RefreshOnce, tenant=acme, authenticate=authenticate)
@@ -64,7 +64,7 @@ class RefreshOnce:
         self._app = app
         self._authenticate = authenticate
         self._path = path
-        self._refreshes = Refreshes(tenant, grace)
+        self._refreshes = Refreshes(tenant.strict(), grace)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answers a refresh, and passes on all else."""
@@ -100,11 +100,11 @@ class RefreshOnce:
 
         try:
             status, body = response(await self._refreshes.answer(request.presented(who), refresh))
-        except Error:
+        except Error as error:
             # The endpoint's own errors are passed on.
             if began:
                 raise
-            status, body = UNAVAILABLE
+            status, body = unavailable(error)
         if not sent:
             length = {"content-length": str(len(body))}
             pairs = [(n.encode(), v.encode()) for n, v in {**HEADERS, **length}.items()]

@@ -3,10 +3,10 @@
 ```python
 # settings.py
 SESSION_ENGINE = "jeton.django"
-JETON_SESSIONS = Client("127.0.0.1:7401").tenant("default")
+JETON_SESSIONS = Client("127.0.0.1:7401").tenant("default").strict()
 ```
 
-Sessions end with `logout`, and with `revoke_where(subject=…)`, where the subject is the user's
+Sessions end with `logout`, and with `tenant.log_out(subject)`, where the subject is the user's
 primary key. A request that began before can't bring them back: Django answers it with 400.
 """
 

@@ -9,8 +9,9 @@ from flask import Flask, Request, Response
 from flask.json.tag import TaggedJSONSerializer
 from flask.sessions import SessionInterface, SessionMixin
 
+from jeton._adapters import LIFETIME_MAX
 from jeton._transport.blocking import run
-from jeton._web_sessions import LIFETIME, Session, Sessions, named
+from jeton._web_sessions import Session, Sessions, named
 from jeton.sync import Tenant
 
 _json = TaggedJSONSerializer()
@@ -30,7 +31,7 @@ class JetonSessions(SessionInterface):
     """Keeps `flask.session` in Jeton.
 
     ```python
-    app.session_interface = JetonSessions(Client("127.0.0.1:7401").tenant("default"))
+    app.session_interface = JetonSessions(Client("127.0.0.1:7401").tenant("default").strict())
     ```
 
     Clear it to log out: a request that began earlier can't restore it. Cookies follow the settings
@@ -42,7 +43,7 @@ class JetonSessions(SessionInterface):
         """Keeps sessions in this tenant.
 
         `user` is the name in the session under which you keep the user, for Flask-Login `_user_id`.
-        When that changes, the cookie does, and `revoke_where(subject=…)` ends the session.
+        When that changes, the cookie does, and `tenant.log_out` ends the session.
         """
         self._tenant = tenant._it
         self._user = user
@@ -68,7 +69,7 @@ class JetonSessions(SessionInterface):
             response.vary.add("Cookie")
         if new is None:
             return
-        ends = datetime.now(timezone.utc) + timedelta(seconds=LIFETIME)
+        ends = datetime.now(timezone.utc) + timedelta(seconds=LIFETIME_MAX)
         # Flask has this setting from 3.1 on.
         partitioned = app.config.get("SESSION_COOKIE_PARTITIONED")
         response.set_cookie(

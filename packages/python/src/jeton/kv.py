@@ -1,7 +1,7 @@
 """Storage for py-key-value, and so for FastMCP: all replicas have what one has put.
 
 ```python
-store = JetonStore(client.tenant("default"), key)
+store = JetonStore(client.tenant("default").strict(), key)
 auth = GitHubProvider(…, client_storage=store)
 ```
 
@@ -13,8 +13,8 @@ The cluster sees neither keys nor values:
  names, records = HMAC-SHA-256(the store's key, `jeton/kv/1/` and `names` or `records`)
 ```
 
-One more record, which only the right keys open, shows a process with a wrong key why it finds
-nothing.
+One more record opens only with the right keys, so that a process with a wrong key fails instead of
+finding nothing.
 
 A revoked record leaves its key free. So each task stores a value with the position at which it has
 read it, and the cluster refuses the value if the tenant was revoked since.
@@ -24,11 +24,10 @@ from __future__ import annotations
 
 import hmac
 import json
-import logging
 from asyncio import Task, current_task, gather
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timezone
 from typing import Any, SupportsFloat
 from weakref import WeakKeyDictionary
 
@@ -41,6 +40,8 @@ from key_value.aio.errors import (
 from key_value.aio.protocols import AsyncKeyValue
 
 from jeton import _documents as documents
+from jeton._adapters import LIFETIME_MAX
+from jeton._fastmcp import noting_failures
 from jeton.errors import InvalidRequest, SealError, Violation
 from jeton.model import Record, Refused, unwrap
 from jeton.tenant import Tenant
@@ -48,13 +49,8 @@ from jeton.tokens import Pepper, Secret, digest
 from jeton.transactions import Step, Stopped, When
 
 _KIND = "kv"
-_CHECK = digest("jeton/kv/1/check")
-"""Of a record that only the right keys open."""
-_log = logging.getLogger("jeton")
 VALUE_BYTES_MAX = 256 * 1024
 """The largest value, sealed."""
-_LIFETIME_MAX = timedelta(days=400).total_seconds()
-"""The longest that the cluster keeps what ends."""
 _READS_MAX = 1_000
 """How many of its latest reads a task remembers."""
 
@@ -72,18 +68,23 @@ class JetonStore(AsyncKeyValue):
         key: documents.Keys,
         *,
         default_collection: str = "default_collection",
+        application: str = "",
     ) -> None:
         """Keeps everything sealed under `key`: at least 16 random bytes, the same in all processes.
 
         To replace it, give a list: the first one stores, all read. The client stays yours: it
         connects by itself, and you close it.
+
+        With another key than the tenant's values have, calls raise `SealError`. Applications that
+        share a tenant but not their key each name their `application`.
         """
         secrets = documents.secrets(key)
         self.default_collection = default_collection
-        self._tenant = tenant
+        self._tenant = tenant.strict()
         self._peppers = [Pepper(hmac.digest(it, b"jeton/kv/1/names", "sha256")) for it in secrets]
         self._openers = [Secret(hmac.digest(it, b"jeton/kv/1/records", "sha256")) for it in secrets]
-        self._is_checked = False
+        self._check_key = digest(f"jeton/kv/1/check{application}")
+        self._is_key_right = False
         self._reads: WeakKeyDictionary[Task[Any], dict[bytes, int]] = WeakKeyDictionary()
 
     def __repr__(self) -> str:
@@ -107,7 +108,8 @@ class JetonStore(AsyncKeyValue):
         self, key: str, *, collection: str | None = None
     ) -> tuple[dict[str, Any] | None, float | None]:
         """A value, and in how many seconds it ends. `None`: never."""
-        return await self._get(collection, key, self._own_reads())
+        with noting_failures():
+            return await self._get(collection, key, self._own_reads())
 
     def _own_reads(self) -> dict[bytes, int]:
         """The positions at which this task has found values, by their records' keys."""
@@ -117,7 +119,7 @@ class JetonStore(AsyncKeyValue):
     async def _get(
         self, collection: str | None, key: str, reads: dict[bytes, int]
     ) -> tuple[dict[str, Any] | None, float | None]:
-        await self._check()
+        await self._compare_keys()
         places = list(zip(self._digests(collection, key), self._openers, strict=True))
         reads.pop(places[0][0], None)
         # Meanwhile it may be stored again, with the first key: so that is tried again at the end.
@@ -132,6 +134,8 @@ class JetonStore(AsyncKeyValue):
             if record.expires_at is not None:
                 left = max(0.0, (record.expires_at - datetime.now(timezone.utc)).total_seconds())
             value = self._open(place, record, opener)
+            # Earlier releases let a second application store values without naming itself.
+            self._is_key_right = True
             if place != places[0][0]:
                 # It may last longer than the old key, and another process may change it meanwhile.
                 sealed = self._seal(collection, key, value)
@@ -140,6 +144,7 @@ class JetonStore(AsyncKeyValue):
                 )
                 await self._put(collection, key, sealed, None, when, expires_at=record.expires_at)
             return value, left
+        await self._check()
         return None, None
 
     async def put(
@@ -150,11 +155,15 @@ class JetonStore(AsyncKeyValue):
         collection: str | None = None,
         ttl: SupportsFloat | None = None,
     ) -> None:
-        """Keeps a value in place of the one that was there, for `ttl` seconds, or for ever."""
+        """Keeps a value in place of the one that was there, for ever or for `ttl` seconds.
+
+        A `ttl` of over 400 days is shortened to that.
+        """
         await self.put_many([key], [value], collection=collection, ttl=ttl)
 
     async def delete(self, key: str, *, collection: str | None = None) -> bool:
         """Deletes a value. Returns whether there was one."""
+        await self._check()
         # In one step: another process may move it from one place to the other.
         places = self._digests(collection, key)
         removals = (self._tenant.step.delete_record(_KIND, place) for place in places)
@@ -228,30 +237,33 @@ class JetonStore(AsyncKeyValue):
         return sum(await gather(*(self.delete(key, collection=collection) for key in keys)))
 
     async def _check(self) -> None:
-        """Logs once if the tenant has values that were stored with a key that is missing here."""
-        if self._is_checked:
-            return
-        self._is_checked = True
-        record = documents.found(await self._tenant.get_record(_KIND, _CHECK))
-        if record is not None and self._opens(record, self._openers[:1]):
-            return
-        if record is not None and not self._opens(record, self._openers):
-            _log.warning(
-                "the tenant %s has values that were stored with another key: unless another "
-                "application did that, give JetonStore the same key everywhere, or [new, old]",
-                self._tenant.name,
+        """Raises `SealError` if the tenant's values were stored with a key that is missing here."""
+        await self._compare_keys()
+        if not self._is_key_right:
+            raise SealError(
+                f"the values of the tenant {self._tenant.name} were stored with another key: give "
+                "JetonStore the same key everywhere, or [new, old], or name its application"
             )
+
+    async def _compare_keys(self) -> None:
+        if self._is_key_right:
             return
-        # The first process of all, or the first one with a new key. If another one is faster, it
-        # has stored the same.
-        value = self._tenant.seal_value(_KIND, _CHECK, b"", self._openers)
-        version = None if record is None else record.version
-        await self._tenant.put_record(_KIND, _CHECK, value, absent=record is None, version=version)
+        place = self._check_key
+        record = documents.found(await self._tenant.get_record(_KIND, place))
+        if record is not None and not self._opens(record, self._openers):
+            return
+        if record is None or not self._opens(record, self._openers[:1]):
+            # The first process of all, or the first one with a new key. If another one is faster,
+            # it has stored the same.
+            value = self._tenant.seal_value(_KIND, place, b"", self._openers)
+            version = None if record is None else record.version
+            await self._tenant.put_record(_KIND, place, value, absent=not record, version=version)
+        self._is_key_right = True
 
     def _opens(self, record: Record, openers: Sequence[Secret]) -> bool:
         for opener in openers:
             with suppress(SealError):
-                self._tenant.open_value(_KIND, _CHECK, record.value, opener)
+                self._tenant.open_value(_KIND, self._check_key, record.value, opener)
                 return True
         return False
 
@@ -292,6 +304,4 @@ def _lifetime(ttl: SupportsFloat | None) -> float | None:
         seconds = 0.0
     if isinstance(ttl, bool) or not seconds > 0:
         raise InvalidTTLError(ttl)
-    if seconds > _LIFETIME_MAX:
-        raise InvalidTTLError(ttl, {"max": _LIFETIME_MAX})
-    return max(0.001, seconds)
+    return min(max(0.001, seconds), LIFETIME_MAX)

@@ -1,7 +1,7 @@
 """An authorization server for MCP servers: clients, logins and tokens, shared by all replicas.
 
 ```python
-provider = JetonProvider(client.tenant("acme"), key, login_url="https://mcp.example.com/login")
+provider = JetonProvider(client.tenant("acme").strict(), key, login_url="https://example.com/login")
 server = MCPServer("example", auth_server_provider=provider, auth=AuthSettings(…))
 ```
 
@@ -40,9 +40,10 @@ from mcp.server.auth.provider import AuthorizationParams, TokenError, construct_
 from mcp.shared.auth import OAuthClientInformationFull, OAuthToken
 
 from jeton import _documents as documents
-from jeton._accepted import accepted
+from jeton._adapters import accepted, family_lifetimes, is_replayed, shortened
+from jeton._fastmcp import replicate
 from jeton._operations.families import Code
-from jeton._refreshes import Presented, Refreshes
+from jeton._refreshes import Presented, Refreshes, asked_in
 from jeton._sealing import draw
 from jeton.errors import SealError
 from jeton.locks import Lease, give_back
@@ -60,6 +61,8 @@ class AuthorizationCode(sdk.AuthorizationCode):
 
     # Releases of the SDK before 2 don't have it.
     subject: str | None = None
+    is_replayed: bool = False
+    """It was exchanged a while ago: another exchange ends what was made from it."""
 
 
 class RefreshToken(sdk.RefreshToken):
@@ -88,7 +91,7 @@ class LoginRequest(AuthorizationParams):
 class _Answered(sdk.RefreshToken):
     """A refresh token that was exchanged a moment ago, and what came of it."""
 
-    answer: dict[str, Any]
+    result: bytes
 
 
 P = TypeVar("P", bound=sdk.OAuthAuthorizationServerProvider[Any, Any, Any])
@@ -99,23 +102,27 @@ _leases: ContextVar[list[Lease]] = ContextVar("jeton.mcp")
 def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
     """Makes another provider refresh each token once, at all replicas, and returns the provider.
 
-    Callers that present the same token within `grace`, authenticated as the same client, get the
-    same answer. After that the provider sees a used token, and treats it as stolen: FastMCP does so
-    after a minute. `JetonProvider` needs none of this.
+    Callers that present the same token within `grace`, as the same client and for the same scope,
+    get the same answer. After that the provider sees a used token, and treats it as stolen: FastMCP
+    does so after a minute. `JetonProvider` needs none of this.
     """
+    tenant = tenant.strict()
+    if hasattr(provider, "_get_refresh_lock"):
+        replicate(provider, tenant)
     refreshes = Refreshes(tenant, grace)
     load, exchange = provider.load_refresh_token, provider.exchange_refresh_token
     core = tenant._core
 
     async def load_once(client: OAuthClientInformationFull, refresh_token: str) -> Any:
-        found = await refreshes.join(Presented(refresh_token, client.client_id or ""))
-        if found is None:
-            return None
-        if isinstance(found, dict):
-            # The scopes that are asked for now are no matter: the answer is what it was.
-            scopes = f"{client.scope or ''} {found.get('scope') or ''}".split()
-            name = client.client_id or ""
-            return _Answered(token=refresh_token, client_id=name, scopes=scopes, answer=found)
+        shown = Presented(refresh_token, client.client_id or "")
+        found = await refreshes.join(shown)
+        if isinstance(found, bytes):
+            answer = shown.answer_in(found)
+            if answer is None:
+                return None
+            # These only pass the SDK's check. The exchange compares the scopes that are asked for.
+            scopes = f"{client.scope or ''} {answer.get('scope') or ''}".split()
+            return _Answered(token=shown.token, client_id=shown.client, scopes=scopes, result=found)
         leases = [found]
 
         def end(_: object) -> None:
@@ -132,9 +139,12 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
     async def exchange_once(
         client: OAuthClientInformationFull, refresh_token: Any, scopes: list[str]
     ) -> OAuthToken:
+        # The SDK passes no resource, and the token's own list if the request names no scope.
+        form = {} if scopes is refresh_token.scopes else {"scope": " ".join(scopes)}
+        shown = Presented(refresh_token.token, client.client_id or "", asked=asked_in(form))
         if isinstance(refresh_token, _Answered):
-            return OAuthToken.model_validate(refresh_token.answer)
-        leases, shown = _leases.get([]), Presented(refresh_token.token, client.client_id or "")
+            return OAuthToken.model_validate(_granted(shown.answer_in(refresh_token.result)))
+        leases = _leases.get([])
         if not leases or leases[0].lock != shown.lock:
             return await exchange(client, refresh_token, scopes)
         lease = leases.pop()
@@ -189,20 +199,19 @@ class JetonProvider(
         * `refresh_lifetime`, `refresh_idle`: how long refresh tokens are good, in all and without
           being used. Default: the tenant's.
         * `replay_grace`: a code that is presented again is refused; if that is so long after it was
-          exchanged, what was made from it ends, too.
+          exchanged, and client and PKCE are right, what was made from it ends, too.
         """
-        self._tenant = tenant
+        self._tenant = tenant.strict()
         self._openers = [
             Secret(hmac.digest(secret, b"jeton/mcp/1/records", "sha256"))
             for secret in documents.secrets(key)
         ]
         self._login_url = login_url
-        self._client_idle = client_idle
+        self._client_idle = shortened(client_idle)
         self._login_lifetime = login_lifetime
         self._code_lifetime = code_lifetime
-        self._access_lifetime = ms(access_lifetime) // 1000
-        self._refresh_lifetime = refresh_lifetime
-        self._refresh_idle = refresh_idle
+        self._access_lifetime = int(shortened(access_lifetime))
+        self._lifetimes = family_lifetimes(refresh_lifetime, refresh_idle)
         self._replay_grace = ms(replay_grace) / 1000
 
     def __repr__(self) -> str:
@@ -267,7 +276,7 @@ class JetonProvider(
         return None if value is None else LoginRequest.model_validate(value)
 
     async def approve(
-        self, request: str, subject: str, *, scopes: list[str] | None = None
+        self, request: str, subject: str | int, *, scopes: list[str] | None = None
     ) -> str | None:
         """The user has signed in, and agrees. Gives the address to send their browser to.
 
@@ -277,6 +286,7 @@ class JetonProvider(
         asked = await self._take(request)
         if asked is None:
             return None
+        subject = str(subject) if isinstance(subject, int) else subject
         code = OpaqueToken().expose()
         granted = AuthorizationCode(
             code="",
@@ -313,27 +323,22 @@ class JetonProvider(
         """A request that is answered now: once."""
         asked = await self.login_request(request)
         taken = await self._tenant.consume(_REQUEST, request)
-        return None if isinstance(taken, Refusal) else asked
+        return None if accepted(taken) is None else asked
 
     # Codes.
 
     async def load_authorization_code(
         self, client: OAuthClientInformationFull, authorization_code: str
     ) -> AuthorizationCode | None:
-        """A code that this client may exchange. None: it can't, and a late replay is one."""
-        record = documents.found(await self._tenant.get_record(_CODE, authorization_code))
-        if record is None:
+        """A code. The exchange refuses a used one, after the SDK has checked client and PKCE."""
+        code = authorization_code
+        record = documents.found(await self._tenant.get_record(_CODE, code))
+        # Earlier releases erased the value of a used code.
+        if record is None or not record.value:
             return None
-        if record.consumed_at is not None:
-            if time() - record.consumed_at.timestamp() >= self._replay_grace:
-                shown = {"client": client.client_id or ""}
-                await self._tenant.consume(
-                    _CODE, authorization_code, shown=shown, revoke_on_replay=True
-                )
-            return None
-        opener = Secret(authorization_code)
-        value = documents.opened(self._tenant, _CODE, authorization_code, record, opener)
-        return AuthorizationCode.model_validate({**value, "code": authorization_code})
+        value = documents.opened(self._tenant, _CODE, code, record, Secret(code))
+        value |= {"code": code, "is_replayed": is_replayed(record, self._replay_grace)}
+        return AuthorizationCode.model_validate(value)
 
     async def exchange_authorization_code(
         self, client: OAuthClientInformationFull, authorization_code: AuthorizationCode
@@ -341,14 +346,15 @@ class JetonProvider(
         """The first tokens of a login: for one caller in the world."""
         granted = authorization_code
         kept = {"scopes": granted.scopes, "resource": granted.resource}
+        # The value stays, so that a replay is verified like the first exchange.
+        shown, is_replay = {"client": granted.client_id}, granted.is_replayed
         issued = _granted(
             await self._tenant.create_family(
                 granted.subject or granted.client_id,
                 granted.client_id,
                 payload=json.dumps(kept).encode(),
-                lifetime=self._refresh_lifetime,
-                idle=self._refresh_idle,
-                code=Code(_CODE, granted.code, {"client": granted.client_id}),
+                code=Code(_CODE, granted.code, shown, revoke_on_replay=is_replay, keep_value=True),
+                **self._lifetimes,
             )
         )
         return await self._issue(
@@ -453,7 +459,7 @@ class JetonProvider(
         return await self._tenant.put_record(kind, key, sealed, **more)
 
 
-def _granted(answer: T | Refusal | Superseded) -> T:
+def _granted(answer: T | Refusal | Superseded | None) -> T:
     """An answer that is no "no": in the words of OAuth, that is `invalid_grant`."""
     made = accepted(answer)
     if made is None:

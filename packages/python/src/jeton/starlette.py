@@ -10,7 +10,8 @@ from starlette.requests import HTTPConnection
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from jeton._web_sessions import LIFETIME, Sessions, named
+from jeton._adapters import LIFETIME_MAX
+from jeton._web_sessions import Sessions, named
 from jeton.model import Seconds
 from jeton.tenant import Tenant
 
@@ -42,7 +43,7 @@ class SessionMiddleware:
         """Keeps sessions in this tenant.
 
         * `user`: the name in the session under which you keep the user. When that changes, the
-          cookie does, and `revoke_where(subject=…)` ends the session.
+          cookie does, and `tenant.log_out` ends the session.
         * `max_idle`: how long a session lasts without being used.
         """
         self._app = app
@@ -76,7 +77,7 @@ class SessionMiddleware:
                     headers.add_vary_header("Cookie")
                 if new is not None:
                     response = Response()
-                    age = int(LIFETIME) if new else 0
+                    age = LIFETIME_MAX if new else 0
                     response.set_cookie(self._name, new, max_age=age, **self._cookie)
                     headers.append("set-cookie", response.headers["set-cookie"])
             await send(message)

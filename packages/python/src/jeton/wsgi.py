@@ -11,12 +11,12 @@ from jeton._refreshes import (
     FORM_BYTES_MAX,
     GRACE,
     HEADERS,
-    UNAVAILABLE,
     Refreshes,
     TokenRequest,
     refresh_request,
     response,
     tokens,
+    unavailable,
 )
 from jeton._transport.blocking import run
 from jeton.errors import Error
@@ -33,8 +33,8 @@ App = Callable[[Environment, StartResponse], Iterable[bytes]]
 class RefreshOnce:
     """Calls your token endpoint once for each refresh token, and repeats its answer.
 
-    Callers that present the same token within `grace`, as the same client and with the same key,
-    get the same answer. All else goes to your application as it came.
+    Callers that present the same token within `grace`, as the same client, with the same key, and
+    for the same scope and resource, get the same answer. All else goes to your application.
 
     ```python
     app.wsgi_app = RefreshOnce(app.wsgi_app, acme, authenticate)
@@ -61,7 +61,7 @@ class RefreshOnce:
         self._app = app
         self._authenticate = authenticate
         self._path = path
-        self._refreshes = Refreshes(tenant._it, grace)
+        self._refreshes = Refreshes(tenant._it.strict(), grace)
 
     def __call__(self, environ: Environment, start_response: StartResponse) -> Iterable[bytes]:
         """Answers a refresh, and passes on all else."""
@@ -90,11 +90,11 @@ class RefreshOnce:
         try:
             answer = run(self._refreshes.answer(request.presented(who), refresh))
             status, text = response(answer)
-        except Error:
+        except Error as error:
             # The endpoint's own errors are passed on.
             if began:
                 raise
-            status, text = UNAVAILABLE
+            status, text = unavailable(error)
         if given:
             ((line, headers, text),) = given
         else:

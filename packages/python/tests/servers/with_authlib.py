@@ -1,6 +1,7 @@
 """An OAuth server of Flask and Authlib that keeps its tokens in Jeton.
 
-Arguments: the port, and nodes of Jeton.
+Arguments: the port, and nodes of Jeton. conformance/adapters/providers runs it, too, and sets
+TENANT and LIFETIME_S.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ KEY = {"kty": "oct", "k": "a2V5IG9mIHRlc3RzLCBrZXkgb2YgdGVzdHMsIGtleSBvZiB0ZXN0c
 
 @dataclass
 class User:
-    id: str
+    id: str | int
 
 
 @dataclass
@@ -70,18 +71,34 @@ class Client(ClientMixin):
         return self.id != "brief" or grant_type != "refresh_token"
 
 
-CLIENTS = {it.id: it for it in (Client("web", "s"), Client("app", ""), Client("brief", "s"))}
-USERS = {name: User(name) for name in ("alice", "bob", "carol", "dave", "erin")}
+CLIENTS = {
+    name: Client(name, secret)
+    for name, secret in {"web": "s", "brief": "s", "app": "", "other": ""}.items()
+}
+LIFETIME_S = int(os.environ.get("LIFETIME_S", 3600))
+
+
+def load_user(name: str) -> User:
+    """Everybody is a user. Databases often have numbers as ids."""
+    return User(int(name) if name.isdecimal() else name)
+
 
 port, *nodes = sys.argv[1:]
 app = Flask("tests")
 app.config["OAUTH2_REFRESH_TOKEN_GENERATOR"] = True
-store = Store(Jeton(nodes).tenant("acme"), load_user=USERS.get, pepper=b"known to all processes")
+app.config["OAUTH2_TOKEN_EXPIRES_IN"] = {"authorization_code": LIFETIME_S}
+store = Store(
+    Jeton(nodes, only_endpoints=True).tenant(os.environ.get("TENANT", "acme")),
+    load_user=load_user,
+    pepper=b"known to all processes",
+    refresh_lifetime=LIFETIME_S,
+    refresh_idle=LIFETIME_S,
+)
 
 
 class PasswordGrant(grants.ResourceOwnerPasswordCredentialsGrant):
     def authenticate_user(self, username: str, password: str) -> User | None:
-        return USERS.get(username) if password == "right" else None
+        return load_user(username) if password == "right" else None
 
 
 class IdTokens(OpenIDCode):
@@ -95,7 +112,7 @@ class IdTokens(OpenIDCode):
         return {"iss": "http://127.0.0.1:1"}
 
     def generate_user_info(self, user: User, scope: str) -> UserInfo:
-        return UserInfo(sub=user.id)
+        return UserInfo(sub=str(user.id))
 
 
 class Assertions(ClientAssertion):
@@ -139,7 +156,7 @@ protected.register_token_validator(BearerTokenValidator(store))
 @app.get("/authorize")
 def authorize() -> Response:
     """A user who agrees to everything."""
-    user = USERS[request.args["user"]]
+    user = load_user(request.args["user"])
     try:
         grant = server.get_consent_grant(end_user=user)
     except OAuth2Error as error:
@@ -163,7 +180,7 @@ def answer() -> Response:
     form = request.form
     asked = store.device_request(form["user_code"])
     is_known = store.answer_device(
-        form["user_code"], USERS[form["user"]], approved=form["approved"] == "yes"
+        form["user_code"], load_user(form["user"]), approved=form["approved"] == "yes"
     )
     return jsonify(asked=asked, known=is_known)
 
@@ -181,7 +198,7 @@ def introspect() -> Response:
 @app.get("/me")
 @protected("profile")
 def me() -> Response:
-    return jsonify(user=current_token.get_user().id)
+    return jsonify(sub=current_token.get_user().id)
 
 
 app.run("127.0.0.1", int(port), threaded=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import Any
 
 from fastmcp import FastMCP
 from fastmcp.server.auth import AccessToken, TokenVerifier
@@ -27,10 +28,12 @@ class Upstream(TokenVerifier):
         return AccessToken(token=token, client_id=name, scopes=[]) if name != token else None
 
 
-def replica(address: str, nodes: str, upstream: str, grace: float = 60.0) -> FastMCP[None]:
+def replica(
+    address: str, nodes: str, upstream: str, grace: float = 60.0, tenant: str = "acme", **more: Any
+) -> FastMCP[None]:
     """One of several servers that know the same users."""
     client = jeton.Client(nodes, timeout=60)
-    acme = client.tenant("acme")
+    acme = client.tenant(tenant)
 
     @asynccontextmanager
     async def lifespan(_: object) -> AsyncIterator[None]:
@@ -47,6 +50,7 @@ def replica(address: str, nodes: str, upstream: str, grace: float = 60.0) -> Fas
         client_storage=JetonStore(acme, b"a key that all replicas share"),
         jwt_signing_key=b"another key that all replicas share",  # A text takes a second each.
         require_authorization_consent="external",
+        **more,
     )
     server: FastMCP[None] = FastMCP(
         "tests", auth=refresh_once(auth, acme, grace=grace), lifespan=lifespan

@@ -1,10 +1,12 @@
 """An MCP server that is its own authorization server, and keeps everything in Jeton.
 
 Arguments: the port, the address that users know it by, a node of Jeton.
+conformance/adapters/providers runs it, too, and sets TENANT and LIFETIME_S.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 
 from mcp.server import MCPServer
@@ -18,10 +20,15 @@ import jeton
 from jeton.mcp import JetonProvider
 
 port, address, node = sys.argv[1:]
+lifetime = int(os.environ.get("LIFETIME_S", 3600))
 provider = JetonProvider(
-    jeton.Client(node).tenant("acme"),
+    jeton.Client(node, only_endpoints=True).tenant(os.environ.get("TENANT", "acme")),
     "a key that all replicas share",
     login_url=f"{address}/login",
+    client_idle=lifetime,
+    access_lifetime=lifetime,
+    refresh_lifetime=lifetime,
+    refresh_idle=lifetime,
 )
 server = MCPServer(
     "tests",
@@ -44,10 +51,19 @@ async def login(request: Request) -> Response:
     """A user who signs in under the name in the address, and agrees to everything."""
     name, user = request.query_params["request"], request.query_params.get("user")
     asked = await provider.login_request(name)
-    back = await provider.approve(name, user) if user else await provider.deny(name)
+    # Databases often have numbers as ids.
+    subject = int(user) if user and user.isdecimal() else user
+    back = await provider.approve(name, subject) if subject else await provider.deny(name)
     if asked is None or back is None:
         return JSONResponse({"error": "this login is over"}, 410)
     return RedirectResponse(back, 302, {"x-asks": f"{asked.client_name}: {asked.scopes}"})
+
+
+@server.custom_route("/me", methods=["GET"])
+async def me(request: Request) -> Response:
+    """Whose access token the request has."""
+    token = await provider.load_access_token(request.headers["authorization"].split()[1])
+    return JSONResponse({"sub": token.subject}) if token else Response(status_code=401)
 
 
 @server.tool()

@@ -1,7 +1,7 @@
 """Everything that an Authlib server keeps, in Jeton: tokens, codes, devices.
 
 ```python
-store = Store(client.tenant("acme"), load_user=User.get)
+store = Store(client.tenant("acme").strict(), load_user=User.get)
 server = AuthorizationServer(app, query_client=query_client, save_token=store.save_token)
 server.register_grant(store.bind(AuthorizationCodeGrant), [CodeChallenge(required=True)])
 server.register_grant(store.bind(RefreshTokenGrant))

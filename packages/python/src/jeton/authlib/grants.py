@@ -23,7 +23,7 @@ class AuthorizationCodeGrant(grants.AuthorizationCodeGrant):
         self.store.save_code(code, request)
 
     def query_authorization_code(self, code: str, client: Any) -> AuthorizationCode | None:
-        """A code that this client may exchange."""
+        """A code of this client."""
         return self.store.query_code(code, client)
 
     def delete_authorization_code(self, authorization_code: AuthorizationCode) -> None:

@@ -74,6 +74,8 @@ class AuthorizationCode(AuthorizationCodeMixin):
     nonce: str | None
     auth_time: int
     """When the user agreed, in seconds since 1970."""
+    is_replayed: bool = False
+    """It was exchanged a while ago: another exchange ends what was made from it."""
 
     def get_redirect_uri(self) -> str:
         """Where the answer was sent."""

@@ -21,22 +21,12 @@ from typing import Any, TypeVar
 from authlib.oauth2.rfc6749 import InvalidGrantError
 
 from jeton import _documents as documents
-from jeton._accepted import accepted
+from jeton._adapters import LIFETIME_MAX, accepted, family_lifetimes, is_replayed
 from jeton._operations.families import Code
 from jeton._sealing import draw
 from jeton.authlib.kept import AuthorizationCode, DeviceCredential, Token
 from jeton.errors import InvalidRequest, Violation
-from jeton.model import (
-    Issued,
-    Record,
-    Refusal,
-    Roots,
-    Seconds,
-    Superseded,
-    Updated,
-    ms,
-    unwrap,
-)
+from jeton.model import Record, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
 from jeton.sync import Tenant
 from jeton.tokens import Pepper, Secret, digest
 from jeton.transactions import Step, Transacted
@@ -46,8 +36,6 @@ T = TypeVar("T")
 _ACCESS, _CODE = "authlib/access", "authlib/code"
 _DEVICE, _ANSWER = "authlib/device", "authlib/answer"
 _POLL, _NONCE, _ASSERTION = "authlib/poll", "authlib/nonce", "authlib/assertion"
-_LIFETIME_MAX = 400 * 86_400
-"""The longest lifetime."""
 _DAY = 86_400
 """How long a nonce is known, and an expired access token can still be presented to log out."""
 
@@ -84,19 +72,18 @@ class Store:
         * `refresh_lifetime`, `refresh_idle`: how long refresh tokens are, in all and without being
           used. Default: the tenant's.
         * `replay_grace`: a code that is presented again is refused; if that is so long after it was
-          exchanged, what was made from it ends, too (RFC 6749 section 4.1.2). Before that it may be
-          a client that asks twice.
+          exchanged, and client and PKCE are right, what was made from it ends, too (RFC 6749
+          section 4.1.2). Before that it may be a client that asks twice.
         * `load_client`: the client of an id, as `query_client` of the server. Authlib's UserInfo
           endpoint needs it.
         """
-        self._tenant = tenant
+        self._tenant = tenant.strict()
         self._load_user = load_user
         self._load_client = load_client
         self._user_id = user_id
         self._pepper = None if pepper is None else Pepper(pepper)
         self._code_lifetime = code_lifetime
-        self._refresh_lifetime = refresh_lifetime
-        self._refresh_idle = refresh_idle
+        self._lifetimes = family_lifetimes(refresh_lifetime, refresh_idle)
         self._replay_grace = ms(replay_grace) / 1000
 
     def bind(self, kind: type[T]) -> type[T]:
@@ -125,18 +112,32 @@ class Store:
         if isinstance(request.refresh_token, Token):
             family = self._refreshed(token, request.refresh_token, client)
         elif "refresh_token" in token and user is not None:
-            issued = self._begin(user, client, scope, source)
+            payload = json.dumps({"scope": scope}).encode()
+            issued = _granted(
+                self._tenant.create_family(
+                    user, client, payload=payload, code=source, **self._lifetimes
+                )
+            )
             family, source = issued.family, None
             token["refresh_token"] = issued.token.expose()
         elif source is not None:
-            _granted(self._tenant.consume(source.kind, source.key, shown=source.shown))
+            taken = self._tenant.consume(
+                source.kind,
+                source.key,
+                shown=source.shown,
+                revoke_on_replay=source.revoke_on_replay,
+                keep_value=source.keep_value,
+            )
+            _granted(taken)
         self._keep(token, scope, client, user, family, source)
 
     def _source(self, request: Any) -> Code | None:
         """The code that a token is exchanged for."""
         made = request.authorization_code or request.credential
         if isinstance(made, AuthorizationCode):
-            return Code(_CODE, made.text, {"client": made.client_id})
+            # The value stays, so that a replay is verified like the first exchange.
+            shown = {"client": made.client_id}
+            return Code(_CODE, made.text, shown, revoke_on_replay=made.is_replayed, keep_value=True)
         if isinstance(made, DeviceCredential):
             return Code(_DEVICE, made.text, {"client": made.client_id})
         return None
@@ -152,18 +153,6 @@ class Store:
         token["refresh_token"] = issued.token.expose()
         return issued.family
 
-    def _begin(self, user: str, client: str, scope: str, code: Code | None) -> Issued:
-        return _granted(
-            self._tenant.create_family(
-                user,
-                client,
-                payload=json.dumps({"scope": scope}).encode(),
-                lifetime=self._refresh_lifetime,
-                idle=self._refresh_idle,
-                code=code,
-            )
-        )
-
     def _keep(
         self,
         token: dict[str, Any],
@@ -175,7 +164,9 @@ class Store:
     ) -> None:
         """Keeps an access token."""
         now = int(time())
-        lifetime = min(int(token.get("expires_in") or _LIFETIME_MAX), _LIFETIME_MAX)
+        lifetime = min(int(token.get("expires_in") or LIFETIME_MAX), LIFETIME_MAX)
+        if token.get("expires_in"):
+            token["expires_in"] = lifetime
         value = {
             "client": client,
             "user": user,
@@ -188,7 +179,7 @@ class Store:
             _ACCESS,
             token["access_token"],
             value,
-            lifetime=min(lifetime + _DAY, _LIFETIME_MAX),
+            lifetime=min(lifetime + _DAY, LIFETIME_MAX),
             roots=Roots(subject=user or "", client=client, family=family),
             made_from=None if source is None else (source.kind, source.key),
         )
@@ -294,14 +285,10 @@ class Store:
         return self._get(_NONCE, json.dumps([client, nonce])) is not None
 
     def query_code(self, text: str, client: Any) -> AuthorizationCode | None:
-        """A code that this client may exchange. None: it can't, and a late replay is one."""
+        """A code of this client. `save_token` refuses a used one, after the check of PKCE."""
         record = self._get(_CODE, text)
-        if record is None:
-            return None
-        if record.consumed_at is not None:
-            if time() - record.consumed_at.timestamp() >= self._replay_grace:
-                shown = {"client": client.get_client_id()}
-                self._tenant.consume(_CODE, text, shown=shown, revoke_on_replay=True)
+        # Earlier releases erased the value of a used code.
+        if record is None or not record.value:
             return None
         value = self._open(_CODE, text, record)
         if value["client"] != client.get_client_id():
@@ -316,12 +303,12 @@ class Store:
             code_challenge_method=value["code_challenge_method"],
             nonce=value["nonce"],
             auth_time=value["auth_time"],
+            is_replayed=is_replayed(record, self._replay_grace),
         )
 
     def is_first(self, client: str, jti: str, ends: float) -> bool:
         """Whether a client shows this assertion for the first time. It is known until it ends."""
-        seen = self._tenant.seen_once(_ASSERTION, client, jti, ends)
-        return not isinstance(seen, Refusal)
+        return accepted(self._tenant.seen_once(_ASSERTION, client, jti, ends)) is not None
 
     # Devices.
 
@@ -364,8 +351,7 @@ class Store:
     def asks_too_often(self, device: DeviceCredential) -> bool:
         """Whether a device has asked again before its interval was over."""
         ends = time() + device.interval
-        seen = self._tenant.seen_once(_POLL, device.client_id, device.text, ends)
-        return isinstance(seen, Refusal)
+        return accepted(self._tenant.seen_once(_POLL, device.client_id, device.text, ends)) is None
 
     def device_request(self, user_code: str) -> dict[str, Any] | None:
         """A device's `client` and `scope`. None: no device waits with this code."""
