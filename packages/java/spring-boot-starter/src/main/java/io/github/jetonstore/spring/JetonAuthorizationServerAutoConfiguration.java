@@ -50,6 +50,11 @@ public final class JetonAuthorizationServerAutoConfiguration {
     return new JetonTokenCustomizer(authorizations);
   }
 
+  @Bean
+  OutageFilter jetonOutageFilter() {
+    return new OutageFilter();
+  }
+
   private List<Pepper> secrets() {
     if (!StringUtils.hasText(properties.secret())) {
       throw new IllegalStateException(

@@ -14,7 +14,7 @@ public final class JetonHealthIndicator extends AbstractHealthIndicator {
   /** The health of the cluster, as this tenant's calls find it. */
   public JetonHealthIndicator(Tenant tenant) {
     super("Jeton can't be reached");
-    this.tenant = tenant;
+    this.tenant = tenant.strict();
   }
 
   @Override

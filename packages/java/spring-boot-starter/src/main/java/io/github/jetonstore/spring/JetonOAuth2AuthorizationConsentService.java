@@ -40,7 +40,7 @@ public final class JetonOAuth2AuthorizationConsentService
   /** The same with the new secret and those that it replaces: the first one stores, all read. */
   public JetonOAuth2AuthorizationConsentService(Tenant tenant, List<Pepper> secrets) {
     Assert.notEmpty(secrets, "secrets cannot be empty");
-    this.tenant = Objects.requireNonNull(tenant, "tenant");
+    this.tenant = Objects.requireNonNull(tenant, "tenant").strict();
     this.secrets = List.copyOf(secrets);
   }
 

@@ -108,7 +108,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   public JetonOAuth2AuthorizationService(
       Tenant tenant, RegisteredClientRepository clients, List<Pepper> secrets, Duration grace) {
     Assert.notEmpty(secrets, "secrets cannot be empty");
-    this.tenant = Objects.requireNonNull(tenant, "tenant");
+    this.tenant = Objects.requireNonNull(tenant, "tenant").strict();
     this.clients = Objects.requireNonNull(clients, "clients");
     this.secrets = List.copyOf(secrets);
     this.grace = grace;
@@ -480,8 +480,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private static RuntimeException error(Refusal refusal) {
     RefusedException cause = new RefusedException(refusal);
     return switch (refusal.code()) {
-      case TENANT_UNKNOWN, LIMIT_REACHED, STALE_REQUEST, NAME_REUSED, INTEGRITY, UNRECOGNIZED ->
-          cause;
+      case LIMIT_REACHED, INTEGRITY, UNRECOGNIZED -> cause;
       default ->
           new OAuth2AuthenticationException(
               new OAuth2Error(OAuth2ErrorCodes.INVALID_GRANT), refusal.message(), cause);

@@ -27,7 +27,7 @@ public final class JetonReplayCache implements Cache {
 
   /** The cache. */
   public JetonReplayCache(Tenant tenant) {
-    this.tenant = Objects.requireNonNull(tenant, "tenant");
+    this.tenant = Objects.requireNonNull(tenant, "tenant").strict();
   }
 
   /** Returns null if the proof is new, and its value if it was used before. */

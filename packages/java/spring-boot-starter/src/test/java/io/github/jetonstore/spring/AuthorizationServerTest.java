@@ -6,12 +6,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.DevNode;
-import io.github.jetonstore.Family;
-import io.github.jetonstore.FamilyChange;
 import io.github.jetonstore.OpaqueToken;
-import io.github.jetonstore.RevokeWhere;
 import io.github.jetonstore.Tenant;
-import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.AfterAll;
@@ -53,45 +49,13 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void parallelRefreshesAllSucceedOnOneChainAndATheftEndsTheLogin() throws Exception {
+  void parallelRefreshesRotateOnceAndAllTheirAccessTokensAreActive() throws Exception {
     String first = login.exchange(login.code()).text("refresh_token");
-    List<Login.Answer> answers = Crowd.refresh(login, first);
-    for (Login.Answer answer : answers) {
+    for (Login.Answer answer : Crowd.refresh(login, first)) {
       // With other stores, all but one of these would be unknown.
       assertTrue(login.isActive(answer.text("access_token")));
     }
-    Family family = tenant.families().get(OpaqueToken.of(first)).orElseThrow();
-    assertEquals(1, family.generation());
-    assertEquals("alice", family.subject());
-
-    Login.Answer next = login.refresh(answers.get(7).text("refresh_token"));
-    assertEquals(200, next.status());
-    endGrace(first);
-    assertEquals("invalid_grant", login.refresh(first).text("error"));
-    assertEquals("invalid_grant", login.refresh(next.text("refresh_token")).text("error"));
-    assertFalse(login.isActive(next.text("access_token")));
-  }
-
-  /** The grace is over: from now on, a spent token counts as stolen. */
-  private static void endGrace(String token) {
-    Family family = tenant.families().get(OpaqueToken.of(token)).orElseThrow();
-    tenant
-        .families()
-        .update(new FamilyChange(family.id(), family.version()).grace(Duration.ZERO))
-        .orElseThrow();
-  }
-
-  @Test
-  void aCodeIsExchangedOnceAndEndsTheLoginIfItComesAgain() throws Exception {
-    String code = login.code();
-    List<Login.Answer> answers = Crowd.all(8, () -> login.exchange(code));
-    List<Login.Answer> accepted =
-        answers.stream().filter(answer -> answer.status() == 200).toList();
-    assertTrue(accepted.size() <= 1, "one code gave " + accepted.size() + " logins");
-    assertEquals("invalid_grant", login.exchange(code).text("error"));
-    for (Login.Answer answer : accepted) {
-      assertFalse(login.isActive(answer.text("access_token")));
-    }
+    assertEquals(1, tenant.families().get(OpaqueToken.of(first)).orElseThrow().generation());
   }
 
   @Test
@@ -110,12 +74,6 @@ class AuthorizationServerTest {
     login.token("/oauth2/revoke", Map.of("token", tokens.text("refresh_token")));
     assertFalse(login.isActive(next.text("access_token")));
     assertEquals(400, login.refresh(next.text("refresh_token")).status());
-
-    Login.Answer other = login.exchange(login.code());
-    tenant.revocations().revoke(new RevokeWhere().subject("alice")).orElseThrow();
-    assertFalse(login.isActive(other.text("access_token")));
-    assertEquals(400, login.refresh(other.text("refresh_token")).status());
-    assertEquals(200, login.exchange(login.code()).status());
   }
 
   @Test

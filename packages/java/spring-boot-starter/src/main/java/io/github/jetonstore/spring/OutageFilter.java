@@ -1,0 +1,54 @@
+package io.github.jetonstore.spring;
+
+import com.nimbusds.jose.KeySourceException;
+import io.github.jetonstore.JetonException;
+import jakarta.servlet.Filter;
+import jakarta.servlet.FilterChain;
+import jakarta.servlet.ServletException;
+import jakarta.servlet.ServletRequest;
+import jakarta.servlet.ServletResponse;
+import jakarta.servlet.http.HttpServletResponse;
+import java.io.IOException;
+import org.springframework.core.annotation.Order;
+import org.springframework.security.oauth2.jwt.JwtDecoderInitializationException;
+
+/**
+ * Responds with 503 if a token can't be checked, exchanged or stored. Otherwise the request goes to
+ * the error page, which demands a login: the caller gets 401, and drops a token that may be valid.
+ * Resource servers and authorization servers both use it.
+ */
+@Order(-101) // Just before Spring Security's filters.
+final class OutageFilter implements Filter {
+  private static final System.Logger LOG = System.getLogger("jeton");
+  private static final long LOG_EVERY_NS = 10_000_000_000L;
+
+  private volatile long loggedAt = System.nanoTime() - LOG_EVERY_NS;
+
+  @Override
+  public void doFilter(ServletRequest request, ServletResponse response, FilterChain chain)
+      throws IOException, ServletException {
+    try {
+      chain.doFilter(request, response);
+    } catch (RuntimeException e) {
+      if (!isOutage(e) || !(response instanceof HttpServletResponse http) || http.isCommitted()) {
+        throw e;
+      }
+      if (System.nanoTime() - loggedAt >= LOG_EVERY_NS) {
+        loggedAt = System.nanoTime();
+        LOG.log(System.Logger.Level.WARNING, "A request got the status 503", e);
+      }
+      http.setStatus(HttpServletResponse.SC_SERVICE_UNAVAILABLE);
+      http.setHeader("Retry-After", "1");
+      http.setContentType("application/json");
+      http.getWriter().write("{\"error\":\"temporarily_unavailable\"}");
+    }
+  }
+
+  /** Whether the cluster has failed, or the issuer's keys can't be fetched. */
+  private static boolean isOutage(Throwable error) {
+    return error instanceof JetonException
+        || error instanceof KeySourceException
+        || error instanceof JwtDecoderInitializationException
+        || (error.getCause() != null && isOutage(error.getCause()));
+  }
+}
