@@ -1,11 +1,13 @@
 package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
+import io.github.jetonstore.sealing.Hashes;
 import java.time.Instant;
-import java.util.Arrays;
 import java.util.Locale;
 import java.util.Optional;
 import java.util.OptionalLong;
+import java.util.regex.Pattern;
+import java.util.stream.Stream;
 
 /**
  * Claims of an access token whose signature and expiry you have checked. A missing claim matches
@@ -30,13 +32,15 @@ public record AccessClaims(
     OptionalLong position,
     Optional<Instant> issuedAt) {
 
+  private static final int ID_BYTES_MAX = 256;
+  private static final Pattern FAMILY_ID = Pattern.compile("(\\p{XDigit}{32})?");
+
   /** Rejects an unusable claim, which no revocation would match. */
   public AccessClaims {
-    if (Arrays.asList(id, subject, client, device, session, familyId, position, issuedAt)
-        .contains(null)) {
-      throw new IllegalArgumentException("a claim is null: a claim that a token lacks is empty");
+    if (!Stream.of(id, subject, client, device, session, familyId).allMatch(AccessClaims::isId)) {
+      throw new IllegalArgumentException("a claim is null, too long, or has a control character");
     }
-    if (position.orElse(0) < 0 || !familyId.matches("(\\p{XDigit}{32})?")) {
+    if (position.orElse(0) < 0 || !FAMILY_ID.matcher(familyId).matches()) {
       throw new IllegalArgumentException("the claims have a negative position, or no family's id");
     }
     familyId = familyId.toLowerCase(Locale.ROOT);
@@ -85,6 +89,12 @@ public record AccessClaims(
         familyId,
         position,
         Optional.of(JsonObject.given("issuedAt", issuedAt)));
+  }
+
+  private static boolean isId(String claim) {
+    return claim != null
+        && Hashes.utf8(claim).length <= ID_BYTES_MAX
+        && claim.chars().noneMatch(Character::isISOControl);
   }
 
   JsonObject json() {

@@ -100,7 +100,16 @@ public final class Lease implements AutoCloseable {
       return false;
     }
     JsonObject request = new JsonObject().put("lease", name());
-    Answer<Done> answer = scope.change("LockService/Release", request, json -> Done.DONE);
+    Answer<Done> answer;
+    try {
+      answer = scope.change("LockService/Release", request, json -> Done.DONE);
+    } catch (JetonException e) {
+      if (e.reason().equals("ABORTED")) {
+        // This thread can't make calls. Others may be waiting for the lock.
+        scope.caller().run(() -> scope.change("LockService/Release", request, Duration.ZERO));
+      }
+      throw e;
+    }
     if (answer instanceof Answer.Refused<Done> no && no.refusal().code() != Refusal.Code.LOST) {
       throw new RefusedException(no.refusal());
     }
@@ -110,11 +119,6 @@ public final class Lease implements AutoCloseable {
   /** Releases the lock if the cluster can be reached. Otherwise it ends by itself. */
   @Override
   public void close() {
-    if (Thread.currentThread().isInterrupted()) {
-      // This thread can't make calls. Others may be waiting for the lock.
-      scope.caller().run(this::close);
-      return;
-    }
     try {
       release();
     } catch (JetonException e) {

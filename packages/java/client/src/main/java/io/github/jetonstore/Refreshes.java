@@ -2,7 +2,6 @@ package io.github.jetonstore;
 
 import java.util.Map;
 import java.util.Optional;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 
@@ -11,7 +10,7 @@ import java.util.concurrent.ConcurrentHashMap;
  */
 final class Refreshes {
   final Map<Place, Unsaved> unsaved = new ConcurrentHashMap<>();
-  private final Set<CompletableFuture<?>> running = ConcurrentHashMap.newKeySet();
+  private final Map<Place, CompletableFuture<Void>> running = new ConcurrentHashMap<>();
   private boolean closed;
 
   record Place(String tenant, RecordKey key) {}
@@ -20,11 +19,12 @@ final class Refreshes {
   record Unsaved(VaultEntry made, Optional<StoredRecord> old) {}
 
   /**
-   * Delays the end of the client and of the process until a refresh is done.
+   * Delays the end of the client and of the process until a refresh is done. Returns the entry's
+   * previous refresh, which may have outlasted its lease.
    *
    * @throws JetonException if that end has begun: the refresh must not start
    */
-  synchronized void begin(CompletableFuture<Void> done) {
+  synchronized Optional<CompletableFuture<Void>> begin(Place place, CompletableFuture<Void> done) {
     Thread hook = new Thread(done::join, "jeton-vault-shutdown");
     if (closed) {
       throw new JetonException("CLOSED", "the client was closed", false, true);
@@ -34,10 +34,10 @@ final class Refreshes {
     } catch (IllegalStateException e) {
       throw new JetonException("CLOSED", "the process is ending: it starts no refresh", true, true);
     }
-    running.add(done);
-    done.thenRun(() -> running.remove(done));
+    done.thenRun(() -> running.remove(place, done));
     // This fails harmlessly if the hook is running.
     done.thenRun(() -> Runtime.getRuntime().removeShutdownHook(hook));
+    return Optional.ofNullable(running.put(place, done));
   }
 
   /** Waits for the refreshes in progress. */
@@ -45,6 +45,6 @@ final class Refreshes {
     synchronized (this) {
       closed = true;
     }
-    running.forEach(CompletableFuture::join);
+    running.values().forEach(CompletableFuture::join);
   }
 }

@@ -120,7 +120,9 @@ final class RevocationFeed implements AutoCloseable {
         long status = data.number("status");
         if (status < 500 && status != 429 && !nodes.renewCredentials()) {
           disconnect();
-          throw new JetonException(data.text("reason"), data.text("detail"), false, true);
+          // The tenant is all that a watch looks up.
+          String reason = data.text("reason").replace("NOT_FOUND", "TENANT_UNKNOWN");
+          throw new JetonException(reason, data.text("detail"), false, true);
         }
         leave(data.text("detail"));
       }

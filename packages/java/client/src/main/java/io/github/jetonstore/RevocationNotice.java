@@ -14,7 +14,8 @@ import java.util.Optional;
  * @param changes in their order. Only the one notice of an empty snapshot has none
  * @param snapshot whether it belongs to a snapshot of all that is in force. The first notice of a
  *     snapshot replaces all earlier ones
- * @param place to continue after this notice, also in another process, for 24 hours
+ * @param place to continue after this notice, also in another process, for 24 hours. It is {@code
+ *     "snapshot"} in all notices of a snapshot except the last one
  */
 public record RevocationNotice(
     long position,

@@ -157,6 +157,9 @@ public final class Vault {
    * refresh keeps the roots.
    */
   public void put(String name, UpstreamTokens tokens, Roots roots) {
+    if (tokens.accessToken().isEmpty()) {
+      throw new IllegalArgumentException("the tokens have no access token");
+    }
     RecordKey key = key(name);
     NewLease wanted = new NewLease(lock(key)).waiting(scope.timeout());
     try (Lease lease = new Locks(scope).acquire(wanted).orElseThrow()) {
@@ -245,6 +248,12 @@ public final class Vault {
       Flight.Result result;
       try {
         result = locks.singleFlight(flight, lease -> fly(name, refresh, refused, lease, landed));
+      } catch (JetonException e) {
+        if (e.reason().equals("LEASE_LOST")) {
+          // The next flight finds what this one has stored or kept.
+          continue;
+        }
+        throw e;
       } finally {
         landed.complete(null);
       }
@@ -262,8 +271,8 @@ public final class Vault {
   /** What the one caller does that refreshes for all. */
   private byte[] fly(
       String name, Refresh refresh, String refused, Lease lease, CompletableFuture<Void> landed) {
-    scope.caller().refreshes().begin(landed);
     RecordKey key = key(name);
+    scope.caller().refreshes().begin(place(key), landed).ifPresent(CompletableFuture::join);
     try {
       Unsaved waiting = unsaved.get(place(key));
       if (waiting != null) {
@@ -309,7 +318,6 @@ public final class Vault {
             .thenApply(tokens -> old.orElse(VaultEntry.NONE).after(tokens, lease.fence()))
             .thenApplyAsync(made -> save(key, new Unsaved(made, stored)), scope.caller()::run);
     thread.setDaemon(true);
-    lease.onLost(thread::interrupt);
     lease.check();
     thread.start();
     try {

@@ -302,7 +302,11 @@ final class Driver {
         yield "watching";
       }
       case "next" -> {
-        RevocationNotice notice = handle(RevocationWatch.class).iterator().next();
+        var notices = handle(RevocationWatch.class).iterator();
+        RevocationNotice notice = notices.next();
+        while (notice.place().equals("snapshot")) {
+          notice = notices.next();
+        }
         boolean isEvent = notice.snapshot() == RevocationNotice.Snapshot.NONE;
         yield with(isEvent ? "event" : "snapshot", "position", notice.position());
       }

@@ -74,12 +74,14 @@ public final class JsonObject {
 
   /** Rounded up: a short duration never becomes none. */
   public JsonObject put(String name, Duration value) {
-    Duration rounded = given(name, value).plusNanos(999_999);
-    return set(name, Long.toString(rounded.toMillis()));
+    if (given(name, value).isNegative()) {
+      throw new IllegalArgumentException(name + " is negative: " + value);
+    }
+    return put(name, value.plusNanos(999_999).toMillis());
   }
 
   public JsonObject put(String name, Instant value) {
-    return set(name, Long.toString(given(name, value).toEpochMilli()));
+    return put(name, Duration.ofMillis(given(name, value).toEpochMilli()));
   }
 
   public JsonObject put(String name, JsonObject value) {
