@@ -176,7 +176,7 @@ func TestProvider(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	tenant := client.Tenant("acme")
+	tenant := client.Tenant("acme").Strict()
 	family, err := tenant.FamilyOf(t.Context(), jeton.Token(next["refresh_token"]))
 	if err != nil || family.Generation != 2 || family.Dead != nil {
 		t.Fatalf("%v: the chain has %d generations", err, family.Generation)

@@ -31,7 +31,7 @@ func main() {
 		log.Fatal(err)
 	}
 	defer client.Close()
-	storage, err := opstorage.New(client.Tenant(*tenant), directory{}, opstorage.Options{
+	storage, err := opstorage.New(client.Tenant(*tenant).Strict(), directory{}, opstorage.Options{
 		Secret: []byte(os.Getenv("STORAGE_SECRET")), // For example, the output of: openssl rand -base64 32
 	})
 	if err != nil {

@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"html/template"
 	"log"
 	"net/http"
 	"strings"
 
+	jeton "github.com/jeton-store/jeton/packages/go"
 	"github.com/jeton-store/jeton/packages/go/opstorage"
 )
 
@@ -52,9 +54,22 @@ func show(w http.ResponseWriter, status int, it content) {
 	}
 }
 
+// showOutage responds, and returns true, if an error is the server's own trouble.
+func showOutage(w http.ResponseWriter, err error) bool {
+	_, isOutage := errors.AsType[*jeton.Error](err)
+	if isOutage {
+		log.Print(err)
+		show(w, http.StatusServiceUnavailable, content{Title: "Not available", Message: "Please try again in a moment."})
+	}
+	return isOutage
+}
+
 func (p pages) login(w http.ResponseWriter, r *http.Request) {
 	// Before the password is checked: then a logout that happens meanwhile applies to this login, too.
 	request, err := p.storage.Request(r.Context(), r.FormValue("request"))
+	if showOutage(w, err) {
+		return
+	}
 	if err != nil {
 		log.Print(err)
 		show(w, http.StatusBadRequest, content{Title: "Log in", Message: "This login has ended. Please start again."})
@@ -88,6 +103,9 @@ func (p pages) device(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	device, err := p.storage.Device(r.Context(), it.Code)
+	if showOutage(w, err) {
+		return
+	}
 	if err != nil {
 		it.Message = "No device waits with this code."
 		show(w, http.StatusNotFound, it)

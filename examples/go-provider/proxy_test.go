@@ -173,7 +173,7 @@ func TestOAuth2Proxy(t *testing.T) {
 	}
 	defer client.Close()
 	login := func() (family jeton.Family) {
-		for found, err := range client.Tenant("acme").ListFamilies(t.Context(), jeton.FamilyFilter{Subject: "anna"}) {
+		for found, err := range client.Tenant("acme").Strict().ListFamilies(t.Context(), jeton.FamilyFilter{Subject: "anna"}) {
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -67,7 +67,7 @@ def log_in(user: User, authenticated_at: int) -> Browser:
 
 def log_out_everywhere(user: User) -> None:
     """Ends the user's sessions, codes and tokens, in one step."""
-    unwrap(tenant.revoke_where(subject=user.id))
+    tenant.log_out(user.id)
 
 
 def own_form(

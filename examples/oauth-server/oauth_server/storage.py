@@ -6,5 +6,5 @@ from jeton.sync import Client
 from oauth_server.settings import KEY, NODES
 from oauth_server.users import USERS
 
-tenant = Client(NODES).tenant("oauth")
+tenant = Client(NODES).tenant("oauth").strict()
 store = Store(tenant, load_user=USERS.get, pepper=KEY)

@@ -13,4 +13,4 @@ export const issuer = ISSUER;
 
 // One client for the whole process.
 const client = await connect({ endpoints: JETON_ENDPOINTS.split(",") });
-export const jeton = client.tenant("default");
+export const jeton = client.tenant("default").strict();

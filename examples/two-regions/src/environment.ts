@@ -24,4 +24,4 @@ const client = await connect({
   // Longer than a change of leader, which takes up to 4 s with `timing = "regions"`.
   timeoutMs: 5_000,
 });
-export const jeton = client.tenant("default");
+export const jeton = client.tenant("default").strict();

@@ -14,4 +14,4 @@ export const storageSecret = setting("STORAGE_SECRET");
 
 // One client for the whole process.
 const client = await connect({ endpoints: setting("JETON_ENDPOINTS").split(",") });
-export const jeton = client.tenant("default");
+export const jeton = client.tenant("default").strict();
