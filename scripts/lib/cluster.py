@@ -73,9 +73,9 @@ class Cluster:
                 with log.open("wb") as file:
                     self.nodes.append(subprocess.Popen(command, stderr=file))
             for client in self.clients:
-                self._call_when_ready(client, "readyz")
+                self.call_when_ready(client, "readyz")
             tenant = {"tenant": self._tenant}
-            self._call_when_ready(self.clients[0], "admin/v1/TenantService/CreateTenant", tenant)
+            self.call_when_ready(self.clients[0], "admin/v1/TenantService/CreateTenant", tenant)
         except BaseException:
             self.__exit__()
             raise
@@ -91,7 +91,18 @@ class Cluster:
         """Returns the numbers of the nodes whose process has ended, counted from 1."""
         return [number for number, node in enumerate(self.nodes, 1) if node.poll() is not None]
 
-    def _call_when_ready(
+    def restart_leader(self) -> None:
+        """Kills the leader with SIGKILL, starts it again, and waits until it serves."""
+        status = call(self.clients[0], "admin/v1/ClusterService/GetStatus", {})
+        leader = next(it for it in status["members"] if it.get("leader"))
+        at = self.clients.index(leader["clientAddress"])
+        self.nodes[at].kill()
+        self.nodes[at].wait()
+        with self._logs[at].open("ab") as file:
+            self.nodes[at] = subprocess.Popen(self._commands[at], stderr=file)
+        self.call_when_ready(self.clients[at], "readyz")
+
+    def call_when_ready(
         self, address: str, path: str, message: dict[str, Any] | None = None
     ) -> None:
         deadline = time.monotonic() + PATIENCE_S

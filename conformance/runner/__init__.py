@@ -1,0 +1,1 @@
+"""What conformance/run needs to perform the stories."""

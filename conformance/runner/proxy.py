@@ -1,0 +1,65 @@
+"""A proxy before a node. It passes bytes, so it suits every protocol."""
+
+import asyncio
+import contextlib
+from asyncio import StreamReader, StreamWriter
+
+BAD_GATEWAY = (
+    b"HTTP/1.1 502 Bad Gateway\r\ncontent-length: 11\r\nconnection: close\r\n\r\nBad Gateway"
+)
+MODES = ("pass", "hold", "drop", "cut", "502")
+
+
+class Proxy:
+    """See the step `proxy` in README.md for the modes."""
+
+    def __init__(self, node: str) -> None:
+        self.address = ""
+        self.mode = "pass"
+        self._node = node
+        self._writers: set[StreamWriter] = set()
+
+    async def start(self) -> "Proxy":
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self.address = f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        return self
+
+    def switch(self, mode: str) -> None:
+        assert mode in MODES, mode
+        # A connection that has lost bytes can't continue.
+        if mode in ("cut", "502") or self.mode != "pass":
+            for writer in self._writers:
+                writer.transport.abort()
+        self.mode = mode
+
+    def stop(self) -> None:
+        self.switch("cut")
+        self._server.close()
+
+    async def _serve(self, reader: StreamReader, writer: StreamWriter) -> None:
+        writers = {writer}
+        self._writers |= writers
+        with contextlib.suppress(OSError, asyncio.CancelledError):
+            if self.mode == "502":
+                await reader.read(1 << 16)
+                writer.write(BAD_GATEWAY)
+            elif self.mode != "cut":
+                from_node, to_node = await asyncio.open_connection(*self._node.split(":"))
+                writers.add(to_node)
+                await asyncio.gather(
+                    self._copy(reader, to_node, ("pass", "hold")),
+                    self._copy(from_node, writer, ("pass",)),
+                )
+        self._writers -= writers
+        for it in writers:
+            it.close()
+
+    async def _copy(
+        self, reader: StreamReader, writer: StreamWriter, modes: tuple[str, ...]
+    ) -> None:
+        with contextlib.suppress(OSError):
+            while data := await reader.read(1 << 16):
+                if self.mode in modes:
+                    writer.write(data)
+                    await writer.drain()
+        writer.close()
