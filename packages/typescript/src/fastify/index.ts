@@ -9,15 +9,15 @@
 
 import type { FastifyReply, FastifyRequest } from "fastify";
 
+import type { Claims } from "../guard/claims.js";
 import { Guard, type GuardOptions } from "../guard/guard.js";
-import type { Claims } from "../guard/jwt.js";
 
 export { refreshOnce, type RefreshHooks } from "./refresh-once.js";
 export type { Presenter } from "../refreshes/refresh-once.js";
 export type { RefreshOptions } from "../refreshes/token-endpoint.js";
 export type { GuardOptions, TokenResponse } from "../guard/guard.js";
-export type { Claims, Jwk } from "../guard/jwt.js";
-export type { JwkSet, KeySource } from "../guard/keys.js";
+export type { Claims } from "../guard/claims.js";
+export type { Jwk, JwkSet, KeySource } from "../guard/keys.js";
 
 declare module "fastify" {
   interface FastifyRequest {

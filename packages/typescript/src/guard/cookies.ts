@@ -11,7 +11,20 @@ export function cookieOf(header: string | undefined, name: string): string | und
   return undefined;
 }
 
+/** How a guard sets its cookies. */
+export interface CookieOptions {
+  /** Whether browsers send the cookies over TLS only. Default: yes. */
+  readonly secure?: boolean | undefined;
+  /** The `Domain` that the login gives its cookies. With another one, the guard's cookies outlast a logout. */
+  readonly cookieDomain?: string | undefined;
+  /** Their `Max-Age`. Default: until the browser is closed. */
+  readonly cookieMaxAgeMs?: number | undefined;
+}
+
 /** The header `Set-Cookie` for a value that no script and no other site may use. */
-export function setCookie(name: string, value: string, secure: boolean): string {
-  return `${name}=${value}; Path=/; HttpOnly; SameSite=Lax${secure ? "; Secure" : ""}`;
+export function setCookie(name: string, value: string, options: CookieOptions): string {
+  const { secure = true, cookieDomain, cookieMaxAgeMs: ageMs } = options;
+  const domain = cookieDomain ? `; Domain=${cookieDomain}` : "";
+  const age = ageMs === undefined ? "" : `; Max-Age=${String(Math.floor(ageMs / 1_000))}`;
+  return `${name}=${value}; Path=/${domain}${age}; HttpOnly; SameSite=Lax${secure ? "; Secure" : ""}`;
 }

@@ -13,15 +13,14 @@
 import type { IncomingHttpHeaders } from "node:http";
 
 import { invalid, type Violation } from "../error.js";
-import type { AccessClaims } from "../operations/access.js";
 import { Sharing } from "../operations/sharing.js";
 import type { Tenant } from "../tenant.js";
 import { digest } from "../tokens/digest.js";
 import { now } from "../clock.js";
 import { hex } from "../values.js";
 import type { RevocationView } from "../watching/view.js";
-import { cookieOf, setCookie } from "./cookies.js";
-import { isSignedBy, parse, type Claims } from "./jwt.js";
+import { accessOf, scopesOf, type Claims } from "./claims.js";
+import { cookieOf, setCookie, type CookieOptions } from "./cookies.js";
 import { Keys, type JwkSet, type KeySource } from "./keys.js";
 
 /** What a token endpoint answers (RFC 6749 §5.1). */
@@ -31,7 +30,7 @@ export interface TokenResponse {
 }
 
 /** Whom a guard lets in. */
-export interface GuardOptions {
+export interface GuardOptions extends CookieOptions {
   readonly tenant: Tenant;
   /** The issuer's keys: a key set, the address where they are published, or what gets them. */
   readonly keys: KeySource;
@@ -59,9 +58,14 @@ export interface GuardOptions {
    * the caller gets 503, and may try again.
    */
   readonly refresh?: ((refreshToken: string) => Promise<TokenResponse | undefined>) | undefined;
-  /** Whether browsers send the cookies over TLS only. Default: yes. */
-  readonly secure?: boolean | undefined;
+  /** Gets the cause of a 503 as one line, at most once in 10 s. Default: `console.warn`. */
+  readonly log?: ((line: string) => void) | undefined;
 }
+
+/** A misspelt option, such as the name of a claim, could admit revoked tokens. */
+const OPTIONS =
+  `tenant keys issuer audience maxStalenessMs clockToleranceMs familyClaim deviceClaim log
+  cookie refreshCookie refresh secure cookieDomain cookieMaxAgeMs`.split(/\s+/u);
 
 /** What matters of a request. */
 export interface Asking {
@@ -86,8 +90,11 @@ export interface Denied {
 const ASK_MS = 1_000;
 /** The time limit for a refresh, in any process. */
 const REFRESH_MS = 15_000;
+/** The shortest secret of a single flight. */
+const SECRET_BYTES_MIN = 16;
+const LOG_EVERY_MS = 10_000;
 
-/** See the file. */
+/** What the guards of all frameworks share. */
 export class Guard {
   readonly #options: GuardOptions;
   readonly #keys: Keys;
@@ -95,15 +102,24 @@ export class Guard {
   /** Requests that were let in, by their headers. */
   readonly #judged = new WeakMap<IncomingHttpHeaders, Extract<Judged, { claims: Claims }>>();
   readonly #refreshing = new Sharing<TokenResponse | undefined>();
+  #loggedAt = -Infinity;
 
   /** @throws JetonError `INVALID_REQUEST`, naming all that is wrong. */
   constructor(options: GuardOptions) {
     const { tenant, keys, maxStalenessMs, cookie, refreshCookie, refresh } = options;
-    const violations: Violation[] = [];
+    const violations: Violation[] = Object.keys(options)
+      .filter((name) => !OPTIONS.includes(name))
+      .map((field) => ({ field, problem: `is unknown: there are ${OPTIONS.join(", ")}` }));
     // JavaScript callers may leave out fields without which every request would be let in.
     for (const field of ["tenant", "issuer", "audience"] as const) {
       if (([undefined, ""] as unknown[]).includes(options[field])) {
         violations.push({ field, problem: "is missing" });
+      }
+    }
+    for (const field of ["clockToleranceMs", "cookieMaxAgeMs"] as const) {
+      const ms = options[field] ?? 0;
+      if (!Number.isFinite(ms) || ms < 0) {
+        violations.push({ field, problem: "is no number from 0 on" });
       }
     }
     const isSet = Array.isArray((keys as Partial<JwkSet> | undefined)?.keys);
@@ -118,7 +134,7 @@ export class Guard {
     if (violations.length > 0) {
       throw invalid(...violations);
     }
-    this.#options = options;
+    this.#options = { ...options, tenant: tenant.strict() };
     this.#keys = new Keys(keys);
     this.#view = tenant.view({ maxStalenessMs });
   }
@@ -178,8 +194,8 @@ export class Guard {
         ? denied(401, "invalid_request", "the header and the cookie have different tokens")
         : { token: bearer, isCookie: false };
     }
-    // Browsers send cookies whichever site caused the request.
-    const isSafe = ["GET", "HEAD", "OPTIONS", undefined].includes(method);
+    // Browsers send cookies whichever site caused the request, and let any site read a WebSocket.
+    const isSafe = ["GET", "HEAD", "OPTIONS", undefined].includes(method) && !headers.upgrade;
     if (!isSafe && headers["sec-fetch-site"] === "cross-site") {
       return denied(403, "invalid_request", "another site has sent this");
     }
@@ -188,45 +204,40 @@ export class Guard {
 
   /** Returns the claims of a genuine token. */
   async #read(text: string): Promise<{ claims: Claims } | { denied: Denied } | "ended"> {
-    const token = parse(text);
-    if (token === undefined) {
-      return denied(401, "invalid_token", "that is no signed token");
-    }
-    let keys;
+    const { issuer, audience, clockToleranceMs } = this.#options;
+    const clockTolerance = (clockToleranceMs ?? 5_000) / 1_000;
+    const demands = {
+      issuer,
+      audience: [audience].flat(),
+      clockTolerance,
+      requiredClaims: ["exp"],
+    };
     try {
-      keys = await this.#keys.for(token);
-    } catch {
-      return unavailable("the issuer's keys can't be fetched at the moment");
+      const verified = await this.#keys.verify(text, demands);
+      return verified !== "ended" && "problem" in verified
+        ? denied(401, "invalid_token", verified.problem)
+        : verified;
+    } catch (error) {
+      return this.#unavailable("the issuer's keys can't be fetched at the moment", error);
     }
-    if (!isSignedBy(keys, token)) {
-      return denied(401, "invalid_token", "no key of the issuer has signed the token");
-    }
-    const { claims } = token;
-    const { issuer, audience, clockToleranceMs = 5_000 } = this.#options;
-    const audiences = [audience].flat();
-    if (
-      claims["iss"] !== issuer ||
-      ![claims["aud"]].flat().some((it) => audiences.includes(it as string))
-    ) {
-      return denied(401, "invalid_token", "the token has another issuer or audience");
-    }
-    const [from, to] = [claims["nbf"] ?? 0, claims["exp"]].map((at) => Number(at) * 1_000);
-    if (!(Date.now() + clockToleranceMs >= (from ?? NaN)) || typeof claims["exp"] !== "number") {
-      return denied(401, "invalid_token", "the token is not valid yet, or has no end");
-    }
-    return Date.now() - clockToleranceMs < (to ?? NaN) ? { claims } : "ended";
   }
 
   /** Returns the refusal if a token was revoked, or if that can't be checked. */
   async #revoked(claims: Claims): Promise<{ denied: Denied } | undefined> {
+    const { familyClaim = "jeton_family", deviceClaim = "jeton_device" } = this.#options;
+    let known;
     try {
-      const known = accessOf(claims, this.#options);
+      known = accessOf(claims, familyClaim, deviceClaim);
+    } catch (error) {
+      return denied(401, "invalid_token", (error as Error).message);
+    }
+    try {
       const { verdict } = await this.#view.checkOrAsk(known, { timeoutMs: ASK_MS });
       return verdict === "active"
         ? undefined
         : denied(401, "invalid_token", "the token is revoked");
-    } catch {
-      return unavailable("revocations can't be checked at the moment");
+    } catch (error) {
+      return this.#unavailable("revocations can't be checked at the moment", error);
     }
   }
 
@@ -234,7 +245,7 @@ export class Guard {
   async #renewed(
     headers: IncomingHttpHeaders,
   ): Promise<{ token: string; cookies: string[] } | { denied: Denied } | undefined> {
-    const { cookie, refreshCookie, refresh, secure = true } = this.#options;
+    const { cookie, refreshCookie, refresh } = this.#options;
     if (cookie === undefined || refreshCookie === undefined || refresh === undefined) {
       return undefined;
     }
@@ -248,18 +259,20 @@ export class Guard {
       const ask = async (): Promise<TokenResponse | undefined> =>
         await this.#exchange(name, old, refresh);
       tokens = (await this.#refreshing.ask(name, now() + REFRESH_MS, undefined, ask)).answer;
-    } catch {
-      return unavailable("the token can't be refreshed at the moment");
+    } catch (error) {
+      return this.#unavailable("the token can't be refreshed at the moment", error);
     }
-    return (
-      tokens && {
-        token: tokens.access_token,
-        cookies: [
-          setCookie(cookie, tokens.access_token, secure),
-          setCookie(refreshCookie, tokens.refresh_token ?? old, secure),
-        ],
-      }
-    );
+    if (tokens === undefined) {
+      return undefined;
+    }
+    // Even without an access token, the browser needs the new refresh token. An empty one is none.
+    const token = typeof tokens.access_token === "string" ? tokens.access_token : "";
+    const next = tokens.refresh_token ?? "";
+    const cookies = [
+      setCookie(cookie, token, this.#options),
+      setCookie(refreshCookie, next === "" ? old : next, this.#options),
+    ];
+    return { token, cookies };
   }
 
   /** One caller in the world exchanges a refresh token, and all get what comes of it. */
@@ -269,7 +282,8 @@ export class Guard {
     refresh: NonNullable<GuardOptions["refresh"]>,
   ): Promise<TokenResponse | undefined> {
     const { locks } = this.#options.tenant;
-    const options = { secret: old, timeoutMs: REFRESH_MS };
+    // The issuer chooses the length. Whoever can guess a short token has no need to open the result.
+    const options = { secret: old.padEnd(SECRET_BYTES_MIN, "\0"), timeoutMs: REFRESH_MS };
     const refused = new Error("the issuer refused: the next caller asks it again");
     try {
       const { result } = await locks.singleFlight(`guard/${name}`, options, async () => {
@@ -289,35 +303,17 @@ export class Guard {
       throw error;
     }
   }
-}
 
-/** What the cluster judges a token by. */
-function accessOf(
-  claims: Claims,
-  { familyClaim = "jeton_family", deviceClaim = "jeton_device" }: GuardOptions,
-): AccessClaims {
-  const text = (name: string): string | undefined => {
-    const value = claims[name];
-    return typeof value === "string" ? value : undefined;
-  };
-  const jpos = claims["jpos"];
-  const position = typeof jpos === "number" ? String(jpos) : (text("jpos") ?? "");
-  const issuedAt = claims["iat"];
-  return {
-    subject: text("sub"),
-    client: text("client_id") ?? text("azp"),
-    device: text(deviceClaim),
-    jti: text("jti"),
-    session: text("sid"),
-    familyId: text(familyClaim),
-    position: /^\d+$/u.test(position) ? BigInt(position) : undefined,
-    issuedAt: typeof issuedAt === "number" ? new Date(issuedAt * 1_000) : undefined,
-  };
-}
-
-function scopesOf(claims: Claims): readonly unknown[] {
-  const scope = claims["scope"] ?? claims["scp"] ?? [];
-  return typeof scope === "string" ? scope.split(" ") : [scope].flat();
+  /** The refusal of a token that can't be checked. Only the log gets the cause. */
+  #unavailable(words: string, cause: unknown): { denied: Denied } {
+    if (now() >= this.#loggedAt + LOG_EVERY_MS) {
+      this.#loggedAt = now();
+      const line = `jeton: the guard responds with 503, since ${words}: ${String(cause)}`;
+      (this.#options.log ?? console.warn)(line.replace(/[\p{Cc}\s]+/gu, " "));
+    }
+    const body = { error: "temporarily_unavailable", error_description: words };
+    return { denied: { status: 503, headers: { "retry-after": "1" }, body } };
+  }
 }
 
 /** A refusal as RFC 6750 has it. Without an error: nothing was shown. */
@@ -325,9 +321,4 @@ function denied(status: 401 | 403, error: string, words: string): { denied: Deni
   const parameters = error === "" ? "" : ` error="${error}", error_description="${words}"`;
   const body = { error: error || "invalid_request", error_description: words };
   return { denied: { status, headers: { "www-authenticate": `Bearer${parameters}` }, body } };
-}
-
-function unavailable(words: string): { denied: Denied } {
-  const body = { error: "temporarily_unavailable", error_description: words };
-  return { denied: { status: 503, headers: { "retry-after": "1" }, body } };
 }

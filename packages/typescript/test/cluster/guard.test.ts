@@ -1,4 +1,4 @@
-/** Resource servers with Express and Fastify: who is let in, and who not any more. */
+/** Tokens in cookies, with Express and Fastify. `conformance/adapters/guards.json` has all other tokens. */
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, randomUUID } from "node:crypto";
@@ -9,13 +9,15 @@ import { after, before, test } from "node:test";
 import express from "express";
 import fastify from "fastify";
 
-import { accepted, type Client, type Tenant } from "../../src/index.js";
-import { guard as expressGuard, type GuardOptions } from "../../src/express/index.js";
+import { accepted, type Tenant } from "../../src/index.js";
+import {
+  guard as expressGuard,
+  type GuardOptions,
+  type TokenResponse,
+} from "../../src/express/index.js";
 import { guard as fastifyGuard } from "../../src/fastify/index.js";
 import { Cluster } from "../support/nodes.js";
-import { Relay } from "../support/relay.js";
 import { signed } from "../support/signed.js";
-import { until } from "../support/until.js";
 
 const ISSUER = "https://op.example.com";
 const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
@@ -46,9 +48,8 @@ function tokenOf(claims: object, livesS = 300): string {
 /** A server of each framework: where they are. */
 async function servers(
   options: Partial<GuardOptions> = {},
-  client?: Client,
 ): Promise<{ express: string; fastify: string }> {
-  const clients = [client ?? (await cluster.client()), client ?? (await cluster.client())];
+  const clients = [await cluster.client(), await cluster.client()];
   const [one, two] = clients.map((client): GuardOptions => {
     const own = { tenant: client.tenant(name), keys: jwks, issuer: ISSUER, audience: "api" };
     return { ...own, ...options };
@@ -100,7 +101,7 @@ function bearer(token: string): Record<string, string> {
   return { authorization: `Bearer ${token}` };
 }
 
-test("who has a genuine token is let in, and nobody else", async () => {
+test("a token in a cookie is admitted, unless the header differs or another site writes", async () => {
   const { express, fastify } = await servers({ cookie: "access" });
   for (const server of [express, fastify]) {
     const status = async (headers: Record<string, string>, method?: string): Promise<number> =>
@@ -112,57 +113,14 @@ test("who has a genuine token is let in, and nobody else", async () => {
     const { status: nobody, challenge } = await ask(server, {});
     assert.deepEqual([nobody, challenge], [401, "Bearer"]);
     assert.match((await ask(server, bearer("x"))).challenge, /error="invalid_token"/u);
-    const stranger = generateKeyPairSync("ec", { namedCurve: "P-256" }).privateKey;
-    assert.equal(await status(bearer(signed({ iss: ISSUER, aud: "api" }, stranger))), 401);
-    assert.equal(await status(bearer(tokenOf({ iss: "https://other.example.com" }))), 401);
-    assert.equal(await status(bearer(tokenOf({ aud: "other" }))), 401);
-    assert.equal(await status(bearer(tokenOf({ exp: undefined }))), 401);
-    assert.equal(await status(bearer(tokenOf({}, -60))), 401);
     const different = { ...bearer(token), cookie: `access=${tokenOf({})}` };
     assert.equal(await status(different), 401);
 
-    assert.equal(await status(bearer(token), "POST"), 403);
     const writer = tokenOf({ scope: "read write" });
     assert.equal(await status(bearer(writer), "POST"), 200);
     const forged = { cookie: `access=${writer}`, "sec-fetch-site": "cross-site" };
     assert.equal(await status(forged, "POST"), 403);
   }
-});
-
-test("the end of a session or device is known everywhere within a second", async () => {
-  const { express, fastify } = await servers();
-  const [session, device] = [randomUUID(), randomUUID()];
-  const { position } = accepted(await tenant.sessions.create({ session, subject: "alice" }));
-  const jpos = String(position);
-  for (const [claims, end] of [
-    [{ sid: session }, async () => accepted(await tenant.sessions.end(session))],
-    [
-      { jeton_device: device },
-      async () => accepted(await tenant.revocations.revoke({ where: { device } })),
-    ],
-  ] as const) {
-    const headers = bearer(tokenOf({ ...claims, jpos }));
-    const statuses = async (): Promise<number[]> =>
-      await Promise.all([express, fastify].map(async (at) => (await ask(at, headers)).status));
-    assert.deepEqual(await statuses(), [200, 200]);
-    await end();
-    await until("it is denied", async () => (await statuses()).every((it) => it === 401), 1_000);
-  }
-});
-
-test("a server that is cut off from the cluster lets nobody in", async () => {
-  const relays = await Promise.all(cluster.endpoints.map(async (at) => await Relay.start(at)));
-  const endpoints = relays.map(({ address }) => address);
-  const client = await cluster.client({ endpoints, reach: "configured" });
-  const { express, fastify } = await servers({ maxStalenessMs: 500 }, client);
-  const headers = bearer(tokenOf({}));
-  const statuses = async (): Promise<number[]> =>
-    await Promise.all([express, fastify].map(async (at) => (await ask(at, headers)).status));
-  assert.deepEqual(await statuses(), [200, 200]);
-  relays.forEach((relay) => {
-    relay.stop();
-  });
-  await until("nobody is let in", async () => (await statuses()).every((it) => it === 503));
 });
 
 test("a token that has ended is refreshed once for all who come with it", async () => {
@@ -191,6 +149,26 @@ test("a token that has ended is refreshed once for all who come with it", async 
 
   const spent = { cookie: "refresh=jrt_nothing" };
   assert.equal((await ask(express, spent)).status, 401);
+});
+
+test("new cookies are like those of the login, and no refresh token is lost", async () => {
+  const answers = [{ access_token: tokenOf({}), refresh_token: "" }, { refresh_token: "next" }];
+  const { express } = await servers({
+    ...{ cookie: "access", refreshCookie: "refresh" },
+    ...{ secure: false, cookieDomain: "example.com", cookieMaxAgeMs: 86_400_000 },
+    refresh: async () => await Promise.resolve(answers.shift() as TokenResponse),
+  });
+  const attributes = "Path=/; Domain=example.com; Max-Age=86400; HttpOnly; SameSite=Lax";
+  for (const [old, status, next] of [
+    ["short", 200, "short"],
+    ["other", 401, "next"],
+  ] as const) {
+    const answer = await ask(express, { cookie: `refresh=${old}` });
+    assert.deepEqual(
+      [answer.status, answer.cookies[1]],
+      [status, `refresh=${next}; ${attributes}`],
+    );
+  }
 });
 
 test("an issuer that has refused or failed once is asked again", async () => {

@@ -12,7 +12,9 @@ import { FakeFeed } from "../support/fake-feed.js";
 import { FakeNode } from "../support/fake-node.js";
 
 /** A header that names no known key. */
-const TOKEN = ["{}", "{}", "-"].map((part) => Buffer.from(part).toString("base64url")).join(".");
+const TOKEN = ['{"alg":"ES256"}', "{}", "-"]
+  .map((part) => Buffer.from(part).toString("base64url"))
+  .join(".");
 
 async function guarding(
   work: (options: Pick<GuardOptions, "tenant" | "issuer" | "audience">) => Promise<void>,
@@ -70,27 +72,7 @@ test("a request that was answered while its token was checked doesn't end the pr
   });
 });
 
-test("an issuer that has answered nonsense once is asked again", async () => {
-  await guarding(async (options) => {
-    const answers = [{ error: "busy" }, { keys: [] }] as unknown as { keys: [] }[];
-    const keys = async (): Promise<{ keys: [] }> =>
-      await Promise.resolve(answers.shift() ?? assert.fail("asked too often"));
-    const server = express()
-      .use(guard({ ...options, keys }))
-      .listen(0, "127.0.0.1");
-    await once(server, "listening");
-    try {
-      const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
-      const headers = { authorization: `Bearer ${TOKEN}` };
-      assert.equal((await fetch(url, { headers })).status, 503);
-      assert.equal((await fetch(url, { headers })).status, 401);
-    } finally {
-      server.close();
-    }
-  });
-});
-
-test("an address of keys that is a text is an error at once, not with each request", async () => {
+test("a wrong option is an error at once, not with each request", async () => {
   await guarding((options) => {
     for (const keys of [
       "https://id.example.com/jwks",
@@ -101,6 +83,8 @@ test("an address of keys that is a text is an error at once, not with each reque
         message: /keys is no key set: .*new URL/u,
       });
     }
+    const misspelt = { ...options, keys: { keys: [] }, familyclaim: "family" };
+    assert.throws(() => guard(misspelt), { message: /familyclaim is unknown/u });
     return Promise.resolve();
   });
 });

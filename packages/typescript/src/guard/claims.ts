@@ -1,0 +1,58 @@
+/** Reads the claims of a genuine token: those that revocations match, and its scopes. */
+
+import type { AccessClaims } from "../operations/access.js";
+
+/** The claims of a token. */
+export type Claims = Readonly<Record<string, unknown>>;
+
+/** The longest name that a revocation can have. */
+const NAME_BYTES_MAX = 256;
+/** A token that claims a later issue would escape all revocations until then. */
+const ISSUED_AHEAD_MS_MAX = 60_000;
+
+/**
+ * Returns what revocations are matched with. A claim that is null or empty counts as absent.
+ *
+ * @throws Error if a claim has a form that no revocation could match.
+ */
+export function accessOf(claims: Claims, familyClaim: string, deviceClaim: string): AccessClaims {
+  const text = (name: string, form = /^/u): string | undefined => {
+    const given = claims[name] ?? "";
+    // Some issuers write ids as numbers. JSON.parse has rounded those that are not safe.
+    const value = typeof given === "number" && Number.isSafeInteger(given) ? String(given) : given;
+    if (value === "") {
+      return undefined;
+    }
+    if (
+      typeof value === "string" &&
+      form.test(value) &&
+      Buffer.byteLength(value) <= NAME_BYTES_MAX
+    ) {
+      return value;
+    }
+    throw new Error(`the claim ${name} has the wrong form`);
+  };
+  const client = text("client_id") ?? text("azp");
+  const position = text("jpos", /^\d{1,19}$/u);
+  const issuedMs = Number(claims["iat"] ?? 0) * 1_000;
+  if (issuedMs < 0 || issuedMs > Date.now() + ISSUED_AHEAD_MS_MAX) {
+    throw new Error("the claim iat is no time in the past");
+  }
+  return {
+    subject: text("sub"),
+    client,
+    device: text(deviceClaim),
+    // A `jti` is revoked together with its client, and the cluster refuses one without it.
+    jti: client && text("jti"),
+    session: text("sid"),
+    familyId: text(familyClaim, /^[\da-f]{32}$/iu),
+    position: position === undefined ? undefined : BigInt(position),
+    issuedAt: issuedMs === 0 ? undefined : new Date(issuedMs),
+  };
+}
+
+/** Returns the scopes of a token, whichever way its issuer writes them. */
+export function scopesOf(claims: Claims): readonly unknown[] {
+  const scope = claims["scope"] ?? claims["scp"] ?? [];
+  return typeof scope === "string" ? scope.split(" ") : [scope].flat();
+}
