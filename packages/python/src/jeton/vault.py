@@ -178,17 +178,15 @@ Refresh = Callable[[Grant | None], Awaitable[Grant | Mapping[str, Any]]]
 class Vault:
     """See the module and `Tenant.vault`."""
 
-    def __init__(
-        self,
-        tenant: Tenant,
-        keys: documents.Keys = (),
-        margin: Seconds = MARGIN,
-        *,
-        key: documents.Keys = (),
-    ) -> None:
-        """`key` is another name for `keys`."""
+    def __init__(self, tenant: Tenant, *arguments: Any, **named: Any) -> None:
+        """Takes what `Tenant.vault` takes. Releases have called the key both `key` and `keys`."""
+        if "keys" in named:
+            named["key"] = named.pop("keys")
+        self._set_up(tenant, *arguments, **named)
+
+    def _set_up(self, tenant: Tenant, key: documents.Keys, margin: Seconds = MARGIN) -> None:
         self._tenant = tenant.strict()
-        first, *older = documents.secrets(keys or key)
+        first, *older = documents.secrets(key)
         self._older = [Vault(tenant, it, margin) for it in older]
         # One secret for each purpose.
         names, records, flights = (
