@@ -173,7 +173,7 @@ test("a revocation of the tenant during a slow request stays in force", async ()
   const storage = jetonStorage(own, { secret: SECRET });
   const id = randomBytes(16).toString("hex");
   const write = async (name: string): Promise<void> => {
-    await save(name, { cookie: { originalMaxAge: 60_000 }, user: "alice", seen: 0 });
+    await save(name, { cookie: new session.Cookie(), user: "alice", seen: 0 });
     await storage.set(name, "alice", 60);
   };
   const read = async (name: string): Promise<boolean[]> =>

@@ -26,7 +26,7 @@ class TableServer {
     for (String id : List.of("web", "other")) {
       String client = "spring.security.oauth2.authorizationserver.client." + id + ".";
       settings.put(client + "registration.client-id", id);
-      settings.put(client + "registration.client-secret", "secret");
+      settings.put(client + "registration.client-secret", "secret of " + id);
       settings.put(client + "registration.client-authentication-methods", "client_secret_post");
       settings.put(
           client + "registration.authorization-grant-types", "authorization_code,refresh_token");
