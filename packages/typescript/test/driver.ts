@@ -330,7 +330,11 @@ const OF_HANDLES: Record<string, Verb> = {
   },
   watch: (tenant, asked) => keep(asked, tenant.watch({ from: "snapshot" }), "watching"),
   async next(_, { handle }) {
-    const { value } = await (handles.get(handle) as Watch).next();
+    const watch = handles.get(handle) as Watch;
+    let { value } = await watch.next();
+    while (value?.isIncomplete === true) {
+      ({ value } = await watch.next());
+    }
     if (!value) {
       throw new Error("the watch has ended");
     }

@@ -198,6 +198,8 @@ export class Connection {
     request.on("trailers", (trailers: http2.IncomingHttpHeaders) => {
       status = statusOf(trailers);
     });
+    // The stream closes only once both sides have ended it.
+    request.on("end", () => request.end());
     let broken: string | undefined;
     request.on("error", (error) => (broken = wordsOf(error)));
     request.on("close", () => {

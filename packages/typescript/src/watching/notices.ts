@@ -49,6 +49,8 @@ export interface RevocationNotice {
    * no changes if nothing is in force.
    */
   readonly snapshot: "first" | "more" | undefined;
+  /** `true` on each notice of a snapshot except its last. */
+  readonly isIncomplete?: boolean;
 }
 
 /** How to watch. */
@@ -91,8 +93,8 @@ export async function* notices(
         const events = update.events.length === 0 ? [NOTHING] : update.events;
         for (const [place, event] of events.entries()) {
           const notice = noticeOf(event, update.at, place === 0 ? "first" : "more");
-          // The rest of the snapshot is still to come.
-          yield place + 1 < events.length ? { ...notice, place: AGAIN } : notice;
+          const isIncomplete = place + 1 < events.length;
+          yield isIncomplete ? { ...notice, place: AGAIN, isIncomplete } : notice;
         }
       } else if (update.kind === "event") {
         yield noticeOf(update.event, update.at, undefined);

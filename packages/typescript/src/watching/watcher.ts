@@ -88,6 +88,9 @@ export async function* watched(
     let connection: Connection | undefined;
     try {
       connection = await Connection.open(origin, router.settings);
+      if (isAborted(signal)) {
+        return;
+      }
       let askedAt = -Infinity;
       if (needsSnapshot) {
         const snapshot = await snapshotOf(connection, options.tenant, signal);

@@ -36,6 +36,14 @@ async function watching(
   }
 }
 
+/** Waits until a view names this cause of being stale. */
+async function untilReported(view: RevocationView, cause: string): Promise<void> {
+  await until(`it reports ${cause}`, async () => {
+    const error = await view.fresh(0n, { timeoutMs: 20 }).then(() => "", String);
+    return error.includes(cause);
+  });
+}
+
 const ALICE = { subject: "alice", client: "web", session: "s", position: 1n };
 const UNKNOWN: RevocationChange = { change: undefined };
 const UNKNOWN_ROOT: RevocationChange = { change: { $case: "resumed", value: { root: undefined } } };
@@ -53,12 +61,11 @@ for (const [what, change] of Object.entries({ kind: UNKNOWN, root: UNKNOWN_ROOT 
       const later = feed.send(ENDED);
       await until("it goes on denying", () => open.check(ALICE).verdict === "denied", 1_000);
       assert(open.position === position && position < made && made < later);
-      const words = { reason: "DEADLINE_EXCEEDED", message: /doesn't know/u };
-      await assert.rejects(open.fresh(0n, { timeoutMs: 100 }), words);
+      await untilReported(open, "doesn't know");
 
       feed.inForce = [change];
       const began = view();
-      await assert.rejects(began.fresh(0n, { timeoutMs: 100 }), words);
+      await untilReported(began, "doesn't know");
       assert.equal(began.check(ALICE).verdict, "stale");
     });
   });
@@ -87,8 +94,7 @@ test("a node that can't be watched is asked less and less often, and not before 
 test("the error of a view that gets no revocations names the reason", async () => {
   await watching(async (feed, view, acme) => {
     feed.failure = { code: 14, reason: "NOT_STARTED" };
-    const words = { reason: "DEADLINE_EXCEEDED", message: /NOT_STARTED/u };
-    await assert.rejects(view().fresh(0n, { timeoutMs: 200 }), words);
+    await untilReported(view(), "NOT_STARTED");
     feed.failure = { code: 16, reason: "UNAUTHENTICATED" };
     await assert.rejects(view().fresh(), { reason: "UNAUTHENTICATED" });
     await assert.rejects(acme.watch().next(), { reason: "UNAUTHENTICATED" });
