@@ -103,7 +103,8 @@ class SecuredTest {
   }
 
   private static JetonClient.Builder patient(String address) {
-    return JetonClient.builder(address).timeout(Duration.ofSeconds(30));
+    Duration patience = Duration.ofSeconds(30);
+    return JetonClient.builder(address).timeout(patience).connectTimeout(patience);
   }
 
   private static String reason(JetonClient.Builder builder) {
