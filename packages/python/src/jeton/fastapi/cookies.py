@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping, MutableMapping
 from http.cookies import SimpleCookie
 from typing import Any
 
-from fastapi import Request
+from fastapi.requests import HTTPConnection
 
 from jeton.errors import Error
 
@@ -18,7 +18,7 @@ Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 
 
-def cookies_of(request: Request) -> dict[str, str]:
+def cookies_of(request: HTTPConnection) -> dict[str, str]:
     """Where to leave cookies for the answer to a request."""
     cookies: dict[str, str] | None = request.scope.get(_SCOPE)
     if cookies is None:

@@ -20,18 +20,22 @@ Callers that can't be checked are refused.
 # FastAPI reads the annotations of what it calls: they are no texts here.
 import asyncio
 import json
+import logging
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from time import monotonic
 from typing import Any
 
 import jwt
-from fastapi import FastAPI, HTTPException, Request
+from fastapi import FastAPI, HTTPException
 from fastapi.openapi.models import HTTPBearer
+from fastapi.requests import HTTPConnection
 from fastapi.security import SecurityScopes
 from fastapi.security.base import SecurityBase
 
 from jeton.errors import Error, InvalidRequest, Violation
 from jeton.fastapi.cookies import Cookies, cookies_of
-from jeton.fastapi.keys import Keys, KeySource
+from jeton.fastapi.keys import FetchFailed, Keys, KeySource
 from jeton.model import Claims, Seconds, ms
 from jeton.tenant import Tenant
 from jeton.tokens import digest
@@ -51,6 +55,11 @@ _ASKING = 1.0
 """How long the cluster may take where the view can't decide."""
 _REFRESHING = 15.0
 """How long a refresh may take, in any process."""
+_SECRET_BYTES_MIN = 16
+_NAME_BYTES_MAX = 256
+"""The longest name that a revocation can have."""
+_LOG_EVERY = 10.0
+_log = logging.getLogger("jeton")
 
 
 class Guard(SecurityBase):
@@ -111,7 +120,7 @@ class Guard(SecurityBase):
             raise InvalidRequest(wrong)
         self.model = HTTPBearer(bearerFormat="JWT")
         self.scheme_name = "Jeton"
-        self._tenant = tenant
+        self._tenant = tenant.strict()
         self._issuer = issuer
         self._audience = audience
         self._algorithms = list(algorithms)
@@ -127,12 +136,13 @@ class Guard(SecurityBase):
             "max-age": "" if cookie_max_age is None else ms(cookie_max_age) // 1000,
         }
         self._views: dict[asyncio.AbstractEventLoop, RevocationView] = {}
+        self._logged = float("-inf")
 
     def install(self, app: FastAPI) -> None:
         """Sets refreshed tokens as cookies, for all answers of the routes."""
         app.add_middleware(Cookies, attributes=self._attributes)
 
-    async def __call__(self, request: Request, wanted: SecurityScopes) -> dict[str, Any]:
+    async def __call__(self, request: HTTPConnection, wanted: SecurityScopes) -> dict[str, Any]:
         """The caller's claims. They are in `request.state.claims`, too."""
         token, is_cookie = self._shown(request)
         claims = None if token is None else await self._verified(token)
@@ -144,25 +154,25 @@ class Guard(SecurityBase):
                 raise _denied(401, None, "a token is needed")
             raise _denied(401, "invalid_token", "the token has ended")
         await self._refuse_revoked(claims)
-        scope = claims.get("scope", claims.get("scp", ""))
-        has = scope.split() if isinstance(scope, str) else scope
-        if not set(wanted.scopes) <= set(has):
+        scope = claims.get("scope") or claims.get("scp")
+        has = scope.split() if isinstance(scope, str) else scope if isinstance(scope, list) else []
+        if not all(it in has for it in wanted.scopes):
             raise _denied(403, "insufficient_scope", f"it takes the scope {wanted.scope_str}")
         request.state.claims = claims
         return claims
 
-    def _shown(self, request: Request) -> tuple[str | None, bool]:
+    def _shown(self, request: HTTPConnection) -> tuple[str | None, bool]:
         """The access token, and whether it came in a cookie, or would."""
         scheme, _, header = request.headers.get("authorization", "").partition(" ")
         header = header.strip()
-        cookie = request.cookies.get(self._cookie) if self._cookie else None
+        cookie = (self._cookie and request.cookies.get(self._cookie)) or None
         if scheme.lower() == "bearer" and header:
             if cookie is not None and cookie != header:
                 words = "the header and the cookie have different tokens"
                 raise _denied(401, "invalid_request", words)
             return header, False
-        # The browser sends a cookie no matter which page made it ask.
-        is_safe = request.method in ("GET", "HEAD", "OPTIONS")
+        # The browser sends a cookie no matter which page made it ask. A WebSocket has no method.
+        is_safe = request.scope.get("method") in ("GET", "HEAD", "OPTIONS")
         if not is_safe and request.headers.get("sec-fetch-site") == "cross-site":
             raise _denied(403, "invalid_request", "another site has sent this")
         return cookie, True
@@ -170,30 +180,21 @@ class Guard(SecurityBase):
     async def _verified(self, token: str) -> dict[str, Any] | None:
         """A token's claims, if it is genuine. None: it was, and has expired."""
         try:
-            header = jwt.get_unverified_header(token)
-            algorithm = header.get("alg")
-            if algorithm not in self._algorithms:
-                raise jwt.InvalidAlgorithmError(f"tokens signed with {algorithm} are not accepted")
-            try:
-                key = await self._keys.find(header.get("kid"), algorithm)
-            except Exception as error:
-                raise _unavailable("the issuer's keys can't be fetched at the moment") from error
-            if key is None:
-                raise jwt.InvalidTokenError("the issuer has no such key")
-            claims: dict[str, Any] = jwt.decode(
+            return await self._keys.decode(
                 token,
-                key,
-                algorithms=self._algorithms,
+                self._algorithms,
                 issuer=self._issuer,
                 audience=self._audience,
                 leeway=_TOLERANCE,
-                options={"require": ["exp", "iss", "aud"]},
+                # PyJWT refuses a `sub` that is a number.
+                options={"require": ["exp", "iss", "aud"], "verify_sub": False},
             )
+        except FetchFailed as error:
+            raise self._unavailable("the issuer's keys can't be fetched", error) from error
         except jwt.ExpiredSignatureError:
             return None
         except jwt.PyJWTError as error:
             raise _denied(401, "invalid_token", str(error)) from None
-        return claims
 
     async def _refuse_revoked(self, claims: Mapping[str, Any]) -> None:
         """Goes by a view that is kept from the first request on."""
@@ -203,41 +204,52 @@ class Guard(SecurityBase):
             for other in list(self._views):
                 if other.is_closed():
                     self._views.pop(other, None)
-            view = self._tenant.view(max_staleness=self._max_staleness, on_stale="ask")
+            view = self._tenant.view(max_staleness=self._max_staleness)
             self._views[loop] = view
         try:
             access = await view.check_or_ask(self._claims(claims), timeout=_ASKING)
         except Error as error:
-            raise _unavailable("revocations can't be checked at the moment") from error
+            raise self._unavailable("revocations can't be checked", error) from error
         if not access:
             raise _denied(401, "invalid_token", "the token is revoked")
 
     def _claims(self, token: Mapping[str, Any]) -> Claims:
         """The claims that the cluster checks: `docs/reference/access.md` of the repository."""
 
-        def text(name: str) -> str:
-            value = token.get(name)
-            return "" if value is None else str(value)
+        def text(name: str, form: str = "(?s).*") -> str:
+            # Some issuers write ids as numbers. A claim that is null or empty counts as absent.
+            if (value := token.get(name)) in (None, ""):
+                return ""
+            is_name = type(value) in (str, int) and len(str(value).encode()) <= _NAME_BYTES_MAX
+            if not is_name or not re.fullmatch(form, str(value)):
+                raise ValueError(f"the claim {name} has the wrong form")
+            return str(value)
 
-        position = text("jpos")
         try:
+            client, position = text("client_id") or text("azp"), text("jpos", "[0-9]{1,19}")
+            if type(issued_at := token.get("iat", 0)) not in (int, float) or issued_at < 0:
+                raise ValueError("the claim iat is no time")
             return Claims(
                 subject=text("sub"),
-                client=text("client_id" if "client_id" in token else "azp"),
-                jti=text("jti"),
+                client=client,
+                # A `jti` is revoked together with its client. The cluster refuses one without it.
+                jti=client and text("jti"),
                 device=text(self._device_claim),
                 session=text("sid"),
-                family=bytes.fromhex(text(self._family_claim)),
-                position=int(position) if position.isdecimal() else None,
-                issued_at=token.get("iat"),
+                family=bytes.fromhex(text(self._family_claim, "[0-9a-fA-F]{32}")),
+                position=int(position) if position else None,
+                issued_at=issued_at or None,
             )
-        except ValueError:
-            raise _denied(401, "invalid_token", "a claim has the wrong form") from None
+        except ValueError as error:
+            raise _denied(401, "invalid_token", str(error)) from None
 
-    async def _renewed(self, request: Request) -> str | None:
+    async def _renewed(self, request: HTTPConnection) -> str | None:
         """A new access token for a caller with a refresh token. None: it has no valid one."""
         old = request.cookies.get(self._refresh_cookie) if self._refresh_cookie else None
         if not old or self._refresh is None or not self._cookie or not self._refresh_cookie:
+            return None
+        if request.scope["type"] == "websocket":
+            # A route that closes the socket at once sends no cookies: the new tokens would be lost.
             return None
         cookies = cookies_of(request)
         try:
@@ -249,10 +261,11 @@ class Guard(SecurityBase):
                 _REFRESHING,
             )
         except Exception as error:
-            raise _unavailable("the token can't be refreshed at the moment") from error
+            raise self._unavailable("the token can't be refreshed", error) from error
         if tokens is None:
             return None
-        token: str = tokens["access_token"]
+        # Even without an access token, the browser needs the new refresh token.
+        token: str = tokens.get("access_token") or ""
         cookies[self._cookie] = token
         cookies[self._refresh_cookie] = tokens.get("refresh_token") or old
         return token
@@ -272,13 +285,22 @@ class Guard(SecurityBase):
             return json.dumps(dict(answer)).encode()
 
         name = f"guard/{digest(old).hex()}"
+        # The issuer chooses the length. Whoever can guess a short token needn't open the result.
+        secret = old.ljust(_SECRET_BYTES_MIN, "\0")
         try:
-            landed = await self._tenant.single_flight(name, old, work, timeout=_REFRESHING)
+            landed = await self._tenant.single_flight(name, secret, work, timeout=_REFRESHING)
         except _RefreshRefused:
             return None
         # Clients in other languages may have published that there are no tokens.
         answer: dict[str, Any] | None = json.loads(landed.result)
         return answer
+
+    def _unavailable(self, words: str, cause: Exception) -> HTTPException:
+        """The refusal of a token that can't be checked. Only the log gets the cause."""
+        if monotonic() >= self._logged + _LOG_EVERY:
+            self._logged = monotonic()
+            _log.warning("the guard responds with 503, since %s: %r", words, cause)
+        return HTTPException(503, f"{words} at the moment", {"retry-after": "1"})
 
 
 class _RefreshRefused(Exception):
@@ -290,7 +312,3 @@ def _denied(status: int, error: str | None, words: str) -> HTTPException:
     quoted = "".join(it for it in words if " " <= it <= "~" and it not in '"\\')
     detail = "" if error is None else f' error="{error}", error_description="{quoted}"'
     return HTTPException(status, words, {"www-authenticate": f"Bearer{detail}"})
-
-
-def _unavailable(words: str) -> HTTPException:
-    return HTTPException(503, words, {"retry-after": "1"})

@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from time import monotonic
 from typing import Any
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import jwt
+
+from jeton._version import __version__
 
 KeySet = Mapping[str, Any]
 """A JSON Web Key Set (RFC 7517)."""
@@ -23,6 +26,10 @@ _KEEP = 300.0
 """An issuer that withdraws a key is heeded after this time."""
 
 
+class FetchFailed(Exception):
+    """A token's key is unknown, and the issuer's keys can't be fetched."""
+
+
 class Keys:
     """See the module."""
 
@@ -30,8 +37,8 @@ class Keys:
         """Raises `ValueError` if this is none."""
         self._fetch: Callable[[], Awaitable[KeySet]] | None = None
         self._known: list[Mapping[str, Any]] = []
-        self._made: dict[tuple[str | None, str], jwt.PyJWK | None] = {}
-        """What was looked for, by name and algorithm."""
+        self._made: dict[str, list[jwt.PyJWK]] = {}
+        """The known keys that fit an algorithm."""
         self._fetched = float("-inf")
         self._kept_until = float("-inf")
         self._fetching: dict[asyncio.AbstractEventLoop, asyncio.Task[None]] = {}
@@ -44,42 +51,59 @@ class Keys:
         else:
             self._take(source)
 
-    async def find(self, name: str | None, algorithm: str) -> jwt.PyJWK | None:
-        """The key of this name for this algorithm, or the only one if a token names none.
+    async def decode(self, token: str, algorithms: list[str], **demands: Any) -> dict[str, Any]:
+        """A token's claims, if one of the keys has signed it, and it meets PyJWT's `demands`.
 
-        Raises all errors of fetching.
+        Raises `jwt.InvalidTokenError`, or `FetchFailed`.
         """
-        key = self._find(name, algorithm)
-        due = self._kept_until if key else self._fetched + _FETCH_EVERY
-        if self._fetch and monotonic() >= due:
-            # One task fetches for all callers in its event loop, and continues if its caller is
-            # gone.
-            loop = asyncio.get_running_loop()
-            if loop not in self._fetching:
-                task = self._fetching[loop] = loop.create_task(self._get(self._fetch))
-                task.add_done_callback(lambda _: self._fetching.pop(loop))
-            try:
-                await asyncio.shield(self._fetching[loop])
-            except Exception:
-                # While the issuer can't be reached, what it has signed stays valid.
-                if key is None:
-                    raise
-            else:
-                key = self._find(name, algorithm)
-        return key
+        header = jwt.get_unverified_header(token)
+        name, algorithm = header.get("kid"), header.get("alg", "")
+        if algorithm not in algorithms:
+            raise jwt.InvalidAlgorithmError(f"tokens signed with {algorithm} are not accepted")
 
-    def _find(self, name: str | None, algorithm: str) -> jwt.PyJWK | None:
-        known, place = self._made, (name, algorithm)
-        if place not in known:
-            found = [it for it in self._known if name is None or it.get("kid") == name]
-            if len(found) != 1 or found[0].get("alg", algorithm) != algorithm:
-                return None
-            try:
-                known[place] = jwt.PyJWK(dict(found[0]), algorithm)
-            except jwt.PyJWTError:
-                # A key of another type than the algorithm's.
-                return None
-        return known[place]
+        def signed() -> dict[str, Any] | None:
+            for key in self._fitting(algorithm):
+                if name is None or key.key_id in (name, None):
+                    with suppress(jwt.InvalidSignatureError, jwt.InvalidKeyError):
+                        return dict(jwt.decode(token, key, algorithms, **demands))
+            return None
+
+        tried, claims = self._known, signed()
+        # Some issuers don't name their keys: then only the signature shows whether a key is known.
+        is_named = name is not None and any(it.get("kid") == name for it in tried)
+        await self._renew(is_named or claims is not None)
+        if self._known is not tried:
+            claims = signed()
+        if claims is None:
+            raise jwt.InvalidSignatureError("no key of the issuer has signed the token")
+        return claims
+
+    def _fitting(self, algorithm: str) -> list[jwt.PyJWK]:
+        if algorithm not in self._made:
+            made = self._made[algorithm] = []
+            for it in self._known:
+                if it.get("alg", algorithm) == algorithm:
+                    # PyJWT refuses a key of another type than the algorithm's.
+                    with suppress(jwt.PyJWTError, ValueError):
+                        made.append(jwt.PyJWK(dict(it), algorithm))
+        return self._made[algorithm]
+
+    async def _renew(self, is_known: bool) -> None:
+        """Fetches the keys if that is due, which is sooner for a token whose key is unknown."""
+        due = self._kept_until if is_known else self._fetched + _FETCH_EVERY
+        if not self._fetch or monotonic() < due:
+            return
+        # One task fetches for all callers in its event loop, and continues if its caller is gone.
+        loop = asyncio.get_running_loop()
+        if loop not in self._fetching:
+            task = self._fetching[loop] = loop.create_task(self._get(self._fetch))
+            task.add_done_callback(lambda _: self._fetching.pop(loop))
+        try:
+            await asyncio.shield(self._fetching[loop])
+        except Exception as error:
+            # While the issuer can't be reached, what it has signed stays valid.
+            if not is_known:
+                raise FetchFailed(error) from error
 
     async def _get(self, fetch: Callable[[], Awaitable[KeySet]]) -> None:
         self._kept_until = monotonic() + _KEEP
@@ -87,13 +111,17 @@ class Keys:
         self._fetched = monotonic()
 
     def _take(self, source: KeySet) -> None:
-        # A set without keys is no error: no token is valid then.
-        keys = source.get("keys") or []
+        # An empty list is no error: no token is valid then.
+        keys = source.get("keys") if isinstance(source, Mapping) else None
+        if not isinstance(keys, list | tuple):
+            raise ValueError("is no key set: it has no list `keys`")
         self._known = [it for it in keys if isinstance(it, Mapping) and it.get("use") != "enc"]
         self._made = {}
 
 
 def _published(url: str) -> KeySet:
-    with urlopen(url, timeout=_FETCH_TIME) as answer:
+    # Firewalls block urllib's own name.
+    request = Request(url, headers={"user-agent": f"jeton-client/{__version__}"})
+    with urlopen(request, timeout=_FETCH_TIME) as answer:
         found: KeySet = json.load(answer)
     return found
