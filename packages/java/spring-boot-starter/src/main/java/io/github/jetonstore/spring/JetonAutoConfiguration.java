@@ -9,6 +9,7 @@ import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnWebApplication;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.ssl.SslBundles;
 import org.springframework.context.annotation.Bean;
@@ -78,6 +79,18 @@ public final class JetonAutoConfiguration {
           DPoPProofJwtDecoderFactory.createDefaultJwtValidatorFactory(
               List.of(new DPoPProofReplayValidator(new JetonReplayCache(tenant)))));
       return proofs;
+    }
+  }
+
+  /** For those of them that have servlets. */
+  @Configuration(proxyBeanMethods = false)
+  @ConditionalOnClass(Jwt.class)
+  @ConditionalOnWebApplication(type = ConditionalOnWebApplication.Type.SERVLET)
+  @ConditionalOnProperty("jeton.check-access-tokens")
+  static class ServletResourceServer {
+    @Bean
+    OutageFilter jetonResourceServerOutageFilter() {
+      return new OutageFilter();
     }
   }
 }

@@ -2,7 +2,12 @@ package io.github.jetonstore.spring;
 
 import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.RevocationView;
+import java.nio.charset.StandardCharsets;
+import java.time.Instant;
+import java.util.Collection;
+import java.util.Map;
 import java.util.Objects;
+import java.util.stream.Stream;
 import org.springframework.security.oauth2.core.OAuth2Error;
 import org.springframework.security.oauth2.core.OAuth2ErrorCodes;
 import org.springframework.security.oauth2.core.OAuth2TokenValidator;
@@ -14,9 +19,11 @@ import org.springframework.security.oauth2.jwt.Jwt;
  * the cluster; if that fails, too, the request fails.
  */
 public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
-  private static final OAuth2TokenValidatorResult REVOKED =
-      OAuth2TokenValidatorResult.failure(
-          new OAuth2Error(OAuth2ErrorCodes.INVALID_TOKEN, "The token was revoked", null));
+  /** The longest name that a revocation can have. */
+  private static final int NAME_BYTES_MAX = 256;
+
+  /** A token that claims a later issue would escape all revocations until then. */
+  private static final long ISSUED_AHEAD_S_MAX = 60;
 
   private final RevocationView view;
 
@@ -27,22 +34,62 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
 
   @Override
   public OAuth2TokenValidatorResult validate(Jwt token) {
+    AccessClaims claims;
+    try {
+      claims = claimsOf(token);
+    } catch (IllegalArgumentException e) {
+      return invalid(e.getMessage());
+    }
+    return view.checkOrAsk(claims).isActive()
+        ? OAuth2TokenValidatorResult.success()
+        : invalid("The token was revoked");
+  }
+
+  private static AccessClaims claimsOf(Jwt token) {
+    String client = text(token, text(token, "client_id").isEmpty() ? "azp" : "client_id");
     AccessClaims claims =
-        AccessClaims.of(text(token, "sub"), text(token, "client_id"))
-            .withId(text(token, "jti"))
+        AccessClaims.of(text(token, "sub"), client)
+            // A jti is revoked together with its client, and the cluster refuses one without it.
+            .withId(client.isEmpty() ? "" : text(token, "jti"))
             .withSession(text(token, "sid"))
-            .withFamily(text(token, "jeton_family"))
+            .withFamily(text(token, "jeton_family", "\\p{XDigit}{32}"))
             .withDevice(text(token, "jeton_device"));
-    if (token.hasClaim("jpos")) {
-      claims = claims.withPosition(Long.parseUnsignedLong(text(token, "jpos")));
+    String position = text(token, "jpos", "\\d{1,19}");
+    if (!position.isEmpty()) {
+      claims = claims.withPosition(Long.parseUnsignedLong(position));
     }
-    if (token.getIssuedAt() != null) {
-      claims = claims.withIssuedAt(token.getIssuedAt());
+    Instant issued = token.getIssuedAt();
+    // Spring makes up an iat for a token without one: a second before its expiry.
+    if (issued == null || issued.plusSeconds(1).equals(token.getExpiresAt())) {
+      return claims;
     }
-    return view.checkOrAsk(claims).isActive() ? OAuth2TokenValidatorResult.success() : REVOKED;
+    if (issued.isBefore(Instant.EPOCH)
+        || issued.isAfter(Instant.now().plusSeconds(ISSUED_AHEAD_S_MAX))) {
+      throw new IllegalArgumentException("The claim iat is no time in the past");
+    }
+    return claims.withIssuedAt(issued);
   }
 
   private static String text(Jwt token, String claim) {
-    return Objects.requireNonNullElse(token.getClaimAsString(claim), "");
+    return text(token, claim, "(?s).*");
+  }
+
+  /** Some issuers write ids as numbers. A claim that is null or empty counts as absent. */
+  private static String text(Jwt token, String claim, String form) {
+    Object value = Objects.requireNonNullElse(token.getClaims().get(claim), "");
+    String text = value.toString();
+    boolean isName =
+        Stream.of(Collection.class, Map.class, Boolean.class, Double.class)
+                .noneMatch(kind -> kind.isInstance(value))
+            && text.getBytes(StandardCharsets.UTF_8).length <= NAME_BYTES_MAX;
+    if (!text.isEmpty() && !(isName && text.matches(form))) {
+      throw new IllegalArgumentException("The claim " + claim + " has the wrong form");
+    }
+    return text;
+  }
+
+  private static OAuth2TokenValidatorResult invalid(String why) {
+    return OAuth2TokenValidatorResult.failure(
+        new OAuth2Error(OAuth2ErrorCodes.INVALID_TOKEN, why, null));
   }
 }
