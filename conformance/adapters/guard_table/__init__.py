@@ -1,0 +1,1 @@
+"""The runner of the table for guards, and the guards' test servers."""

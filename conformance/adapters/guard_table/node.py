@@ -1,0 +1,49 @@
+"""One node behind a proxy, and the commands that an operator gives it."""
+
+import asyncio
+import json
+import os
+from asyncio.subprocess import DEVNULL, PIPE
+from typing import Self
+
+from lib.ports import free_ports
+from runner.proxy import Proxy
+from runner.stories import Json
+
+
+class Node:
+    """It serves inside an `async with` block. Guards only know the address of its proxy."""
+
+    def __init__(self) -> None:
+        self._address = f"127.0.0.1:{free_ports(1)[0]}"
+        self.proxy = Proxy(self._address)
+
+    async def __aenter__(self) -> Self:
+        await self.proxy.start()
+        flags = f"--listen={self._address}", f"--set=client_advertise={self.proxy.address}"
+        self._process = await asyncio.create_subprocess_exec(
+            os.environ["JETON"], "dev", *flags, "--log-filter=error", stdout=DEVNULL, stderr=PIPE
+        )
+        assert self._process.stderr
+        said = b""
+        while b"One node serves" not in said:
+            if not (line := await self._process.stderr.readline()):
+                raise SystemExit(f"the node did not start\n{said.decode()}")
+            said += line
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.proxy.stop()
+        self._process.terminate()
+        await self._process.communicate()
+
+    async def command(self, words: str) -> Json:
+        """Runs `jeton WORDS`, past the proxy, and returns what it prints."""
+        flags = f"--endpoint={self._address}", "--output=json"
+        process = await asyncio.create_subprocess_exec(
+            os.environ["JETON"], *words.split(), *flags, stdout=PIPE, stderr=PIPE
+        )
+        output, errors = await process.communicate()
+        if process.returncode:
+            raise SystemExit(f"jeton {words} failed: {(output + errors).decode()}")
+        return dict(json.loads(output))
