@@ -27,7 +27,7 @@ final class SealedRecords {
       Stream.<Lock>generate(() -> new ReentrantLock(true)).limit(64).toList();
 
   SealedRecords(Tenant tenant, Pepper secret) {
-    this.tenant = tenant;
+    this.tenant = tenant.strict();
     this.secret = secret;
     this.opener = secret.opener("keycloak");
   }
