@@ -212,7 +212,7 @@ export class Vault {
     const { refreshTimeoutMs = 60_000 } = options;
     const [secret = NO_BYTES, ...older] = [options.secret]
       .flat()
-      .map((it) => bytesOf(it as Uint8Array, "secret"));
+      .map((it) => bytesOf(it, "secret"));
     if (secret.length < 16) {
       const problem = `has ${String(secret.length)} bytes: give at least 16 random ones`;
       throw invalid({ field: "secret", problem });

@@ -197,7 +197,7 @@ export class Scope {
   async #call<K extends Kind>(kind: K, request: object, way: Way): Promise<ResponseOf<K>> {
     const whole = Object.assign(request, { tenant: this.tenant }) as RequestOf<K>;
     const response = await this.caller.call(kind, whole, way);
-    const refusal = refusalIn(response as Decision);
+    const refusal = refusalIn(response);
     const { code = "", message = "" } = refusal === undefined ? {} : refusalOf(refusal);
     if (OWN_FAULTS.includes(code)) {
       // The cluster no longer knows whether it has performed a request that is stale.
