@@ -53,6 +53,6 @@ test("a key without a name stays known while the issuer can't be reached", async
 });
 
 test("an issuer may pass its private keys to its own guard", async () => {
-  const keys = new Keys({ keys: [privateKey.export({ format: "jwk" }) as Jwk] });
+  const keys = new Keys({ keys: [privateKey.export({ format: "jwk" })] });
   assert.deepEqual(await keys.verify(signed({}, privateKey), {}), VALID);
 });
