@@ -50,6 +50,12 @@ def issuer() -> Iterator[Issuer]:
     yield Issuer()
 
 
+@pytest.fixture(autouse=True)
+def patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new guard asks the cluster, which may take over a second on a busy machine."""
+    monkeypatch.setattr("jeton.fastapi.guard._ASKING", 30.0)
+
+
 def application(guard: Guard) -> FastAPI:
     """A route that answers with a text, one with a response of its own, and a WebSocket."""
     app = FastAPI()
