@@ -61,7 +61,7 @@ class Server:
         """What the client gets once a user has agreed."""
         asked = {"response_type": "code", "client_id": client[0], "scope": "profile", "user": user}
         answer = self._next().get("/authorize", params={**asked, **more})
-        assert answer.status_code == 302, answer.text
+        assert answer.status_code in (302, 303), answer.text
         url = urlsplit(answer.headers["location"])
         return {name: value[0] for name, value in parse_qs(url.query or url.fragment).items()}
 
@@ -120,9 +120,10 @@ def test_a_code_without_a_refresh_token_is_exchanged_once(server: Server) -> Non
 
 
 def test_an_id_token_has_its_nonce_once(server: Server) -> None:
-    asked = {"scope": "openid", "nonce": secrets.token_urlsafe()}
+    back = {"redirect_uri": "http://127.0.0.1:1/back"}
+    asked = {"scope": "openid", "nonce": secrets.token_urlsafe(), **back}
     code = server.authorize(WEB, "alice", **asked)["code"]
-    token = server.expect("/token", WEB, grant_type="authorization_code", code=code)
+    token = server.expect("/token", WEB, grant_type="authorization_code", code=code, **back)
     claims = base64.urlsafe_b64decode(token["id_token"].split(".")[1] + "==")
     body = json.loads(claims)
     assert (body["sub"], body["nonce"]) == ("alice", asked["nonce"])
