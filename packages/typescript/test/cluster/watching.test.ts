@@ -70,7 +70,7 @@ test("every revocation arrives once, in order, over the death of a node", async 
     assert.deepEqual(notice.changes, [{ change: "sessionEnded", session: "s" }]);
     break;
   }
-  await assert.rejects(client.tenant("nobody").watch().next(), { reason: "NOT_FOUND" });
+  await assert.rejects(client.tenant("nobody").watch().next(), { reason: "TENANT_UNKNOWN" });
 });
 
 test("a program that ends within a snapshot begins it again", async () => {
