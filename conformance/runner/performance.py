@@ -44,6 +44,7 @@ class Performance:
         await self._call("admin/v1/TenantService/CreateTenant", new)
         proxies = [(await proxy.start()).address for proxy in self._proxies]
         self._known |= {"proxies": ",".join(proxies), "proxy": proxies[0]}
+        self._known["proxy_with_underscore"] = proxies[0].replace("127.0.0.1", "a_b.localhost")
         self._known |= {"nodes": ",".join(self._cluster.clients)}
         self._known |= {"upstream": (await self._upstream.start()).url}
         try:

@@ -147,6 +147,8 @@ def test_families(face: Face, nodes: Cluster) -> None:
         everything = acme.list_families(subject=alice, include_dead=True)
         assert [it.dead is None async for it in everything] == [False, True, True]
         assert await acme.count_families(subject=alice) == jeton.Count(2, False)
+        # A released program may name a default.
+        assert await acme.count_families(subject=alice, device="") == jeton.Count(2, False)
         assert await acme.touch(others[0].token)
 
     run_story(face, nodes, story)

@@ -78,16 +78,19 @@ class Asker(ABC):
         """Checks criteria or roots for `None`, as from a user that was never set."""
         for name, value in values.items():
             if value is None:
-                error = invalid(name, "is None: leave it out if you don't mean it")
+                error = invalid(name, "is None or empty: leave it out if you don't mean it")
                 self._raise_if_strict(error, "it counts as left out, which may affect other users")
 
 
 def with_criteria(method: F) -> F:
     """Checks the criteria that a caller names, even by their default: without one, more matches."""
+    # These have always counted as left out, as `None` has.
+    blanks = {**(getattr(method, "__kwdefaults__", None) or {}), "attributes": {}}
 
     @wraps(method)
     def checked(self: Asker, /, **arguments: Any) -> Any:
         named = {name: value for name, value in arguments.items() if name in _CRITERIA}
+        named |= {name: None for name in named if named[name] == blanks.get(name)}
         self._check_named(named)
         for name, value in named.items():
             if value is not None and not value and name != "created_before":
