@@ -87,6 +87,8 @@ export class Connection {
     return await new Promise((resolve, reject) => {
       const session = http2.connect(origin, {
         settings: { enablePush: false, initialWindowSize: WINDOW_BYTES },
+        // In MB. While more than this waits to be sent, Node.js drops the status that refuses it.
+        maxSessionMemory: 4_096,
         createConnection: (url) => dial(url, secure, settings.tls?.serverName),
       });
       const fail = (why: string): void => {
@@ -198,8 +200,13 @@ export class Connection {
     request.on("trailers", (trailers: http2.IncomingHttpHeaders) => {
       status = statusOf(trailers);
     });
-    // The stream closes only once both sides have ended it.
-    request.on("end", () => request.end());
+    // The stream wouldn't close while this side is open, or has a message that the node no longer reads.
+    request.on("end", () => {
+      if (status !== undefined) {
+        end(status);
+      }
+      request.end();
+    });
     let broken: string | undefined;
     request.on("error", (error) => (broken = wordsOf(error)));
     request.on("close", () => {
