@@ -51,6 +51,11 @@ func (m *marks) take(event *pb.RevocationEvent) {
 			m.incomplete = true
 			continue
 		}
+		// The family of zeros is the one that no token can name here. Its mark would look like the whole tenant's.
+		isOfFamily := it.GetFamilyRevoked() != nil || cmp.Or(it.GetSuspended(), it.GetResumed()).GetFamilyId() != nil
+		if isOfFamily && change.Family == (FamilyID{}) {
+			continue
+		}
 		made := mark{
 			Revocation:     Revocation{Position: position, At: instant(event.GetAt().GetAtUnixMs())},
 			until:          instant(event.GetUntilUnixMs()),

@@ -106,7 +106,7 @@ pub use jeton_core::oauth_client::{OauthKind, Reach as OauthReach};
 pub use jeton_core::read::FamilyView;
 pub use jeton_core::reply::{
     ActiveLogins, CodeRefusal, ConsumedRecord, HeldView, LockView, LoginEvent, LoginEventKind,
-    MatchCount, RecordView, Refusal, Reuse, ReuseClass, RevocationCause,
+    MatchCount as FullMatchCount, RecordView, Refusal, Reuse, ReuseClass, RevocationCause,
     RevocationView as RevocationProgress, RevokedBy, SessionView, SweepProgress, TenantView,
 };
 pub use jeton_core::stream::Status as StreamStatus;
@@ -128,7 +128,7 @@ pub use record::{
     Collected, Consumed, Consumption, NewRecord, Pepper, RecordPage, RecordUpdate, Seen, digest,
 };
 pub use redis::RedisConnection;
-pub use revocation::{Cut, RevokedMatching};
+pub use revocation::{Cut, MatchCount, RevokedMatching};
 #[expect(deprecated, reason = "programs that name it go on working")]
 pub use session::SessionOver;
 pub use session::{NewSession, SessionChange, SessionEnded, SessionMade, SessionUsed, Sessions};

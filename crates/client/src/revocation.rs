@@ -5,7 +5,9 @@ use jeton_core::ids::{
     ClientId, DeviceId, FamilyId, GrantId, Position, RequestId, SessionId, SubjectId, UnixMs,
 };
 use jeton_core::ip::IpRange;
-use jeton_core::reply::{MatchCount, RevocationView as RevocationProgress, RevokedWhere};
+use jeton_core::reply::{
+    MatchCount as FullMatchCount, RevocationView as RevocationProgress, RevokedWhere,
+};
 use jeton_wire::Violation;
 use jeton_wire::decode::Consistency;
 use jeton_wire::pb::v1::operation::Request;
@@ -148,6 +150,25 @@ setters!(self: Cut {
 
 request_id!(Cut, "cut");
 
+/// How many families and sessions a revocation matches. [`FullMatchCount`] also has records and
+/// Redis keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MatchCount {
+    /// The number of families.
+    pub families: u64,
+    /// The number of sessions.
+    pub sessions: u64,
+    /// Whether all were counted. Otherwise the number of families is an estimate, and the number of
+    /// sessions is a lower bound.
+    pub exact: bool,
+}
+
+impl From<FullMatchCount> for MatchCount {
+    fn from(count: FullMatchCount) -> Self {
+        Self { families: count.families, sessions: count.sessions, exact: count.exact }
+    }
+}
+
 /// The result of a revocation by criteria. It is in force from its position on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevokedMatching {
@@ -200,6 +221,18 @@ impl Tenant {
         cut: Cut,
         deadline: impl Into<Deadline>,
     ) -> Result<RevokedMatching, Error> {
+        Ok(self.revoke_and_count_all(cut, deadline).await?.0)
+    }
+
+    /// Revokes like [`Tenant::revoke_matching`], and also counts records and Redis keys.
+    ///
+    /// # Errors
+    /// The errors of any call.
+    pub async fn revoke_and_count_all(
+        &self,
+        cut: Cut,
+        deadline: impl Into<Deadline>,
+    ) -> Result<(RevokedMatching, Option<FullMatchCount>), Error> {
         cut.checks.done()?;
         let (header, of_grant) = (self.header(cut.request)?, cut.of_grant_alone()?);
         let make = || {
@@ -211,7 +244,8 @@ impl Tenant {
         let response = self.call(Repeat::Named, deadline.into(), make).await?;
         let (Hit { revoked, matched }, revocation) = done(answer_to::<RevokeWhere>(response)?)?;
         let RevokedWhere { predicate, kept } = revoked;
-        Ok(RevokedMatching { revocation, predicate, kept, matched })
+        let logins = matched.map(MatchCount::from);
+        Ok((RevokedMatching { revocation, predicate, kept, matched: logins }, matched))
     }
 
     /// Counts what a revocation would match now. Revokes nothing.
@@ -223,6 +257,18 @@ impl Tenant {
         cut: &Cut,
         deadline: impl Into<Deadline>,
     ) -> Result<MatchCount, Error> {
+        Ok(self.count_all_matching(cut, deadline).await?.into())
+    }
+
+    /// Counts like [`Tenant::count_matching`], and also records and Redis keys.
+    ///
+    /// # Errors
+    /// The errors of any read.
+    pub async fn count_all_matching(
+        &self,
+        cut: &Cut,
+        deadline: impl Into<Deadline>,
+    ) -> Result<FullMatchCount, Error> {
         cut.checks.done()?;
         if cut.grant.is_some() {
             let problem = "can't be counted before it is revoked: list its families";

@@ -3,7 +3,7 @@
 use clap::Args;
 use jeton_client::admin::Pending;
 use jeton_client::{
-    Cut, Except, FamilyId, MatchCount, Position, Revocation, Revoked, RevokedMatching, UnixMs,
+    Cut, Except, FamilyId, FullMatchCount, Position, Revocation, Revoked, RevokedMatching, UnixMs,
 };
 
 use crate::input::connect;
@@ -130,13 +130,13 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
         outcome(tenant.revoke_access_token(jti, client, args.expires_at, timeout).await?)
     } else if args.dry_run {
-        let found = tenant.count_matching(&cut(&args), timeout).await?;
+        let found = tenant.count_all_matching(&cut(&args), timeout).await?;
         format
             .print(&Printout::result("DRY_RUN").and(matched(found)).note("Nothing was revoked."))?;
         return Ok(Exit::Ok);
     } else {
-        let revoked = tenant.revoke_matching(cut(&args), timeout).await?;
-        let RevokedMatching { revocation, predicate, kept: except, matched: found } = revoked;
+        let (revoked, found) = tenant.revoke_and_count_all(cut(&args), timeout).await?;
+        let RevokedMatching { revocation, predicate, kept: except, .. } = revoked;
         let printout = Printout::result("REVOKED")
             .fact("position", revocation.to_string())
             // If so, a sweep will mark everything that matched.
@@ -200,8 +200,8 @@ fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
 }
 
 /// Formats how much matches.
-fn matched(count: MatchCount) -> Printout {
-    let MatchCount { families, sessions, exact, records, redis_keys, others_exact } = count;
+fn matched(count: FullMatchCount) -> Printout {
+    let FullMatchCount { families, sessions, exact, records, redis_keys, others_exact } = count;
     let logins = match exact {
         true => format!("{families} families, {sessions} sessions"),
         false => format!("about {families} families, at least {sessions} sessions"),

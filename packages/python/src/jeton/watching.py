@@ -151,7 +151,7 @@ def _change(it: m.RevocationChange) -> Change:
             "access_token_revoked", client=token.client, jti=token.jti, cause=Cause.ACCESS_TOKEN
         )
     root = it.suspended or it.resumed
-    if root is None:
+    if root is None or not (root.subject or root.client or root.family_id or root.whole_tenant):
         # It may be a revocation of a kind that this release doesn't know: not to be passed over.
         raise WireError("the node sent a change that this client doesn't know: upgrade it")
     return Change(

@@ -7,7 +7,7 @@
  * ```
  */
 
-import { usable } from "../arguments.js";
+import { isMissing, usable } from "../arguments.js";
 import { invalid } from "../error.js";
 import type { Access, AccessClaims, Basis } from "../operations/access.js";
 import { familyBytes, hex } from "../values.js";
@@ -46,7 +46,7 @@ export function judge(marks: Marks, claims: AccessClaims): Access {
   if (dead) {
     return denied("FAMILY", dead);
   }
-  if (position !== undefined) {
+  if (!isMissing(position)) {
     const cut = marks.firstCutoff(claims, (mark) => position < mark.position);
     return cut === undefined ? ACTIVE : denied("POSITION", cut);
   }

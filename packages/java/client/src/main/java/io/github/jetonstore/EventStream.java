@@ -49,8 +49,10 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
     String name = "";
     String id = "";
     StringBuilder data = new StringBuilder();
+    // Comments don't count: a node that has lost its majority keeps sending them.
+    long silentAt = MonotonicClock.now() + silenceMaxMs;
     while (true) {
-      String line = lines.poll(silenceMaxMs, TimeUnit.MILLISECONDS);
+      String line = lines.poll(silentAt - MonotonicClock.now(), TimeUnit.MILLISECONDS);
       if (line == null || line.equals(END)) {
         return null;
       }

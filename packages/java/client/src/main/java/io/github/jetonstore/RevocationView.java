@@ -156,6 +156,10 @@ public final class RevocationView implements AutoCloseable {
   }
 
   private synchronized void take(RevocationFeed.Update update) {
+    if (update.isSnapshot()) {
+      // They may have asked another cluster, whose positions this one never reaches.
+      probes.clear();
+    }
     Marks taken = update.isSnapshot() ? new Marks() : marks;
     update.notices().forEach(taken::take);
     marks = taken;

@@ -25,6 +25,9 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
   /** A token that claims a later issue would escape all revocations until then. */
   private static final long ISSUED_AHEAD_S_MAX = 60;
 
+  /** The cluster forgets a revoked token so long after its expiry. Spring tolerates a minute. */
+  private static final long EXPIRED_S_MAX = 5;
+
   private final RevocationView view;
 
   /** The validator. */
@@ -34,6 +37,10 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
 
   @Override
   public OAuth2TokenValidatorResult validate(Jwt token) {
+    Instant expiry = token.getExpiresAt();
+    if (expiry != null && expiry.isBefore(Instant.now().minusSeconds(EXPIRED_S_MAX))) {
+      return invalid("The token has expired");
+    }
     AccessClaims claims;
     try {
       claims = claimsOf(token);
