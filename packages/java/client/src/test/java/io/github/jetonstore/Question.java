@@ -31,6 +31,9 @@ record Question(JsonObject json) {
   }
 
   long number(String field) {
+    if (typed(field, Long.class) == null) {
+      throw new Untypable();
+    }
     return typed(field, Long.class);
   }
 
