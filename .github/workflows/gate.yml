@@ -45,3 +45,11 @@ jobs:
       - run: .ci/run
         env:
           PIP_BREAK_SYSTEM_PACKAGES: "1"
+
+  # The optimized build would make the gate a fifth longer, so it runs beside it.
+  size:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/size
