@@ -100,7 +100,7 @@ class Performance:
             raise Failed(f"there was no response within {PATIENCE_S} s") from None
         if (outcome := response["outcome"]) == "unsupported":
             raise Failed("the driver doesn't support that, and unsupported.json doesn't list it")
-        if outcome == "exited" and step.get("expect") != "exited":
+        if outcome == "exited":
             raise Failed("the driver has exited")
         times = {"took_ms": (time.monotonic() - begun) * 1000, "at_ms": time.time() * 1000}
         return {**response, **times, "is_refusal": outcome.isupper()}
