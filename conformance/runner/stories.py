@@ -20,8 +20,8 @@ class Story:
     why: str
     steps: list[Json]
     row: Json
-    is_long: bool
-    is_alone: bool
+    long: bool = False
+    alone: bool = False
 
     @property
     def title(self) -> str:
@@ -30,7 +30,7 @@ class Story:
 
 def stories() -> list[Story]:
     return [
-        Story(file.stem, name, it["why"], it["steps"], row, "long" in it, "alone" in it)
+        Story(file.stem, name, row=row, **{key: it[key] for key in it.keys() - {"each"}})
         for file in sorted(FOLDER.glob("stories/*.json"))
         for name, it in json.loads(file.read_text()).items()
         for row in it.get("each", [{}])
