@@ -128,8 +128,9 @@ class Performance:
             case "wait":
                 await asyncio.sleep(step["ms"] / 1000)
             case "proxy":
-                for proxy in self._proxies:
+                for proxy in [self._proxies[step["only"]]] if "only" in step else self._proxies:
                     proxy.switch(step["mode"])
+                    proxy.delay_s = step.get("delay_ms", 0) / 1000
             case "upstream":
                 self._upstream.behave(step)
             case "upstream_saw":

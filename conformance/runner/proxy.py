@@ -16,6 +16,7 @@ class Proxy:
     def __init__(self, node: str) -> None:
         self.address = ""
         self.mode = "pass"
+        self.delay_s = 0.0
         self._node = node
         self._writers: set[StreamWriter] = set()
 
@@ -48,17 +49,23 @@ class Proxy:
                 writers.add(to_node)
                 await asyncio.gather(
                     self._copy(reader, to_node, ("pass", "hold")),
-                    self._copy(from_node, writer, ("pass",)),
+                    self._copy(from_node, writer, ("pass",), is_delayed=True),
                 )
         self._writers -= writers
         for it in writers:
             it.close()
 
     async def _copy(
-        self, reader: StreamReader, writer: StreamWriter, modes: tuple[str, ...]
+        self,
+        reader: StreamReader,
+        writer: StreamWriter,
+        modes: tuple[str, ...],
+        is_delayed: bool = False,
     ) -> None:
         with contextlib.suppress(OSError):
             while data := await reader.read(1 << 16):
+                if is_delayed and self.delay_s:
+                    await asyncio.sleep(self.delay_s)
                 if self.mode in modes:
                     writer.write(data)
                     await writer.drain()
