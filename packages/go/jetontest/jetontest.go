@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -51,12 +52,8 @@ func Start(t testing.TB, count int, tenant string) *Cluster {
 	}
 	for _, endpoint := range cluster.Endpoints {
 		Until(t, endpoint+" serves", func() bool {
-			response, err := http.Get("http://" + endpoint + "/readyz")
-			if err != nil {
-				return false
-			}
-			_ = response.Body.Close()
-			return response.StatusCode == http.StatusOK
+			var status struct{ Ready bool }
+			return ask(endpoint, "ClusterService/GetStatus", struct{}{}, &status) == nil && status.Ready
 		})
 	}
 	Until(t, "the tenant is created", func() bool {
@@ -123,11 +120,7 @@ func start(t testing.TB, arguments ...string) (command *exec.Cmd, output func() 
 	}
 	command = exec.Command(binary, arguments...)
 	// What configures the test must not configure the node.
-	for _, variable := range os.Environ() {
-		if !strings.HasPrefix(variable, "JETON") {
-			command.Env = append(command.Env, variable)
-		}
-	}
+	command.Env = slices.DeleteFunc(os.Environ(), func(it string) bool { return strings.HasPrefix(it, "JETON") })
 	command.Env = append(command.Env, "JETON_ENDS_WITH_STDIN=1")
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	if err != nil {

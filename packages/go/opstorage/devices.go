@@ -34,17 +34,14 @@ type Device struct {
 func (s *Storage) StoreDeviceAuthorization(
 	ctx context.Context, client, deviceCode, userCode string, expiresAt time.Time, scopes []string,
 ) error {
-	record, err := s.sealed(jeton.NewRecord{
+	err := s.put(ctx, jeton.NewRecord{
 		Kind: deviceKind, Key: deviceKey(s.peppers[0], userCode), IfAbsent: true, ExpiresAt: expiresAt,
 		IndexKeys: []jeton.Digest{jeton.Key(deviceCode)}, Roots: jeton.Roots{Client: client, Grant: rand.Text()},
 	}, Device{Client: client, Scopes: scopes, ExpiresAt: expiresAt})
-	if err == nil {
-		_, err = s.tenant.PutRecord(ctx, record)
-	}
 	if errors.Is(err, jeton.ErrAlreadyExists) {
 		return op.ErrDuplicateUserCode
 	}
-	return failed(ctx, err)
+	return err
 }
 
 // deviceKey returns the digest of a code that people type as they like.

@@ -136,14 +136,14 @@ func (s *Storage) storeKeys(ctx context.Context, keys []*signingKey, version uin
 }
 
 func (s *Storage) loadKeys(ctx context.Context) (keys []*signingKey, version uint64, err error) {
-	keys, record, err := s.keysAt(ctx, jeton.Key(keysKind))
+	record, err := s.get(ctx, keysKind, jeton.Key(keysKind), &keys)
 	version = record.Version
 	for _, pepper := range s.peppers {
 		if errors.Is(err, jeton.ErrNotFound) || errors.Is(err, jeton.ErrSealUnreadable) {
 			// Older versions have stored them here. They stay until keys are stored again.
-			older, at, olderErr := s.keysAt(ctx, pepper.Key(keysKind))
+			older, olderErr := s.get(ctx, keysKind, pepper.Key(keysKind), &keys)
 			if !errors.Is(olderErr, jeton.ErrNotFound) {
-				keys, record, err = older, at, olderErr
+				record, err = older, olderErr
 			}
 		}
 	}
@@ -165,12 +165,4 @@ func (s *Storage) loadKeys(ctx context.Context) (keys []*signingKey, version uin
 		key.private = private
 	}
 	return keys, version, err
-}
-
-func (s *Storage) keysAt(ctx context.Context, key jeton.Digest) (keys []*signingKey, record jeton.Record, err error) {
-	record, err = s.tenant.GetRecord(ctx, keysKind, key)
-	if err == nil {
-		err = s.open(record, &keys)
-	}
-	return keys, record, err
 }

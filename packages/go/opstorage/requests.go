@@ -1,6 +1,7 @@
 package opstorage
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
@@ -191,12 +192,7 @@ func (r *Request) GetID() string { return r.ID }
 func (r *Request) Done() bool { return r.Login != nil }
 
 // GetSubject returns the user who has logged in, or the expected one.
-func (r *Request) GetSubject() string {
-	if r.Login == nil {
-		return r.Expected
-	}
-	return r.Login.Subject
-}
+func (r *Request) GetSubject() string { return cmp.Or(r.login().Subject, r.Expected) }
 
 // GetACR returns how well the user has authenticated.
 func (r *Request) GetACR() string { return r.login().Context }
@@ -207,12 +203,7 @@ func (r *Request) GetAMR() []string { return r.login().Methods }
 // GetAuthTime returns when the user has authenticated.
 func (r *Request) GetAuthTime() time.Time { return r.login().At }
 
-func (r *Request) login() Login {
-	if r.Login == nil {
-		return Login{}
-	}
-	return *r.Login
-}
+func (r *Request) login() *Login { return cmp.Or(r.Login, &Login{}) }
 
 // GetAudience returns whom the tokens are for.
 func (r *Request) GetAudience() []string { return []string{r.Asked.ClientID} }

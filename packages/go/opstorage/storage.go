@@ -24,12 +24,14 @@
 package opstorage
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -102,10 +104,7 @@ var errWrongSecret = fmt.Errorf(
 
 // New creates a storage in a tenant.
 func New(tenant *jeton.Tenant, directory Directory, options Options) (*Storage, error) {
-	if options.AccessLifetime == 0 {
-		options.AccessLifetime = 5 * time.Minute
-	}
-	options.AccessLifetime = min(options.AccessLifetime, lifetimeMax)
+	options.AccessLifetime = min(cmp.Or(options.AccessLifetime, 5*time.Minute), lifetimeMax)
 	storage := &Storage{tenant: tenant.Strict(), directory: directory, options: options}
 	for _, secret := range storage.secrets() {
 		pepper, err := jeton.NewPepper(secret)
@@ -178,10 +177,8 @@ func (s *Storage) GetKeyByIDAndClientID(ctx context.Context, keyID, client strin
 
 // ValidateJWTProfileScopes implements [op.Storage]: services that authenticate with a key get no other scope than openid.
 func (s *Storage) ValidateJWTProfileScopes(_ context.Context, _ string, scopes []string) ([]string, error) {
-	for _, scope := range scopes {
-		if scope == oidc.ScopeOpenID {
-			return []string{scope}, nil
-		}
+	if slices.Contains(scopes, oidc.ScopeOpenID) {
+		return []string{oidc.ScopeOpenID}, nil
 	}
 	return nil, nil
 }
@@ -199,6 +196,15 @@ func (s *Storage) sealed(record jeton.NewRecord, value any) (jeton.NewRecord, er
 	text, err := json.Marshal(value)
 	if err == nil {
 		record.Value, err = s.tenant.Seal(record.Kind, record.Key, text, opener(s.peppers[0]))
+	}
+	return record, err
+}
+
+// get reads a record, and its value.
+func (s *Storage) get(ctx context.Context, kind string, key jeton.Digest, value any) (jeton.Record, error) {
+	record, err := s.tenant.GetRecord(ctx, kind, key)
+	if err == nil {
+		err = s.open(record, value)
 	}
 	return record, err
 }

@@ -164,10 +164,7 @@ func clientOf(request op.TokenRequest) string {
 
 // access returns an access token that is neither revoked nor expired.
 func (s *Storage) access(ctx context.Context, id string) (token access, err error) {
-	record, err := s.tenant.GetRecord(ctx, accessKind, jeton.Key(id))
-	if err == nil {
-		err = s.open(record, &token)
-	}
+	_, err = s.get(ctx, accessKind, jeton.Key(id), &token)
 	return token, failed(ctx, err)
 }
 

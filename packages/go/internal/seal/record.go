@@ -1,6 +1,10 @@
 package seal
 
-import "golang.org/x/crypto/chacha20poly1305"
+import (
+	"bytes"
+
+	"golang.org/x/crypto/chacha20poly1305"
+)
 
 // A random data key encrypts the value of a record. It is encrypted once for each secret that opens the value:
 //
@@ -25,11 +29,7 @@ func RecordSize(openers int) int {
 // order of their use.
 func Record(tenant, kind string, digest, value []byte, openers [][]byte, random []byte) []byte {
 	context := recordContext(tenant, kind, digest)
-	take := func(size int) []byte {
-		taken := random[:size:size]
-		random = random[size:]
-		return taken
-	}
+	take := bytes.NewBuffer(random).Next
 	dataKey := take(chacha20poly1305.KeySize)
 	sealed := []byte{recordVersion, byte(len(openers))}
 	for _, opener := range openers {
