@@ -45,7 +45,8 @@ func (d *AccessDenied) Is(target error) bool { return target == error(ErrRevoked
 
 // CheckAccess checks up to 256 access tokens in one call. For each, it returns nil or why the token must not be accepted.
 func (t *Tenant) CheckAccess(ctx context.Context, tokens []Claims, options ...ReadOption) ([]*AccessDenied, error) {
-	response, err := t.checkAccess(ctx, tokens, options)
+	request := &pb.CheckAccessRequest{Tokens: convert(tokens, Claims.wire), Consistency: consistency(options)}
+	response, err := call[*pb.CheckAccessResponse](ctx, t, request)
 	if err != nil {
 		return nil, err
 	}
@@ -61,15 +62,10 @@ func (t *Tenant) CheckAccess(ctx context.Context, tokens []Claims, options ...Re
 	}), nil
 }
 
-func (t *Tenant) checkAccess(ctx context.Context, tokens []Claims, options []ReadOption) (*pb.CheckAccessResponse, error) {
-	request := &pb.CheckAccessRequest{Tokens: convert(tokens, Claims.wire), Consistency: consistency(options)}
-	return call[*pb.CheckAccessResponse](ctx, t, request)
-}
-
 // Position returns the cluster's position. Read it before you check a password, and give it to [NewFamily.AuthenticatedAt]:
 // then a revocation that happens meanwhile applies to the new login, too.
 func (t *Tenant) Position(ctx context.Context) (uint64, error) {
-	response, err := t.checkAccess(ctx, []Claims{{}}, nil)
+	response, err := call[*pb.CheckAccessResponse](ctx, t, &pb.CheckAccessRequest{Tokens: []*pb.AccessClaims{{}}})
 	return response.GetRead().GetPosition(), err
 }
 

@@ -47,7 +47,7 @@ type Config struct {
 	// Traceparent returns the span that a context belongs to, as a traceparent header: the nodes' spans become its children.
 	// Set jetonotel.Traceparent if the program uses OpenTelemetry. Nil: calls belong to no trace.
 	Traceparent func(context.Context) string
-	// PreferLeader says whether to use the leader, which the client looks up once a second.
+	// PreferLeader says when to use the leader. Otherwise the client uses one of its nearest endpoints.
 	PreferLeader Preference
 }
 
@@ -55,11 +55,11 @@ type Config struct {
 type Preference int
 
 const (
-	// Auto uses the leader if it is one of the endpoints.
+	// Auto uses the leader if it is an endpoint, and at most 5 ms farther than the nearest one.
 	Auto Preference = iota
-	// Always uses the leader, also if only the cluster's status names it.
+	// Always uses the leader, however far it is, and also if only the cluster's status names it.
 	Always
-	// Never keeps clients spread over all nodes, as is best if the leader is far away.
+	// Never keeps clients spread over their nearest endpoints, whichever node leads.
 	Never
 )
 
@@ -164,7 +164,7 @@ func (c Config) authorization(origin string) (string, error) {
 	if key == "" || strings.ContainsFunc(key, func(it rune) bool { return it <= ' ' || it > '~' }) {
 		return "", errors.New("the API key is empty, or has characters that a header can't have")
 	}
-	if strings.HasPrefix(origin, "http:") && !isNear(origin) {
+	if strings.HasPrefix(origin, "http:") && !isLoopback(origin) {
 		return "", errors.New("the API key would be sent there unencrypted: set TLS, too")
 	}
 	return "Bearer " + key, nil
@@ -191,10 +191,8 @@ func originOf(address string, encrypted bool) (string, error) {
 	return scheme + "://" + strings.ToLower(net.JoinHostPort(host, port)), nil
 }
 
-// isNear returns whether an address is on this machine.
-func isNear(origin string) bool {
-	_, address, _ := strings.Cut(origin, "://")
-	host, _, _ := net.SplitHostPort(address)
-	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
+// isLoopback returns whether an address is on this machine.
+func isLoopback(origin string) bool {
+	host, _, _ := net.SplitHostPort(strings.TrimPrefix(origin, "http://"))
+	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }

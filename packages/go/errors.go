@@ -207,13 +207,8 @@ type Violation struct {
 }
 
 func invalid(violations ...Violation) *Error {
-	words := make([]string, len(violations))
-	for i, it := range violations {
-		words[i] = it.Field + ": " + it.Problem
-	}
-	return &Error{
-		Code: ErrInvalidRequest, Message: strings.Join(words, "; "), OutcomeKnown: true, Violations: violations,
-	}
+	words := convert(violations, func(it Violation) string { return it.Field + ": " + it.Problem })
+	return &Error{Code: ErrInvalidRequest, Message: strings.Join(words, "; "), OutcomeKnown: true, Violations: violations}
 }
 
 // closed is the error of what was not begun because the client or the view is closed.
@@ -237,6 +232,9 @@ func malformed(what string) *Error {
 }
 
 func refusalOf(it *pb.Refusal, position uint64) *Refusal {
+	if it == nil {
+		return nil
+	}
 	refusal := &Refusal{
 		Code:           Code(nameOf(it.GetCode(), "CODE_")),
 		Message:        it.GetMessage(),

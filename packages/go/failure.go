@@ -80,10 +80,7 @@ func failureOfStream(err error) *failure {
 	}
 	failed := &failure{code: status.Code(), message: status.Message()}
 	for _, detail := range status.Details() {
-		value, err := detail.Value()
-		if err != nil {
-			continue // The status itself is still valid.
-		}
+		value, _ := detail.Value() // Without a detail, the status itself is still valid.
 		switch it := value.(type) {
 		case *errdetails.ErrorInfo:
 			failed.reason = Code(it.Reason)

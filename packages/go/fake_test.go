@@ -19,6 +19,8 @@ type fakeNode struct {
 	address string
 	// status is what the node reports.
 	status status
+	// mux can get further procedures.
+	mux *http.ServeMux
 
 	mu         sync.Mutex
 	answer     answerFunc
@@ -35,9 +37,9 @@ func (f *fakeNode) answers(with answerFunc) {
 }
 
 func newFakeNode(t *testing.T) *fakeNode {
-	fake := &fakeNode{}
-	path := "/jeton.v1.PipelineService/Pipeline"
 	mux := http.NewServeMux()
+	fake := &fakeNode{mux: mux}
+	path := "/jeton.v1.PipelineService/Pipeline"
 	mux.Handle(path, connect.NewBidiStreamHandler(path, fake.serve))
 	mux.HandleFunc("/admin/v1/ClusterService/GetStatus", func(to http.ResponseWriter, _ *http.Request) {
 		_ = json.NewEncoder(to).Encode(fake.status)

@@ -36,7 +36,7 @@ type Family struct {
 }
 
 func familyFrom(it *pb.Family) Family {
-	family := Family{
+	return Family{
 		ID:              familyOf(it.GetFamilyId()),
 		Subject:         it.GetSubject(),
 		Client:          it.GetClient(),
@@ -60,11 +60,8 @@ func familyFrom(it *pb.Family) Family {
 		GraceUntilUsed:  it.GetGraceUntilUsed(),
 		Opaque:          it.GetOpaque(),
 		Parent:          familyOf(it.GetParentFamilyId()),
+		Dead:            refusalOf(it.GetDead(), 0),
 	}
-	if it.GetDead() != nil {
-		family.Dead = refusalOf(it.GetDead(), 0)
-	}
-	return family
 }
 
 // Validate returns the family of a token, if the token is the newest one of an active family. It never judges reuse. An

@@ -155,12 +155,10 @@ func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedTok
 			it := response.(*pb.CreateFamilyResponse)
 			issued := issuedOf(it.GetCreated(), it.Position)
 			issued.Evicted, issued.OverSoftQuota = convert(it.EvictedFamilyIds, familyOf), it.OverSoftQuota
-			issued.Token = family.Token
-			if family.Token != "" {
-				return issued, nil
-			}
 			var err error
-			issued.Token, err = nativeOf(tenant, family.ID, 0, secret, it.GetCreated())
+			if issued.Token = family.Token; issued.Token == "" {
+				issued.Token, err = nativeOf(tenant, family.ID, 0, secret, it.GetCreated())
+			}
 			return issued, err
 		}, nil
 	}
@@ -185,13 +183,11 @@ func issuedOf(it *pb.IssuedToken, position uint64) IssuedToken {
 
 // nativeOf adds to a secret what the cluster has returned.
 func nativeOf(tenant string, family FamilyID, generation uint64, secret [secretBytes]byte, it *pb.IssuedToken) (Token, error) {
-	token := nativeToken{kid: uint16(it.GetKid()), tag: tenantTag(tenant), family: family, generation: generation, secret: secret}
 	isRequested := it.GetGeneration() == generation && bytes.Equal(it.GetFamilyId(), family[:])
-	if !isRequested || it.GetKid() == 0 || len(it.GetMac()) != len(token.mac) {
+	if !isRequested || it.GetKid() == 0 || len(it.GetMac()) != len(nativeToken{}.MAC) {
 		return "", malformed("the token is not the requested one")
 	}
-	copy(token.mac[:], it.Mac)
-	return token.text(), nil
+	return nativeToken{tokenVersion, uint16(it.Kid), tenantTag(tenant), family, generation, secret, [16]byte(it.Mac)}.text(), nil
 }
 
 // Presenter describes the client that presents a token. Client is required.
@@ -235,7 +231,7 @@ func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [sea
 		var place seal.Place
 		content := secret[:]
 		if isNative {
-			place = seal.Native(tenant, native.family[:], native.generation, by.Client, native.secret[:])
+			place = seal.Native(tenant, native.Family[:], native.Generation, by.Client, native.Secret[:])
 		} else if by.Successor == "" {
 			// Whoever calls a token endpoint can send such a text.
 			return nil, nil, &Refusal{Code: ErrNotFound, Message: "the text is no native token, and no Successor is given"}
@@ -255,7 +251,7 @@ func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [sea
 			if len(content) != secretBytes {
 				return "", malformed("a sealed secret has another length")
 			}
-			return nativeOf(tenant, native.family, native.generation+1, [secretBytes]byte(content), it)
+			return nativeOf(tenant, native.Family, native.Generation+1, [secretBytes]byte(content), it)
 		}
 		digest := Key(string(content))
 		request := &pb.RotateRequest{

@@ -41,9 +41,6 @@ type mark struct {
 
 // take adds what one command has changed.
 func (m *marks) take(event *pb.RevocationEvent) {
-	if m.byName == nil {
-		m.byName = map[markName]mark{}
-	}
 	position := event.GetAt().GetPosition()
 	for _, it := range event.Changes {
 		change := changeFrom(it)
@@ -109,42 +106,34 @@ func (m *marks) judge(claims Claims) *AccessDenied {
 
 // cutoff finds the first cutoff that the token is older than.
 func (m *marks) cutoff(claims Claims) *AccessDenied {
-	var found *mark
-	look := func(name markName) {
-		it, ok := m.byName[name]
-		older := claims.Position != 0 && claims.Position < it.Position ||
-			// Without a time of issue, the token may be older than anything.
-			claims.Position == 0 && !claims.IssuedAt.After(it.At.Add(accessSkew))
-		spared := claims.Family != (FamilyID{}) && slices.Contains(it.exceptFamilies, claims.Family) ||
-			claims.Session != "" && slices.Contains(it.exceptSessions, claims.Session)
-		if ok && older && !spared && (found == nil || it.Position < found.Position) {
-			found = &it
-		}
-	}
-	look(markName{kind: "REAUTHENTICATION", subject: claims.Subject})
+	names := make([]markName, 0, 17)
+	names = append(names, markName{kind: "REAUTHENTICATION", subject: claims.Subject})
 	// A cutoff names any of these four. It matches if the token has all that it names.
-	names := [4]string{claims.Subject, claims.Client, claims.Device, claims.Session}
-	for mask := range 1 << len(names) {
-		var named [4]string
-		complete := true
-		for bit, name := range names {
-			if mask&(1<<bit) != 0 {
-				named[bit] = name
-				complete = complete && name != ""
+	orAny := func(claim string) []string { return slices.Compact([]string{"", claim}) }
+	for _, subject := range orAny(claims.Subject) {
+		for _, client := range orAny(claims.Client) {
+			for _, device := range orAny(claims.Device) {
+				for _, session := range orAny(claims.Session) {
+					names = append(names, markName{kind: "CUTOFF", subject: subject, client: client, device: device, session: session})
+				}
 			}
 		}
-		if complete {
-			look(markName{kind: "CUTOFF", subject: named[0], client: named[1], device: named[2], session: named[3]})
-		}
 	}
-	if found == nil {
-		return nil
-	}
-	basis := "POSITION"
+	names = slices.DeleteFunc(names, func(name markName) bool { return !m.byName[name].cuts(claims) })
 	if claims.Position == 0 {
-		basis = "IAT"
+		return m.first("IAT", names...)
 	}
-	return &AccessDenied{basis, found.Revocation}
+	return m.first("POSITION", names...)
+}
+
+// cuts returns whether a token is older than this cutoff, and not one of its exceptions.
+func (m mark) cuts(claims Claims) bool {
+	older := claims.Position != 0 && claims.Position < m.Position ||
+		// Without a time of issue, the token may be older than anything.
+		claims.Position == 0 && !claims.IssuedAt.After(m.At.Add(accessSkew))
+	spared := claims.Family != (FamilyID{}) && slices.Contains(m.exceptFamilies, claims.Family) ||
+		claims.Session != "" && slices.Contains(m.exceptSessions, claims.Session)
+	return older && !spared
 }
 
 // first returns the earliest of the marks with these names.

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"strings"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -15,33 +14,31 @@ import (
 
 // node is a connection to one node.
 type node struct {
-	origin string
-	http   *http.Client
+	origin    string
+	transport *http.Transport
 	// authorization is the header that it was opened with.
 	authorization string
 	// pipe is missing if only streams of their own are needed.
 	pipe *pipe
-
-	mu sync.Mutex
-	// connections are closed with the node. Streams that are only cancelled leave goroutines behind, which read what to send.
-	connections []net.Conn
+	// ctx ends when the node is closed.
+	ctx   context.Context
+	close context.CancelFunc
 }
 
-// newNode prepares a connection. It reads certificates and keys anew.
-func newNode(config Config, origin string) (*node, error) {
+// newNode prepares a connection, which is closed with the context at the latest. It reads certificates and keys anew.
+func newNode(ctx context.Context, config Config, origin string) (*node, error) {
 	authorization, err := config.authorization(origin)
 	if err != nil {
 		return nil, err
 	}
 	n := &node{origin: origin, authorization: authorization}
 	protocols := new(http.Protocols)
-	transport := &http.Transport{
-		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			connection, err := (&net.Dialer{Timeout: config.ConnectTimeout}).DialContext(ctx, network, address)
+	n.transport = &http.Transport{
+		DialContext: func(_ context.Context, network, address string) (net.Conn, error) {
+			connection, err := (&net.Dialer{Timeout: config.ConnectTimeout}).DialContext(n.ctx, network, address)
 			if err == nil {
-				n.mu.Lock()
-				defer n.mu.Unlock()
-				n.connections = append(n.connections, connection)
+				// Streams that are only cancelled leave goroutines behind, which read what to send.
+				context.AfterFunc(n.ctx, func() { _ = connection.Close() })
 			}
 			return connection, err
 		},
@@ -58,44 +55,32 @@ func newNode(config Config, origin string) (*node, error) {
 		if err != nil {
 			return nil, err
 		}
-		transport.TLSClientConfig = settings.Clone() // The transport changes it.
+		n.transport.TLSClientConfig = settings.Clone() // The transport changes it.
 	}
-	n.http = &http.Client{Transport: authorized{transport, authorization}}
+	n.ctx, n.close = context.WithCancel(ctx)
 	return n, nil
 }
 
-// authorized adds the API key to each request.
-type authorized struct {
-	*http.Transport
-	header string
-}
-
-func (a authorized) RoundTrip(request *http.Request) (*http.Response, error) {
-	if a.header != "" {
+// Do implements [connect.HTTPClient]. It adds the API key to each request.
+func (n *node) Do(request *http.Request) (*http.Response, error) {
+	if n.authorization != "" {
 		request = request.Clone(request.Context())
-		request.Header.Set("Authorization", a.header)
+		request.Header.Set("Authorization", n.authorization)
 	}
-	return a.Transport.RoundTrip(request)
+	return n.transport.RoundTrip(request)
 }
 
-func (n *node) close(why string) {
-	if n.pipe != nil {
-		n.pipe.end(lost(why))
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, connection := range n.connections {
-		_ = connection.Close()
-	}
-}
+// isOpen returns whether the node can still be called.
+func (n *node) isOpen() bool { return n.ctx.Err() == nil }
 
 // procedure prepares the calls of one gRPC method.
-func procedure[Req, Res any](n *node, path string, options ...connect.ClientOption) *connect.Client[Req, Res] {
-	return connect.NewClient[Req, Res](n.http, n.origin+path, append(options, connect.WithGRPC())...)
+func procedure[Req, Res any](n *node, path string) *connect.Client[Req, Res] {
+	return connect.NewClient[Req, Res](n, n.origin+path, connect.WithGRPC())
 }
 
 // status is the part of a node's status that the client needs.
 type status struct {
+	Ready    bool   `json:"ready"`
 	LeaderID string `json:"leaderId"`
 	Members  []struct {
 		NodeID        string `json:"nodeId"`
@@ -111,7 +96,7 @@ func (n *node) status(ctx context.Context) (*status, error) {
 		return nil, err
 	}
 	request.Header.Set("Content-Type", "application/json")
-	response, err := n.http.Do(request)
+	response, err := n.Do(request)
 	if err != nil {
 		return nil, err
 	}

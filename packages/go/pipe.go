@@ -29,7 +29,7 @@ type operation struct {
 }
 
 // encode returns a message with this operation. Protobuf reads several messages in a row as one.
-func (o *operation) encode(tag uint64, remaining time.Duration) (rawMessage, error) {
+func (o *operation) encode(tag uint64, remaining time.Duration) ([]byte, error) {
 	o.Tag, o.DeadlineMs = tag, uint64(max(1, remaining.Milliseconds()))
 	if o.name != nil {
 		o.name.AgeMs = uint64((monotonic() - o.began).Milliseconds())
@@ -37,29 +37,14 @@ func (o *operation) encode(tag uint64, remaining time.Duration) (rawMessage, err
 	return proto.Marshal(&pb.PipelineRequest{Operations: []*pb.Operation{o.Operation}})
 }
 
-// rawMessage is an encoded pb.PipelineRequest.
-type rawMessage []byte
-
-// rawCodec sends messages that are encoded already.
-type rawCodec struct{}
-
-func (rawCodec) Name() string { return "proto" }
-
-func (rawCodec) Marshal(message any) ([]byte, error) { return *message.(*rawMessage), nil }
-
-func (rawCodec) Unmarshal(data []byte, message any) error {
-	return proto.Unmarshal(data, message.(proto.Message))
-}
-
 // pipe carries many operations on one stream. They are answered in any order.
 //
 //	call -> queue -> all that wait, in one message -> stream
 //	     <- slots <- all that came, by their tags  <- stream
 type pipe struct {
-	stream *connect.BidiStreamForClient[rawMessage, pb.PipelineResponse]
-	// ctx ends with the stream.
-	ctx    context.Context
-	cancel context.CancelFunc
+	stream *connect.BidiStreamForClient[pb.PipelineRequest, pb.PipelineResponse]
+	// node is closed when the stream ends.
+	node *node
 	// wake has a value if the queue isn't empty.
 	wake chan struct{}
 
@@ -87,34 +72,27 @@ type answer struct {
 
 // openPipe opens the stream, and waits until the node has accepted it: a stopped process accepts connections, too.
 func openPipe(ctx context.Context, n *node) (*pipe, *failure) {
-	streamCtx, cancel := context.WithCancel(context.Background())
-	stop := context.AfterFunc(ctx, cancel)
+	stop := context.AfterFunc(ctx, n.close)
 	const path = "/jeton.v1.PipelineService/Pipeline"
-	stream := procedure[rawMessage, pb.PipelineResponse](n, path, connect.WithCodec(rawCodec{})).CallBidiStream(streamCtx)
+	stream := procedure[pb.PipelineRequest, pb.PipelineResponse](n, path).CallBidiStream(n.ctx)
 	err := stream.Send(nil)
-	if header := stream.ResponseHeader(); err != nil || header.Get("Content-Type") == "" || header.Get("Grpc-Status") != "" {
-		if err == nil {
-			_, err = stream.Receive()
-		}
-		cancel()
-		if ctx.Err() != nil || err == nil {
-			return nil, unsent("it didn't answer in time")
-		}
-		failed := failureOfStream(err)
-		failed.unsent, failed.notExecuted = failed.reason == "", true
-		return nil, failed
+	if header := stream.ResponseHeader(); err == nil && (header.Get("Content-Type") == "" || header.Get("Grpc-Status") != "") {
+		_, err = stream.Receive() // It returns why the node has not accepted the stream.
 	}
 	if !stop() {
 		return nil, unsent("it didn't answer in time")
 	}
-	p := &pipe{stream: stream, ctx: streamCtx, cancel: cancel, wake: make(chan struct{}, 1), slots: map[uint64]*slot{}}
+	if err != nil {
+		n.close()
+		failed := failureOfStream(err)
+		failed.unsent, failed.notExecuted = failed.reason == "", true
+		return nil, failed
+	}
+	p := &pipe{stream: stream, node: n, wake: make(chan struct{}, 1), slots: map[uint64]*slot{}}
 	go p.write()
 	go p.read()
 	return p, nil
 }
-
-// isOpen returns whether operations can still be sent.
-func (p *pipe) isOpen() bool { return p.ctx.Err() == nil }
 
 // call sends an operation, and waits for its answer until the context ends.
 func (p *pipe) call(ctx context.Context, o *operation) (proto.Message, *failure) {
@@ -138,16 +116,10 @@ func (p *pipe) call(ctx context.Context, o *operation) (proto.Message, *failure)
 	case got := <-waiting.answer:
 		return got.response, got.failure
 	case <-ctx.Done():
-	}
-	p.mu.Lock()
-	delete(p.slots, tag)
-	sent := waiting.sent > 0
-	p.mu.Unlock()
-	select {
-	case got := <-waiting.answer:
-		return got.response, got.failure
-	default:
-		return nil, late(sent)
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.slots, tag)
+		return nil, late(waiting.sent > 0)
 	}
 }
 
@@ -155,11 +127,13 @@ func (p *pipe) write() {
 	for {
 		select {
 		case <-p.wake:
-		case <-p.ctx.Done():
+		case <-p.node.ctx.Done():
 			return
 		}
 		for message := p.next(); len(message) > 0; message = p.next() {
-			if p.stream.Send(&message) != nil {
+			request := new(pb.PipelineRequest)
+			request.ProtoReflect().SetUnknown(message) // Protobuf writes these bytes as they are.
+			if p.stream.Send(request) != nil {
 				return // The reader learns why.
 			}
 		}
@@ -167,10 +141,10 @@ func (p *pipe) write() {
 }
 
 // next takes as many operations from the queue as one message may have. While one message is being sent, others gather.
-func (p *pipe) next() rawMessage {
+func (p *pipe) next() []byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var message rawMessage
+	var message []byte
 	for count := 0; len(p.queue) > 0 && count < operationsMax; count++ {
 		tag := p.queue[0]
 		waiting := p.slots[tag]
@@ -197,11 +171,9 @@ func (p *pipe) read() {
 			return
 		}
 		for _, result := range response.Results {
-			got := answer{}
+			got := answer{response: unwrap(result, "response")}
 			if failed := result.GetFailure(); failed != nil {
-				got.failure = failureOf(failed)
-			} else {
-				got.response = unwrap(result, "response")
+				got = answer{failure: failureOf(failed)}
 			}
 			p.mu.Lock()
 			waiting := p.slots[result.Tag]
@@ -216,12 +188,9 @@ func (p *pipe) read() {
 
 // end ends the stream. Its operations fail.
 func (p *pipe) end(why *failure) {
-	p.cancel()
+	p.node.close()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.ended != nil {
-		return
-	}
 	p.ended = why
 	largest := 0
 	for _, waiting := range p.slots {

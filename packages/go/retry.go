@@ -1,6 +1,7 @@
 package jeton
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,11 +59,7 @@ func (r *retry) after(f *failure, remaining time.Duration) (pause time.Duration,
 		r.unknown = true
 	}
 	if !passing && !overloaded && (!limited || !r.unknown) {
-		code := f.reason
-		if code == "" {
-			code = Code(strings.ToUpper(f.code.String()))
-		}
-		return 0, r.failed(code, f.message, f)
+		return 0, r.failed(cmp.Or(f.reason, Code(strings.ToUpper(f.code.String()))), f.message, f)
 	}
 	before := r.said
 	if f.reason != "" {

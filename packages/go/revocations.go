@@ -43,14 +43,21 @@ func revokeFamily(id FamilyID, reason string) step[RevocationResult] {
 // Criterion says what [Tenant.RevokeWhere] revokes, or what it spares.
 type Criterion func(*pb.RevokeWhereRequest) *Violation
 
-// where makes a criterion of a value that must not be empty: that would match all users.
-func where(name, value string, set func(*pb.RevokeWhereRequest)) Criterion {
+// setting makes a criterion that can't be wrong.
+func setting(set func(*pb.RevokeWhereRequest)) Criterion {
 	return func(it *pb.RevokeWhereRequest) *Violation {
-		if value == "" {
-			return &Violation{name, "is empty, and would match all users: leave it out if you mean that"}
-		}
 		set(it)
 		return nil
+	}
+}
+
+// where makes a criterion of a value that must not be empty: that would match all users.
+func where(name, value string, set func(*pb.RevokeWhereRequest)) Criterion {
+	if value != "" {
+		return setting(set)
+	}
+	return func(*pb.RevokeWhereRequest) *Violation {
+		return &Violation{name, "is empty, and would match all users: leave it out if you mean that"}
 	}
 }
 
@@ -112,34 +119,24 @@ func CreatedBefore(at time.Time) Criterion {
 
 // WholeTenant matches everything of the tenant.
 func WholeTenant() Criterion {
-	return func(it *pb.RevokeWhereRequest) *Violation {
-		it.WholeTenant = true
-		return nil
-	}
+	return setting(func(it *pb.RevokeWhereRequest) { it.WholeTenant = true })
 }
 
 // ExceptFamilies spares active families: together with sessions at most 16.
 func ExceptFamilies(ids ...FamilyID) Criterion {
-	return func(it *pb.RevokeWhereRequest) *Violation {
+	return setting(func(it *pb.RevokeWhereRequest) {
 		it.ExceptFamilyIds = append(it.ExceptFamilyIds, convert(ids, func(id FamilyID) []byte { return id[:] })...)
-		return nil
-	}
+	})
 }
 
 // ExceptSessions spares active sessions, and what is bound to them.
 func ExceptSessions(sessions ...string) Criterion {
-	return func(it *pb.RevokeWhereRequest) *Violation {
-		it.ExceptSessions = append(it.ExceptSessions, sessions...)
-		return nil
-	}
+	return setting(func(it *pb.RevokeWhereRequest) { it.ExceptSessions = append(it.ExceptSessions, sessions...) })
 }
 
 // Because gives the reason that later refusals contain.
 func Because(reason string) Criterion {
-	return func(it *pb.RevokeWhereRequest) *Violation {
-		it.Reason = reason
-		return nil
-	}
+	return setting(func(it *pb.RevokeWhereRequest) { it.Reason = reason })
 }
 
 // MatchCount is how much a revocation matches. What ends only because its session ends is not counted.

@@ -11,10 +11,7 @@ import (
 )
 
 const (
-	// scoutEvery is how often the client looks up which node leads, and learnEvery how often only the members.
-	scoutEvery = time.Second
-	learnEvery = 10 * time.Second
-	// unreachableFor is how long the client avoids a leader's address at which nobody answered.
+	// unreachableFor is how long the client avoids an address to which it was sent, and at which nobody answered.
 	unreachableFor = 5 * time.Second
 	// logEvery limits the lines about one node.
 	logEvery = 5 * time.Second
@@ -24,14 +21,15 @@ const (
 //
 // One node is current, and all operations go there, so that one stream carries them. When its connection breaks or it can't
 // serve, the node whose last failure is the oldest becomes current; connections that still work are kept. An operation whose
-// failure names the leader goes there alone.
+// failure names the leader goes there alone. The scout moves the client to a node that is near.
 //
 // A failure could be forged between client and node. So the client follows one only to a configured address, or to that
 // of a member in the status of a node that it already uses.
 type router struct {
 	config Config
-	ctx    context.Context
-	stop   context.CancelFunc
+	// ctx ends when the client is closed, and all connections with it.
+	ctx   context.Context
+	close context.CancelFunc
 	// connecting has a value while one caller connects for all that wait.
 	connecting chan struct{}
 	scouting   sync.Once
@@ -42,6 +40,7 @@ type router struct {
 	// known has the configured addresses, and after them those of other members, unless the client must not use these.
 	known                           []string
 	failedAt, loggedAt, unreachable map[string]time.Time
+	distances                       map[string]distance
 }
 
 func newRouter(config Config) *router {
@@ -52,13 +51,14 @@ func newRouter(config Config) *router {
 	return &router{
 		config:      config,
 		ctx:         ctx,
-		stop:        stop,
+		close:       stop,
 		connecting:  make(chan struct{}, 1),
 		nodes:       map[string]*node{},
 		known:       all,
 		failedAt:    map[string]time.Time{},
 		loggedAt:    map[string]time.Time{},
 		unreachable: map[string]time.Time{},
+		distances:   map[string]distance{},
 	}
 }
 
@@ -69,7 +69,7 @@ func (r *router) find(ctx context.Context, leader string) (*node, *failure) {
 		deadline, _ := ctx.Deadline()
 		half, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
 		defer cancel()
-		if found := r.openLeader(half, leader); found != nil {
+		if found := r.visit(half, leader); found != nil {
 			return found, nil
 		}
 	} else if found := r.usable(); found != nil {
@@ -125,7 +125,8 @@ func (r *router) connect() (*node, *failure) {
 func (r *router) usable() *node {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.current != nil && !r.current.pipe.isOpen() {
+	if r.current != nil && !r.current.isOpen() {
+		r.distances[r.current.origin] = noDistance()
 		r.current = nil
 	}
 	return r.current
@@ -143,6 +144,9 @@ func (r *router) replace(before, after *node) {
 // leave makes another node current, if this one is.
 func (r *router) leave(n *node, why *failure) {
 	r.avoid(n.origin, why)
+	r.mu.Lock()
+	r.distances[n.origin] = noDistance()
+	r.mu.Unlock()
 	r.replace(n, nil)
 }
 
@@ -183,13 +187,10 @@ func (r *router) open(ctx context.Context, origin string) (*node, *failure) {
 	r.mu.Lock()
 	known := r.nodes[origin]
 	r.mu.Unlock()
-	if known != nil && known.pipe.isOpen() {
+	if known != nil && known.isOpen() {
 		return known, nil
 	}
-	if known != nil {
-		known.close("its stream has ended")
-	}
-	made, err := newNode(r.config, origin)
+	made, err := newNode(r.ctx, r.config, origin)
 	if err != nil {
 		return nil, unsent(err.Error())
 	}
@@ -197,54 +198,45 @@ func (r *router) open(ctx context.Context, origin string) (*node, *failure) {
 	defer cancel()
 	var failed *failure
 	if made.pipe, failed = openPipe(ctx, made); failed != nil {
-		made.close(failed.message)
 		return nil, failed
 	}
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	r.nodes[origin] = made
-	r.mu.Unlock()
-	if r.ctx.Err() != nil {
-		made.close("the client was closed")
-	}
 	return made, nil
 }
 
-// openLeader returns the node at the leader's address, or nil if nobody answers there.
-func (r *router) openLeader(ctx context.Context, origin string) *node {
+// visit returns the node at an address that [router.follow] has allowed, or nil if nobody answers there.
+func (r *router) visit(ctx context.Context, origin string) *node {
 	if !r.lock(ctx) {
 		return nil
 	}
 	defer r.unlock()
-	r.mu.Lock()
-	avoided := time.Now().Before(r.unreachable[origin])
-	r.mu.Unlock()
-	if avoided {
-		return nil
-	}
 	found, failed := r.open(ctx, origin)
-	if failed != nil && ctx.Err() == nil { // Too little time says nothing about the leader.
+	if failed != nil && ctx.Err() == nil { // Too little time says nothing about the node.
 		r.mu.Lock()
+		defer r.mu.Unlock()
 		r.unreachable[origin] = time.Now().Add(unreachableFor)
-		r.mu.Unlock()
+		r.distances[origin] = noDistance()
 	}
 	return found
 }
 
-// follow returns the leader's address that a failure of a node names, or nothing if the client must not go there.
+// follow returns the address that a node's failure or the scout names, or nothing if the client must not go there.
 func (r *router) follow(address string, from *node) string {
-	leader, err := originOf(address, r.config.TLS != nil)
+	to, err := originOf(address, r.config.TLS != nil)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	// A node that names itself may be about to step down: asking it again needs a pause.
-	if err != nil || leader == from.origin || time.Now().Before(r.unreachable[leader]) || !slices.Contains(r.known, leader) {
+	if err != nil || to == from.origin || time.Now().Before(r.unreachable[to]) || !slices.Contains(r.known, to) {
 		return ""
 	}
-	return leader
+	return to
 }
 
 // learn asks a node for the members' addresses, and returns the leader's.
-func (r *router) learn(ctx context.Context, from *node) (leader string) {
-	ctx, cancel := context.WithTimeout(ctx, r.config.ConnectTimeout)
+func (r *router) learn(from *node) (leader string) {
+	ctx, cancel := context.WithTimeout(from.ctx, r.config.ConnectTimeout)
 	defer cancel()
 	found, err := from.status(ctx)
 	if err != nil || len(found.Members) == 0 {
@@ -274,40 +266,6 @@ func (r *router) renews(n *node, failed *failure) bool {
 	if now, err := r.config.authorization(n.origin); err != nil || now == n.authorization {
 		return false
 	}
-	n.close("its API key was replaced")
+	n.close()
 	return true
-}
-
-// scout looks up the members until the client is closed. If the leader is preferred, it makes that the current node.
-func (r *router) scout() {
-	always := r.config.PreferLeader == Always
-	prefers := always || r.config.PreferLeader == Auto && len(r.config.Endpoints) > 1
-	for pause := time.Duration(0); (prefers || !r.config.OnlyEndpoints) && sleep(r.ctx, pause); {
-		pause = scoutEvery
-		from := r.usable()
-		if from == nil {
-			continue
-		}
-		switch leader := r.learn(r.ctx, from); {
-		case leader == "":
-		case !prefers:
-			pause = learnEvery
-		case leader != from.origin && (always && !r.config.OnlyEndpoints || slices.Contains(r.config.Endpoints, leader)):
-			ctx, cancel := context.WithTimeout(r.ctx, r.config.ConnectTimeout)
-			// Unless the client has left that node meanwhile, for a reason that the status doesn't know.
-			if found := r.openLeader(ctx, leader); found != nil {
-				r.replace(from, found)
-			}
-			cancel()
-		}
-	}
-}
-
-func (r *router) close() {
-	r.stop()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, n := range r.nodes {
-		n.close("the client was closed")
-	}
 }

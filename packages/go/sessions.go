@@ -151,12 +151,10 @@ func sessionFrom(it *pb.Session) Session {
 		TouchedAt:       instant(it.GetTouchedAtUnixMs()),
 		ExpiresAt:       instant(it.GetExpiresAtUnixMs()),
 		IdleExpiresAt:   instant(it.GetIdleExpiresAtUnixMs()),
+		Dead:            refusalOf(it.GetDead(), 0),
 	}
 	if proof := it.GetProof(); proof != nil {
 		session.SignIn = &SignIn{proof.Methods, proof.Context, instant(proof.GetAtUnixMs())}
-	}
-	if it.GetDead() != nil {
-		session.Dead = refusalOf(it.GetDead(), 0)
 	}
 	return session
 }

@@ -3,6 +3,7 @@ package jeton
 import (
 	"crypto/hmac"
 	"crypto/sha256"
+	"crypto/subtle"
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
@@ -32,13 +33,12 @@ func (Token) MarshalText() ([]byte, error) { return hidden{}.MarshalText() }
 // Family returns the family of a native token. It returns false for other texts.
 func (t Token) Family() (FamilyID, bool) {
 	native, ok := parseNative(t)
-	return native.family, ok
+	return native.Family, ok
 }
 
 const (
 	tokenPrefix   = "jrt_"
 	tokenVersion  = 1
-	tokenBytes    = 79
 	secretBytes   = 32
 	opaqueMin     = 22
 	opaqueMax     = 4096
@@ -50,59 +50,46 @@ const (
 //	jrt_ base64url( version | kid | tenant tag | family | generation | secret | mac )
 //	                   1       2        4          16         8          32      16   = 79 bytes
 type nativeToken struct {
-	kid        uint16
-	tag        [tokenTagBytes]byte
-	family     FamilyID
-	generation uint64
-	secret     [secretBytes]byte
-	mac        [16]byte
+	Version    uint8
+	Kid        uint16
+	Tag        [tokenTagBytes]byte
+	Family     FamilyID
+	Generation uint64
+	Secret     [secretBytes]byte
+	MAC        [16]byte
 }
 
 // parseNative takes a token apart. It checks only the form: the cluster judges the rest.
 func parseNative(token Token) (it nativeToken, ok bool) {
-	text, ok := strings.CutPrefix(string(token), tokenPrefix)
-	if !ok {
-		return it, false
+	bytes, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(string(token), tokenPrefix))
+	if err == nil {
+		_, err = binary.Decode(bytes, binary.BigEndian, &it)
 	}
-	bytes, err := base64.RawURLEncoding.Strict().DecodeString(text)
-	// The decoder ignores line breaks, but a token has only one spelling.
-	isComplete := len(bytes) == tokenBytes && len(text) == base64.RawURLEncoding.EncodedLen(tokenBytes)
-	if err != nil || !isComplete || bytes[0] != tokenVersion {
-		return it, false
+	// The decoders ignore line breaks and further bytes, but a token has only one spelling.
+	if err != nil || it.Version != tokenVersion || subtle.ConstantTimeCompare([]byte(it.text()), []byte(token)) != 1 {
+		return nativeToken{}, false
 	}
-	it.kid = binary.BigEndian.Uint16(bytes[1:])
-	copy(it.tag[:], bytes[3:])
-	copy(it.family[:], bytes[7:])
-	it.generation = binary.BigEndian.Uint64(bytes[23:])
-	copy(it.secret[:], bytes[31:])
-	copy(it.mac[:], bytes[63:])
 	return it, true
 }
 
 func (t nativeToken) text() Token {
-	bytes := make([]byte, 0, tokenBytes)
-	bytes = append(bytes, tokenVersion)
-	bytes = binary.BigEndian.AppendUint16(bytes, t.kid)
-	bytes = append(append(bytes, t.tag[:]...), t.family[:]...)
-	bytes = binary.BigEndian.AppendUint64(bytes, t.generation)
-	bytes = append(append(bytes, t.secret[:]...), t.mac[:]...)
+	bytes, _ := binary.Append(nil, binary.BigEndian, t) // All its fields have fixed sizes.
 	return Token(tokenPrefix + base64.RawURLEncoding.EncodeToString(bytes))
 }
 
 // tenantTag returns the four bytes by which tokens name their tenant.
-func tenantTag(tenant string) (tag [tokenTagBytes]byte) {
+func tenantTag(tenant string) [tokenTagBytes]byte {
 	sum := sha256.Sum256([]byte("jeton/tenant-tag/1" + tenant))
-	copy(tag[:], sum[:])
-	return tag
+	return [tokenTagBytes]byte(sum[:])
 }
 
 // presented returns what the cluster sees of a token: everything but its secret. The error is that of forged tokens.
 func presented(token Token) (*pb.PresentedToken, error) {
 	if native, ok := parseNative(token); ok {
-		digest := Key(string(native.secret[:]))
+		digest := Key(string(native.Secret[:]))
 		return &pb.PresentedToken{
-			Kid: uint32(native.kid), FamilyId: native.family[:], Generation: native.generation,
-			SecretDigest: digest[:], Mac: native.mac[:],
+			Kid: uint32(native.Kid), FamilyId: native.Family[:], Generation: native.Generation,
+			SecretDigest: digest[:], Mac: native.MAC[:],
 		}, nil
 	}
 	if strings.HasPrefix(string(token), tokenPrefix) || len(token) < opaqueMin || len(token) > opaqueMax {
@@ -117,15 +104,11 @@ type FamilyID [16]byte
 
 // ParseFamilyID reads 32 hexadecimal digits.
 func ParseFamilyID(text string) (id FamilyID, err error) {
-	if len(text) == hex.EncodedLen(len(id)) {
-		_, err = hex.Decode(id[:], []byte(text))
-	} else {
-		err = hex.ErrLength
+	bytes, err := hex.DecodeString(text)
+	if err != nil || len(bytes) != len(id) {
+		return id, invalid(Violation{"family", fmt.Sprintf("%q is not 32 hexadecimal digits", text)})
 	}
-	if err != nil {
-		return FamilyID{}, invalid(Violation{"family", fmt.Sprintf("%q is not 32 hexadecimal digits", text)})
-	}
-	return id, nil
+	return FamilyID(bytes), nil
 }
 
 // String returns 32 hexadecimal digits, as the claim jeton_family has them.
@@ -163,8 +146,7 @@ func (Digest) Format(to fmt.State, verb rune) { hidden{}.Format(to, verb) }
 // others, use a [Pepper]. Names that needn't be secret, such as those of clients, are fine, too.
 func Key(text string) (digest Digest) {
 	sum := sha256.Sum256([]byte(text))
-	copy(digest[:], sum[:])
-	return digest
+	return Digest(sum[:])
 }
 
 // Pepper is a secret of your servers that the cluster never sees. With it, a dump of the store can't be searched for keys
@@ -183,10 +165,7 @@ func NewPepper(secret []byte) (*Pepper, error) {
 }
 
 // Key returns the digest of a key that could be guessed.
-func (p *Pepper) Key(text string) (digest Digest) {
-	copy(digest[:], p.mac(text))
-	return digest
-}
+func (p *Pepper) Key(text string) (digest Digest) { return Digest(p.mac(text)) }
 
 // Opener returns what opens a value that was sealed for such a key: see [Tenant.Seal].
 func (p *Pepper) Opener(text string) Opener {

@@ -157,10 +157,7 @@ func (v *Vault) Get(ctx context.Context, name string, refresh Refresh) (*Grant, 
 
 // GetNewer is [Vault.Get] for an access token that the other server has refused before its end: it returns another one.
 func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh Refresh) (*Grant, error) {
-	not := ""
-	if than != nil {
-		not = than.AccessToken
-	}
+	not := cmp.Or(than, &Grant{}).AccessToken
 	v.mu.Lock()
 	known, want := v.known[name], wanted{name, not, v.writes}
 	if known.isGood(not) && monotonic()-known.knownAt < knownFor {
@@ -397,26 +394,22 @@ func (v *Vault) refresh(ctx context.Context, want wanted, refresh Refresh, lease
 	if kept.AccessToken == "" {
 		v.state.warned.Do(func() { v.warnOfWrongKey(ctx) })
 	}
-	answered, stored := make(chan struct{}), make(chan refreshing, 1)
+	results := make(chan refreshing, 2)
+	timeout := time.AfterFunc(refreshTimeout, func() { results <- refreshing{err: context.DeadlineExceeded} })
 	// However late the answer is, and also if the lease is lost meanwhile: nobody else has the new refresh token.
 	v.tenant.client.refreshes.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), refreshTimeout)
 		defer cancel()
 		grant, err := guarded(func() (*Grant, error) { return refresh(ctx, kept.grant()) })
-		close(answered)
+		timeout.Stop()
 		var entry vaultEntry
 		if err == nil {
 			entry, err = v.keep(key, kept, entryOf(cmp.Or(grant, &Grant{}), lease.Fence))
 		}
-		stored <- refreshing{entry: entry, err: err}
+		results <- refreshing{entry: entry, err: err}
 	})
-	select {
-	case <-answered:
-		result := <-stored
-		return result.entry, result.err
-	case <-time.After(refreshTimeout):
-		return vaultEntry{}, context.DeadlineExceeded
-	}
+	first := <-results
+	return first.entry, first.err
 }
 
 // keep stores the answer to a refresh of the old entry. If the cluster is away, the client keeps the answer for later.

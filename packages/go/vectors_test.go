@@ -104,12 +104,12 @@ func TestTokens(t *testing.T) {
 	}](t, "tokens")
 	for _, vector := range it.Native {
 		token, ok := parseNative(vector.Text)
-		if !ok || token.kid != vector.Kid || token.generation != uint64(vector.Generation) || token.tag != tenantTag(vector.Tenant) {
+		if !ok || token.Kid != vector.Kid || token.Generation != uint64(vector.Generation) || token.Tag != tenantTag(vector.Tenant) {
 			t.Errorf("%s: %v", vector.Tenant, ok)
 		}
-		equal(t, "family", token.family[:], vector.Family)
-		equal(t, "secret", token.secret[:], vector.Secret)
-		equal(t, "mac", token.mac[:], vector.Mac)
+		equal(t, "family", token.Family[:], vector.Family)
+		equal(t, "secret", token.Secret[:], vector.Secret)
+		equal(t, "mac", token.MAC[:], vector.Mac)
 		shown, err := presented(vector.Text)
 		equal(t, "digest", shown.GetSecretDigest(), vector.SecretDigest)
 		if err != nil || token.text() != vector.Text {

@@ -39,6 +39,8 @@ type View struct {
 	marks marks
 	// confirmedAt is when the view certainly knew everything, by monotonic(). 0: never.
 	confirmedAt time.Duration
+	// forgottenAt is when the view last removed old marks, by the same clock.
+	forgottenAt time.Duration
 	position    uint64
 	failed      error
 	// trouble is why the view can't be updated now. Unlike `failed`, it may pass at any time.
@@ -50,7 +52,7 @@ type View struct {
 // View begins to follow the revocations of the tenant. Check needs no network from then on.
 func (t *Tenant) View(options ViewOptions) *View {
 	options.MaxStaleness = cmp.Or(options.MaxStaleness, 3*time.Second)
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(t.client.router.ctx)
 	view := &View{tenant: t.Strict(), options: options, cancel: cancel, changed: make(chan struct{})}
 	go view.keep(ctx)
 	return view
@@ -60,7 +62,7 @@ func (t *Tenant) View(options ViewOptions) *View {
 func (v *View) Close() { v.cancel() }
 
 // Check returns nil if nothing revokes an access token. Its signature and expiry are yours to check. Otherwise the error is a
-// [*AccessDenied], [ErrInvalidRequest] for an unusable claim, or [ErrStale] if the view is too old.
+// [*AccessDenied], [ErrInvalidRequest] for unusable claims, or [ErrStale] if the view is too old.
 func (v *View) Check(claims Claims) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -72,6 +74,9 @@ func (v *View) Check(claims Claims) error {
 		if len(id) > 256 || !utf8.ValidString(id) || strings.ContainsFunc(id, unicode.IsControl) {
 			return invalid(Violation{"claims", "include an id with a control character, or with more than 256 bytes"})
 		}
+	}
+	if claims.ID != "" && claims.Client == "" {
+		return invalid(Violation{"Client", "is empty: give the client that the token's ID was issued to"})
 	}
 	if v.options.AllowStale || v.isFresh() {
 		return nil
@@ -121,56 +126,45 @@ func (v *View) isFresh() bool {
 	return v.confirmedAt > 0 && !v.marks.incomplete && monotonic()-v.confirmedAt <= v.options.MaxStaleness
 }
 
+// keep follows the revocations until the view or its client is closed.
 func (v *View) keep(ctx context.Context) {
-	forgottenAt := monotonic()
-	for {
+	for ctx.Err() == nil {
 		w := &watcher{tenant: v.tenant, needsSnapshot: true, probeEvery: 200 * time.Millisecond, silenceMax: time.Second}
-		w.failed = func(err error) {
-			v.mu.Lock()
-			defer v.mu.Unlock()
-			v.trouble = err
-			v.notify()
-		}
+		w.failed = func(err error) { v.change(func() { v.trouble = err }) }
 		beganAt := monotonic()
 		err := w.run(ctx, func(it feedUpdate) bool {
-			v.mu.Lock()
-			defer v.mu.Unlock()
-			if it.isSnapshot {
-				v.marks = marks{}
-			}
-			for _, event := range it.events {
-				v.marks.take(event)
-			}
-			if it.echoed > 0 {
-				v.confirmedAt = max(v.confirmedAt, it.echoed)
-				if monotonic()-forgottenAt > forgetEvery {
-					forgottenAt = monotonic()
-					v.marks.forget(instant(it.at.GetAtUnixMs()))
-				}
-			}
-			v.position, v.failed, v.trouble = it.at.GetPosition(), nil, nil
-			v.notify()
+			v.change(func() { v.take(it) })
 			return !v.marks.incomplete || monotonic()-beganAt < anewEvery
 		})
-		if err == nil {
-			if ctx.Err() == nil && v.tenant.client.router.ctx.Err() == nil {
-				continue
-			}
-			err = closed("the view")
+		if err != nil {
+			v.change(func() { v.failed = err })
+			sleep(ctx, time.Second+rand.N(time.Second)) // The tenant or the key may be created later.
 		}
-		v.mu.Lock()
-		v.failed = err
-		v.notify()
-		v.mu.Unlock()
-		if errors.Is(err, ErrClosed) {
-			return
-		}
-		sleep(ctx, time.Second+rand.N(time.Second)) // The tenant or the key may be created later.
 	}
+	v.change(func() { v.failed = closed("the view") })
 }
 
-// notify wakes all callers that wait for the view. The caller has the mutex.
-func (v *View) notify() {
+// take adds what the watcher has received. The caller has the mutex.
+func (v *View) take(it feedUpdate) {
+	if it.isSnapshot {
+		v.marks = marks{byName: map[markName]mark{}}
+	}
+	for _, event := range it.events {
+		v.marks.take(event)
+	}
+	v.confirmedAt = max(v.confirmedAt, it.echoed)
+	if it.echoed-v.forgottenAt > forgetEvery {
+		v.forgottenAt = it.echoed
+		v.marks.forget(instant(it.at.GetAtUnixMs()))
+	}
+	v.position, v.failed, v.trouble = it.at.GetPosition(), nil, nil
+}
+
+// change runs a function with the mutex, and wakes all callers that wait for the view.
+func (v *View) change(do func()) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	do()
 	close(v.changed)
 	v.changed = make(chan struct{})
 }

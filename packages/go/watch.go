@@ -7,7 +7,6 @@ import (
 	"io"
 	"iter"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -161,35 +160,37 @@ type watcher struct {
 	failed func(error)
 }
 
-// errStopped ends a watch because its receiver wants no more.
-var errStopped = errors.New("the watch was stopped")
-
 // run calls a function with everything that it receives, until that returns false or the context ends.
 func (w *watcher) run(ctx context.Context, receive func(feedUpdate) bool) error {
-	client := w.tenant.client
+	router := w.tenant.client.router
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(client.router.ctx, cancel)()
-	for failures := 0; ; failures++ {
-		endpoint := client.router.endpoints()[0]
-		n, err := newNode(client.config, endpoint)
+	defer context.AfterFunc(router.ctx, cancel)()
+	for failures, endpoint := 0, ""; ; failures++ {
+		// The node of the client's calls is near, so it is the first choice, unless the watch has just left it.
+		if current := router.usable(); current != nil && current.origin != endpoint {
+			endpoint = current.origin
+		} else {
+			endpoint = router.endpoints()[0]
+		}
+		n, err := newNode(ctx, router.config, endpoint)
 		if err == nil {
-			err = w.runAt(ctx, n, func(it feedUpdate) bool {
+			err = w.runAt(n, func(it feedUpdate) bool {
 				failures = 0
 				return receive(it)
 			})
-			n.close("it is no longer watched")
+			n.close()
 		}
-		if errors.Is(err, errStopped) || ctx.Err() != nil {
+		if err == nil || ctx.Err() != nil {
 			return nil
 		}
 		failed := failureOfStream(err)
-		client.router.avoid(endpoint, failed)
+		router.avoid(endpoint, failed)
 		switch failed.reason {
 		case ErrNotFound: // Release 0.2.0 returned this code, and errors.Is still finds it.
 			return &Error{Code: ErrTenantUnknown, Message: failed.message, OutcomeKnown: true, cause: ErrNotFound}
 		case ErrInvalidRequest, ErrUnauthenticated, ErrPermissionDenied:
-			if !client.router.renews(n, failed) {
+			if !router.renews(n, failed) {
 				return &Error{Code: failed.reason, Message: failed.message, OutcomeKnown: true, Violations: failed.violations}
 			}
 		case "COMPACTED", "WRONG_CLUSTER":
@@ -202,100 +203,75 @@ func (w *watcher) run(ctx context.Context, receive func(feedUpdate) bool) error 
 	}
 }
 
-func (w *watcher) runAt(ctx context.Context, n *node, receive func(feedUpdate) bool) error {
+// runAt follows one node, and returns why that has ended. Nil: the receiver wants no more.
+func (w *watcher) runAt(n *node, receive func(feedUpdate) bool) error {
 	if w.needsSnapshot {
-		it, err := w.snapshot(ctx, n)
+		it, err := w.snapshot(n)
 		if err != nil {
 			return err
 		}
 		w.place, w.needsSnapshot = it.at, false
 		if !receive(it) {
-			return errStopped
+			return nil
 		}
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	// A resource server may make no other calls, from which the client would learn the members.
 	go func() {
 		router := w.tenant.client.router
-		for pause := time.Duration(0); !router.config.OnlyEndpoints && sleep(ctx, pause); pause = learnEvery {
-			router.learn(ctx, n)
+		for pause := time.Duration(0); !router.config.OnlyEndpoints && sleep(n.ctx, pause); pause = learnEvery {
+			router.learn(n)
 		}
 	}()
-	stream := procedure[pb.WatchRequest, pb.WatchResponse](n, "/jeton.v1.WatchService/Watch").CallBidiStream(ctx)
+	stream := procedure[pb.WatchRequest, pb.WatchResponse](n, "/jeton.v1.WatchService/Watch").CallBidiStream(n.ctx)
 	start := &pb.WatchStart{Tenant: w.tenant.name, From: w.place}
 	if err := stream.Send(&pb.WatchRequest{Request: &pb.WatchRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	responses := make(chan *pb.WatchResponse)
-	ended := make(chan error, 1)
+	// probes has the nonces that are not echoed yet. The nonce of a probe is the time at which it was sent.
+	probes := make(chan uint64, probesMax)
 	go func() {
-		for {
-			response, err := stream.Receive()
-			if err != nil {
-				ended <- err
-				return
-			}
-			select {
-			case responses <- response:
-			case <-ctx.Done():
-				return
+		for pause := time.Duration(0); sleep(n.ctx, pause); pause = w.probeEvery {
+			if nonce := uint64(monotonic()); len(probes) < probesMax {
+				probes <- nonce
+				// If this fails, the stream ends.
+				_ = stream.Send(&pb.WatchRequest{Request: &pb.WatchRequest_Probe{Probe: &pb.WatchProbe{Nonce: nonce}}})
 			}
 		}
 	}()
-	// The nonce of a probe is the time at which it was sent.
-	var probes []uint64
-	probe := func() {
-		if nonce := uint64(monotonic()); len(probes) < probesMax {
-			probes = append(probes, nonce)
-			// If this fails, the stream ends.
-			_ = stream.Send(&pb.WatchRequest{Request: &pb.WatchRequest_Probe{Probe: &pb.WatchProbe{Nonce: nonce}}})
-		}
-	}
-	receivedAt := monotonic()
-	ticker := time.NewTicker(w.probeEvery)
-	defer ticker.Stop()
 	for {
-		select {
-		case err := <-ended:
+		silence := time.AfterFunc(w.silenceMax, n.close) // A slow receiver is not the node's silence.
+		response, err := stream.Receive()
+		if !silence.Stop() {
+			return errors.New("no sign of life")
+		} else if err != nil {
 			return err
-		case <-ticker.C:
-			if monotonic()-receivedAt > w.silenceMax {
-				return errors.New("no sign of life")
-			}
-			probe()
-		case response := <-responses:
-			receivedAt = monotonic()
-			it := feedUpdate{}
-			switch got := response.Response.(type) {
-			case *pb.WatchResponse_Started:
-				w.place = got.Started
-				// Until the first echo, it is unknown how old the data is.
-				probe()
-				continue
-			case *pb.WatchResponse_Event:
-				it = feedUpdate{events: []*pb.RevocationEvent{got.Event}, at: got.Event.At}
-			case *pb.WatchResponse_Echo:
-				index := slices.Index(probes, got.Echo.Nonce)
-				if index < 0 {
-					continue
+		}
+		var it feedUpdate
+		switch got := response.Response.(type) {
+		case *pb.WatchResponse_Started:
+			w.place = got.Started
+			continue
+		case *pb.WatchResponse_Event:
+			it = feedUpdate{events: []*pb.RevocationEvent{got.Event}, at: got.Event.At}
+		case *pb.WatchResponse_Echo:
+			for it.at == nil && len(probes) > 0 {
+				if <-probes == got.Echo.Nonce {
+					it = feedUpdate{echoed: time.Duration(got.Echo.Nonce), at: got.Echo.At}
 				}
-				probes = probes[index+1:]
-				it = feedUpdate{echoed: time.Duration(got.Echo.Nonce), at: got.Echo.At}
-			default:
-				continue
 			}
-			w.place = it.at
-			if !receive(it) {
-				return errStopped
-			}
-			receivedAt = monotonic() // A slow receiver is not the node's silence.
+		}
+		if it.at == nil {
+			// It may be a revocation, so no later echo may count.
+			return errors.New("it sent a message that this release doesn't know")
+		}
+		if w.place = it.at; !receive(it) {
+			return nil
 		}
 	}
 }
 
-func (w *watcher) snapshot(ctx context.Context, n *node) (feedUpdate, error) {
-	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
+func (w *watcher) snapshot(n *node) (feedUpdate, error) {
+	ctx, cancel := context.WithTimeout(n.ctx, snapshotTimeout)
 	defer cancel()
 	const path = "/jeton.v1.WatchService/SnapshotRevocations"
 	calls := procedure[pb.SnapshotRevocationsRequest, pb.SnapshotRevocationsResponse](n, path)
@@ -307,15 +283,10 @@ func (w *watcher) snapshot(ctx context.Context, n *node) (feedUpdate, error) {
 	defer func() { _ = stream.Close() }()
 	for stream.Receive() {
 		it.events = append(it.events, stream.Msg().Events...)
-		if complete := stream.Msg().CompleteAt; complete != nil {
-			it.at = complete
-		}
+		it.at = stream.Msg().CompleteAt // Only the last part has it.
 	}
-	if err := stream.Err(); err != nil {
-		return it, err
-	}
-	if it.at == nil {
+	if stream.Err() == nil && it.at == nil {
 		return it, errors.New("the snapshot is incomplete")
 	}
-	return it, nil
+	return it, stream.Err()
 }
