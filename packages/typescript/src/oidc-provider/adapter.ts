@@ -13,18 +13,12 @@ import { LIFETIME_MAX_MS } from "../settings.js";
 import { SealedRecords, type Found, type Storing } from "../storage/sealed-records.js";
 import type { StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
-import { exchangeOf, unfinishedExchange, type Exchange } from "./grace.js";
-import type { GrantEnder } from "./grants.js";
+import { exchangeOf } from "./grace.js";
+import type { Grants } from "./grants.js";
+import type { AdapterOptions } from "./index.js";
 import { ProtocolError } from "./protocol-error.js";
-import {
-  forgetSource,
-  originOf,
-  rememberSession,
-  rememberSource,
-  sourceOf,
-  type SeenSession,
-  type Source,
-} from "./source.js";
+import { requests, write, type ProviderRequest } from "./request.js";
+import { originOf, sessions, sourceOf, sources, type Source } from "./source.js";
 
 /** What the provider stores. */
 export type Payload = Record<string, unknown>;
@@ -50,16 +44,14 @@ export interface PreviousAdapter {
 
 // eslint-disable-next-line @typescript-eslint/no-invalid-void-type -- The provider's own type has it.
 type MaybePayload = Payload | undefined | void;
+type Ask = (previous: PreviousAdapter) => Promise<MaybePayload>;
 
 /** What an adapter is made with. */
-export interface Parts {
+export interface Parts extends AdapterOptions {
   readonly model: string;
   readonly prefix: string;
   readonly secrets: StorageSecrets;
-  readonly grants: GrantEnder;
-  readonly previous?: ((model: string) => PreviousAdapter) | undefined;
-  readonly namesSubjects?: boolean | undefined;
-  readonly unusedClientsEndAfterMs?: number | undefined;
+  readonly grants: Grants;
 }
 
 /** Models that tokens are made from. */
@@ -96,18 +88,23 @@ export class JetonAdapter {
 
   /** Stores a payload, in place of an earlier one, for so many seconds. Without them: for good. */
   async upsert(id: string, payload: Payload, expiresIn?: number): Promise<undefined> {
-    const { model } = this.#parts;
+    const { model, grants } = this.#parts;
     if (typeof expiresIn === "number" && expiresIn <= 0) {
       await this.destroy(id);
-      return undefined;
+      return;
     }
-    const text = JSON.stringify(payload);
-    const storing = this.#storing(payload, expiresIn);
-    const exchange = model === "RefreshToken" ? unfinishedExchange() : undefined;
+    const { grantId }: Known = SOURCES.has(model) ? payload : {};
+    const [text, storing] = [JSON.stringify(payload), this.#storing(payload, expiresIn)];
+    await write(model, () => Promise.all([this.#put(id, text, storing), grants.hint(grantId, id)]));
+  }
+
+  async #put(id: string, text: string, storing: Storing): Promise<void> {
+    const { model } = this.#parts;
+    const request = model === "RefreshToken" ? requests.getStore() : undefined;
     const answer =
-      exchange === undefined
+      request?.consume === undefined
         ? await this.#records.put(id, text, storing)
-        : await this.#exchange(exchange, id, this.#records.record(id, text, storing));
+        : await this.#exchange(request, id, this.#records.record(id, text, storing));
     // The grant was revoked after the code was consumed, for example because the code was used again. The client
     // gets a token that is already revoked, as if that had happened a moment later.
     const code = answer?.outcome === "refused" ? answer.refusal.code : undefined;
@@ -123,57 +120,53 @@ export class JetonAdapter {
     if (answer?.outcome === "refused" && !isHarmless) {
       throw this.#refusal(answer);
     }
-    return undefined;
   }
 
   /** What is stored, with a truthy `consumed` if it was consumed. */
   async find(id: string): Promise<Payload | undefined> {
-    const session: SeenSession = { origin: undefined, accountId: undefined, loginTs: undefined };
-    if (this.#parts.model === "Session") {
-      rememberSession(session);
+    const { model, grants } = this.#parts;
+    const session = {};
+    if (model === "Session") {
+      sessions.enterWith(session);
     }
-    const found = await this.#records.get(id);
-    if (isDestroyed(found)) {
-      return undefined;
+    const grant = model === "Grant" ? grants.take(id) : undefined;
+    if (grant !== undefined) {
+      return JSON.parse(grant) as Payload;
     }
-    if (found.outcome === "found") {
-      const { accountId, loginTs } = payloadOf(found);
-      Object.assign(session, { origin: found.record.originPosition, accountId, loginTs });
-    }
-    const exchange = this.#parts.model === "RefreshToken" ? exchangeOf(id) : undefined;
+    await requests.getStore()?.earlyWrites.get(model);
+    const reading = SOURCES.has(model) ? grants.readAhead(id) : undefined;
+    const [found] = await Promise.all([this.#records.get(id), reading]);
+    const exchange = model === "RefreshToken" ? exchangeOf(id) : undefined;
     if (found.outcome === "refused") {
-      const moved = await this.#moved(found, async (previous) => await previous.find(id), id);
+      const moved = await this.#moved(found, (previous) => previous.find(id), id);
       const isHere = moved !== undefined && moved["consumed"] === undefined;
       return isHere && exchange !== undefined ? await this.find(id) : moved;
     }
-    if (this.#parts.model === "Client" || found.record.expiresAt === undefined) {
+    const payload = payloadOf(found);
+    if (payload === undefined) {
+      return undefined;
+    }
+    const { accountId, loginTs } = payload;
+    Object.assign(session, { origin: found.record.originPosition, accountId, loginTs });
+    if (model === "Client" || found.record.expiresAt === undefined) {
       // A client may outlast the secret that it was stored with.
-      await this.#records.renew(id, found, this.#storing(payloadOf(found), undefined));
+      await this.#records.renew(id, found, this.#storing(payload, undefined));
     }
     if (exchange !== undefined) {
       exchange.presented = found;
       exchange.successor = found.record.consumedAt && (await this.#successorOf(id));
     }
-    return payloadOf(found, exchange?.successor !== undefined);
+    return exchange?.successor === undefined ? payload : payloadOf(found, true);
   }
 
   /** The session with this `uid`, which doesn't change when its id does. */
   async findByUid(uid: string): Promise<Payload | undefined> {
-    const found = await this.#records.newest(uid);
-    if (isDestroyed(found)) {
-      return undefined;
-    }
-    return found.outcome === "found"
-      ? payloadOf(found)
-      : await this.#moved(found, async (previous) => await previous.findByUid(uid));
+    return await this.#newest(uid, (previous) => previous.findByUid(uid));
   }
 
   /** The device code that a person types the short code of. */
   async findByUserCode(userCode: string): Promise<Payload | undefined> {
-    const found = await this.#records.newest(userCode);
-    return found.outcome === "found"
-      ? payloadOf(found)
-      : await this.#moved(found, async (previous) => await previous.findByUserCode(userCode));
+    return await this.#newest(userCode, (previous) => previous.findByUserCode(userCode));
   }
 
   /**
@@ -181,51 +174,55 @@ export class JetonAdapter {
    *
    * @throws ProtocolError for all others: `invalid_grant`.
    */
-  consume(id: string): Promise<undefined> {
-    const source: Source = { record: undefined, grantId: undefined };
+  async consume(id: string): Promise<undefined> {
+    const source: Source = {};
     if (SOURCES.has(this.#parts.model)) {
-      rememberSource(source);
+      sources.enterWith(source);
     }
+    const consume = async (): Promise<void> => {
+      const answer = await this.#records.consume(id);
+      if (answer.outcome === "refused") {
+        throw this.#refusal(answer);
+      }
+      source.record = answer.record;
+      source.grantId = (JSON.parse(answer.text) as Known).grantId;
+    };
     const exchange = this.#parts.model === "RefreshToken" ? exchangeOf(id) : undefined;
     if (exchange?.presented === undefined) {
-      return this.#consume(id, source);
+      await consume();
+    } else {
+      source.record = exchange.presented.record;
+      source.grantId = (payloadOf(exchange.presented) as Known | undefined)?.grantId;
+      exchange.consume = consume;
     }
-    const { kind, key } = exchange.presented.record;
-    Object.assign(source, { record: { kind, key }, grantId: knownOf(exchange.presented).grantId });
-    exchange.consume = async () => {
-      await this.#consume(id, source);
-    };
-    return Promise.resolve(undefined);
   }
 
   /** Removes it. That it was consumed is still known, and no slow request brings back a session. */
   async destroy(id: string): Promise<undefined> {
     await this.#previous?.destroy(id);
-    await (this.#parts.model === "Session" ? this.#records.end(id) : this.#records.delete(id));
-    return undefined;
+    const { model } = this.#parts;
+    await write(model, () => this.#records[model === "Session" ? "end" : "delete"](id));
   }
 
   /** Ends all tokens and codes of a grant, of all models, including those that are being created. */
   async revokeByGrantId(grantId: string): Promise<undefined> {
-    forgetSource(grantId);
+    if (sourceOf(grantId) !== undefined) {
+      // A request that ends a grant itself, and then makes something new on it, means that.
+      sources.enterWith({});
+    }
     await this.#previous?.revokeByGrantId(grantId);
+    await Promise.allSettled([...(requests.getStore()?.earlyWrites.values() ?? [])]);
     await this.#parts.grants.end(grantId);
-    return undefined;
   }
 
-  async #consume(id: string, source: Source): Promise<undefined> {
-    const answer = await this.#records.consume(id);
-    if (answer.outcome === "refused") {
-      throw this.#refusal(answer);
-    }
-    source.record = answer.record;
-    source.grantId = (JSON.parse(answer.text) as Known).grantId;
-    return undefined;
+  async #newest(other: string, ask: Ask): Promise<Payload | undefined> {
+    const found = await this.#records.newest(other);
+    return found.outcome === "found" ? payloadOf(found) : await this.#moved(found, ask);
   }
 
   /** Stores the successor of a refresh token and consumes that, unless another request has done so. */
   async #exchange(
-    exchange: Exchange,
+    exchange: ProviderRequest,
     id: string,
     successor: NewRecord,
   ): Promise<Refused | undefined> {
@@ -246,38 +243,23 @@ export class JetonAdapter {
         step.putRecord(this.#successors.record(old, id, grace)),
       ],
     });
-    switch (done.outcome) {
-      case "done":
-        return undefined;
-      case "refused":
-        return done;
-      case "stopped":
-        return done.answer as Refused;
-      case "otherwise":
-        exchange.successor = await this.#successorOf(old);
-        if (exchange.successor === undefined) {
-          throw new ProtocolError("invalid_grant", "the refresh token has ended");
-        }
-        return undefined;
+    if (done.outcome === "otherwise") {
+      exchange.successor = await this.#successorOf(old);
+      if (exchange.successor === undefined) {
+        throw new ProtocolError("invalid_grant", "the refresh token has ended");
+      }
     }
+    const answer = done.outcome === "stopped" ? done.answer : done;
+    return answer.outcome === "refused" ? answer : undefined;
   }
 
   async #successorOf(id: string): Promise<string | undefined> {
-    const found = await this.#successors.get(id);
-    if (found.outcome === "found") {
-      return found.text;
-    }
-    expectGone(found);
-    return undefined;
+    return unlessGone(await this.#successors.get(id))?.text;
   }
 
   /** What the previous storage has, if there is one: from then on it is stored here. */
-  async #moved(
-    missing: Refused,
-    ask: (previous: PreviousAdapter) => Promise<MaybePayload>,
-    id?: string,
-  ): Promise<Payload | undefined> {
-    expectGone(missing);
+  async #moved(missing: Refused, ask: Ask, id?: string): Promise<Payload | undefined> {
+    unlessGone(missing);
     const payload = this.#previous && (await ask(this.#previous));
     if (!payload || payload["consumed"] !== undefined) {
       return payload ?? undefined;
@@ -291,12 +273,7 @@ export class JetonAdapter {
     // If its grant was revoked since the read above, it isn't stored.
     const storing = { ...this.#storing(payload, expiresIn), authenticatedAt: missing.position };
     await this.#records.put(key, JSON.stringify(payload), { ...storing, when: "absent" });
-    const found = await this.#records.get(key);
-    if (found.outcome === "found") {
-      return isDestroyed(found) ? undefined : payloadOf(found);
-    }
-    expectGone(found);
-    return undefined;
+    return payloadOf(unlessGone(await this.#records.get(key)));
   }
 
   #storing(payload: Payload, expiresIn: number | undefined): Storing {
@@ -315,16 +292,13 @@ export class JetonAdapter {
       ...(isRooted && { roots }),
       // Of the callers that present one proof at the same time, one is the first.
       when: model === "ReplayDetection" ? "absent" : undefined,
-      madeFrom: hangs ? sourceOf(grantId)?.record : undefined,
+      madeFrom: hangs ? sourceOf(grantId) : undefined,
       authenticatedAt: named && model === "Session" ? originOf(payload) : undefined,
       ...this.#lifetime(expiresIn, isRooted),
     };
   }
 
-  #lifetime(
-    expiresIn: number | undefined,
-    isRooted: boolean,
-  ): Pick<NewRecord, "lifetimeMs" | "idleMs"> {
+  #lifetime(expiresIn: number | undefined, isRooted: boolean): Storing {
     const ms = typeof expiresIn === "number" ? expiresIn * 1_000 : Infinity;
     if (ms <= LIFETIME_MAX_MS) {
       return { lifetimeMs: ms };
@@ -350,40 +324,29 @@ export class JetonAdapter {
           : new ProtocolError("invalid_grant", "grant request is invalid: already used", cause);
       case "ALREADY_EXISTS":
         return new ProtocolError("invalid_request", "the proof was already shown", cause);
-      case "NOT_FOUND":
-      case "REVOKED":
-      case "SUSPENDED":
-      case "EXPIRED":
-        return new ProtocolError("invalid_grant", "the grant has ended", cause);
       default:
-        return cause;
+        return GONE.has(refusal.code)
+          ? new ProtocolError("invalid_grant", "the grant has ended", cause)
+          : cause;
     }
   }
 }
 
-/** Whether a session has ended: its record stays for a while, without a value. */
-function isDestroyed(found: Found | Refused): boolean {
-  return found.outcome === "found" && found.text === undefined;
+/** A payload, as the provider wants it. A session that has ended has a record, but no payload. */
+function payloadOf(found: Found | undefined, asIfUnused = false): Payload | undefined {
+  const consumedAt = asIfUnused ? undefined : found?.record.consumedAt;
+  const payload = found?.text === undefined ? undefined : (JSON.parse(found.text) as Payload);
+  return payload && consumedAt
+    ? { ...payload, consumed: Math.floor(consumedAt.getTime() / 1_000) }
+    : payload;
 }
 
-/** A payload, as the provider wants it. */
-function payloadOf(found: Found, asIfUnused = false): Payload {
-  const { consumedAt } = found.record;
-  const payload = JSON.parse(found.text ?? "{}") as Payload;
-  return consumedAt === undefined || asIfUnused
-    ? payload
-    : { ...payload, consumed: Math.floor(consumedAt.getTime() / 1_000) };
-}
-
-function knownOf(found: Found): Known {
-  return payloadOf(found);
-}
-
-/** A record was refused because it isn't there. @throws RefusedError if that is not why. */
-function expectGone({ refusal }: Refused): void {
-  if (!GONE.has(refusal.code)) {
-    throw new RefusedError(refusal);
+/** Nothing if the record isn't there. @throws RefusedError if it was refused for another reason. */
+function unlessGone(found: Found | Refused): Found | undefined {
+  if (found.outcome === "refused" && !GONE.has(found.refusal.code)) {
+    throw new RefusedError(found.refusal);
   }
+  return found.outcome === "found" ? found : undefined;
 }
 
 function isText(value: unknown): value is string {

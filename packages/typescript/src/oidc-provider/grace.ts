@@ -15,34 +15,14 @@
  * If the process ends before that step, nothing has changed; if it ends later, a retry gets the successor.
  */
 
-import { AsyncLocalStorage } from "node:async_hooks";
-
-import type { Found } from "../storage/sealed-records.js";
 import { checkResultMs } from "../values.js";
-
-/** What the middleware needs of a request: Koa's context, and what the provider adds to it. */
-export interface ProviderContext {
-  body?: unknown;
-  readonly oidc?: { readonly params?: Readonly<Record<string, unknown>> | undefined } | undefined;
-}
-
-/** A request that exchanges a refresh token. */
-export interface Exchange {
-  readonly context: ProviderContext;
-  readonly graceMs: number;
-  /** The token that was presented, as it is stored. */
-  presented: Found | undefined;
-  /** What all who present it get, if another request was first. */
-  successor: string | undefined;
-  /** Consumes the token: set until its successor is stored, which does it, too. */
-  consume: (() => Promise<void>) | undefined;
-}
-
-const exchanges = new AsyncLocalStorage<Exchange>();
+import { ProtocolError } from "./protocol-error.js";
+import { requests, type ProviderContext, type ProviderRequest } from "./request.js";
 
 /**
  * Middleware of the provider. A client that presents a refresh token again within its grace gets the same new one,
  * if the provider accepts the client and its key. Later the provider treats the token as stolen.
+ * The middleware also lets the adapter send independent calls of a request together.
  *
  * ```ts
  * provider.use(refreshGrace());
@@ -57,36 +37,32 @@ export function refreshGrace({ graceMs: given }: { readonly graceMs?: number | u
   checkResultMs(given, "graceMs");
   const graceMs = Math.max(1, given ?? 30_000);
   return async (context, next) => {
-    const exchange: Exchange = {
-      ...{ context, graceMs, presented: undefined, successor: undefined, consume: undefined },
-    };
-    await exchanges.run(exchange, next);
-    const { successor, consume } = exchange;
+    const request: ProviderRequest = { context, graceMs, earlyWrites: new Map() };
+    await requests.run(request, next);
+    await Promise.all(request.earlyWrites.values()).catch((cause: unknown) => {
+      if ((context.status ?? 200) < 400) {
+        // The provider has seen no failure, because its last write was early.
+        const refusal = cause instanceof ProtocolError ? cause : undefined;
+        const { status = 500, error = "server_error", error_description } = refusal ?? {};
+        Object.assign(context, { status, body: { error, error_description } });
+        context.oidc?.provider?.emit(refusal ? "grant.error" : "server_error", context, cause);
+      }
+    });
     const { body } = context;
-    if (!isObject(body) || !("access_token" in body)) {
+    if (typeof body !== "object" || body === null || !("access_token" in body)) {
       return;
     }
-    if (successor === undefined) {
-      await consume?.();
+    if (request.successor === undefined) {
+      await request.consume?.();
     } else if ("refresh_token" in body) {
-      context.body = { ...body, refresh_token: successor };
+      context.body = { ...body, refresh_token: request.successor };
     }
   };
 }
 
-/** The exchange that this request is, if it presents this token for one. */
-export function exchangeOf(token: string): Exchange | undefined {
-  const exchange = exchanges.getStore();
-  const { grant_type: type, refresh_token: presented } = exchange?.context.oidc?.params ?? {};
-  return type === "refresh_token" && presented === token ? exchange : undefined;
-}
-
-/** The exchange whose token was consumed, and has no successor yet. */
-export function unfinishedExchange(): Exchange | undefined {
-  const exchange = exchanges.getStore();
-  return exchange?.consume === undefined ? undefined : exchange;
-}
-
-function isObject(value: unknown): value is object {
-  return typeof value === "object" && value !== null;
+/** This request, if it presents this token for an exchange. */
+export function exchangeOf(token: string): ProviderRequest | undefined {
+  const request = requests.getStore();
+  const { grant_type: type, refresh_token: presented } = request?.context.oidc?.params ?? {};
+  return type === "refresh_token" && presented === token ? request : undefined;
 }

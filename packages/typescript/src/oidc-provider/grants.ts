@@ -1,25 +1,62 @@
-/** Ends everything that belongs to a grant. */
+/**
+ * Ends everything that belongs to a grant, and reads a grant together with its code or refresh token.
+ *
+ * Only the token names its grant. So the grant's record has its latest token as an index key. That is a hint: if it
+ * is missing, as after a write by release 0.2.0, the grant is read after the token.
+ */
 
 import { accepted } from "../refusal.js";
-import type { StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
 import type { Pepper } from "../tokens/digest.js";
+import { openRequest } from "./request.js";
 
 /** See the file. */
-export class GrantEnder {
+export class Grants {
   readonly #tenant: Tenant;
-  readonly #secrets: StorageSecrets;
+  readonly #kind: string;
+  readonly #peppers: readonly [Pepper, ...Pepper[]];
   /** Those that will be ended when this turn of the event loop is over. */
   readonly #next = new Map<string, Promise<void>>();
 
-  constructor(tenant: Tenant, secrets: StorageSecrets) {
+  constructor(tenant: Tenant, kind: string, peppers: readonly [Pepper, ...Pepper[]]) {
     this.#tenant = tenant;
-    this.#secrets = secrets;
+    this.#kind = kind;
+    this.#peppers = peppers;
   }
 
   /** What the cluster calls a grant: not its id. */
-  nameOf(grantId: string, pepper: Pepper = this.#secrets.peppers[0]): string {
+  nameOf(grantId: string, pepper: Pepper = this.#peppers[0]): string {
     return Buffer.from(pepper.digest(`grant:${grantId}`).expose()).toString("base64url");
+  }
+
+  /** Makes a token the hint of its grant. A grant that has ended refuses that, which is no error. */
+  async hint(grantId: string | undefined, token: string): Promise<void> {
+    if (grantId !== undefined && openRequest() !== undefined) {
+      const [pepper] = this.#peppers;
+      const indexKeys = [pepper.digest(token)];
+      await this.#tenant.records.update(this.#kind, pepper.digest(grantId), { indexKeys });
+    }
+  }
+
+  /** Reads the grant that has this hint, if this request is for the token endpoint. */
+  async readAhead(token: string): Promise<void> {
+    const request = openRequest();
+    if (request?.context.oidc?.route === "token") {
+      const read = await this.#tenant.records.newest(this.#kind, this.#peppers[0].digest(token));
+      request.grant = read.outcome === "found" ? read.record.value : undefined;
+    }
+  }
+
+  /** Returns once what this request has read ahead, if it is this grant: no other id opens it. */
+  take(grantId: string): string | undefined {
+    const [request, [pepper]] = [openRequest(), this.#peppers];
+    if (request?.grant === undefined) {
+      return undefined;
+    }
+    const key = pepper.digest(grantId);
+    const text = this.#tenant.records.open(this.#kind, key, request.grant, pepper.opener(grantId));
+    request.grant = undefined;
+    return text && Buffer.from(text).toString();
   }
 
   /**
@@ -27,11 +64,8 @@ export class GrantEnder {
    * calls share one revocation.
    */
   async end(grantId: string): Promise<void> {
-    const known = this.#next.get(grantId);
-    const ending = known ?? this.#begin(grantId);
-    if (known === undefined) {
-      this.#next.set(grantId, ending);
-    }
+    const ending = this.#next.get(grantId) ?? this.#begin(grantId);
+    this.#next.set(grantId, ending);
     await ending;
   }
 
@@ -39,7 +73,7 @@ export class GrantEnder {
     await Promise.resolve();
     // A call that comes from here on must also end what was made since.
     this.#next.delete(grantId);
-    for (const pepper of this.#secrets.peppers) {
+    for (const pepper of this.#peppers) {
       const grant = this.nameOf(grantId, pepper);
       accepted(await this.#tenant.revocations.revoke({ where: { grant } }));
     }

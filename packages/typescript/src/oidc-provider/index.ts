@@ -9,11 +9,12 @@
 import type { Tenant } from "../tenant.js";
 import { StorageSecrets, type Secrets } from "../storage/secrets.js";
 import { JetonAdapter, type PreviousAdapter } from "./adapter.js";
-import { GrantEnder } from "./grants.js";
+import { Grants } from "./grants.js";
 
 export type { Secrets } from "../storage/secrets.js";
 export type { JetonAdapter, Payload, PreviousAdapter } from "./adapter.js";
-export { refreshGrace, type ProviderContext } from "./grace.js";
+export { refreshGrace } from "./grace.js";
+export type { ProviderContext } from "./request.js";
 export { ProtocolError } from "./protocol-error.js";
 
 /** How the adapter keeps things. */
@@ -49,6 +50,6 @@ export function jetonAdapter(
   const strict = tenant.strict();
   const { secret, prefix = "oidc:" } = options;
   const secrets = new StorageSecrets(strict, `${prefix}Secret`, secret);
-  const grants = new GrantEnder(strict, secrets);
+  const grants = new Grants(strict, `${prefix}Grant`, secrets.peppers);
   return (model) => new JetonAdapter(strict, { ...options, secrets, grants, model, prefix });
 }

@@ -10,52 +10,34 @@ import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { RecordKey } from "../storage/sealed-records.js";
 
-/** A record that was consumed. */
+/** A record that was consumed, and its grant. Both are missing until the cluster has answered. */
 export interface Source {
-  /** The consumed record and its grant, once the cluster has answered. */
-  record: RecordKey | undefined;
-  grantId: string | undefined;
+  record?: RecordKey;
+  grantId?: string | undefined;
 }
-
-const consumed = new AsyncLocalStorage<Source | undefined>();
 
 /** The session that a request has read. */
-export interface SeenSession {
-  /** Since when it has been the session of this login; `undefined` until the cluster has answered. */
-  origin: bigint | undefined;
-  accountId: unknown;
-  loginTs: unknown;
+interface SeenSession {
+  /** Since when it has been the session of this login; missing until the cluster has answered. */
+  origin?: bigint;
+  accountId?: unknown;
+  loginTs?: unknown;
 }
 
-const seen = new AsyncLocalStorage<SeenSession>();
-
-/** Remembers a session for the rest of the request. Call it before anything is awaited. */
-export function rememberSession(session: SeenSession): void {
-  seen.enterWith(session);
-}
+// Enter these stores before anything is awaited: only then do they last for the rest of the request.
+export const sources = new AsyncLocalStorage<Source>();
+export const sessions = new AsyncLocalStorage<SeenSession>();
 
 /** Since when a session has been the login that this request has read. */
 export function originOf(session: Record<string, unknown>): bigint | undefined {
-  const read = seen.getStore();
+  const read = sessions.getStore();
   const isSame = read?.accountId === session["accountId"] && read?.loginTs === session["loginTs"];
   // Requests of one connection may share this context: nobody's session is the same as another one.
   return isSame && session["accountId"] !== undefined ? read?.origin : undefined;
 }
 
-/** Remembers it for the rest of the request. Call it before anything is awaited. */
-export function rememberSource(source: Source): void {
-  consumed.enterWith(source);
-}
-
 /** What this request has consumed last, if it was of this grant. */
-export function sourceOf(grantId: string): Source | undefined {
-  const source = consumed.getStore();
-  return source?.grantId === grantId ? source : undefined;
-}
-
-/** A request that ends a grant itself, and then makes something new on it, means that. */
-export function forgetSource(grantId: string): void {
-  if (sourceOf(grantId) !== undefined) {
-    consumed.enterWith(undefined);
-  }
+export function sourceOf(grantId: string): RecordKey | undefined {
+  const source = sources.getStore();
+  return source?.grantId === grantId ? source.record : undefined;
 }

@@ -1,0 +1,74 @@
+/**
+ * What the adapter knows of one request under the middleware `refreshGrace`. Nothing of it outlasts the request.
+ *
+ * The provider makes its calls one after the other. An *early* write returns before it is acknowledged, and so travels
+ * with the next call. Later calls for its model, the next write that is not early, and the response all wait for it.
+ */
+
+import { AsyncLocalStorage } from "node:async_hooks";
+
+import type { Found } from "../storage/sealed-records.js";
+
+/** What the middleware needs of a request: Koa's context, and what the provider adds to it. */
+export interface ProviderContext {
+  body?: unknown;
+  status?: number;
+  readonly oidc?: OidcContext | undefined;
+}
+
+interface OidcContext {
+  readonly params?: Readonly<Record<string, unknown>> | undefined;
+  readonly route?: string;
+  readonly provider?: { emit(event: string, ...details: unknown[]): unknown };
+}
+
+/** See the file. */
+export interface ProviderRequest {
+  readonly context: ProviderContext;
+  readonly graceMs: number;
+  readonly earlyWrites: Map<string, Promise<unknown>>;
+  /** The sealed grant that was read together with the token. Any write discards it. */
+  grant?: Uint8Array | undefined;
+  /** The refresh token that was presented, as it is stored. */
+  presented?: Found;
+  /** What all who present it get, if another request was first. */
+  successor?: string | undefined;
+  /** Consumes the token: set until its successor is stored, which does it, too. */
+  consume?: (() => Promise<void>) | undefined;
+}
+
+export const requests = new AsyncLocalStorage<ProviderRequest>();
+
+/** The routes and grant types in which a write of a model is early. */
+const EARLY: Readonly<Record<string, readonly unknown[]>> = {
+  Interaction: ["resume"],
+  AuthorizationCode: ["authorization", "resume"],
+  AccessToken: ["authorization_code"],
+  RefreshToken: ["refresh_token"],
+};
+
+/** This request, until it has a response. */
+export function openRequest(): ProviderRequest | undefined {
+  const request = requests.getStore();
+  return request?.context.body === undefined ? request : undefined;
+}
+
+/** Sends a write. Unless it is early, waits for it and for all early ones. */
+export async function write(model: string, send: () => Promise<unknown>): Promise<void> {
+  const request: Partial<ProviderRequest> = requests.getStore() ?? {};
+  const early = request.earlyWrites ?? new Map<string, never>();
+  request.grant = undefined;
+  const sent = early.get(model)?.then(send) ?? send();
+  const { route, params } = openRequest()?.context.oidc ?? {};
+  if (EARLY[model]?.includes(route === "token" ? params?.["grant_type"] : route)) {
+    early.set(model, sent);
+    sent.catch(() => undefined);
+    return;
+  }
+  await Promise.all([sent, ...early.values()]).finally(() => {
+    // The provider saves the session last, and reports a failure to the browser itself.
+    if (model === "Session") {
+      early.clear();
+    }
+  });
+}
