@@ -15,7 +15,6 @@ export const signingKey = env["SIGNING_KEY"] ?? "signing-key.pem";
 const client = await connect({
   endpoints: [env["JETON_ENDPOINT"] ?? "127.0.0.1:7401"],
   reach: "configured",
-  preferLeader: false,
   tls: {
     caFile: `${tls}/client/ca.pem`,
     certFile: `${tls}/client/cert.pem`,

@@ -126,6 +126,11 @@ export function isText(value: unknown): value is string {
   return typeof value === "string";
 }
 
+/** Whether the cluster takes a text as a name, such as a subject. */
+export function isName(text: string): boolean {
+  return !/\p{Cc}/u.test(text) && Buffer.byteLength(text) <= 256;
+}
+
 function isBoolean(value: unknown): boolean {
   return typeof value === "boolean";
 }

@@ -48,16 +48,13 @@ export class Client implements AsyncDisposable {
   /** @internal */
   async connect(): Promise<this> {
     const found = await this.#router.connect();
-    if (typeof found === "string") {
-      this.close();
-      const message = `no node can be reached: ${found}`;
-      throw new JetonError("UNREACHABLE", message, { retriable: true });
+    if ("pipe" in found || ("failure" in found && found.failure.reason === "NOT_STARTED")) {
+      return this;
     }
-    if ("says" in found && found.says.reason !== "NOT_STARTED") {
-      this.close();
-      throw new JetonError(found.says.reason, found.says.message);
-    }
-    return this;
+    this.close();
+    throw "failure" in found
+      ? new JetonError(found.failure.reason, found.failure.message)
+      : new JetonError("UNREACHABLE", `no node can be reached: ${found.why}`, { retriable: true });
   }
 }
 

@@ -75,7 +75,7 @@ const PARTS = 10;
  * Calls back after so long, of which time that this process was busy counts for a tenth at most: what has
  * arrived meanwhile, and what has to be answered before more arrives, gets its turn. Returns what cancels it.
  */
-export function patiently(ms: number, callback: () => void): () => void {
+export function patiently(ms: number, callback: () => void, background = false): () => void {
   let left = PARTS;
   const timer = setInterval(() => {
     if (--left === 0) {
@@ -83,6 +83,9 @@ export function patiently(ms: number, callback: () => void): () => void {
       callback();
     }
   }, ms / PARTS);
+  if (background) {
+    timer.unref();
+  }
   return () => {
     clearInterval(timer);
   };

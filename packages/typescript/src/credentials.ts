@@ -79,7 +79,7 @@ function pem(name: string, content: Pem | undefined): Buffer | undefined {
 }
 
 /** Whether an address is on this machine: there a key travels through no network. */
-export function isNear(origin: string): boolean {
+export function isLocal(origin: string): boolean {
   const host = new URL(origin).hostname.replace(/^\[|\]$/gu, "");
   if (isIP(host) === 0) {
     return host === "localhost";

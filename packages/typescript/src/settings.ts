@@ -1,6 +1,6 @@
 /** How a client is set up: where the nodes are, how it proves who it is, how long it waits. */
 
-import { isNear, wrongCredentials, type KeyOptions, type TlsOptions } from "./credentials.js";
+import { isLocal, wrongCredentials, type KeyOptions, type TlsOptions } from "./credentials.js";
 import { invalid, type Violation } from "./error.js";
 
 /** How to reach a cluster. */
@@ -36,9 +36,9 @@ export interface ConnectOptions {
    */
   readonly reach?: "members" | "configured" | undefined;
   /**
-   * Whether to look up the leader once a second, and to use it: if the nodes are near each other, reads then take
-   * two thirds of the time. Default: if the leader is one of the endpoints. `true`: also if only a status names it.
-   * `false`: never, for distant nodes.
+   * Whether to use the leader. By default, the client uses its nearest endpoint, and the leader if that is an endpoint
+   * and about as near: reads then take two thirds of the time. `true`: the leader, however far it is, and also if
+   * only a status names it. `false`: the leader is an endpoint like any other.
    */
   readonly preferLeader?: boolean | undefined;
   /** Gets each warning as one line, for example when the client leaves a node. Default: `console.warn`. */
@@ -88,7 +88,7 @@ export function checked(options: ConnectOptions): Settings {
     const problem = `has ${String(endpoints.length)} addresses: give 1 to ${String(ENDPOINTS_MAX)}, host:port`;
     violations.push({ field: "endpoints", problem });
   }
-  const far = endpoints.find((endpoint) => endpoint !== "" && !isNear(endpoint));
+  const far = endpoints.find((endpoint) => endpoint !== "" && !isLocal(endpoint));
   const keyField = apiKey === undefined ? "apiKeyFile" : "apiKey";
   if (options[keyField] !== undefined && tls === undefined && far !== undefined) {
     violations.push({ field: keyField, problem: "would travel unencrypted: set tls, too" });

@@ -1,12 +1,11 @@
 /** Reads the claims of a genuine token: those that revocations match, and its scopes. */
 
+import { isName, isText } from "../arguments.js";
 import type { AccessClaims } from "../operations/access.js";
 
 /** The claims of a token. */
 export type Claims = Readonly<Record<string, unknown>>;
 
-/** The longest name that a revocation can have. */
-const NAME_BYTES_MAX = 256;
 /** A token that claims a later issue would escape all revocations until then. */
 const ISSUED_AHEAD_MS_MAX = 60_000;
 
@@ -23,11 +22,7 @@ export function accessOf(claims: Claims, familyClaim: string, deviceClaim: strin
     if (value === "") {
       return undefined;
     }
-    if (
-      typeof value === "string" &&
-      form.test(value) &&
-      Buffer.byteLength(value) <= NAME_BYTES_MAX
-    ) {
+    if (isText(value) && isName(value) && form.test(value)) {
       return value;
     }
     throw new Error(`the claim ${name} has the wrong form`);

@@ -11,7 +11,6 @@ import type {
 import { WaitForAllRequest, WaitForAllResponse } from "../generated/jeton/v1/revocation.js";
 import { refused, type Refused } from "../refusal.js";
 import {
-  attributesOf,
   dateOf,
   familyBytes,
   filled,
@@ -21,13 +20,7 @@ import {
   whole,
   type Attributes,
 } from "../values.js";
-import {
-  type Asked,
-  type ChangeOptions,
-  type ReadAt,
-  type ReadOptions,
-  type Scope,
-} from "./step.js";
+import type { Asked, ChangeOptions, ReadAt, ReadOptions, Scope } from "./step.js";
 import type { CallOptions } from "../transport/call-options.js";
 
 const WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll";
@@ -186,13 +179,13 @@ export class Revocations {
     const question = WaitForAllRequest.encode({ position, waitMs: whole(waitMs, "waitMs") ?? 0n });
     const { caller } = this.#scope;
     const { timeoutMs, attemptTimeoutMs } = caller.router.settings;
-    const answer = await caller.unary(WAIT_FOR_ALL, question.finish(), {
+    const answer = await caller.unary(WAIT_FOR_ALL, question.finish(), WaitForAllResponse, {
       signal: usable(options, "options").signal,
       timeoutMs: waitMs + (options.timeoutMs ?? timeoutMs),
       paceMs: waitMs + attemptTimeoutMs,
       repeat: "read",
     });
-    const { pending, boundedReadsSafeAfterMs } = WaitForAllResponse.decode(answer);
+    const { pending, boundedReadsSafeAfterMs } = answer;
     return {
       pending: pending.map(({ node, clientAddr }) => ({ node: Number(node), address: clientAddr })),
       safeAfterMs: Number(boundedReadsSafeAfterMs),
@@ -311,7 +304,7 @@ function criteriaOf(request: RevokeWhereRequest | undefined): Criteria | "whole 
   }
   const { subject, client, device, session, region, ip, attributes, grant } = request;
   const createdBefore = dateOf(request.createdBeforeUnixMs);
-  const named = attributes.size > 0 ? attributesOf(attributes) : undefined;
+  const named = attributes.size > 0 ? Object.fromEntries(attributes) : undefined;
   return filled({
     subject,
     client,

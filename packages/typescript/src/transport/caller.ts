@@ -4,7 +4,7 @@ import { now, sleep, within } from "../clock.js";
 import { invalid, malformed } from "../error.js";
 import { TIMEOUT_MS_MAX } from "../settings.js";
 import { unlimited, type CallOptions } from "./call-options.js";
-import type { StreamEnd } from "./connection.js";
+import { failureIn, LATE, wordsOf, type Decoder } from "./connection.js";
 import type {
   AnyRequest,
   Attempt,
@@ -14,7 +14,6 @@ import type {
   RequestOf,
   ResponseOf,
 } from "./operation.js";
-import { wordsOfEnd } from "./pipe.js";
 import { Retry, type Repeat } from "./retry.js";
 import type { Node, Router } from "./router.js";
 
@@ -63,13 +62,20 @@ export class Caller {
   }
 
   /** A call of its own, for what no pipeline carries. */
-  unary(path: string, question: Uint8Array, way: Way): Promise<Buffer> {
-    return this.#repeat(way, async (node, { endsAt }) => {
-      const came = await node.connection.unary(path, question, endsAt - now(), way.signal);
-      if (came instanceof Uint8Array) {
-        return { came: "answer", response: came };
+  unary<T>(path: string, question: Uint8Array, decoder: Decoder<T>, way: Way): Promise<T> {
+    return this.#repeat(way, async ({ connection }, { endsAt }) => {
+      try {
+        const [response] = await connection.ask(path, question, decoder, endsAt - now(), way);
+        return { came: "answer", response };
+      } catch (error) {
+        if (error === LATE) {
+          return { came: way.signal?.aborted === true ? "abort" : "timeout", sent: true };
+        }
+        const failure = failureIn(error);
+        return failure === undefined || failure.reason === "TRANSPORT"
+          ? { came: "lost", why: wordsOf(error) }
+          : { came: "failure", failure };
       }
-      return way.signal?.aborted === true ? { came: "abort", sent: true } : outcomeOf(came);
     });
   }
 
@@ -99,34 +105,26 @@ export class Caller {
       if (outcome.came === "answer") {
         return outcome.response;
       }
-      if (outcome.came === "failure" && "pipe" in node) {
-        if (this.router.renews(node, outcome.failure)) {
-          continue;
-        }
+      const from = "pipe" in node ? node : undefined;
+      if (from && outcome.came === "failure" && this.router.renews(from, outcome.failure)) {
+        continue;
       }
       const endedAt = now();
-      const { hop, next } = retry.judge(outcome, endedAt, deadline() - endedAt);
-      leader = undefined;
-      if (hop !== undefined && "pipe" in node) {
-        const leftMs = Math.min(deadline() - now(), this.router.settings.connectTimeoutMs);
-        leader = await this.router.follow(hop.address, node, leftMs);
-      }
+      const next = retry.judge(outcome, endedAt, deadline() - endedAt);
       if (outcome.came === "abort") {
         // The top of the loop has the words for it.
         continue;
       }
+      leader = from && (await this.router.follow(next.leader, from, deadline() - now()));
       // Also after the last attempt: else the next call would find the same silence.
-      if ("pipe" in node && (leader !== undefined || next.elsewhere)) {
-        this.router.leave(node, causeOf(outcome));
+      if (from && (leader !== undefined || next.elsewhere)) {
+        this.router.leave(from, causeOf(outcome));
       }
-      if (leader === undefined && next.do === "stop") {
+      if (leader === undefined && next.error !== undefined) {
         throw next.error;
       }
-      if (leader !== undefined) {
-        retry.followed();
-      }
-      const pauseMs = leader === undefined && next.do === "again" ? next.pauseMs : hop?.pauseMs;
-      if (pauseMs !== undefined && pauseMs > 0) {
+      const pauseMs = leader === undefined ? next.pauseMs : retry.hop(next);
+      if (pauseMs > 0) {
         await sleep(pauseMs, { signal });
       }
     }
@@ -151,13 +149,7 @@ export class Caller {
     if (signal?.aborted === true) {
       return { came: "abort", sent: false };
     }
-    if (found === undefined) {
-      return { came: "notSent", why: "no endpoint answered in time" };
-    }
-    if (typeof found === "string") {
-      return { came: "notSent", why: found };
-    }
-    return "pipe" in found ? found : { came: "failure", failure: found.says };
+    return found ?? { came: "notSent", why: "no endpoint answered in time" };
   }
 }
 
@@ -167,14 +159,4 @@ function causeOf(outcome: NoAnswer): string {
     return outcome.failure.message;
   }
   return "why" in outcome ? outcome.why : "no answer in time";
-}
-
-function outcomeOf(end: StreamEnd): NoAnswer {
-  const failure = end.how === "failed" ? end.failure : undefined;
-  if (failure !== undefined && failure.reason !== "TRANSPORT") {
-    return { came: "failure", failure };
-  }
-  return failure?.code === "DEADLINE_EXCEEDED"
-    ? { came: "timeout", sent: true }
-    : { came: "lost", why: wordsOfEnd(end) };
 }

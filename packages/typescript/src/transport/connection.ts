@@ -7,12 +7,14 @@
 
 import * as http2 from "node:http2";
 import * as net from "node:net";
+import { unescape } from "node:querystring";
 import * as tls from "node:tls";
 
-import { now, patiently } from "../clock.js";
-import { authorization, isNear, secureContext } from "../credentials.js";
+import { now, patiently, within, type SleepOptions } from "../clock.js";
+import { authorization, isLocal, secureContext } from "../credentials.js";
 import type { Settings } from "../settings.js";
-import { codeOf, ofStatus, type NodeFailure } from "./failure.js";
+import { copy } from "../values.js";
+import { ofStatus, type NodeFailure } from "./failure.js";
 import { FrameReader, framed } from "./frames.js";
 
 /** What a node may send before it has to wait: more than its largest message. */
@@ -23,20 +25,32 @@ const TIMER_PART = 0.95;
 /** HTTP/2's error 12, as streams and connections have it. */
 const TLS_ONLY = /closed with error code (NGHTTP2_INADEQUATE_SECURITY|12)$/u;
 
-/** How a stream ended. */
-export type StreamEnd =
-  /** Properly. */
-  | { readonly how: "done" }
-  /** With the node's own words. */
-  | { readonly how: "failed"; readonly failure: NodeFailure }
-  /** The connection broke, or something on the way did. */
-  | { readonly how: "broken"; readonly why: string };
+/** How a stream ended. It is thrown where more was expected. */
+export class StreamEnd extends Error {
+  /** Missing: the node named none. */
+  readonly failure: NodeFailure | undefined;
+
+  constructor(why: string, failure?: NodeFailure) {
+    super(why);
+    this.failure = failure;
+  }
+}
+
+/** The end of a stream that the node has ended properly. */
+const DONE = new StreamEnd("the node ended the stream");
+/** The end of a stream whose caller has stopped waiting. */
+export const LATE = new StreamEnd("no answer in time");
+
+/** Reads messages of one type, as the generated code does. */
+export interface Decoder<T> {
+  decode(bytes: Uint8Array): T;
+}
 
 /** Who listens to a stream. */
 export interface Listener {
   /** The node has accepted it. */
   accepted?(): void;
-  /** One whole message. Keep no part of it: copy. */
+  /** One whole message. Keep no part of it: copy. If this throws, the stream ends with that error. */
   message(bytes: Buffer): void;
   /** Nothing more comes. Called once. */
   end(end: StreamEnd): void;
@@ -62,62 +76,53 @@ export class Connection {
   #why: string | undefined;
   #receivedAt = now();
 
-  private constructor(
-    origin: string,
-    session: http2.ClientHttp2Session,
-    settings: Settings,
-    shown: string | undefined,
-  ) {
+  private constructor(origin: string, session: http2.ClientHttp2Session, shown?: string) {
     this.origin = origin;
     this.#session = session;
     this.#authorization = shown;
     session.on("error", (error) => (this.#why ??= wordsOf(error)));
     session.on("goaway", () => (this.#why ??= "the node is closing the connection"));
     session.on("close", () => (this.#why ??= "the connection was closed"));
-    this.#probe(settings.keepAliveMs);
   }
 
-  /** Connects. @throws Error with the reason, if the node doesn't answer in time. */
-  static async open(origin: string, settings: Settings): Promise<Connection> {
+  /**
+   * Connects. In the `background`, it lets the process end meanwhile.
+   *
+   * @throws Error with the reason, if the node doesn't answer in time.
+   */
+  static async open(origin: string, settings: Settings, background = false): Promise<Connection> {
     const shown = authorization(settings);
-    if (shown !== undefined && settings.tls === undefined && !isNear(origin)) {
+    if (shown !== undefined && settings.tls === undefined && !isLocal(origin)) {
       throw new Error("the API key would be sent unencrypted: set tls, too");
     }
-    const secure = settings.tls && secureContext(settings.tls);
-    return await new Promise((resolve, reject) => {
-      const session = http2.connect(origin, {
-        settings: { enablePush: false, initialWindowSize: WINDOW_BYTES },
-        // In MB. While more than this waits to be sent, Node.js drops the status that refuses it.
-        maxSessionMemory: 4_096,
-        createConnection: (url) => dial(url, secure, settings.tls?.serverName),
-      });
-      const fail = (why: string): void => {
-        stop();
-        session.destroy();
-        reject(new Error(why));
-      };
-      const stop = patiently(settings.connectTimeoutMs, () => {
-        fail(`no answer within ${String(settings.connectTimeoutMs)} ms`);
-      });
-      const failed = (error: Error): void => {
-        fail(wordsOf(error));
-      };
-      const closed = (): void => {
-        fail("the connection was closed");
-      };
-      session.once("error", failed);
-      session.once("close", closed);
-      // Only an HTTP/2 server sends its settings.
-      session.once("remoteSettings", () => {
-        stop();
-        session.off("close", closed);
-        session.setLocalWindowSize(WINDOW_BYTES);
-        session.unref();
-        const connection = new Connection(origin, session, settings, shown);
-        session.off("error", failed);
-        resolve(connection);
-      });
+    const socket = dial(new URL(origin), settings).unref();
+    const session = http2.connect(origin, {
+      settings: { enablePush: false, initialWindowSize: WINDOW_BYTES },
+      // In MB. While more than this waits to be sent, Node.js drops the status that refuses it.
+      maxSessionMemory: 4_096,
+      createConnection: () => socket,
     });
+    const connection = new Connection(origin, session, shown);
+    const ms = settings.connectTimeoutMs;
+    let stop = ignore;
+    await new Promise<void>((resolve) => {
+      const late = (): void => {
+        connection.close(`no answer within ${String(ms)} ms`);
+        resolve();
+      };
+      stop = patiently(ms, late, background);
+      // Only an HTTP/2 server sends its settings.
+      session.once("remoteSettings", resolve).once("error", resolve).once("close", resolve);
+    });
+    stop();
+    if (connection.why !== undefined) {
+      session.destroy();
+      socket.destroy();
+      throw new Error(connection.why);
+    }
+    session.setLocalWindowSize(WINDOW_BYTES);
+    connection.#probe(settings.keepAliveMs);
+    return connection;
   }
 
   /** Why no more streams can begin. Missing while they can. */
@@ -168,18 +173,18 @@ export class Connection {
       request = this.#session.request(headers, { endStream: false });
     } catch (error) {
       // Reported later, as everything else is.
-      const why = this.#why ?? wordsOf(error);
-      queueMicrotask(() => {
-        end({ how: "broken", why });
-      });
+      process.nextTick(end, new StreamEnd(this.#why ?? wordsOf(error)));
       return { send: ignore, finish: ignore, cancel: () => (listens = false) };
     }
+    const breakOff = (why: string): void => {
+      end(new StreamEnd(why));
+      request.close(http2.constants.NGHTTP2_CANCEL);
+    };
     request.on("response", (answer) => {
       this.#receivedAt = now();
       status = statusOf(answer);
       if (answer[":status"] !== 200) {
-        end({ how: "broken", why: `HTTP status ${String(answer[":status"])}` });
-        request.close(http2.constants.NGHTTP2_CANCEL);
+        breakOff(`HTTP status ${String(answer[":status"])}`);
       } else if (status === undefined && listens) {
         listener.accepted?.();
       }
@@ -193,8 +198,7 @@ export class Connection {
           }
         }
       } catch (error) {
-        end({ how: "broken", why: wordsOf(error) });
-        request.close(http2.constants.NGHTTP2_CANCEL);
+        breakOff(wordsOf(error));
       }
     });
     request.on("trailers", (trailers: http2.IncomingHttpHeaders) => {
@@ -210,8 +214,7 @@ export class Connection {
     let broken: string | undefined;
     request.on("error", (error) => (broken = wordsOf(error)));
     request.on("close", () => {
-      const why = broken ?? this.#why ?? "the stream ended without a status";
-      end(status ?? { how: "broken", why });
+      end(status ?? new StreamEnd(broken ?? this.#why ?? "the stream ended without a status"));
     });
     return {
       send: (frame) => {
@@ -228,40 +231,31 @@ export class Connection {
   }
 
   /**
-   * One question and one answer.
+   * Sends one question, and returns all messages of its answer.
    *
-   * @returns the answer's bytes, or how the stream ended without one.
+   * @throws StreamEnd if the answer is empty, or not complete in time.
    */
-  async unary(
+  async ask<T>(
     path: string,
     question: Uint8Array,
+    decoder: Decoder<T>,
     timeoutMs: number,
-    signal?: AbortSignal,
-  ): Promise<Buffer | StreamEnd> {
-    return await new Promise((resolve) => {
-      let answer: Buffer | undefined;
-      const settle = (came: Buffer | StreamEnd): void => {
-        clearTimeout(timer);
-        signal?.removeEventListener("abort", stop);
-        resolve(came);
-      };
-      const stop = (): void => {
-        stream.cancel();
-        settle({ how: "failed", failure: ofStatus("DEADLINE_EXCEEDED", "no answer in time") });
-      };
-      const listener: Listener = {
-        message: (bytes) => (answer = Buffer.from(bytes)),
-        end: (end) => {
-          const empty: StreamEnd = { how: "broken", why: "the node answered nothing" };
-          settle(end.how === "done" ? (answer ?? empty) : end);
-        },
-      };
-      const stream = this.stream(path, listener, timeoutMs);
-      const timer = setTimeout(stop, timeoutMs);
-      signal?.addEventListener("abort", stop, { once: true });
+    options: SleepOptions,
+  ): Promise<[T, ...T[]]> {
+    const answers: T[] = [];
+    let stream: Stream | undefined;
+    const ended = new Promise<StreamEnd>((end) => {
+      const message = (bytes: Buffer): number => answers.push(decoder.decode(copy(bytes)));
+      stream = this.stream(path, { message, end }, timeoutMs);
       stream.send(framed(question));
       stream.finish();
     });
+    const end = (await within(ended, timeoutMs, options))?.value;
+    if (end !== DONE || answers.length === 0) {
+      stream?.cancel();
+      throw end ?? LATE;
+    }
+    return answers as [T, ...T[]];
   }
 
   /** Ends it, and all its streams. */
@@ -301,21 +295,17 @@ export class Connection {
   }
 }
 
-function dial(
-  url: URL,
-  secureContext: tls.SecureContext | undefined,
-  serverName: string | undefined,
-): net.Socket {
+function dial(url: URL, { tls: options }: Settings): net.Socket {
   const host = url.hostname.replace(/^\[|\]$/gu, "");
-  const port = Number(url.port || (secureContext === undefined ? 80 : 443));
-  if (secureContext === undefined) {
+  const port = Number(url.port || (options === undefined ? 80 : 443));
+  if (options === undefined) {
     return net.connect({ host, port, noDelay: true });
   }
-  const name = serverName ?? host;
+  const name = options.serverName ?? host;
   const socket = tls.connect({
     host,
     port,
-    secureContext,
+    secureContext: secureContext(options),
     // An IP address can't be sent as server name (RFC 6066), but the certificate must name it.
     ...(net.isIP(name) === 0 ? { servername: name } : {}),
     // Even if the environment turns this check off for Node.js.
@@ -333,25 +323,17 @@ function statusOf(headers: http2.IncomingHttpHeaders): StreamEnd | undefined {
     return undefined;
   }
   if (code === "0") {
-    return { how: "done" };
+    return DONE;
   }
-  const words = headers["grpc-message"];
-  const message = typeof words === "string" ? decoded(words) : "";
-  const details = headers["grpc-status-details-bin"];
-  const failure = ofStatus(
-    codeOf(Number(code)),
-    message,
-    typeof details === "string" ? details : undefined,
-  );
-  return { how: "failed", failure };
+  // Unlike `decodeURIComponent`, this also takes what is encoded badly.
+  const message = unescape(String(headers["grpc-message"] ?? ""));
+  const failure = ofStatus(Number(code), message, String(headers["grpc-status-details-bin"] ?? ""));
+  return new StreamEnd(`${DONE.message}: ${message}`, failure);
 }
 
-function decoded(words: string): string {
-  try {
-    return decodeURIComponent(words);
-  } catch {
-    return words;
-  }
+/** The node's failure, if that is what was thrown. */
+export function failureIn(error: unknown): NodeFailure | undefined {
+  return error instanceof StreamEnd ? error.failure : undefined;
 }
 
 /** An error in one line. */

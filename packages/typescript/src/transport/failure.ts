@@ -3,6 +3,7 @@
 import { BadRequest, ErrorInfo, RetryInfo, Status } from "../generated/google/rpc/details.js";
 import type { Failure } from "../generated/jeton/v1/pipeline.js";
 import type { Violation } from "../error.js";
+import { NO_BYTES } from "../values.js";
 
 /** Names of gRPC's codes, by their numbers. */
 const CODES = [
@@ -42,16 +43,11 @@ export interface NodeFailure {
   readonly leader: string | undefined;
 }
 
-/** The name of a code. */
-export function codeOf(number: number): Code {
-  return CODES[number] ?? "UNKNOWN";
-}
-
 /** A failure inside a pipeline's answer. */
 export function ofOperation(failure: Failure): NodeFailure {
   const { code, reason, message, retryAfterMs, notExecuted, violations, metadata } = failure;
   return {
-    code: codeOf(code),
+    code: CODES[code] ?? "UNKNOWN",
     reason,
     message,
     retryAfterMs: retryAfterMs === undefined ? undefined : Number(retryAfterMs),
@@ -62,40 +58,23 @@ export function ofOperation(failure: Failure): NodeFailure {
 }
 
 /** A failure as the end of a stream: its code, its words and, if there are any, its details. */
-export function ofStatus(code: Code, message: string, details?: string): NodeFailure {
-  let [reason, retryAfterMs, metadata] = ["TRANSPORT", undefined, new Map()] as [
-    string,
-    number | undefined,
-    ReadonlyMap<string, string>,
-  ];
-  const violations: Violation[] = [];
-  for (const { typeUrl, value } of detailsOf(details)) {
-    switch (typeUrl.slice(typeUrl.lastIndexOf("/") + 1)) {
-      case "google.rpc.ErrorInfo":
-        ({ reason, metadata } = ErrorInfo.decode(value));
-        break;
-      case "google.rpc.RetryInfo": {
-        const delay = RetryInfo.decode(value).retryDelay;
-        retryAfterMs = delay && Number(delay.seconds) * 1_000 + Math.ceil(delay.nanos / 1e6);
-        break;
-      }
-      case "google.rpc.BadRequest":
-        for (const { field, description } of BadRequest.decode(value).fieldViolations) {
-          violations.push({ field, problem: description });
-        }
-        break;
-      default:
-    }
-  }
-  const notExecuted = metadata.get("not_executed") === "true";
-  const leader = metadata.get("leader");
-  return { code, reason, message, retryAfterMs, notExecuted, violations, leader };
+export function ofStatus(code: number, message: string, details: string): NodeFailure {
+  const detail = (name: string): Uint8Array =>
+    detailsOf(details).find(({ typeUrl }) => typeUrl.endsWith(`/${name}`))?.value ?? NO_BYTES;
+  const { reason, metadata } = ErrorInfo.decode(detail("google.rpc.ErrorInfo"));
+  const delay = RetryInfo.decode(detail("google.rpc.RetryInfo")).retryDelay;
+  return ofOperation({
+    code,
+    reason: reason || "TRANSPORT",
+    message,
+    retryAfterMs: delay && delay.seconds * 1_000n + BigInt(Math.ceil(delay.nanos / 1e6)),
+    notExecuted: metadata.get("not_executed") === "true",
+    violations: BadRequest.decode(detail("google.rpc.BadRequest")).fieldViolations,
+    metadata,
+  });
 }
 
-function detailsOf(encoded: string | undefined): Status["details"] {
-  if (encoded === undefined) {
-    return [];
-  }
+function detailsOf(encoded: string): Status["details"] {
   try {
     return Status.decode(Buffer.from(encoded, "base64")).details;
   } catch {

@@ -8,12 +8,9 @@
 import { ENDPOINTS_MAX, type Settings } from "../settings.js";
 
 /** How long an address is skipped after it didn't answer. */
-export const UNREACHABLE_MS = 5_000;
+const UNREACHABLE_MS = 5_000;
 /** How often the client requests a status because of an unconfirmed address. */
 const ASK_EVERY_MS = 1_000;
-
-/** Whether to go to an address; `"ask"`: only if the status of the node that named it does, too. */
-export type Verdict = "follow" | "ask" | "pass";
 
 /** What a client knows about addresses. Addresses are origins, times those of the monotonic clock. */
 export class Hints {
@@ -38,24 +35,27 @@ export class Hints {
     return this.#known.toSorted((a, b) => rank(a) - rank(b));
   }
 
+  /** Lets this address come before all others. */
+  putFirst(origin: string): void {
+    this.#known = this.#known.toSorted((a, b) => Number(b === origin) - Number(a === origin));
+  }
+
   /** Lets all other addresses come before this one. */
   putLast(origin: string): void {
     this.#known = this.#known.toSorted((a, b) => Number(a === origin) - Number(b === origin));
   }
 
-  /** Whether to go to `origin`. Says `"ask"` once in a while only. */
-  judge(origin: string, at: number): Verdict {
-    if (this.#isUnreachable(origin, at)) {
-      return "pass";
-    }
-    if (this.#known.includes(origin)) {
-      return "follow";
-    }
-    if (this.#settings.reach === "configured" || at < this.#askedAt + ASK_EVERY_MS) {
-      return "pass";
-    }
-    this.#askedAt = at;
-    return "ask";
+  /** Whether the client may go to `origin`. */
+  allows(origin: string, at: number): boolean {
+    return this.#known.includes(origin) && !this.#isUnreachable(origin, at);
+  }
+
+  /** Whether to request a status now, because it may confirm an unknown address. True only once in a while. */
+  mayConfirm(origin: string, at: number): boolean {
+    const isUnknown = this.#settings.reach === "members" && !this.#known.includes(origin);
+    const isDue = isUnknown && at >= this.#askedAt + ASK_EVERY_MS;
+    this.#askedAt = isDue ? at : this.#askedAt;
+    return isDue;
   }
 
   /** Keeps the addresses of the members that a status named, in place of earlier ones. */

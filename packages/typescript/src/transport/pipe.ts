@@ -13,12 +13,14 @@
  * size of a message all the same, only the largest operation is blamed: the others go again.
  */
 
+import { BinaryWriter, WireType } from "@bufbuild/protobuf/wire";
+
 import { now, patiently } from "../clock.js";
 import { Operation, PipelineResponse } from "../generated/jeton/v1/pipeline.js";
-import { wordsOf, type Connection, type Stream, type StreamEnd } from "./connection.js";
+import { StreamEnd, wordsOf, type Connection, type Stream } from "./connection.js";
 import { ofOperation } from "./failure.js";
-import { HEAD_BYTES } from "./frames.js";
-import { NoText, StrictWriter, wordsOfNoText } from "./strict-writer.js";
+import { framed, HEAD_BYTES } from "./frames.js";
+import { StrictWriter } from "./strict-writer.js";
 import {
   stampAge,
   type AnyRequest,
@@ -61,33 +63,23 @@ export class Pipe {
    * Opens the stream, and waits until the node has accepted it: a stopped process accepts
    * connections, too.
    *
-   * @returns the pipe, or how the stream ended instead.
+   * @throws StreamEnd if the stream ends instead.
    */
-  static async open(connection: Connection, timeoutMs: number): Promise<Pipe | StreamEnd> {
-    return await new Promise((resolve) => {
-      const pipe = new Pipe();
-      const settle = (opened: Pipe | StreamEnd): void => {
-        stop();
-        resolve(opened);
+  static async open(connection: Connection, timeoutMs: number): Promise<Pipe> {
+    const pipe = new Pipe();
+    const accepted = new Promise<void>((resolve, reject) => {
+      const end = (how: StreamEnd): void => {
+        reject(how);
+        pipe.#close(how);
       };
-      const stream = connection.stream(PATH, {
-        accepted: () => {
-          settle(pipe);
-        },
-        message: (bytes) => {
-          pipe.#deliver(bytes);
-        },
-        end: (end) => {
-          settle(end);
-          pipe.#close(end);
-        },
-      });
-      pipe.#stream = stream;
-      const stop = patiently(timeoutMs, () => {
-        stream.cancel();
-        settle({ how: "broken", why: `no answer within ${String(timeoutMs)} ms` });
-      });
+      const message = pipe.#deliver.bind(pipe);
+      pipe.#stream = connection.stream(PATH, { accepted: resolve, message, end });
     });
+    const stop = patiently(timeoutMs, () => {
+      connection.close(`no answer within ${String(timeoutMs)} ms`);
+    });
+    await accepted.finally(stop);
+    return pipe;
   }
 
   /** Why no more operations can be sent. Missing while they can. */
@@ -145,7 +137,7 @@ export class Pipe {
   /** Closes the stream. All outstanding operations fail. */
   close(why: string): void {
     this.#stream?.cancel();
-    this.#close({ how: "broken", why });
+    this.#close(new StreamEnd(why));
   }
 
   readonly #flush = (): void => {
@@ -155,7 +147,7 @@ export class Pipe {
     let [operations, bytes]: [Uint8Array[], number] = [[], 0];
     const send = (): void => {
       if (operations.length > 0) {
-        this.#stream?.send(message(operations, bytes));
+        this.#stream?.send(messageOf(operations));
         [operations, bytes] = [[], 0];
       }
     };
@@ -194,36 +186,24 @@ export class Pipe {
     }
   }
 
-  #close(end: StreamEnd): void {
+  #close({ message: why, failure }: StreamEnd): void {
     if (this.#why !== undefined) {
       return;
     }
-    const why = wordsOfEnd(end);
     this.#why = why;
     const slots = [...this.#slots.values()];
     const largest = slots.reduce((most, { sent = 0 }) => Math.max(most, sent), 0);
-    const tooLarge = end.how === "failed" && end.failure.code === "OUT_OF_RANGE";
+    const tooLarge = failure?.code === "OUT_OF_RANGE";
     for (const slot of slots) {
       if (slot.sent === undefined) {
         slot.settle({ came: "notSent", why });
       } else if (tooLarge && slot.sent === largest && largest > TAKEN_BYTES) {
-        slot.settle(larger(largest));
+        const words = `the operation has ${String(largest)} bytes, more than a node takes`;
+        slot.settle(refusal("TOO_LARGE", words));
       } else {
         slot.settle({ came: "lost", why });
       }
     }
-  }
-}
-
-/** How a stream ended, in words. */
-export function wordsOfEnd(end: StreamEnd): string {
-  switch (end.how) {
-    case "done":
-      return "the node ended the stream";
-    case "failed":
-      return `the node ended the stream: ${end.failure.message}`;
-    case "broken":
-      return end.why;
   }
 }
 
@@ -233,43 +213,21 @@ function encoded(slot: Slot, at: number, leftMs: number): Uint8Array | NoAnswer 
   const deadlineMs = BigInt(Math.max(1, Math.floor(leftMs)));
   try {
     const whole = { tag: BigInt(tag), deadlineMs, traceparent, request };
-    return Operation.encode(whole, new StrictWriter()).finish();
+    return Operation.encode(whole, new StrictWriter(request.value)).finish();
   } catch (error) {
-    const message = error instanceof NoText ? wordsOfNoText(request.value, error) : wordsOf(error);
-    return { came: "failure", failure: { ...REFUSED, message } };
+    return refusal("INVALID_REQUEST", wordsOf(error));
   }
 }
 
-const REFUSED = {
-  code: "INVALID_ARGUMENT",
-  reason: "INVALID_REQUEST",
-  retryAfterMs: undefined,
-  notExecuted: true,
-  violations: [],
-  leader: undefined,
-} as const;
-
-function larger(bytes: number): NoAnswer {
-  const message = `the operation has ${String(bytes)} bytes, more than a node takes`;
-  return { came: "failure", failure: { ...REFUSED, reason: "TOO_LARGE", message } };
+/** The failure of an operation that no node takes. */
+function refusal(reason: string, message: string): NoAnswer {
+  const details = { retryAfterMs: undefined, notExecuted: true, violations: [], leader: undefined };
+  return { came: "failure", failure: { code: "INVALID_ARGUMENT", reason, message, ...details } };
 }
 
-/** A framed `PipelineRequest`: its operations are field 1, each behind its length. */
-function message(operations: readonly Uint8Array[], bytes: number): Buffer {
-  const frame = Buffer.allocUnsafe(HEAD_BYTES + bytes + operations.length * 6);
-  let at = HEAD_BYTES;
-  for (const operation of operations) {
-    frame[at++] = 0x0a;
-    let length = operation.length;
-    while (length > 0x7f) {
-      frame[at++] = (length & 0x7f) | 0x80;
-      length >>>= 7;
-    }
-    frame[at++] = length;
-    frame.set(operation, at);
-    at += operation.length;
-  }
-  frame[0] = 0;
-  frame.writeUInt32BE(at - HEAD_BYTES, 1);
-  return frame.subarray(0, at);
+/** A framed `PipelineRequest`, whose field 1 has the operations. */
+function messageOf(operations: readonly Uint8Array[]): Buffer {
+  const writer = new BinaryWriter();
+  operations.forEach((operation) => writer.tag(1, WireType.LengthDelimited).bytes(operation));
+  return framed(writer.finish());
 }

@@ -32,20 +32,15 @@ const BACKOFF_FIRST_MS = 10;
 const BACKOFF_MAX_MS = 200;
 
 /** What to do after an attempt that gave no answer. */
-export interface Judged {
-  /** Where the leader is that the failure named, if one may go there, and the pause before that. */
-  readonly hop: { readonly address: string; readonly pauseMs: number } | undefined;
-  /** What to do otherwise. */
-  readonly next: Next;
+export interface Next {
+  /** The address that a failure named as the leader's. If the client may go there, it does, whatever `error` is. */
+  readonly leader?: string | undefined;
+  /** The error that ends the operation. Missing: another attempt follows after the pause. */
+  readonly error?: JetonError;
+  readonly pauseMs: number;
+  /** This call and others continue at another node, if there is one. */
+  readonly elsewhere: boolean;
 }
-
-/**
- * What to do after an attempt without an answer, if no better node is known. `elsewhere`: this call and others
- * continue at another node, if there is one.
- */
-export type Next =
-  | { readonly do: "stop"; readonly elsewhere: boolean; readonly error: JetonError }
-  | { readonly do: "again"; readonly pauseMs: number; readonly elsewhere: boolean };
 
 /** The attempts at one operation so far. */
 export class Retry {
@@ -79,42 +74,32 @@ export class Retry {
     return this.#endsAt;
   }
 
-  /** The next attempt goes where the failure pointed. */
-  followed(): void {
-    this.#hops++;
+  /** The next attempt goes where the failure pointed. Returns the pause before it. */
+  hop({ pauseMs }: Next): number {
+    return this.#hops++ === 0 ? 0 : pauseMs;
   }
 
   /** Judges what came `now` instead of an answer, with so much time left. */
-  judge(outcome: NoAnswer, now: number, leftMs: number): Judged {
+  judge(outcome: NoAnswer, now: number, leftMs: number): Next {
     // A node reports that the time is over a little before the attempt has to end. Timers may be early, too.
     const isLate =
       outcome.came === "failure"
         ? outcome.failure.code === "DEADLINE_EXCEEDED"
         : outcome.came === "timeout";
     this.#timeouts += isLate || now >= this.#endsAt ? 1 : 0;
-    if (outcome.came === "failure") {
-      return this.#failed(outcome.failure, leftMs);
+    if (outcome.came === "lost" || ("sent" in outcome && outcome.sent)) {
+      this.#mayHaveHappened();
     }
-    return { hop: undefined, next: this.#next(outcome, leftMs) };
-  }
-
-  #next(outcome: Exclude<NoAnswer, { came: "failure" }>, leftMs: number): Next {
     switch (outcome.came) {
+      case "failure":
+        return this.#failed(outcome.failure, leftMs);
       case "notSent":
-        return this.#again(0, true, outcome.why, leftMs);
       case "lost":
-        this.#mayHaveHappened();
         return this.#again(0, true, outcome.why, leftMs);
       case "timeout":
         this.#reached = true;
-        if (outcome.sent) {
-          this.#mayHaveHappened();
-        }
         return this.#again(0, true, "no answer in time", leftMs);
       case "abort":
-        if (outcome.sent) {
-          this.#mayHaveHappened();
-        }
         return stop(this.ended("ABORTED", "the call was aborted"));
       case "full": {
         const words = `${String(outcome.max)} operations are outstanding on this client`;
@@ -132,7 +117,7 @@ export class Retry {
     return new JetonError(reason, `${why}${this.#hint()}`, { outcomeKnown: !this.#unknown, cause });
   }
 
-  #failed(failure: NodeFailure, leftMs: number): Judged {
+  #failed(failure: NodeFailure, leftMs: number): Next {
     this.#reached = true;
     const { code, reason, message, notExecuted, leader } = failure;
     const limited = reason === "RATE_LIMITED";
@@ -142,17 +127,13 @@ export class Retry {
       this.#mayHaveHappened();
     }
     if (!passing && !overloaded && !(limited && this.#unknown)) {
-      return { hop: undefined, next: stop(this.#errorOf(failure)) };
+      return stop(this.#errorOf(failure));
     }
     this.#said = message;
     // Another node may have what this one lacks; a limit is the same everywhere.
     const next = this.#again(failure.retryAfterMs ?? 0, passing, message, leftMs, failure);
-    const mayHop = passing && leader !== undefined && this.#hops < HOPS_MAX && leftMs > 0;
-    if (!mayHop || (this.#hops > 0 && next.do === "stop")) {
-      return { hop: undefined, next };
-    }
-    const pauseMs = this.#hops > 0 && next.do === "again" ? next.pauseMs : 0;
-    return { hop: { address: leader, pauseMs }, next };
+    const mayHop = this.#hops === 0 || (this.#hops < HOPS_MAX && next.error === undefined);
+    return passing && mayHop && leftMs > 0 ? { ...next, leader } : next;
   }
 
   #again(
@@ -167,8 +148,8 @@ export class Retry {
     // The cluster's own failure is more useful than the timeout of a last, short attempt.
     const spareMs = this.#said !== undefined && !this.#unknown ? LAST_TRY_MS : 0;
     return pauseMs + spareMs < leftMs
-      ? { do: "again", pauseMs, elsewhere }
-      : { do: "stop", elsewhere, error: this.#gaveUp(why, failure) };
+      ? { pauseMs, elsewhere }
+      : { pauseMs, elsewhere, error: this.#gaveUp(why, failure) };
   }
 
   #mayHaveHappened(): void {
@@ -212,5 +193,5 @@ export class Retry {
 }
 
 function stop(error: JetonError): Next {
-  return { do: "stop", elsewhere: false, error };
+  return { pauseMs: 0, elsewhere: false, error };
 }

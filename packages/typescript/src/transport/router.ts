@@ -3,19 +3,19 @@
  *
  * One node is *current*, and gets all operations on one stream. If the stream breaks or the node can't serve, the
  * next endpoint or member becomes current; working connections are kept for later. Only operations whose failure
- * names the leader are sent there. Once a second, a scout learns the members, and may make the leader current.
+ * names the leader are sent there. Once a second, a scout learns the members, and may make a nearer endpoint or
+ * the leader current.
  */
 
 import { now, sleep, within } from "../clock.js";
-import { GetStatusRequest, GetStatusResponse } from "../generated/jeton/admin/v1/admin.js";
 import { origin, type Settings } from "../settings.js";
 import { unlimited } from "./call-options.js";
-import { Connection, wordsOf } from "./connection.js";
+import { Connection, failureIn, wordsOf } from "./connection.js";
+import { askStatus, Distances } from "./distances.js";
 import type { NodeFailure } from "./failure.js";
 import { Hints } from "./hints.js";
-import { Pipe, wordsOfEnd } from "./pipe.js";
-
-const STATUS = "/jeton.admin.v1.ClusterService/GetStatus";
+import type { NoAnswer } from "./operation.js";
+import { Pipe } from "./pipe.js";
 
 /** A node that can be talked to. */
 export interface Node {
@@ -23,12 +23,10 @@ export interface Node {
   readonly pipe: Pipe;
 }
 
-/** A node that accepts no operations, and why: it waits for its cluster, or rejects this client. */
-interface Closed {
-  readonly says: NodeFailure;
-}
+/** A node, or why there is none. With a failure, it accepts no operations: it has no cluster, or rejects this client. */
+type Opened = Node | Extract<NoAnswer, { came: "notSent" | "failure" }>;
 
-/** How often the scout looks up the leader. */
+/** How often the scout chooses a node. */
 const SCOUT_EVERY_MS = 1_000;
 /** How often the log may report one node. */
 const LOG_EVERY_MS = 5_000;
@@ -40,21 +38,23 @@ const CLOSED = ["NOT_STARTED", "UNAUTHENTICATED", "PERMISSION_DENIED"];
 export class Router {
   readonly settings: Settings;
   readonly hints: Hints;
+  readonly #distances: Distances;
   /** All that are connected: also those that are closing, but may still have answers. */
   readonly #nodes = new Set<Node>();
   /** The connections that are being made, by their addresses. */
-  readonly #opening = new Map<string, Promise<Node | Closed>>();
+  readonly #opening = new Map<string, Promise<Opened>>();
   /** When the log last reported each node. */
   readonly #loggedAt = new Map<string, number>();
   #current: Node | undefined;
-  #switching: Promise<Node | Closed | string> | undefined;
+  #switching: Promise<Opened> | undefined;
   readonly #closed = new AbortController();
 
   constructor(settings: Settings) {
     this.settings = settings;
     unlimited(this.closed);
     this.hints = new Hints(settings);
-    if (settings.preferLeader !== false || settings.reach === "members") {
+    this.#distances = new Distances(settings, this.closed);
+    if (settings.endpoints.length > 1 || settings.reach === "members") {
       void this.#scout();
     }
   }
@@ -71,41 +71,40 @@ export class Router {
   }
 
   /** Connects to the next node that answers. If none does, returns the error of each endpoint. */
-  connect(): Promise<Node | Closed | string> {
+  connect(): Promise<Opened> {
     this.#switching ??= this.#switch().finally(() => (this.#switching = undefined));
     return this.#switching;
   }
 
   /** Returns the node at the leader's address, or nothing if it doesn't answer within `ms`. */
   async leader(address: string, ms: number): Promise<Node | undefined> {
-    if (this.hints.judge(address, now()) !== "follow") {
+    if (!this.hints.allows(address, now())) {
       return undefined;
     }
-    const opened = this.#open(address).catch(() => undefined);
     // A timeout here doesn't mean that the leader is down: `#open` records real failures.
-    const node = (await within(opened, ms))?.value;
+    const node = (await within(this.#open(address), ms))?.value;
     return node !== undefined && "pipe" in node ? node : undefined;
   }
 
   /** Where the leader is that a failure of `from` names, if one may go there. */
-  async follow(address: string, from: Node, ms: number): Promise<string | undefined> {
-    const leader = origin(address, this.settings.tls !== undefined).origin;
+  async follow(address: string | undefined, from: Node, ms: number): Promise<string | undefined> {
+    const leader = this.#originOf(address);
     // A node that names itself may be about to step down: asking it again needs a pause.
     if (leader === "" || leader === from.connection.origin) {
       return undefined;
     }
-    let verdict = this.hints.judge(leader, now());
-    if (verdict === "ask") {
-      await this.askForMembers(from.connection, ms);
-      verdict = this.hints.judge(leader, now());
+    if (this.hints.mayConfirm(leader, now())) {
+      // The status lets the process end, but the call that waits for it must not.
+      await within(this.askForMembers(from.connection), ms);
     }
-    return verdict === "follow" ? leader : undefined;
+    return this.hints.allows(leader, now()) ? leader : undefined;
   }
 
   /** Switches to another node, if `node` is the current one. */
   leave(node: Node, why: string): void {
     if (this.#current === node) {
       this.#current = undefined;
+      this.#distances.forget(node.connection.origin);
       this.left(node.connection, why);
     }
   }
@@ -123,6 +122,7 @@ export class Router {
   missed(origin: string, why: string): void {
     this.hints.putLast(origin);
     this.hints.unreachable(origin, now());
+    this.#distances.forget(origin);
     this.#report(origin, why);
   }
 
@@ -144,7 +144,7 @@ export class Router {
 
   /** Ends all connections. */
   close(): void {
-    this.#closed.abort();
+    this.#closed.abort(new Error("the client was closed"));
     for (const { pipe, connection } of this.#nodes) {
       pipe.close("the client was closed");
       connection.close("the client was closed");
@@ -158,113 +158,116 @@ export class Router {
     }
   }
 
-  async #switch(): Promise<Node | Closed | string> {
+  async #switch(): Promise<Opened> {
     const broken = this.#current;
     if (broken !== undefined) {
       this.leave(broken, broken.connection.why ?? broken.pipe.why ?? "");
     }
     const whys: string[] = [];
-    let closed: Closed | undefined;
+    let closed: Opened | undefined;
     for (const origin of this.hints.candidates(now())) {
       if (this.closed.aborted) {
         break;
       }
-      try {
-        const node = await this.#open(origin);
-        if ("pipe" in node) {
-          this.#current = node;
-          return node;
-        }
+      const node = await this.#open(origin);
+      if ("pipe" in node) {
+        return this.#use(node);
+      } else if (node.came === "failure") {
         // Used if there is no better node: it has at least a reason.
         closed = node;
-      } catch (error) {
-        whys.push(`${origin}: ${wordsOf(error)}`);
+      } else {
+        whys.push(`${origin}: ${node.why}`);
       }
     }
-    return closed ?? whys.join("; ");
+    return closed ?? { came: "notSent", why: whys.join("; ") };
   }
 
-  async #open(origin: string): Promise<Node | Closed> {
+  /** Makes a node current. Watches that connect from now on begin there, too. */
+  #use(node: Node): Node {
+    this.hints.putFirst(node.connection.origin);
+    return (this.#current = node);
+  }
+
+  async #open(origin: string): Promise<Opened> {
     const open = [...this.#nodes].find((it) => it.connection.origin === origin && isOpen(it));
     if (open !== undefined) {
       return open;
     }
     const opening = this.#opening.get(origin) ?? this.#openAnew(origin);
     this.#opening.set(origin, opening);
-    try {
-      return await opening;
-    } catch (error) {
-      this.missed(origin, wordsOf(error));
-      throw error;
-    } finally {
-      this.#opening.delete(origin);
-    }
+    return await opening.finally(() => this.#opening.delete(origin));
   }
 
-  async #openAnew(origin: string): Promise<Node | Closed> {
+  async #openAnew(origin: string): Promise<Opened> {
     // A connection that is only closing still has answers to bring.
     for (const { connection, pipe } of this.#nodes) {
       if (pipe.why !== undefined) {
         connection.close("its stream has ended");
       }
     }
-    const connection = await Connection.open(origin, this.settings);
-    const pipe = await Pipe.open(connection, this.settings.connectTimeoutMs);
-    if (pipe instanceof Pipe && !this.closed.aborted) {
+    let connection: Connection | undefined;
+    try {
+      connection = await Connection.open(origin, this.settings);
+      const pipe = await Pipe.open(connection, this.settings.connectTimeoutMs);
+      this.closed.throwIfAborted();
       const node = { connection, pipe };
       this.#nodes.add(node);
       connection.onGone(() => this.#nodes.delete(node));
       return node;
+    } catch (error) {
+      connection?.close("it is of no use");
+      const failure = failureIn(error);
+      if (failure !== undefined && CLOSED.includes(failure.reason)) {
+        return { came: "failure", failure };
+      }
+      this.missed(origin, wordsOf(error));
+      return { came: "notSent", why: wordsOf(error) };
     }
-    connection.close("it is of no use");
-    if (pipe instanceof Pipe) {
-      throw new Error("the client was closed");
-    }
-    if (pipe.how === "failed" && CLOSED.includes(pipe.failure.reason)) {
-      return { says: pipe.failure };
-    }
-    throw new Error(wordsOfEnd(pipe));
   }
 
-  /** Learns the members and follows the leader while the client is open. Doesn't keep the process running. */
+  /** Learns the members and moves to the best node while the client is open. Doesn't keep the process running. */
   async #scout(): Promise<void> {
     while (!this.closed.aborted) {
       const from = this.current;
-      if (from !== undefined) {
-        const leader = await this.askForMembers(from.connection, SCOUT_EVERY_MS);
-        const node =
-          leader !== undefined && this.#prefers(leader, from)
-            ? await this.leader(leader, SCOUT_EVERY_MS)
-            : undefined;
-        // Unless the client has left it meanwhile, for a reason that this status doesn't know.
-        if (node !== undefined && this.#current === from) {
-          this.#current = node;
-        }
+      const node = from && (await this.#better(from.connection));
+      // Unless the client has left it meanwhile, for a reason that the scout doesn't know.
+      if (node !== undefined && "pipe" in node && this.#current === from) {
+        this.#use(node);
       }
       const pauseMs = from === undefined ? SCOUT_EVERY_MS / 20 : SCOUT_EVERY_MS;
       await sleep(pauseMs, { signal: this.closed, background: true });
     }
   }
 
-  #prefers(leader: string, from: Node): boolean {
-    const { preferLeader, endpoints } = this.settings;
-    return leader !== from.connection.origin && (preferLeader ?? endpoints.includes(leader));
+  /** Connects to a node that is better than the current one, if there is any. */
+  async #better(current: Connection): Promise<Opened | undefined> {
+    const { preferLeader } = this.settings;
+    if (preferLeader) {
+      const leader = await this.askForMembers(current);
+      return leader === current.origin ? undefined : await this.leader(leader, SCOUT_EVERY_MS);
+    }
+    this.#distances.measure(current.origin);
+    const leader = await this.askForMembers(current);
+    const best = this.#distances.choose(current.origin, preferLeader === false ? "" : leader);
+    return best === current.origin ? undefined : await this.#open(best);
   }
 
-  /** Learns the members' addresses, and returns the leader's. */
-  async askForMembers(connection: Connection, ms: number): Promise<string | undefined> {
-    const question = GetStatusRequest.encode({}).finish();
-    const answer = await connection.unary(STATUS, question, ms);
-    if (!(answer instanceof Uint8Array)) {
-      return undefined;
+  /** Learns the members' addresses, and returns the leader's. It is empty if the node names none. */
+  async askForMembers(connection: Connection): Promise<string> {
+    const ms = this.settings.connectTimeoutMs;
+    const status = await askStatus(connection, ms, this.closed).catch(() => undefined);
+    if (status === undefined) {
+      return "";
     }
-    const { members, leaderId } = GetStatusResponse.decode(answer);
-    const encrypted = this.settings.tls !== undefined;
-    const named = members.map(({ nodeId, clientAddress }) => {
-      return { nodeId, origin: origin(clientAddress, encrypted).origin };
-    });
-    this.hints.nameMembers(named.map(({ origin }) => origin).filter((origin) => origin !== ""));
-    return named.find(({ nodeId }) => nodeId === leaderId)?.origin;
+    const { members, leaderId } = status;
+    const origins = members.map(({ clientAddress }) => this.#originOf(clientAddress));
+    this.hints.nameMembers(origins.filter((origin) => origin !== ""));
+    return this.#originOf(members.find(({ nodeId }) => nodeId === leaderId)?.clientAddress);
+  }
+
+  /** An address that a node has named, as an origin. It is empty if the address is missing or unusable. */
+  #originOf(address = ""): string {
+    return origin(address, this.settings.tls !== undefined).origin;
   }
 }
 

@@ -7,34 +7,27 @@
 
 import { BinaryWriter } from "@bufbuild/protobuf/wire";
 
-/** What was passed instead of a text, or of bytes. */
-export class NoText extends TypeError {
-  readonly value: unknown;
-
-  constructor(value: unknown, wanted: "a text belongs" | "bytes belong") {
-    super(`${value === null ? "null" : typeof value} was passed where ${wanted}`);
-    this.value = value;
-  }
-}
-
+/** Writes one request. @throws TypeError for a value of the wrong type. */
 export class StrictWriter extends BinaryWriter {
+  readonly #request: object;
+
+  constructor(request: object) {
+    super();
+    this.#request = request;
+  }
+
   override string(value: unknown): this {
-    if (typeof value !== "string") {
-      throw new NoText(value, "a text belongs");
-    }
-    return super.string(value);
+    return typeof value === "string" ? super.string(value) : this.#refuse(value, "a text belongs");
   }
 
   override bytes(value: Uint8Array): this {
-    if (!ArrayBuffer.isView(value)) {
-      throw new NoText(value, "bytes belong");
-    }
-    return super.bytes(value);
+    return ArrayBuffer.isView(value) ? super.bytes(value) : this.#refuse(value, "bytes belong");
   }
-}
 
-/** Names the field of a request that has something else, if it can be found. */
-export function wordsOfNoText(request: object, { message, value }: NoText): string {
-  const field = Object.entries(request).find(([, it]) => it === value)?.[0];
-  return field === undefined ? message : `${field}: ${message}`;
+  /** The error names the field that has this value, if it can be found. */
+  #refuse(value: unknown, wanted: string): never {
+    const field = Object.entries(this.#request).find(([, it]) => it === value)?.[0];
+    const words = `${value === null ? "null" : typeof value} was passed where ${wanted}`;
+    throw new TypeError(field === undefined ? words : `${field}: ${words}`);
+  }
 }

@@ -7,7 +7,7 @@
  * ```
  */
 
-import { isMissing, usable } from "../arguments.js";
+import { isMissing, isName, usable } from "../arguments.js";
 import { invalid } from "../error.js";
 import type { Access, AccessClaims, Basis } from "../operations/access.js";
 import { familyBytes, hex } from "../values.js";
@@ -18,17 +18,18 @@ import type { Mark, Marks } from "./marks.js";
  * issued up to this long after it.
  */
 const SKEW_MS = 5_000;
-const NAME_BYTES_MAX = 256;
 
 /** Judges one token. */
 export function judge(marks: Marks, claims: AccessClaims): Access {
   const { jti, client, subject, session, familyId, position } = usable(claims, "claims");
   for (const field of ["jti", "subject", "client", "device", "session"] as const) {
     // The cluster refuses such a claim, and no revocation could name it.
-    const claim = claims[field] ?? "";
-    if (/\p{Cc}/u.test(claim) || Buffer.byteLength(claim) > NAME_BYTES_MAX) {
+    if (!isName(claims[field] ?? "")) {
       throw invalid({ field, problem: "has control characters, or more than 256 bytes" });
     }
+  }
+  if (jti && !client) {
+    throw invalid({ field: "client", problem: "is missing: a jti is revoked for its client" });
   }
   const denial = jti && client && marks.accessToken(jti, client);
   if (denial) {

@@ -1,15 +1,10 @@
 /** What is in force in a tenant, in memory: one mark a revocation, by what it names. */
 
-import { isText } from "../arguments.js";
-import type {
-  CutoffMade,
-  RevocationChange,
-  RevocationEvent,
-  SuspendedRoot,
-} from "../generated/jeton/v1/watch.js";
+import type { RevocationEvent } from "../generated/jeton/v1/watch.js";
 import type { AccessClaims } from "../operations/access.js";
-import { causeOf, type RevocationCause } from "../refusal.js";
-import { hex } from "../values.js";
+import type { Suspendable } from "../operations/revocations.js";
+import type { RevocationCause } from "../refusal.js";
+import { changeOf, type Change } from "./notices.js";
 
 /** A revocation that is in force. */
 export interface Mark {
@@ -23,9 +18,11 @@ interface Kept extends Mark {
   readonly untilMs: number;
   /** What was in force is taken back: kept until then, so that nothing older brings it back. */
   readonly over: boolean;
-  /** What a cutoff leaves alone. */
-  readonly spares: { readonly families: Set<string>; readonly sessions: Set<string> } | undefined;
+  /** A cutoff that leaves something alone. */
+  readonly sparing: Cutoff | undefined;
 }
+
+type Cutoff = Extract<Change, { change: "cutoff" }>;
 
 /** The names that a cutoff may name, in the order of their bits. */
 const NAMES = ["subject", "client", "device", "session"] as const;
@@ -36,6 +33,12 @@ export class Marks {
   /** Which names cutoffs go by: few of the sixteen sets are ever used. */
   readonly #masks = new Set<number>();
   #isWhole = true;
+
+  constructor(snapshot: readonly RevocationEvent[]) {
+    for (const event of snapshot) {
+      this.take(event);
+    }
+  }
 
   /** `false`: something was revoked in a way that this release doesn't know. It may hit any token. */
   get isWhole(): boolean {
@@ -52,20 +55,20 @@ export class Marks {
     const position = at?.position ?? 0n;
     const atMs = Number(at?.atUnixMs ?? 0n);
     const endsMs = untilUnixMs === undefined ? Infinity : Number(untilUnixMs);
-    for (const { change } of changes) {
-      if (change === undefined || (isRoot(change) && change.value.root === undefined)) {
+    for (const change of changes.map(changeOf)) {
+      if (change.change === "unrecognized") {
         this.#isWhole = false;
         continue;
       }
-      const [key, cause, spares] = this.#named(change);
+      const [key, cause, sparing] = this.#named(change);
       // A suspension lasts until it is ended. A suspended family gets no new access tokens, and its older ones have
       // expired by then.
-      const lasts = change.$case === "suspended" && change.value.root?.$case !== "familyId";
+      const lasts = change.change === "suspended" && !key.startsWith(suspended({ familyId: "" }));
       const untilMs = lasts ? Infinity : endsMs;
       const known = this.#marks.get(key);
       if (known === undefined || known.position <= position) {
-        const over = change.$case === "resumed";
-        this.#marks.set(key, { cause, position, atMs, untilMs, over, spares });
+        const over = change.change === "resumed";
+        this.#marks.set(key, { cause, position, atMs, untilMs, over, sparing });
       }
     }
   }
@@ -87,9 +90,9 @@ export class Marks {
   /** The first suspension of a subject, a client or the tenant. */
   suspension(subject: string | undefined, client: string | undefined): Mark | undefined {
     return first([
-      subject ? this.#find(keyOf("suspended subject", subject)) : undefined,
-      client ? this.#find(keyOf("suspended client", client)) : undefined,
-      this.#find(keyOf("suspended tenant")),
+      subject ? this.#find(suspended({ subject })) : undefined,
+      client ? this.#find(suspended({ client })) : undefined,
+      this.#find(suspended("whole tenant")),
     ]);
   }
 
@@ -100,7 +103,7 @@ export class Marks {
 
   /** Returns the mark of a revoked family, or else of a suspended one. */
   family(familyId: string): Mark | undefined {
-    return this.#find(keyOf("family", familyId)) ?? this.#find(keyOf("suspended family", familyId));
+    return this.#find(keyOf("family", familyId)) ?? this.#find(suspended({ familyId }));
   }
 
   /** The first of the cutoffs that match what the claims name, and hit. */
@@ -114,7 +117,7 @@ export class Marks {
       if (named.every((name) => claims[name])) {
         const names = NAMES.map((name) => (named.includes(name) ? (claims[name] ?? "") : ""));
         const cutoff = this.#find(keyOf("cutoff", ...names));
-        found.push(cutoff && spares(cutoff, claims) ? undefined : cutoff);
+        found.push(cutoff?.sparing && spares(cutoff.sparing, claims) ? undefined : cutoff);
       }
     }
     return first(found.filter((mark) => mark !== undefined && hits(mark)));
@@ -126,31 +129,27 @@ export class Marks {
   }
 
   /** What a change is about, why, and what it leaves alone. */
-  #named(change: Changed): readonly [string, RevocationCause, Kept["spares"]?] {
-    switch (change.$case) {
+  #named(change: Exclude<Change, { change: "unrecognized" }>): [string, RevocationCause, Cutoff?] {
+    switch (change.change) {
       case "familyRevoked":
-        return [keyOf("family", hex(change.value.familyId)), causeOf(change.value.cause)];
+        return [keyOf("family", change.familyId), change.cause];
       case "sessionEnded":
-        return [keyOf("session", change.value), "SESSION"];
-      case "cutoff":
-        return this.#cutoff(change.value);
-      case "reauthenticationOf":
-        return [keyOf("reauthentication", change.value), "REAUTHENTICATION"];
+        return [keyOf("session", change.session), "SESSION"];
+      case "cutoff": {
+        const names = NAMES.map((name) => change[name] ?? "");
+        this.#masks.add(names.reduce((mask, name, bit) => (name ? mask | (1 << bit) : mask), 0));
+        const key = keyOf("cutoff", ...names);
+        const isSparing = change.exceptFamilyIds.length + change.exceptSessions.length > 0;
+        return isSparing ? [key, "CUTOFF", change] : [key, "CUTOFF"];
+      }
+      case "reauthenticationRequired":
+        return [keyOf("reauthentication", change.subject), "REAUTHENTICATION"];
       case "accessTokenRevoked":
-        return [keyOf("jti", change.value.jti, change.value.client), "ACCESS_TOKEN"];
+        return [keyOf("jti", change.jti, change.client), "ACCESS_TOKEN"];
       case "suspended":
       case "resumed":
-        return [suspended(change.value), "SUSPENSION"];
+        return [suspended(change.what), "SUSPENSION"];
     }
-  }
-
-  #cutoff(cutoff: CutoffMade): readonly [string, RevocationCause, Kept["spares"]?] {
-    const names = NAMES.map((name) => cutoff[name]);
-    this.#masks.add(names.reduce((mask, name, bit) => (name === "" ? mask : mask | (1 << bit)), 0));
-    const families = new Set(cutoff.exceptFamilyIds.map(hex));
-    const sessions = new Set(cutoff.exceptSessions);
-    const sparing = families.size + sessions.size > 0;
-    return [keyOf("cutoff", ...names), "CUTOFF", sparing ? { families, sessions } : undefined];
   }
 }
 
@@ -159,31 +158,14 @@ function keyOf(...names: readonly string[]): string {
   return names.join("\0");
 }
 
-type Changed = NonNullable<RevocationChange["change"]>;
-
-function isRoot(change: Changed): change is Extract<Changed, { value: SuspendedRoot }> {
-  return change.$case === "suspended" || change.$case === "resumed";
+function suspended(what: Suspendable): string {
+  const [root = []] = what === "whole tenant" ? [] : Object.entries(what);
+  return keyOf("suspended", ...root);
 }
 
-function suspended({ root }: SuspendedRoot): string {
-  switch (root?.$case) {
-    case "subject":
-      return keyOf("suspended subject", root.value);
-    case "client":
-      return keyOf("suspended client", root.value);
-    case "familyId":
-      return keyOf("suspended family", hex(root.value));
-    default:
-      return keyOf("suspended tenant");
-  }
-}
-
-function spares({ spares }: Kept, { familyId, session }: AccessClaims): boolean {
-  return (
-    spares !== undefined &&
-    ((isText(familyId) && spares.families.has(familyId.toLowerCase())) ||
-      (session !== undefined && spares.sessions.has(session)))
-  );
+function spares({ exceptFamilyIds, exceptSessions }: Cutoff, claims: AccessClaims): boolean {
+  const familyId = claims.familyId?.toLowerCase();
+  return exceptFamilyIds.includes(familyId ?? "") || exceptSessions.includes(claims.session ?? "");
 }
 
 function first(marks: readonly (Mark | undefined)[]): Mark | undefined {

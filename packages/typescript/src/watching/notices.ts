@@ -134,7 +134,8 @@ function placeOf(text: string): FeedPosition | typeof AGAIN {
   throw invalid({ field: "from.place", problem: "is no place that a notice has named" });
 }
 
-function changeOf({ change }: RevocationChange): Change {
+/** A change in this client's words. */
+export function changeOf({ change }: RevocationChange): Change {
   switch (change?.$case) {
     case "familyRevoked": {
       const { familyId, cause } = change.value;
@@ -159,14 +160,16 @@ function changeOf({ change }: RevocationChange): Change {
     case "accessTokenRevoked":
       return { change: "accessTokenRevoked", jti: change.value.jti, client: change.value.client };
     case "suspended":
-    case "resumed":
-      return { change: change.$case, what: rootOf(change.value) };
+    case "resumed": {
+      const what = rootOf(change.value);
+      return what === undefined ? { change: "unrecognized" } : { change: change.$case, what };
+    }
     case undefined:
       return { change: "unrecognized" };
   }
 }
 
-function rootOf({ root }: SuspendedRoot): Suspendable {
+function rootOf({ root }: SuspendedRoot): Suspendable | undefined {
   switch (root?.$case) {
     case "subject":
       return { subject: root.value };
@@ -175,6 +178,6 @@ function rootOf({ root }: SuspendedRoot): Suspendable {
     case "familyId":
       return { familyId: hex(root.value) };
     default:
-      return "whole tenant";
+      return root && "whole tenant";
   }
 }

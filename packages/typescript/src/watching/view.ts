@@ -8,7 +8,7 @@
  */
 
 import { usable } from "../arguments.js";
-import { now, sleep } from "../clock.js";
+import { now, sleep, within } from "../clock.js";
 import { JetonError } from "../error.js";
 import type { Access, AccessClaims, AccessTokens } from "../operations/access.js";
 import type { ReadOptions } from "../operations/step.js";
@@ -52,8 +52,9 @@ export class RevocationView implements Disposable {
   readonly #options: Required<{ [Name in keyof ViewOptions]: NonNullable<ViewOptions[Name]> }>;
   readonly #access: AccessTokens;
   readonly #closed = new AbortController();
-  readonly #waiting = new Set<() => void>();
-  #marks = new Marks();
+  /** Callers of `fresh`, until the next message or failure of a node. */
+  readonly #waiting: (() => void)[] = [];
+  #marks = new Marks([]);
   /** When the newest echoed probe was sent: the marks contain everything that was acknowledged before. */
   #confirmedAt: number | undefined;
   #position = 0n;
@@ -125,32 +126,20 @@ export class RevocationView implements Disposable {
 
   /** Waits until the view is fresh, and contains everything up to `position`. */
   async fresh(position = 0n, { timeoutMs = 5_000 } = {}): Promise<void> {
-    await new Promise<void>((resolve, reject) => {
-      const settle = (error?: Error): void => {
-        clearTimeout(timer);
-        this.#waiting.delete(look);
-        if (error === undefined) {
-          resolve();
-        } else {
-          reject(error);
-        }
-      };
-      const look = (): void => {
-        if (this.#failure !== undefined) {
-          settle(this.#failure);
-        } else if (this.#isFresh && this.#position >= position) {
-          settle();
-        }
-      };
-      const timer = setTimeout(() => {
+    const endsAt = now() + timeoutMs;
+    while (this.#failure === undefined) {
+      if (this.#isFresh && this.#position >= position) {
+        return;
+      }
+      const changed = new Promise<void>((resolve) => this.#waiting.push(resolve));
+      if ((await within(changed, endsAt - now())) === undefined) {
         const message = this.#marks.isWhole
           ? `the view did not become fresh in time${this.#why === undefined ? "" : `: ${this.#why}`}`
           : "the view has received a revocation of a kind that this release doesn't know";
-        settle(new JetonError("DEADLINE_EXCEEDED", message, { retriable: true }));
-      }, timeoutMs);
-      this.#waiting.add(look);
-      look();
-    });
+        throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true });
+      }
+    }
+    throw this.#failure;
   }
 
   /** Ends the watch. From then on the view grows stale. */
@@ -196,6 +185,7 @@ export class RevocationView implements Disposable {
     const times = { probeEveryMs, silenceMaxMs, signal, background: true };
     const onLeave = (why: string): void => {
       this.#why = why;
+      this.#notify();
     };
     const beganAt = now();
     let forgottenAt = beganAt;
@@ -206,11 +196,7 @@ export class RevocationView implements Disposable {
       this.#failure = undefined;
       this.#why = undefined;
       if (update.kind === "snapshot") {
-        const marks = new Marks();
-        update.events.forEach((event) => {
-          marks.take(event);
-        });
-        this.#marks = marks;
+        this.#marks = new Marks(update.events);
       } else if (update.kind === "event") {
         this.#marks.take(update.event);
       } else if (this.#marks.isWhole) {
@@ -230,8 +216,8 @@ export class RevocationView implements Disposable {
   }
 
   #notify(): void {
-    for (const look of this.#waiting) {
-      look();
+    for (const wake of this.#waiting.splice(0)) {
+      wake();
     }
   }
 }

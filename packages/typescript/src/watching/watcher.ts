@@ -11,6 +11,8 @@
  * was paused, can't look fresh.
  */
 
+import { Readable } from "node:stream";
+
 import { now, sleep } from "../clock.js";
 import { JetonError } from "../error.js";
 import {
@@ -21,10 +23,10 @@ import {
   type FeedPosition,
   type RevocationEvent,
 } from "../generated/jeton/v1/watch.js";
-import { Connection, wordsOf, type Stream, type StreamEnd } from "../transport/connection.js";
+import { Connection, failureIn, StreamEnd, wordsOf } from "../transport/connection.js";
 import { framed } from "../transport/frames.js";
-import { wordsOfEnd } from "../transport/pipe.js";
 import type { Router } from "../transport/router.js";
+import { copy } from "../values.js";
 
 const WATCH = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT = "/jeton.v1.WatchService/SnapshotRevocations";
@@ -35,8 +37,8 @@ const PAUSE_MAX_MS = 5_000;
 const SNAPSHOT_MS = 60_000;
 /** Probes that may be unanswered: beyond it none leaves. */
 const PROBES_MAX = 32;
-/** How often a watcher learns the members, since its client may make no calls, and how long that may take. */
-const [MEMBERS_EVERY_MS, MEMBERS_MS] = [10_000, 1_000];
+/** How often a watcher learns the members, since its client may make no calls. */
+const MEMBERS_EVERY_MS = 10_000;
 /** The reasons that another node would give, too. */
 const FINAL = ["TENANT_UNKNOWN", "INVALID_REQUEST", "UNAUTHENTICATED", "PERMISSION_DENIED"];
 
@@ -87,20 +89,17 @@ export async function* watched(
     const [origin = ""] = router.hints.candidates(now());
     let connection: Connection | undefined;
     try {
-      connection = await Connection.open(origin, router.settings);
-      if (isAborted(signal)) {
-        return;
-      }
+      connection = await Connection.open(origin, router.settings, background);
       let askedAt = -Infinity;
       if (needsSnapshot) {
-        const snapshot = await snapshotOf(connection, options.tenant, signal);
+        const snapshot = await snapshotOf(connection, options);
         [place, needsSnapshot] = [snapshot.at, false];
         yield snapshot;
       }
-      for await (const update of new WatchStream(connection, place, options)) {
+      for await (const update of updatesOf(connection, place, options)) {
         if (router.settings.reach === "members" && now() > askedAt + MEMBERS_EVERY_MS) {
           askedAt = now();
-          void router.askForMembers(connection, MEMBERS_MS);
+          void router.askForMembers(connection);
         }
         place = update.at;
         failures = update.kind === "echo" ? 0 : failures;
@@ -109,189 +108,112 @@ export async function* watched(
         }
       }
     } catch (error) {
-      const ended = error instanceof StreamEnded ? error : undefined;
+      if (options.signal.aborted) {
+        return;
+      }
+      const { reason: named = "", retryAfterMs = 0 } = failureIn(error) ?? {};
       // A watch has nothing else that could be missing.
-      const reason = ended?.reason === "NOT_FOUND" ? "TENANT_UNKNOWN" : (ended?.reason ?? "");
+      const reason = named === "NOT_FOUND" ? "TENANT_UNKNOWN" : named;
       if (FINAL.includes(reason) && connection?.showsOldKey(router.settings) !== true) {
         throw new JetonError(reason, wordsOf(error));
       }
       if (connection === undefined) {
         router.missed(origin, wordsOf(error));
-      } else if (!isAborted(signal)) {
+      } else {
         router.left(connection, wordsOf(error));
       }
       options.onLeave?.(wordsOf(error));
       needsSnapshot ||= reason === "COMPACTED" || reason === "WRONG_CLUSTER";
       // Random, so that the watchers of a failed node don't reconnect at the same time.
       const bound = Math.min(PAUSE_FIRST_MS * 2 ** failures++, PAUSE_MAX_MS);
-      await sleep((ended?.retryAfterMs ?? 0) + Math.random() * bound, { signal, background });
+      await sleep(retryAfterMs + Math.random() * bound, { signal, background });
     } finally {
       connection?.close("it is not watched any more");
     }
   }
 }
 
-/** A stream that ended, and why. */
-class StreamEnded extends Error {
-  readonly reason: string | undefined;
-  readonly retryAfterMs: number | undefined;
-
-  constructor(end: StreamEnd) {
-    super(wordsOfEnd(end));
-    const failure = end.how === "failed" ? end.failure : undefined;
-    this.reason = failure?.reason;
-    this.retryAfterMs = failure?.retryAfterMs;
+async function snapshotOf(connection: Connection, options: WatcherOptions): Promise<WatchUpdate> {
+  const question = SnapshotRevocationsRequest.encode({ tenant: options.tenant }).finish();
+  const decoder = SnapshotRevocationsResponse;
+  const parts = await connection.ask(SNAPSHOT, question, decoder, SNAPSHOT_MS, options);
+  const at = parts.at(-1)?.completeAt;
+  if (at === undefined) {
+    throw new Error("the snapshot is incomplete");
   }
-}
-
-async function snapshotOf(
-  connection: Connection,
-  tenant: string,
-  signal: AbortSignal,
-): Promise<Extract<WatchUpdate, { kind: "snapshot" }>> {
-  return await new Promise((resolve, reject) => {
-    const events: RevocationEvent[] = [];
-    let at: FeedPosition | undefined;
-    const stop = (): void => {
-      stream.cancel();
-      end({ how: "broken", why: "the snapshot did not come in time" });
-    };
-    const end = (how: StreamEnd): void => {
-      clearTimeout(timer);
-      signal.removeEventListener("abort", stop);
-      if (at === undefined) {
-        reject(new StreamEnded(how));
-      } else {
-        resolve({ kind: "snapshot", events, at });
-      }
-    };
-    const listener = {
-      message: (bytes: Buffer): void => {
-        // Events are kept: they must not hold on to what they came in.
-        const part = SnapshotRevocationsResponse.decode(Uint8Array.from(bytes));
-        events.push(...part.events);
-        at = part.completeAt ?? at;
-      },
-      end,
-    };
-    const stream = connection.stream(SNAPSHOT, listener, SNAPSHOT_MS);
-    const timer = setTimeout(stop, SNAPSHOT_MS);
-    signal.addEventListener("abort", stop, { once: true });
-    stream.send(framed(SnapshotRevocationsRequest.encode({ tenant }).finish()));
-    stream.finish();
-  });
+  return { kind: "snapshot", events: parts.flatMap(({ events }) => events), at };
 }
 
 type StreamUpdate = WatchUpdate | { readonly kind: "started"; readonly at: FeedPosition };
 
-/** Iterates over the messages of one stream. */
-class WatchStream implements AsyncIterable<StreamUpdate> {
-  readonly #updates: StreamUpdate[] = [];
-  readonly #options: WatcherOptions;
-  readonly #stream: Stream;
-  /** Probes that were not echoed yet, and when they left. */
-  readonly #probes = new Map<bigint, number>();
-  #nonce = 0n;
-  #receivedAt = now();
-  #end: StreamEnd | undefined;
-  #wake: (() => void) | undefined;
-
-  constructor(connection: Connection, from: FeedPosition | undefined, options: WatcherOptions) {
-    this.#options = options;
-    const { tenant } = options;
-    this.#stream = connection.stream(WATCH, {
-      message: (bytes) => {
-        this.#take(WatchResponse.decode(Uint8Array.from(bytes)));
-        this.#wake?.();
-      },
-      end: (end) => {
-        this.#end ??= end;
-        this.#wake?.();
-      },
+/** Yields the messages of one stream, and throws when it ends. */
+async function* updatesOf(
+  connection: Connection,
+  from: FeedPosition | undefined,
+  { tenant, signal, probeEveryMs, silenceMaxMs, background }: WatcherOptions,
+): AsyncGenerator<StreamUpdate, void, undefined> {
+  // Messages are read as they arrive, so that a slow consumer doesn't make the node look silent.
+  const queue = new Readable({ objectMode: true, signal, read: () => undefined });
+  const enqueue = (update: StreamUpdate | StreamEnd): boolean => queue.push(update);
+  /** When each probe left that was not echoed yet. */
+  const probes = new Map<bigint, number>();
+  let nonce = 0n;
+  let receivedAt = now();
+  const message = (bytes: Buffer): void => {
+    receivedAt = now();
+    // Events are kept: they must not hold on to what they came in.
+    const { response } = WatchResponse.decode(copy(bytes));
+    if (response?.$case === "started") {
+      enqueue({ kind: "started", at: response.value });
+      // At once: until the first echo, the age of the data is unknown.
+      probe();
+    } else if (response?.$case === "event" && response.value.at !== undefined) {
+      enqueue({ kind: "event", event: response.value, at: response.value.at });
+    } else if (response?.$case === "echo" && response.value.at !== undefined) {
+      const { nonce: echoed, at } = response.value;
+      const sentAt = probes.get(echoed);
+      if (sentAt !== undefined) {
+        probes.forEach((_, earlier) => earlier <= echoed && probes.delete(earlier));
+        enqueue({ kind: "echo", sentAt, at });
+      }
+    } else {
+      // It may revoke something, so no later echo may count.
+      throw new Error("the node sent a message that this release doesn't know");
+    }
+  };
+  const stream = connection.stream(WATCH, { message, end: enqueue });
+  const say = (request: WatchRequest["request"]): void => {
+    stream.send(framed(WatchRequest.encode({ request }).finish()));
+  };
+  const probe = (): void => {
+    if (probes.size < PROBES_MAX) {
+      probes.set(++nonce, now());
+      say({ $case: "probe", value: { nonce } });
+    }
+  };
+  const timer = setInterval(() => {
+    probe();
+    // A process that was busy finds its timers before what has arrived meanwhile.
+    setImmediate(() => {
+      if (now() > receivedAt + silenceMaxMs) {
+        clearInterval(timer);
+        enqueue(new StreamEnd(`no sign of life for ${String(silenceMaxMs)} ms`));
+      }
     });
-    this.#say({ request: { $case: "start", value: { tenant, from } } });
+  }, probeEveryMs);
+  if (background) {
+    timer.unref();
   }
-
-  async *[Symbol.asyncIterator](): AsyncGenerator<StreamUpdate, void, undefined> {
-    const { signal, probeEveryMs, silenceMaxMs, background } = this.#options;
-    const wake = (): void => this.#wake?.();
-    signal.addEventListener("abort", wake);
-    const timer = setInterval(() => {
-      this.#probe();
-      // A process that was busy finds its timers before what has arrived meanwhile.
-      setImmediate(() => {
-        if (now() > this.#receivedAt + silenceMaxMs) {
-          this.#end ??= { how: "broken", why: `no sign of life for ${String(silenceMaxMs)} ms` };
-          wake();
-        }
-      });
-    }, probeEveryMs);
-    if (background) {
-      timer.unref();
-    }
-    try {
-      while (!signal.aborted) {
-        yield* this.#updates.splice(0);
-        if (this.#end !== undefined) {
-          throw new StreamEnded(this.#end);
-        }
-        if (this.#updates.length === 0 && !isAborted(signal)) {
-          await new Promise<void>((resolve) => (this.#wake = resolve));
-        }
+  try {
+    say({ $case: "start", value: { tenant, from } });
+    for await (const update of queue as AsyncIterable<StreamUpdate | StreamEnd>) {
+      if (update instanceof StreamEnd) {
+        throw update;
       }
-    } finally {
-      clearInterval(timer);
-      signal.removeEventListener("abort", wake);
-      this.#stream.cancel();
+      yield update;
     }
+  } finally {
+    clearInterval(timer);
+    stream.cancel();
   }
-
-  #say(request: WatchRequest): void {
-    this.#stream.send(framed(WatchRequest.encode(request).finish()));
-  }
-
-  #probe(): void {
-    if (this.#probes.size < PROBES_MAX) {
-      this.#probes.set(++this.#nonce, now());
-      this.#say({ request: { $case: "probe", value: { nonce: this.#nonce } } });
-    }
-  }
-
-  #take({ response }: WatchResponse): void {
-    this.#receivedAt = now();
-    switch (response?.$case) {
-      case "started":
-        this.#updates.push({ kind: "started", at: response.value });
-        // At once: until the first echo, the age of the data is unknown.
-        this.#probe();
-        return;
-      case "event": {
-        const { at } = response.value;
-        if (at !== undefined) {
-          this.#updates.push({ kind: "event", event: response.value, at });
-        }
-        return;
-      }
-      case "echo": {
-        const { nonce, at } = response.value;
-        const sentAt = this.#probes.get(nonce);
-        if (sentAt === undefined || at === undefined) {
-          return;
-        }
-        for (const earlier of this.#probes.keys()) {
-          if (earlier <= nonce) {
-            this.#probes.delete(earlier);
-          }
-        }
-        this.#updates.push({ kind: "echo", sentAt, at });
-        return;
-      }
-      case undefined:
-    }
-  }
-}
-
-/** Asked anew: TypeScript takes an answer from before a wait for the present one. */
-function isAborted(signal: AbortSignal): boolean {
-  return signal.aborted;
 }

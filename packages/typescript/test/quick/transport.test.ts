@@ -460,10 +460,11 @@ test("a client that may reach its endpoints alone goes nowhere else", async () =
   assert.equal(leader.pipelines, 0);
 });
 
-test("a client that prefers the leader goes to it, and follows when another one leads", async () => {
+test("a client that prefers the leader goes to it however far it is, and follows when another one leads", async () => {
   const [first, second] = [await node(() => done), await node(() => done)];
   const members = [first.address, second.address];
-  const { families } = (await client([first, second])).tenant("acme");
+  second.distanceMs = 50;
+  const { families } = (await client([first, second], { preferLeader: true })).tenant("acme");
   for (const leader of [second, first]) {
     for (const each of [first, second]) {
       [each.members, each.leader] = [members, leader.address];
@@ -478,6 +479,27 @@ test("a client that prefers the leader goes to it, and follows when another one 
     await families.revoke(FAMILY);
     assert.equal(others.operations.length, before);
   }
+});
+
+test("calls and new views go to the nearest node that is ready, and not to a far leader", async (t) => {
+  beginAtTheFirst(t);
+  const nodes = [await node(() => done), await node(() => done), await node(() => done)] as const;
+  const [far, starting, near] = nodes;
+  [far.distanceMs, near.distanceMs, starting.isReady] = [150, 30, false];
+  for (const each of nodes) {
+    [each.members, each.leader] = [nodes.map(({ address }) => address), far.address];
+    each.feed = new FakeFeed();
+  }
+  const lines: string[] = [];
+  const acme = (await client([...nodes], { log: (line) => lines.push(line) })).tenant("acme");
+  await until("the near node is asked", async () => {
+    await acme.families.revoke(FAMILY);
+    return near.operations.length > 0;
+  });
+  assert.deepEqual([near.connections, starting.pipelines, lines], [1, 0, []]);
+  using view = acme.view();
+  await view.fresh();
+  assert.equal(near.feed?.snapshots.length, 1);
 });
 
 test("two nodes that name each other make no tight loop", async () => {

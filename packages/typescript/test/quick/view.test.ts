@@ -9,7 +9,7 @@ import {
   type Tenant,
   type ViewOptions,
 } from "../../src/index.js";
-import type { RevocationChange } from "../../src/generated/jeton/v1/watch.js";
+import type { RevocationChange, WatchResponse } from "../../src/generated/jeton/v1/watch.js";
 import { FakeFeed } from "../support/fake-feed.js";
 import { FakeNode } from "../support/fake-node.js";
 import { until } from "../support/until.js";
@@ -70,6 +70,48 @@ for (const [what, change] of Object.entries({ kind: UNKNOWN, root: UNKNOWN_ROOT 
     });
   });
 }
+
+const UNREADABLE: Record<string, WatchResponse["response"]> = {
+  "a message of an unknown kind": undefined,
+  "an event without a position": {
+    $case: "event",
+    value: { at: undefined, untilUnixMs: undefined, changes: [ENDED] },
+  },
+};
+
+for (const [what, response] of Object.entries(UNREADABLE)) {
+  test(`no echo after ${what} makes a view fresh`, async () => {
+    await watching(async (feed, view) => {
+      feed.afterStart = { response };
+      const open = view();
+      await untilReported(open, "doesn't know");
+      assert.equal(open.check(ALICE).verdict, "stale");
+    });
+  });
+}
+
+test("a watch takes no unknown root for the whole tenant, and marks an unfinished snapshot", async () => {
+  await watching(async (feed, _, acme) => {
+    [feed.inForce, feed.alsoInForce] = [[UNKNOWN_ROOT], [ENDED]];
+    const watch = acme.watch({ from: "snapshot" });
+    const [first, last] = [(await watch.next()).value, (await watch.next()).value];
+    await watch.return();
+    assert.deepEqual(first?.changes, [{ change: "unrecognized" }]);
+    assert.deepEqual([first.isIncomplete, last?.isIncomplete], [true, undefined]);
+  });
+});
+
+test("a token whose position is null is judged by its issue time", async () => {
+  await watching(async (feed, view) => {
+    feed.inForce = [{ change: { $case: "reauthenticationOf", value: "alice" } }];
+    const open = view();
+    await open.fresh();
+    const claims = { ...ALICE, position: null as never };
+    const verdictAt = (ms: number): string =>
+      open.check({ ...claims, issuedAt: new Date(Date.now() + ms) }).verdict;
+    assert.deepEqual([verdictAt(-60_000), verdictAt(60_000)], ["denied", "active"]);
+  });
+});
 
 test("a node that can't be watched is asked less and less often, and not before it says", async (t) => {
   const random = t.mock.method(Math, "random", () => 0.99);

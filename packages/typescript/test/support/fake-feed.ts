@@ -21,6 +21,10 @@ export interface Reply {
 export class FakeFeed {
   /** What is in force when a client asks. */
   inForce: RevocationChange[] = [];
+  /** What is in force besides, as a second event of a snapshot. */
+  alsoInForce: RevocationChange[] | undefined;
+  /** Sent to each watcher after its start. */
+  afterStart: WatchResponse | undefined;
   /** Said instead of all answers: the reason of a failure, with a gRPC code. */
   failure: { code: number; reason: string; retryAfterMs?: number } | undefined;
   /** When snapshots were asked for. */
@@ -49,7 +53,9 @@ export class FakeFeed {
       return;
     }
     if (isSnapshot) {
-      const events = [this.#event(this.inForce)];
+      const events = [this.inForce, this.alsoInForce].flatMap((it) =>
+        it ? [this.#event(it)] : [],
+      );
       reply.say(SnapshotRevocationsResponse.encode({ events, completeAt: this.#at() }).finish());
       reply.end();
       return;
@@ -61,6 +67,9 @@ export class FakeFeed {
         : { $case: "started", value: this.#at() };
     this.#watchers.add(reply);
     reply.say(WatchResponse.encode({ response }).finish());
+    if (response.$case === "started" && this.afterStart !== undefined) {
+      reply.say(WatchResponse.encode(this.afterStart).finish());
+    }
   };
 
   #event(changes: RevocationChange[]): RevocationEvent {

@@ -36,6 +36,10 @@ export class FakeNode {
   members: string[] = [];
   /** Which of them it says leads. */
   leader: string | undefined;
+  /** Whether its status reports that it serves. */
+  isReady = true;
+  /** How long its status takes. */
+  distanceMs = 0;
   /** The revocations that it reports. */
   feed: FakeFeed | undefined;
   readonly #server: http2.Http2Server | http2.Http2SecureServer;
@@ -73,6 +77,11 @@ export class FakeNode {
     return this.#sockets.size > 0;
   }
 
+  /** How many connections it has. */
+  get connections(): number {
+    return this.#sockets.size;
+  }
+
   /** All operations that came, in order. */
   get operations(): Operation[] {
     return this.messages.flat();
@@ -102,7 +111,7 @@ export class FakeNode {
       stream.sendTrailers(trailers);
     });
     if (headers[":path"] === "/jeton.admin.v1.ClusterService/GetStatus") {
-      stream.end(framed(statusOf(this.members, this.leader)));
+      setTimeout(() => stream.destroyed || stream.end(framed(statusOf(this))), this.distanceMs);
       return;
     }
     const frames = new FrameReader();
@@ -182,8 +191,9 @@ export function freeLock(): Answer {
 
 const LOCK = { $case: "lock", value: { held: undefined, waiters: 0 } } as const;
 
-function statusOf(members: readonly string[], leader: string | undefined): Uint8Array {
+function statusOf({ members, leader, isReady }: FakeNode): Uint8Array {
   const status = GetStatusResponse.decode(new Uint8Array());
+  status.ready = isReady;
   status.members = members.map((clientAddress, place) => ({
     ...Member.decode(new Uint8Array()),
     nodeId: BigInt(place + 1),
