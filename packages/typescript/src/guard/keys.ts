@@ -3,7 +3,10 @@
  * unknown key. Unlike the key sets of `jose`, they stay valid while the issuer can't be reached.
  */
 
-import { decodeProtectedHeader, errors, jwtVerify, type JWK, type JWTVerifyOptions } from "jose";
+import { verify } from "node:crypto";
+
+import { decodeProtectedHeader, errors, jwtVerify, UnsecuredJWT } from "jose";
+import type { JWK, JWTVerifyOptions } from "jose";
 
 import { now } from "../clock.js";
 import type { Claims } from "./claims.js";
@@ -36,6 +39,10 @@ const FETCH_MS = 5_000;
 const KEEP_MS = 300_000;
 /** The algorithms that need no shared secret. */
 const ALGORITHMS = /^(?:[RPE]S(?:256|384|512)|EdDSA|Ed25519)$/u;
+/** A token's signed part, the claims within that, and its signature. */
+const PARTS = /^([\w-]+\.([\w-]+))\.([\w-]+)$/u;
+/** The header of a token without a signature. */
+const UNSIGNED = Buffer.from('{"alg":"none"}').toString("base64url");
 
 /** The keys of one issuer. */
 export class Keys {
@@ -111,7 +118,8 @@ async function verifyWith(
 ): Promise<Verified | undefined> {
   for (const key of keys) {
     try {
-      return { claims: (await jwtVerify(token, publicPartOf(key), demands)).payload };
+      const check = key.crv === "Ed448" ? verifyEd448 : jwtVerify;
+      return { claims: (await check(token, publicPartOf(key), demands)).payload };
     } catch (error) {
       // Claims are only checked after the signature. After any other error, the next key may fit.
       if (error instanceof errors.JWTExpired) {
@@ -123,6 +131,17 @@ async function verifyWith(
     }
   }
   return undefined;
+}
+
+/** `jose` lacks Ed448: so this checks the signature, and `jose` then checks only the claims. */
+function verifyEd448(token: string, key: JWK, demands: JWTVerifyOptions): { payload: Claims } {
+  const [, signed = "", body = "", signature = ""] = PARTS.exec(token) ?? [];
+  const { alg, crit } = decodeProtectedHeader(token);
+  const [data, proof] = [Buffer.from(signed), Buffer.from(signature, "base64url")];
+  if (alg !== "EdDSA" || crit !== undefined || !verify(null, data, { key, format: "jwk" }, proof)) {
+    throw new errors.JWSSignatureVerificationFailed();
+  }
+  return UnsecuredJWT.decode(`${UNSIGNED}.${body}.`, demands);
 }
 
 /** `jose` imports each of these objects once. */

@@ -56,3 +56,35 @@ test("an issuer may pass its private keys to its own guard", async () => {
   const keys = new Keys({ keys: [privateKey.export({ format: "jwk" })] });
   assert.deepEqual(await keys.verify(signed({}, privateKey), {}), VALID);
 });
+
+test("a token that is signed with Ed448 is checked like any other", async () => {
+  const [own, stranger] = [generateKeyPairSync("ed448"), generateKeyPairSync("ed448")];
+  const keys = new Keys({ keys: [own.publicKey.export({ format: "jwk" })] });
+  const token = (claims: object, header: object = {}, by = own): string =>
+    signed(claims, by.privateKey, { alg: "EdDSA", ...header });
+  const [claims, demands] = [{ iss: "us" }, { issuer: "us" }];
+  assert.deepEqual(await keys.verify(token(claims), demands), { claims });
+  assert.equal(await keys.verify(token({ ...claims, exp: 1 }), demands), "ended");
+  const [head = "", body = ""] = token(claims).split(".");
+  for (const wrong of [
+    token({ iss: "them" }),
+    token(claims, {}, stranger),
+    token(claims, { alg: "Ed25519" }),
+    token(claims, { crit: ["x"], x: 1 }),
+    token({ iss: "them" }).replace(/\.[^.]+\./u, `.${body}.`),
+    `${head}.${body}.`,
+    `${token(claims)}.a.b`,
+  ]) {
+    const verified = await keys.verify(wrong, demands);
+    assert(verified !== "ended" && "problem" in verified, wrong);
+  }
+});
+
+test("an RSA key needs 2048 bits", async () => {
+  for (const modulusLength of [1_024, 2_048]) {
+    const rsa = generateKeyPairSync("rsa", { modulusLength });
+    const keys = new Keys({ keys: [rsa.publicKey.export({ format: "jwk" })] });
+    const verified = await keys.verify(signed({}, rsa.privateKey, { alg: "RS256" }), {});
+    assert.equal(verified !== "ended" && "claims" in verified, modulusLength === 2_048);
+  }
+});
