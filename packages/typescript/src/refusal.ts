@@ -127,6 +127,14 @@ export function accepted<T extends { readonly outcome: string }>(answer: T): Exc
   return answer as Exclude<T, Refused>;
 }
 
+/** Like {@link accepted}, but returns nothing for a refusal with one of these codes. */
+export function acceptedOr<T extends { readonly outcome: string }>(
+  answer: T,
+  ...codes: readonly Refusal["code"][]
+): Exclude<T, Refused> | undefined {
+  return isRefused(answer) && codes.includes(answer.refusal.code) ? undefined : accepted(answer);
+}
+
 function isRefused(answer: { readonly outcome: string }): answer is Refused {
   return answer.outcome === "refused";
 }
@@ -187,7 +195,7 @@ export function refusalOf(wire: WireRefusal): Refusal {
 }
 
 /** What killed a thing. */
-export function revokedBy({ cause, position, atUnixMs, reason }: Revoked): RevokedBy {
+function revokedBy({ cause, position, atUnixMs, reason }: Revoked): RevokedBy {
   return {
     cause: causeOf(cause),
     position,

@@ -85,8 +85,3 @@ export type Attributes = Readonly<Record<string, string>>;
 export function mapOf(attributes: Attributes | undefined): Map<string, string> {
   return new Map(Object.entries(attributes ?? {}));
 }
-
-/** Attributes as callers have them. */
-export function attributesOf(map: ReadonlyMap<string, string>): Attributes {
-  return Object.fromEntries(map);
-}

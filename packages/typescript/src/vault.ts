@@ -24,7 +24,7 @@ import type { NewRecord, Records, Roots } from "./operations/records.js";
 import { Sharing } from "./operations/sharing.js";
 import type { Scope, Step } from "./operations/step.js";
 import { step, transact } from "./operations/transactions.js";
-import { accepted, RefusedError, type Refused } from "./refusal.js";
+import { accepted, acceptedOr, type Refused } from "./refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "./settings.js";
 import { Opener, Pepper, type Digest } from "./tokens/digest.js";
 import { Hidden } from "./tokens/hidden.js";
@@ -140,6 +140,13 @@ interface Entry extends UpstreamTokens {
   /** The roots of its record. */
   readonly roots?: Roots | undefined;
 }
+
+/** An entry as JSON has it, or the kind of error of a refresh that has failed. */
+type Kept = Omit<UpstreamTokens, "expiresAt"> & {
+  expiresAt: number;
+  fence: string;
+  failed: string;
+};
 
 /** An entry as it was read. */
 interface Read {
@@ -488,16 +495,11 @@ export class Vault {
       { ...this.#record(key, made, when), created },
       { timeoutMs: SAVE_MS },
     );
-    if (put.outcome === "refused") {
-      const { code } = put.refusal;
-      if (code !== "VERSION_MISMATCH" && code !== "ALREADY_EXISTS" && code !== "NOT_FOUND") {
-        throw new RefusedError(put.refusal);
-      }
-    }
+    const stored = acceptedOr(put, "VERSION_MISMATCH", "ALREADY_EXISTS", "NOT_FOUND");
     if (this.#shared.unsaved.get(place) === unsaved) {
       this.#shared.unsaved.delete(place);
     }
-    if (put.outcome === "put") {
+    if (stored !== undefined) {
       await this.#mark();
       return made;
     }
@@ -544,21 +546,17 @@ export class Vault {
   }
 
   async #read(key: Digest, options?: CallOptions): Promise<Read> {
-    const found = await this.#records.get(this.#kind, key, options);
-    if (found.outcome === "refused") {
-      if (found.refusal.code !== "NOT_FOUND") {
-        throw new RefusedError(found.refusal);
-      }
+    const found = acceptedOr(await this.#records.get(this.#kind, key, options), "NOT_FOUND");
+    if (found === undefined) {
       return { entry: undefined, version: undefined, created: undefined };
     }
-    const { value, version, createdPosition: created } = found.record;
+    const { value, version, createdPosition: created, roots } = found.record;
     const opened = this.#records.open(this.#kind, key, value, this.#opener);
     const entry = opened && entryOf(opened);
     if (entry === undefined || typeof entry === "string") {
       const message = "what is kept can't be opened: it was sealed under another secret";
       throw new JetonError("SEAL_UNREADABLE", message);
     }
-    const { roots } = found.record;
     const isRooted = Object.keys(roots).length > 0;
     return { entry: isRooted ? { ...entry, roots } : entry, version, created };
   }
@@ -668,35 +666,21 @@ function kindOf(error: unknown): string {
   if (!(error instanceof Error)) {
     return "no error was thrown, but something else";
   }
-  const codes = [
-    "error" in error ? error.error : undefined,
-    "code" in error ? error.code : undefined,
-  ];
-  const code = codes.find(
-    (code): code is string => typeof code === "string" && /^[\w.-]{1,40}$/u.test(code),
-  );
+  const { error: ofOAuth, code: ofNode } = error as { error?: unknown; code?: unknown };
+  const code = [ofOAuth, ofNode].filter(isText).find((it) => /^[\w.-]{1,40}$/u.test(it));
   return code === undefined ? error.name : `${error.name} ${code}`;
 }
 
 /** An entry as it was kept, or why there is none. */
 export function entryOf(text: Uint8Array): Entry | string {
-  const entry: unknown = JSON.parse(Buffer.from(text).toString());
-  if (typeof entry === "object" && entry !== null) {
-    if ("failed" in entry && typeof entry.failed === "string") {
-      return entry.failed;
-    }
-    if ("accessToken" in entry && typeof entry.accessToken === "string" && "fence" in entry) {
-      const { accessToken, fence } = entry;
-      const expires = "expiresAt" in entry ? Number(entry.expiresAt) : undefined;
-      const refresh = "refreshToken" in entry ? String(entry.refreshToken) : undefined;
-      return {
-        accessToken,
-        expiresAt: expires === undefined ? undefined : new Date(expires),
-        refreshToken: refresh,
-        fence: BigInt(String(fence)),
-        rest: "rest" in entry ? (entry.rest as Record<string, unknown>) : undefined,
-      };
-    }
+  const kept = JSON.parse(Buffer.from(text).toString()) as Partial<Kept> | null;
+  const { failed, accessToken, expiresAt: ms, refreshToken, fence, rest } = kept ?? {};
+  if (isText(failed)) {
+    return failed;
   }
-  throw malformed("what is kept is no token");
+  if (!isText(accessToken) || fence === undefined) {
+    throw malformed("what is kept is no token");
+  }
+  const expiresAt = ms === undefined ? undefined : new Date(ms);
+  return { accessToken, expiresAt, refreshToken, fence: BigInt(fence), rest };
 }

@@ -11,7 +11,7 @@
 
 import type { Adapter, AdapterSession, VerificationToken } from "@auth/core/adapters";
 
-import { accepted, RefusedError } from "../refusal.js";
+import { accepted, acceptedOr } from "../refusal.js";
 import { LIFETIME_MAX_MS } from "../settings.js";
 import { SealedRecords } from "../storage/sealed-records.js";
 import { StorageSecrets, type Secrets } from "../storage/secrets.js";
@@ -58,10 +58,7 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       ...(namesSubjects && { roots: { subject: String(session.userId) } }),
       authenticatedAt: since,
     });
-    if (put.outcome === "refused" && !["ALREADY", "REVOKED"].includes(put.refusal.code)) {
-      throw new RefusedError(put.refusal);
-    }
-    return put.outcome === "put";
+    return acceptedOr(put, "ALREADY", "REVOKED") !== undefined;
   };
   /** Stores a session of the database here, where it can be revoked. */
   const move = async (change: Change): Promise<AdapterSession | null> => {

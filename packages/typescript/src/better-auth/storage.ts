@@ -6,12 +6,12 @@
  * empty value, with another version than earlier readers saw.
  */
 
-import type { NewRecord, Put } from "../operations/records.js";
-import { accepted, RefusedError, type Refused } from "../refusal.js";
+import type { NewRecord } from "../operations/records.js";
+import { accepted, acceptedOr } from "../refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
 import { ReadSessions } from "../storage/read-sessions.js";
 import { SealedRecords, type Found } from "../storage/sealed-records.js";
-import { isOvertaken, type StorageSecrets } from "../storage/secrets.js";
+import { OVERTAKEN, type StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
 import { beginReading, isSessionList, merged } from "./session-list.js";
 
@@ -43,7 +43,7 @@ const SESSION = /^[A-Za-z0-9]{32}$/u;
 
 const NEVER = new Promise<never>(() => undefined);
 
-/** See the file. */
+/** The `secondaryStorage` of `better-auth`, which keeps its sessions, one-time values and counters in a cluster. */
 export class JetonStorage {
   readonly #records: SealedRecords;
   readonly #sessions: ReadSessions;
@@ -192,14 +192,11 @@ export class JetonStorage {
     lifetime: Lifetime = {},
   ): Promise<boolean> {
     const storing = text === undefined ? { lifetimeMs: DELETED_MS } : lifetime;
-    const answer: Put | Refused =
+    const answer =
       found === undefined
         ? await this.#records.put(key, text, { ...storing, when: "absent" })
         : await this.#records.replace(key, text, found, storing);
-    if (answer.outcome === "refused" && !isOvertaken(answer.refusal.code)) {
-      throw new RefusedError(answer.refusal);
-    }
-    return answer.outcome === "put";
+    return acceptedOr(answer, ...OVERTAKEN) !== undefined;
   }
 }
 

@@ -39,7 +39,7 @@ const DAY_MS = 86_400_000;
 /** The shortest idle lifetime that the cluster accepts. */
 const IDLE_MS_MIN = 1_000;
 
-/** See the file. */
+/** A store for `express-session` and `@fastify/session`, which keeps their sessions sealed in a cluster. */
 export class JetonStore extends Store {
   readonly #records: SealedRecords;
   readonly #sessions: ReadSessions;

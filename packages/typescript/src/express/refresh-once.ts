@@ -2,14 +2,7 @@
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 
-import {
-  presentedIn,
-  REFUSED,
-  tokensIn,
-  turnOf,
-  type RefreshOptions,
-} from "../refreshes/token-endpoint.js";
-import { checkResultMs } from "../values.js";
+import { turns, type Answered, type RefreshOptions } from "../refreshes/token-endpoint.js";
 
 /**
  * Makes the middleware. Register it after the parser of the form, and before the endpoint itself:
@@ -21,30 +14,27 @@ import { checkResultMs } from "../values.js";
 export function refreshOnce<Request extends IncomingMessage & { body?: unknown }>(
   options: RefreshOptions<Request>,
 ): (request: Request, response: ServerResponse, next: (error?: unknown) => void) => void {
-  checkResultMs(options.graceMs, "graceMs");
+  const turnOf = turns(options);
   return (request, response, next) => {
     const answer = async (): Promise<void> => {
-      const presented = await presentedIn(request.body, request, options);
-      if (presented === undefined) {
-        next();
+      const turn = await turnOf(request, request.body);
+      if ("status" in turn) {
+        const headers = { "content-type": "application/json", "cache-control": "no-store" };
+        response.writeHead(turn.status, headers);
+        response.end(JSON.stringify(turn.body));
         return;
       }
-      const turn = await turnOf(options.tenant, presented, options);
-      if (turn.is === "first") {
+      if (turn.answered !== undefined) {
         holdBack(response, turn.answered);
-        next();
-        return;
       }
-      const headers = { "content-type": "application/json", "cache-control": "no-store" };
-      response.writeHead(turn.answer === undefined ? 400 : 200, headers);
-      response.end(JSON.stringify(turn.answer ?? REFUSED));
+      next();
     };
     answer().catch(next);
   };
 }
 
 /** Sends a response only after its content was stored, even if the client has disconnected by then. */
-function holdBack(response: ServerResponse, answered: (answer: unknown) => Promise<void>): void {
+function holdBack(response: ServerResponse, answered: Answered): void {
   const [write, end] = [response.write.bind(response), response.end.bind(response)];
   const parts: Buffer[] = [];
   const see = (part: unknown, encoding: unknown): void => {
@@ -72,7 +62,7 @@ function holdBack(response: ServerResponse, answered: (answer: unknown) => Promi
     see(args[0], args[1]);
     const { statusCode, headersSent } = response;
     const headers = Object.entries(response.getHeaders());
-    void answered(tokensIn(response.statusCode, Buffer.concat(parts))).then(() => {
+    void answered(statusCode, Buffer.concat(parts)).then(() => {
       if (!headersSent) {
         response.getHeaderNames().forEach((name) => {
           response.removeHeader(name);

@@ -2,14 +2,7 @@
 
 import type { FastifyReply, FastifyRequest } from "fastify";
 
-import {
-  presentedIn,
-  REFUSED,
-  tokensIn,
-  turnOf,
-  type RefreshOptions,
-} from "../refreshes/token-endpoint.js";
-import { checkResultMs } from "../values.js";
+import { turns, type Answered, type RefreshOptions } from "../refreshes/token-endpoint.js";
 
 /** Hooks of a route. */
 export interface RefreshHooks {
@@ -29,26 +22,19 @@ export interface RefreshHooks {
  * ```
  */
 export function refreshOnce(options: RefreshOptions<FastifyRequest>): RefreshHooks {
-  checkResultMs(options.graceMs, "graceMs");
-  const turns = new WeakMap<FastifyRequest, (answer: unknown) => Promise<void>>();
+  const turnOf = turns(options);
+  const waiting = new WeakMap<FastifyRequest, Answered | undefined>();
   return {
     preHandler: async (request, reply) => {
-      const presented = await presentedIn(request.body, request, options);
-      if (presented === undefined) {
-        return undefined;
+      const turn = await turnOf(request, request.body);
+      if ("status" in turn) {
+        return await reply.code(turn.status).header("cache-control", "no-store").send(turn.body);
       }
-      const turn = await turnOf(options.tenant, presented, options);
-      if (turn.is === "first") {
-        turns.set(request, turn.answered);
-        return undefined;
-      }
-      return await reply
-        .code(turn.answer === undefined ? 400 : 200)
-        .header("cache-control", "no-store")
-        .send(turn.answer ?? REFUSED);
+      waiting.set(request, turn.answered);
+      return undefined;
     },
     onSend: async (request, reply, payload) => {
-      await turns.get(request)?.(tokensIn(reply.statusCode, payload));
+      await waiting.get(request)?.(reply.statusCode, payload);
       return payload;
     },
   };

@@ -6,9 +6,7 @@
  * ```
  */
 
-import { presentedIn, REFUSED, tokensIn, turnOf } from "../refreshes/token-endpoint.js";
-import type { RefreshOptions } from "../refreshes/token-endpoint.js";
-import { checkResultMs } from "../values.js";
+import { turns, type RefreshOptions } from "../refreshes/token-endpoint.js";
 
 export type { Presenter } from "../refreshes/refresh-once.js";
 export type { RefreshOptions } from "../refreshes/token-endpoint.js";
@@ -25,25 +23,20 @@ export interface TokenContext {
 export function refreshOnce<Context extends TokenContext>(
   options: RefreshOptions<Context>,
 ): (context: Context, next: () => Promise<unknown>) => Promise<void> {
-  checkResultMs(options.graceMs, "graceMs");
+  const turnOf = turns(options);
   return async (context, next) => {
-    const presented = await presentedIn(context.request.body, context, options);
-    if (presented === undefined) {
-      await next();
-      return;
-    }
-    const turn = await turnOf(options.tenant, presented, options);
-    if (turn.is === "answered") {
+    const turn = await turnOf(context, context.request.body);
+    if ("status" in turn) {
       context.set("cache-control", "no-store");
-      context.status = turn.answer === undefined ? 400 : 200;
-      context.body = turn.answer ?? REFUSED;
+      context.status = turn.status;
+      context.body = turn.body;
       return;
     }
     try {
       await next();
-      await turn.answered(tokensIn(context.status, context.body));
+      await turn.answered?.(context.status, context.body);
     } catch (error) {
-      await turn.answered(undefined);
+      await turn.answered?.(500, undefined);
       throw error;
     }
   };

@@ -21,83 +21,69 @@ export type Renew = (
 ) => Promise<readonly number[]>;
 
 interface Kept {
+  readonly lease: Lease;
   readonly renew: Renew;
   dueAt: number;
 }
 
 /** Renews the leases of one client before they end. */
 export class Keeper {
-  readonly #leases = new Map<Lease, Kept>();
+  readonly #leases = new Set<Kept>();
   #timer: NodeJS.Timeout | undefined;
 
   /** Keeps one more, that was granted or renewed on what was sent then. */
   keep(lease: Lease, sentAt: number, renew: Renew): void {
-    this.#leases.set(lease, { renew, dueAt: sentAt + lease.ttlMs * RENEW_PART });
-    lease.signal.addEventListener("abort", () => this.#leases.delete(lease), { once: true });
+    const kept = { lease, renew, dueAt: sentAt + lease.ttlMs * RENEW_PART };
+    this.#leases.add(kept);
+    lease.signal.addEventListener("abort", () => this.#leases.delete(kept), { once: true });
     this.#schedule();
   }
 
   #schedule(): void {
     clearTimeout(this.#timer);
-    const next = [...this.#leases.values()].reduce(
-      (at, { dueAt }) => Math.min(at, dueAt),
-      Infinity,
-    );
+    const next = [...this.#leases].reduce((at, { dueAt }) => Math.min(at, dueAt), Infinity);
     if (next < Infinity) {
-      this.#timer = setTimeout(
-        () => {
-          this.#renewDue();
-        },
-        Math.max(1, next - now()),
-      );
-      this.#timer.unref();
+      this.#timer = setTimeout(this.#renewDue, Math.max(1, next - now())).unref();
     }
   }
 
-  #renewDue(): void {
+  readonly #renewDue = (): void => {
     const at = now();
-    const due = new Map<string, Lease[]>();
-    if ([...this.#leases.values()].some(({ dueAt }) => dueAt <= at)) {
-      for (const [lease, kept] of this.#leases) {
-        if (kept.dueAt <= at + lease.ttlMs * ALONG_PART) {
+    const due = new Map<string, Kept[]>();
+    if ([...this.#leases].some(({ dueAt }) => dueAt <= at)) {
+      for (const kept of this.#leases) {
+        const { tenant, ttlMs, until } = kept.lease;
+        if (kept.dueAt <= at + ttlMs * ALONG_PART) {
           // Not again before this renewal was answered, or its lease has ended.
-          kept.dueAt = lease.until;
-          due.set(lease.tenant, [...(due.get(lease.tenant) ?? []), lease]);
+          kept.dueAt = until;
+          due.set(tenant, [...(due.get(tenant) ?? []), kept]);
         }
       }
     }
-    for (const leases of due.values()) {
-      for (let from = 0; from < leases.length; from += BATCH_MAX) {
-        void this.#renew(leases.slice(from, from + BATCH_MAX));
+    for (const ofTenant of due.values()) {
+      while (ofTenant.length > 0) {
+        void this.#renew(ofTenant.splice(0, BATCH_MAX));
       }
     }
     this.#schedule();
-  }
+  };
 
-  async #renew(leases: readonly Lease[]): Promise<void> {
+  async #renew(batch: readonly Kept[]): Promise<void> {
     const sentAt = now();
-    const kept = leases.map((lease) => this.#leases.get(lease));
+    const leases = batch.map(({ lease }) => lease);
     const shortest = Math.min(...leases.map(({ ttlMs }) => ttlMs));
     const until = Math.min(...leases.map((lease) => lease.until));
     const times = { paceMs: shortest * PACE_PART, timeoutMs: Math.max(1, until - sentAt) };
-    try {
-      const lost = (await kept[0]?.renew(leases, times)) ?? [];
-      for (const [place, lease] of leases.entries()) {
-        const entry = kept[place];
-        if (lost.includes(place)) {
-          lease.lose();
-        } else if (entry !== undefined) {
-          lease.renewed(sentAt);
-          entry.dueAt = sentAt + lease.ttlMs * RENEW_PART;
-        }
-      }
-    } catch {
-      // It was not renewed, but is still held: try again until its deadline.
-      for (const [place, lease] of leases.entries()) {
-        const entry = kept[place];
-        if (entry !== undefined) {
-          entry.dueAt = now() + lease.ttlMs * AGAIN_PART;
-        }
+    const lost = await batch[0]?.renew(leases, times).catch(() => undefined);
+    for (const [place, kept] of batch.entries()) {
+      if (lost === undefined) {
+        // It was not renewed, but is still held: try again until its deadline.
+        kept.dueAt = now() + kept.lease.ttlMs * AGAIN_PART;
+      } else if (lost.includes(place)) {
+        kept.lease.lose();
+      } else {
+        kept.lease.renewed(sentAt);
+        kept.dueAt = sentAt + kept.lease.ttlMs * RENEW_PART;
       }
     }
     this.#schedule();

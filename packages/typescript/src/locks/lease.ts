@@ -13,7 +13,7 @@
  * critical step, and send the fence with it.
  */
 
-import { now, within } from "../clock.js";
+import { now, sleep, within } from "../clock.js";
 import { JetonError } from "../error.js";
 import type { LeaseName } from "../generated/jeton/v1/lock.js";
 
@@ -42,7 +42,6 @@ export class Lease implements AsyncDisposable {
   readonly #release: Release;
   readonly #lost = new AbortController();
   #until: number;
-  #timer: NodeJS.Timeout | undefined;
 
   /** @internal */
   constructor(
@@ -59,7 +58,7 @@ export class Lease implements AsyncDisposable {
     this.ttlMs = ttlMs;
     this.#release = release;
     this.#until = this.#deadline(sentAt);
-    this.#watch();
+    void this.#watch();
   }
 
   /** Whether it may be acted on now. */
@@ -128,7 +127,6 @@ export class Lease implements AsyncDisposable {
 
   /** Ends the lease before its deadline. @internal */
   lose(why = "the lease was lost: another holder may have the lock"): void {
-    clearTimeout(this.#timer);
     if (!this.#lost.signal.aborted) {
       this.#lost.abort(new JetonError("LEASE_LOST", why, { outcomeKnown: false }));
     }
@@ -139,17 +137,10 @@ export class Lease implements AsyncDisposable {
   }
 
   /** Ends the lease when its deadline has passed, which renewals put off. */
-  #watch(): void {
-    this.#timer = setTimeout(
-      () => {
-        if (now() < this.#until) {
-          this.#watch();
-        } else {
-          this.lose();
-        }
-      },
-      Math.min(LOOK_EVERY_MS, Math.max(1, this.#until - now())),
-    );
-    this.#timer.unref();
+  async #watch(): Promise<void> {
+    do {
+      await sleep(Math.min(LOOK_EVERY_MS, this.leftMs), { signal: this.signal, background: true });
+    } while (this.isHeld);
+    this.lose();
   }
 }

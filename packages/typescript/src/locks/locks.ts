@@ -75,6 +75,9 @@ export interface Landed {
   readonly shared: boolean;
 }
 
+/** A result as the cluster has it. */
+type Sealed = Extract<AwaitResponse["outcome"], { $case: "landed" }>["value"];
+
 /** Acquires locks, and lets one caller do work whose result all callers get. */
 export class Locks {
   readonly #scope: Scope;
@@ -166,13 +169,7 @@ export class Locks {
       const problem = `has ${String(secret.length)} bytes: give at least 16 random ones`;
       this.#scope.mistake("secret", invalid({ field: "secret", problem }));
     }
-    const landed = ({
-      fence,
-      sealedResult,
-    }: {
-      fence: bigint;
-      sealedResult: Uint8Array;
-    }): Landed => {
+    const landed = ({ fence, sealedResult }: Sealed): Landed => {
       const result = open(flightPlace(this.#scope.tenant, lock, fence, secret), sealedResult);
       if (result === undefined) {
         const message = "the result can't be opened: it was sealed under another secret";

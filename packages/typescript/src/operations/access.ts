@@ -27,7 +27,7 @@ import {
  * answer position, family or session.
  */
 export interface AccessClaims {
-  /** `jti`. Compared together with the client. */
+  /** `jti`. It is compared together with the client, which must be given, too. */
   readonly jti?: string | undefined;
   /** `sub`. */
   readonly subject?: string | undefined;
@@ -101,8 +101,12 @@ export class AccessTokens {
     const { expiresAt, ...claims } = { ...token };
     const request = { claims: claimsOf(claims), expiresAtUnixMs: unixMs(expiresAt, "expiresAt") };
     const response = await this.#scope.send("trackAccessToken", request, options);
-    const { position } = response;
-    return decided(response, ({ uri, idx }) => ({ outcome: "tracked", uri, idx, position }));
+    return decided(response, ({ uri, idx }, position) => ({
+      outcome: "tracked",
+      uri,
+      idx,
+      position,
+    }));
   }
 
   /**
@@ -123,7 +127,7 @@ export class AccessTokens {
       client: token.client,
       expiresAtUnixMs: unixMs(token.expiresAt, "expiresAt"),
     };
-    return revoked(await this.#scope.send("revokeAccessToken", request, options));
+    return decided(await this.#scope.send("revokeAccessToken", request, options), revoked);
   }
 }
 

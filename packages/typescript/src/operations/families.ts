@@ -2,16 +2,16 @@
 
 import { usable } from "../arguments.js";
 import { malformed } from "../error.js";
-import { RevocationResult, type RevokeAccessTokenResponse } from "../generated/jeton/v1/access.js";
+import { RevocationResult } from "../generated/jeton/v1/access.js";
 import type { FamilyFilter } from "../generated/jeton/v1/token.js";
-import { refused, type Refused } from "../refusal.js";
+import type { Refused } from "../refusal.js";
 import { OpaqueToken } from "../tokens/opaque-token.js";
 import { RefreshToken } from "../tokens/refresh-token.js";
 import { familyBytes, mapOf, NO_BYTES, whole, type Attributes } from "../values.js";
 import { familyOf, type Family } from "./family.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
-  decided,
+  stepOf,
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
@@ -58,21 +58,17 @@ export function updateFamily(
   change: FamilyChange,
 ): Step<{ outcome: "updated"; version: bigint; position: bigint } | Refused, "updateFamily"> {
   const { version, attributes, payload, graceMs, graceUntilUsed } = usable(change, "familyChange");
-  return {
-    plan: () => ({
-      kind: "updateFamily",
-      request: {
-        familyId: familyBytes(familyId),
-        version,
-        attributes: attributes && { values: mapOf(attributes) },
-        payload,
-        graceMs: whole(graceMs, "graceMs"),
-        graceUntilUsed: graceUntilUsed ?? false,
-      },
-      answer: ({ position, refusal, version }) =>
-        refusal ? refused(refusal, position) : { outcome: "updated", version, position },
-    }),
+  const request = {
+    familyId: familyBytes(familyId),
+    version,
+    attributes: attributes && { values: mapOf(attributes) },
+    payload,
+    graceMs: whole(graceMs, "graceMs"),
+    graceUntilUsed: graceUntilUsed ?? false,
   };
+  return stepOf("updateFamily", request, ({ version, position }) => {
+    return { outcome: "updated", version, position };
+  });
 }
 
 /** Revokes one family. Refusals contain the reason: at most 256 bytes. */
@@ -80,32 +76,18 @@ export function revokeFamily(
   familyId: string,
   reason?: string,
 ): Step<Revoked | Refused, "revokeFamily"> {
-  return {
-    plan: () => ({
-      kind: "revokeFamily",
-      request: { familyId: familyBytes(familyId), reason: reason ?? "" },
-      answer: revoked,
-    }),
-  };
+  return stepOf("revokeFamily", { familyId: familyBytes(familyId), reason: reason ?? "" }, revoked);
 }
 
-/** What a revocation answers. */
-export function revoked(response: RevokeAccessTokenResponse): Revoked | Refused {
-  return decided(response, (result) => ({
-    outcome: resultOf(result),
-    position: response.position,
-  }));
-}
-
-/** What a revocation did, by its name. */
-export function resultOf(result: RevocationResult | undefined): Revoked["outcome"] {
+/** What a revocation did, in this client's words. */
+export function revoked(result: RevocationResult | undefined, position: bigint): Revoked {
   switch (result) {
     case RevocationResult.REVOKED:
-      return "revoked";
+      return { outcome: "revoked", position };
     case RevocationResult.ALREADY:
-      return "already";
+      return { outcome: "already", position };
     case RevocationResult.UNKNOWN:
-      return "unknown";
+      return { outcome: "unknown", position };
     default:
       throw malformed("a revocation does not say what it did");
   }

@@ -10,7 +10,6 @@ import {
 import type { Binding as WireBinding } from "../generated/jeton/v1/types.js";
 import { refusalOf, type Refusal } from "../refusal.js";
 import {
-  attributesOf,
   copy,
   familyBytes,
   hex,
@@ -175,7 +174,7 @@ export function familyOf(wire: WireFamily): Family {
     session: wire.session || undefined,
     binding: wire.binding && { jkt: jkt || undefined, x5tS256: x5tS256 || undefined },
     ip: wire.ip || undefined,
-    attributes: attributesOf(wire.attributes),
+    attributes: Object.fromEntries(wire.attributes),
     payload: copy(wire.payload),
     version: wire.version,
     generation: wire.generation,

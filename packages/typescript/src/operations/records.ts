@@ -23,6 +23,8 @@ import { consumption, preconditions, type Consumption, type Preconditions } from
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
   decided,
+  stepOf,
+  type Asked,
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
@@ -160,35 +162,33 @@ export interface Deleted {
 /** Creates or replaces a record. */
 export function putRecord(put: NewRecord): Step<Put | Refused, "putRecord"> {
   const { value = NO_BYTES, when } = usable(put, "record");
-  return {
-    plan: () => ({
-      kind: "putRecord",
-      roots: put.roots,
-      request: {
-        kind: put.kind,
-        key: digestOf(put.key),
-        when:
-          when === undefined
-            ? undefined
-            : when === "absent"
-              ? { $case: "absent", value: true }
-              : { $case: "version", value: when },
-        value: bytesOf(value, "value"),
-        lifetimeMs: whole(put.lifetimeMs, "lifetimeMs"),
-        indexKeys: (put.indexKeys ?? []).map(digestOf),
-        roots: put.roots && roots(put.roots),
-        familyId: put.familyId === undefined ? NO_BYTES : familyBytes(put.familyId),
-        preconditions: preconditions(put.preconditions),
-        authenticatedAtPosition: put.authenticatedAt,
-        expiresAtUnixMs: unixMs(put.expiresAt, "expiresAt"),
-        idleMs: whole(put.idleMs, "idleMs"),
-        madeFrom: put.madeFrom && { kind: put.madeFrom.kind, key: digestOf(put.madeFrom.key) },
-        createdPosition: put.created,
-      },
-      answer: ({ position, refusal, version }) =>
-        refusal ? refused(refusal, position) : { outcome: "put", version, position },
-    }),
+  const request: Asked<"putRecord"> = {
+    kind: put.kind,
+    key: digestOf(put.key),
+    when:
+      when === undefined
+        ? undefined
+        : when === "absent"
+          ? { $case: "absent", value: true }
+          : { $case: "version", value: when },
+    value: bytesOf(value, "value"),
+    lifetimeMs: whole(put.lifetimeMs, "lifetimeMs"),
+    indexKeys: (put.indexKeys ?? []).map(digestOf),
+    roots: put.roots && roots(put.roots),
+    familyId: put.familyId === undefined ? NO_BYTES : familyBytes(put.familyId),
+    preconditions: preconditions(put.preconditions),
+    authenticatedAtPosition: put.authenticatedAt,
+    expiresAtUnixMs: unixMs(put.expiresAt, "expiresAt"),
+    idleMs: whole(put.idleMs, "idleMs"),
+    madeFrom: put.madeFrom && { kind: put.madeFrom.kind, key: digestOf(put.madeFrom.key) },
+    createdPosition: put.created,
   };
+  return stepOf(
+    "putRecord",
+    request,
+    ({ version, position }) => ({ outcome: "put", version, position }),
+    put.roots,
+  );
 }
 
 /** Changes what it names of a record, and renews its idle lifetime. */
@@ -198,23 +198,19 @@ export function updateRecord(
   change: RecordChange = {},
 ): Step<Updated | Refused, "updateRecord"> {
   const { value, indexKeys } = usable(change, "recordChange");
-  return {
-    plan: () => ({
-      kind: "updateRecord",
-      request: {
-        kind,
-        key: digestOf(key),
-        version: change.version,
-        value: value === undefined ? undefined : bytesOf(value, "value"),
-        lifetimeMs: whole(change.lifetimeMs, "lifetimeMs"),
-        expiresAtUnixMs: unixMs(change.expiresAt, "expiresAt"),
-        indexKeys: indexKeys && { keys: indexKeys.map(digestOf) },
-        createdPosition: change.created,
-      },
-      answer: ({ position, refusal, version }) =>
-        refusal ? refused(refusal, position) : { outcome: "updated", version, position },
-    }),
+  const request = {
+    kind,
+    key: digestOf(key),
+    version: change.version,
+    value: value === undefined ? undefined : bytesOf(value, "value"),
+    lifetimeMs: whole(change.lifetimeMs, "lifetimeMs"),
+    expiresAtUnixMs: unixMs(change.expiresAt, "expiresAt"),
+    indexKeys: indexKeys && { keys: indexKeys.map(digestOf) },
+    createdPosition: change.created,
   };
+  return stepOf("updateRecord", request, ({ version, position }) => {
+    return { outcome: "updated", version, position };
+  });
 }
 
 /** Deletes a record; only at `version`, and the one that was `created` there, if these are named. */
@@ -224,14 +220,10 @@ export function deleteRecord(
   version?: bigint,
   created?: bigint,
 ): Step<Deleted | Refused, "deleteRecord"> {
-  return {
-    plan: () => ({
-      kind: "deleteRecord",
-      request: { kind, key: digestOf(key), version, createdPosition: created },
-      answer: ({ position, refusal, existed }) =>
-        refusal ? refused(refusal, position) : { outcome: "deleted", existed, position },
-    }),
-  };
+  const request = { kind, key: digestOf(key), version, createdPosition: created };
+  return stepOf("deleteRecord", request, ({ existed, position }) => {
+    return { outcome: "deleted", existed, position };
+  });
 }
 
 /** Deletes all records that have an index key now: at once, however many they are. */
@@ -239,14 +231,8 @@ export function deleteRecords(
   kind: string,
   indexKey: Key,
 ): Step<{ outcome: "deleted"; position: bigint } | Refused, "deleteRecords"> {
-  return {
-    plan: () => ({
-      kind: "deleteRecords",
-      request: { kind, indexKey: digestOf(indexKey) },
-      answer: ({ position, refusal }) =>
-        refusal ? refused(refusal, position) : { outcome: "deleted", position },
-    }),
-  };
+  const request = { kind, indexKey: digestOf(indexKey) };
+  return stepOf("deleteRecords", request, ({ position }) => ({ outcome: "deleted", position }));
 }
 
 /** Takes a record's value: exactly one caller in the world gets it. */
@@ -256,25 +242,19 @@ export function consume(
     readonly familyId?: string | undefined;
   },
 ): Step<Consumed | Refused, "consume"> {
-  return {
-    plan: () => ({
-      kind: "consume",
-      request: {
-        record: consumption(shown),
-        familyId: shown.familyId === undefined ? NO_BYTES : familyBytes(shown.familyId),
-      },
-      answer: (response) =>
-        decided(response, (first) => ({
-          outcome: "first",
-          value: copy(first.value),
-          createdAt: new Date(Number(first.createdAtUnixMs)),
-          originPosition: first.originPosition,
-          authenticatedAt: first.authenticatedAtPosition,
-          expiresAt: dateOf(first.expiresAtUnixMs),
-          position: response.position,
-        })),
-    }),
+  const request = {
+    record: consumption(shown),
+    familyId: shown.familyId === undefined ? NO_BYTES : familyBytes(shown.familyId),
   };
+  return stepOf("consume", request, (first, position) => ({
+    outcome: "first",
+    value: copy(first.value),
+    createdAt: new Date(Number(first.createdAtUnixMs)),
+    originPosition: first.originPosition,
+    authenticatedAt: first.authenticatedAtPosition,
+    expiresAt: dateOf(first.expiresAtUnixMs),
+    position,
+  }));
 }
 
 /** Says whether a proof is shown for the first time: else it is refused as `REPLAY`. */
@@ -282,19 +262,9 @@ export function seenOnce(
   proof: Proof,
 ): Step<{ outcome: "fresh"; position: bigint } | Refused, "seenOnce"> {
   const { kind, issuer, id, expiresAt } = usable(proof, "proof");
-  return {
-    plan: () => ({
-      kind: "seenOnce",
-      request: {
-        kind,
-        issuer,
-        key: digestOf(id),
-        expiresAtUnixMs: unixMs(expiresAt, "expiresAt") ?? 0n,
-      },
-      answer: ({ position, refusal }) =>
-        refusal ? refused(refusal, position) : { outcome: "fresh", position },
-    }),
-  };
+  const expiresAtUnixMs = unixMs(expiresAt, "expiresAt") ?? 0n;
+  const request = { kind, issuer, key: digestOf(id), expiresAtUnixMs };
+  return stepOf("seenOnce", request, ({ position }) => ({ outcome: "fresh", position }));
 }
 
 /** Stores, reads and consumes records: small values under keys, such as authorization codes. */

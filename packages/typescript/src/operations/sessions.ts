@@ -3,20 +3,11 @@
 import { usable } from "../arguments.js";
 import type { Proof, Session as WireSession } from "../generated/jeton/v1/session.js";
 import { refusalOf, type Refusal, type Refused } from "../refusal.js";
-import {
-  attributesOf,
-  copy,
-  dateOf,
-  mapOf,
-  NO_BYTES,
-  unixMs,
-  whole,
-  type Attributes,
-} from "../values.js";
-import { resultOf, type Revoked } from "./families.js";
+import { copy, dateOf, mapOf, NO_BYTES, unixMs, whole, type Attributes } from "../values.js";
+import { revoked, type Revoked } from "./families.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
-  decided,
+  stepOf,
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
@@ -117,29 +108,23 @@ export interface SessionEnded extends Revoked {
 
 /** Makes a session. */
 export function createSession(made: NewSession): Step<SessionCreated | Refused, "createSession"> {
-  return {
-    plan: () => ({
-      kind: "createSession",
-      request: {
-        session: usable(made, "session").session,
-        subject: made.subject,
-        device: made.device ?? "",
-        attributes: mapOf(made.attributes),
-        payload: made.payload ?? NO_BYTES,
-        lifetimeMs: whole(made.lifetimeMs, "lifetimeMs"),
-        idleMs: whole(made.idleMs, "idleMs"),
-        authenticatedAtPosition: made.authenticatedAt,
-        proof: made.signIn && proof(made.signIn),
-      },
-      answer: (response) =>
-        decided(response, ({ expiresAtUnixMs, idleExpiresAtUnixMs }) => ({
-          outcome: "created",
-          expiresAt: new Date(Number(expiresAtUnixMs)),
-          idleExpiresAt: new Date(Number(idleExpiresAtUnixMs)),
-          position: response.position,
-        })),
-    }),
+  const request = {
+    session: usable(made, "session").session,
+    subject: made.subject,
+    device: made.device ?? "",
+    attributes: mapOf(made.attributes),
+    payload: made.payload ?? NO_BYTES,
+    lifetimeMs: whole(made.lifetimeMs, "lifetimeMs"),
+    idleMs: whole(made.idleMs, "idleMs"),
+    authenticatedAtPosition: made.authenticatedAt,
+    proof: made.signIn && proof(made.signIn),
   };
+  return stepOf("createSession", request, ({ expiresAtUnixMs, idleExpiresAtUnixMs }, position) => ({
+    outcome: "created",
+    expiresAt: new Date(Number(expiresAtUnixMs)),
+    idleExpiresAt: new Date(Number(idleExpiresAtUnixMs)),
+    position,
+  }));
 }
 
 /** Says that a session was used, and may change what it carries. */
@@ -147,24 +132,18 @@ export function touchSession(
   session: string,
   change?: SessionChange,
 ): Step<SessionTouched | Refused, "touchSession"> {
-  return {
-    plan: () => ({
-      kind: "touchSession",
-      request: {
-        session,
-        version: usable(change ?? {}, "sessionChange").version,
-        attributes: change?.attributes && { values: mapOf(change.attributes) },
-        payload: change?.payload,
-        client: change?.client ?? "",
-        proof: change?.signIn && proof(change.signIn),
-      },
-      answer: (response) =>
-        decided(response, ({ version, idleExpiresAtUnixMs }) => {
-          const idleExpiresAt = new Date(Number(idleExpiresAtUnixMs));
-          return { outcome: "touched", version, idleExpiresAt, position: response.position };
-        }),
-    }),
+  const request = {
+    session,
+    version: usable(change ?? {}, "sessionChange").version,
+    attributes: change?.attributes && { values: mapOf(change.attributes) },
+    payload: change?.payload,
+    client: change?.client ?? "",
+    proof: change?.signIn && proof(change.signIn),
   };
+  return stepOf("touchSession", request, ({ version, idleExpiresAtUnixMs }, position) => {
+    const idleExpiresAt = new Date(Number(idleExpiresAtUnixMs));
+    return { outcome: "touched", version, idleExpiresAt, position };
+  });
 }
 
 /** Ends a session, and all that is bound to it. */
@@ -172,19 +151,11 @@ export function endSession(
   session: string,
   reason?: string,
 ): Step<SessionEnded | Refused, "endSession"> {
-  return {
-    plan: () => ({
-      kind: "endSession",
-      request: { session, reason: reason ?? "" },
-      answer: (response) =>
-        decided(response, ({ result, clients, nextPageToken }) => ({
-          outcome: resultOf(result),
-          clients,
-          nextPageToken: nextPageToken || undefined,
-          position: response.position,
-        })),
-    }),
-  };
+  return stepOf("endSession", { session, reason: reason ?? "" }, (ended, position) => ({
+    ...revoked(ended.result, position),
+    clients: ended.clients,
+    nextPageToken: ended.nextPageToken || undefined,
+  }));
 }
 
 /** Creates, reads and ends single sign-on sessions. */
@@ -282,7 +253,7 @@ function sessionOf(wire: WireSession): Session {
     session: wire.session,
     subject: wire.subject,
     device: wire.device || undefined,
-    attributes: attributesOf(wire.attributes),
+    attributes: Object.fromEntries(wire.attributes),
     payload: copy(wire.payload),
     version: wire.version,
     clients: wire.clients,

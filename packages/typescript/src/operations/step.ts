@@ -32,10 +32,10 @@ interface Decision {
   readonly refusal?: Refusal | undefined;
 }
 
-/** The value of a response's outcome, if that is no refusal. */
-type Granted<R> = R extends { outcome?: infer O }
-  ? Extract<Exclude<O, { $case: "refusal" }>, { value: unknown }>["value"]
-  : never;
+/** The value of a response's outcome, if that is no refusal. A response without outcomes is that value itself. */
+type Granted<R> = "outcome" extends keyof R
+  ? Extract<Exclude<R["outcome"], { $case: "refusal" }>, { value: unknown }>["value"]
+  : R;
 
 /** The request, and how to read the answer. @internal */
 export interface Planned<K extends Kind, A> {
@@ -131,10 +131,14 @@ export class Scope {
   }
 
   /** Calls one that changes something. */
-  async change<A, K extends StepKind>(step: Step<A, K>, options?: ChangeOptions): Promise<A> {
+  async change<A, K extends StepKind>(
+    step: Step<A, K>,
+    options?: ChangeOptions,
+    way?: Partial<Way>,
+  ): Promise<A> {
     const planned = step.plan(this.tenant, options?.requestId);
     this.narrowing(planned.roots ?? {});
-    return planned.answer(await this.send(planned.kind, planned.request, options));
+    return planned.answer(await this.send(planned.kind, planned.request, options, way));
   }
 
   /** Gives a request its name, and sends it until it is answered. */
@@ -209,19 +213,31 @@ export class Scope {
   }
 }
 
+/** Makes a step that draws nothing at random. It answers what `granted` makes of the outcome, or the refusal. @internal */
+export function stepOf<K extends StepKind, const A>(
+  kind: K,
+  request: Asked<K>,
+  granted: (value: Granted<ResponseOf<K>>, position: bigint) => A,
+  roots?: object,
+): Step<A | Refused, K> {
+  const answer = (response: ResponseOf<K>): A | Refused => decided(response, granted);
+  return { plan: () => ({ kind, request, roots, answer }) };
+}
+
 /** Returns what `granted` makes of a response's outcome, or the refusal. @internal */
 export function decided<R extends Decision & { readonly position: bigint }, const A>(
   response: R,
-  granted: (value: Granted<R>) => A,
+  granted: (value: Granted<R>, position: bigint) => A,
 ): A | Refused {
   const refusal = refusalIn(response);
   if (refusal !== undefined) {
     return refused(refusal, response.position);
   }
-  if (response.outcome === undefined) {
+  const value = "outcome" in response ? response.outcome?.value : response;
+  if (value === undefined) {
     throw malformed("it has neither a result nor a refusal");
   }
-  return granted(response.outcome.value as Granted<R>);
+  return granted(value as Granted<R>, response.position);
 }
 
 function refusalIn({ outcome, refusal }: Decision): Refusal | undefined {

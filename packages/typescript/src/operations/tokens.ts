@@ -3,7 +3,7 @@
 import { isMissing } from "../arguments.js";
 import { invalid } from "../error.js";
 import type { PresentedToken } from "../generated/jeton/v1/types.js";
-import { refused, type Refused } from "../refusal.js";
+import type { Refused } from "../refusal.js";
 import { OpaqueToken } from "../tokens/opaque-token.js";
 import { RefreshToken } from "../tokens/refresh-token.js";
 import { revoked, type Revoked } from "./families.js";
@@ -19,6 +19,8 @@ import {
 } from "./rotation.js";
 import { Sharing } from "./sharing.js";
 import {
+  decided,
+  stepOf,
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
@@ -33,14 +35,8 @@ export type AnyToken = string | RefreshToken | OpaqueToken;
 export function touch(
   token: AnyToken,
 ): Step<{ outcome: "confirmed"; position: bigint } | Refused, "touch"> {
-  return {
-    plan: () => ({
-      kind: "touch",
-      request: { token: shown(token) ?? FORGED },
-      answer: ({ position, refusal }) =>
-        refusal ? refused(refusal, position) : { outcome: "confirmed", position },
-    }),
-  };
+  const request = { token: shown(token) ?? FORGED };
+  return stepOf("touch", request, (_, position) => ({ outcome: "confirmed", position }));
 }
 
 /** Issues, exchanges, checks and revokes refresh tokens. */
@@ -88,17 +84,11 @@ export class Tokens {
     }
     const { client, binding: keys, device, ip } = context;
     const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip];
-    const until = this.#scope.deadlineOf(options);
     const { answer, first } = await this.#sharing.ask(
       JSON.stringify(key),
-      until,
+      this.#scope.deadlineOf(options),
       options.signal,
-      async (deadline) => {
-        const planned = step.plan(this.#scope.tenant);
-        return planned.answer(
-          await this.#scope.send(planned.kind, planned.request, {}, { deadline }),
-        );
-      },
+      async (deadline) => await this.#scope.change(step, {}, { deadline }),
     );
     return !first && answer.outcome === "rotated" ? { ...answer, outcome: "replayed" } : answer;
   }
@@ -144,7 +134,8 @@ export class Tokens {
     if (presented === undefined) {
       return { outcome: "unknown", position: 0n };
     }
-    return revoked(await this.#scope.send("revokeToken", { token: presented, client }, options));
+    const request = { token: presented, client };
+    return decided(await this.#scope.send("revokeToken", request, options), revoked);
   }
 
   /**

@@ -1,6 +1,7 @@
 /** What middleware of all frameworks does for a token endpoint whose answers it only sees pass by. */
 
 import type { Tenant } from "../tenant.js";
+import { checkResultMs } from "../values.js";
 import { refreshOnce, type Presented, type Presenter, type RepeatOptions } from "./refresh-once.js";
 
 /** How a token endpoint repeats its answers. */
@@ -15,15 +16,15 @@ export interface RefreshOptions<Request> extends RepeatOptions {
   ) => Presenter | undefined | Promise<Presenter | undefined>;
 }
 
+/** Takes the endpoint's response. The endpoint may send it once this has returned. */
+export type Answered = (status: number, body: unknown) => Promise<void>;
+
 /** What becomes of a request. */
 export type Turn =
-  /** It is answered already. Missing: the answer was for another request. */
-  | { readonly is: "answered"; readonly answer: object | undefined }
-  /**
-   * The endpoint answers the request, and passes its answer to `answered`. It may send the answer once that has
-   * returned.
-   */
-  | { readonly is: "first"; readonly answered: (answer: unknown) => Promise<void> };
+  /** The middleware sends this response, since the token was exchanged already. */
+  | { readonly status: 200 | 400; readonly body: object }
+  /** The endpoint responds. `answered` is missing if that is no refresh, or its client isn't authenticated. */
+  | { readonly answered?: Answered };
 
 /** What is answered if the token was exchanged for another request. */
 export const REFUSED = {
@@ -35,62 +36,49 @@ export const REFUSED = {
 /** How long an endpoint may take: then another request may try. */
 const ANSWER_MS = 60_000;
 
-/** What a form of the token endpoint presents; nothing if it is no refresh, or its client isn't authenticated. */
-export async function presentedIn<Request>(
-  body: unknown,
-  request: Request,
-  { authenticate }: RefreshOptions<Request>,
-): Promise<Presented | undefined> {
-  const form = (body ?? {}) as Record<string, unknown>;
-  const { grant_type: type, refresh_token: refreshToken } = form;
-  if (type !== "refresh_token" || typeof refreshToken !== "string" || refreshToken === "") {
-    return undefined;
-  }
-  const presenter = await authenticate(request);
-  return presenter && { ...presenter, refreshToken, form };
+/** Returns a function that waits until it is known who responds to a request with this form. */
+export function turns<Request>(
+  options: RefreshOptions<Request>,
+): (request: Request, body: unknown) => Promise<Turn> {
+  checkResultMs(options.graceMs, "graceMs");
+  return async (request, body) => {
+    const form = (body ?? {}) as Record<string, unknown>;
+    const { grant_type: type, refresh_token: refreshToken } = form;
+    if (type !== "refresh_token" || typeof refreshToken !== "string" || refreshToken === "") {
+      return {};
+    }
+    const presenter = await options.authenticate(request);
+    return presenter ? await turnOf({ ...presenter, refreshToken, form }, options) : {};
+  };
 }
 
-/** Waits until it is known who answers a request. */
-export async function turnOf(
-  tenant: Tenant,
-  presented: Presented,
-  options: RepeatOptions,
-): Promise<Turn> {
+async function turnOf(presented: Presented, options: RefreshOptions<never>): Promise<Turn> {
   return await new Promise((resolve, reject) => {
-    const answering = refreshOnce(
-      tenant,
-      presented,
-      async () =>
-        await new Promise<object | undefined>((answer) => {
-          const timer = setTimeout(answer, ANSWER_MS, undefined);
-          timer.unref();
-          const answered = async (given: unknown): Promise<void> => {
-            clearTimeout(timer);
-            answer(isTokens(given) ? given : undefined);
-            await answering.catch(() => undefined);
-          };
-          resolve({ is: "first", answered });
-        }),
-      options,
-    );
-    answering.then((answer) => {
-      resolve({ is: "answered", answer });
+    const askEndpoint = async (): Promise<object | undefined> =>
+      await new Promise((answer) => {
+        const timer = setTimeout(answer, ANSWER_MS, undefined).unref();
+        const answered: Answered = async (status, body) => {
+          clearTimeout(timer);
+          answer(status === 200 ? tokensIn(body) : undefined);
+          await answering.catch(() => undefined);
+        };
+        resolve({ answered });
+      });
+    const answering = refreshOnce(options.tenant, presented, askEndpoint, options);
+    answering.then((body) => {
+      resolve(body === undefined ? { status: 400, body: REFUSED } : { status: 200, body });
     }, reject);
   });
 }
 
-/** What an endpoint has answered, if these are tokens: as JSON, or as it was before. */
-export function tokensIn(status: number, body: unknown): unknown {
-  if (status !== 200 || !(typeof body === "string" || body instanceof Uint8Array)) {
-    return status === 200 ? body : undefined;
-  }
+/** The tokens in the body of a response, which is JSON or still an object. */
+function tokensIn(body: unknown): object | undefined {
   try {
-    return JSON.parse(Buffer.from(body as string).toString());
+    const isJson = typeof body === "string" || body instanceof Uint8Array;
+    const answer: unknown = isJson ? JSON.parse(Buffer.from(body as string).toString()) : body;
+    const isTokens = typeof answer === "object" && answer !== null && "access_token" in answer;
+    return isTokens ? answer : undefined;
   } catch {
     return undefined;
   }
-}
-
-function isTokens(answer: unknown): answer is object {
-  return typeof answer === "object" && answer !== null && "access_token" in answer;
 }

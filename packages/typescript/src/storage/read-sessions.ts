@@ -5,13 +5,13 @@
  * of each session that it has read, and saves it with that origin, which the revocation covers.
  */
 
-import { RefusedError } from "../refusal.js";
+import { acceptedOr } from "../refusal.js";
 import type { Found, SealedRecords, Storing } from "./sealed-records.js";
 
 /** A request is covered while its process reads fewer other sessions than this. */
 const REMEMBERED = 50_000;
 
-/** See the file. */
+/** Remembers the origins of the sessions that this process has read, and saves each session with its origin. */
 export class ReadSessions {
   readonly #records: SealedRecords;
   /** By the session's id. When the newer map is full, it replaces the older one. */
@@ -34,9 +34,6 @@ export class ReadSessions {
   async save(id: string, text: string, storing: Storing): Promise<void> {
     const authenticatedAt = this.#newer.get(id) ?? this.#older.get(id);
     const put = await this.#records.put(id, text, { ...storing, authenticatedAt });
-    const harmless = ["ALREADY", "ALREADY_EXISTS", "REVOKED"];
-    if (put.outcome === "refused" && !harmless.includes(put.refusal.code)) {
-      throw new RefusedError(put.refusal);
-    }
+    acceptedOr(put, "ALREADY", "ALREADY_EXISTS", "REVOKED");
   }
 }

@@ -9,7 +9,7 @@
 import { JetonError } from "../error.js";
 import type { Consumed, NewRecord, Put, StoredRecord } from "../operations/records.js";
 import { step, when as holds, type Condition } from "../operations/transactions.js";
-import { accepted, RefusedError, type Refused } from "../refusal.js";
+import { accepted, acceptedOr, type Refused } from "../refusal.js";
 import type { OpenValue } from "../sealing/envelope.js";
 import type { Tenant } from "../tenant.js";
 import type { Digest, Pepper } from "../tokens/digest.js";
@@ -45,7 +45,7 @@ export interface Storing extends Omit<NewRecord, "kind" | "key" | "value" | "ind
   readonly others?: readonly string[] | undefined;
 }
 
-/** See the file. */
+/** Stores, finds and ends the sealed values of one kind, under whichever secret they were stored with. */
 export class SealedRecords {
   readonly kind: string;
   readonly #tenant: Tenant;
@@ -75,14 +75,7 @@ export class SealedRecords {
 
   /** The same; nothing if there is none. */
   async find(key: string): Promise<Found | undefined> {
-    const found = await this.get(key);
-    if (found.outcome === "found") {
-      return found;
-    }
-    if (!isMissing(found)) {
-      throw new RefusedError(found.refusal);
-    }
-    return undefined;
+    return acceptedOr(await this.get(key), "NOT_FOUND");
   }
 
   /** What was stored last under another key. */
@@ -174,8 +167,8 @@ export class SealedRecords {
         // It may be under way, or stored with another secret: so its place is taken.
         const steps = [step.putRecord({ ...record, lifetimeMs: ENDED_MS }), step.consume(record)];
         accepted(await this.#tenant.transact({ steps }));
-      } else if (answer.outcome === "refused" && answer.refusal.code !== "ALREADY") {
-        throw new RefusedError(answer.refusal);
+      } else {
+        acceptedOr(answer, "ALREADY");
       }
     }
   }
@@ -249,15 +242,11 @@ export class SealedRecords {
     let answer = await ask(first);
     // The record may move to the first secret meanwhile: so that is tried again at the end.
     for (const pepper of older.length === 0 ? [] : [...older, first]) {
-      if (answer.outcome !== "refused" || !isMissing(answer as Refused)) {
+      if (answer.outcome !== "refused" || (answer as Refused).refusal.code !== "NOT_FOUND") {
         break;
       }
       answer = await ask(pepper);
     }
     return answer;
   }
-}
-
-function isMissing({ refusal }: Refused): boolean {
-  return refusal.code === "NOT_FOUND";
 }

@@ -6,17 +6,20 @@
  */
 
 import { JetonError, invalid } from "../error.js";
-import { accepted, RefusedError } from "../refusal.js";
+import { acceptedOr } from "../refusal.js";
 import type { Tenant } from "../tenant.js";
 import { digest, Pepper, type Opener, type Secret } from "../tokens/digest.js";
 
 /** One secret, or the new one and those that it replaces. */
 export type Secrets = Secret | readonly Secret[];
 
+/** The refusals which mean that another process has changed a record since it was read: read it again. */
+export const OVERTAKEN = ["VERSION_MISMATCH", "NOT_FOUND", "ALREADY_EXISTS", "EXPIRED"] as const;
+
 /** What the record is called that shows which secrets are right. */
 const NAME = "the secrets of this kind";
 
-/** See the file. */
+/** Holds the secrets of one kind of data, and checks that the stored data was sealed with one of them. */
 export class StorageSecrets {
   /** The first one stores. */
   readonly peppers: readonly [Pepper, ...Pepper[]];
@@ -57,11 +60,7 @@ export class StorageSecrets {
     const opens = (value: Uint8Array, openers: readonly Opener[]): boolean =>
       openers.some((opener) => records.open(kind, key, value, opener) !== undefined);
     for (;;) {
-      const found = await records.get(kind, key);
-      if (found.outcome === "refused" && found.refusal.code !== "NOT_FOUND") {
-        throw new RefusedError(found.refusal);
-      }
-      const known = found.outcome === "found" ? found.record : undefined;
+      const known = acceptedOr(await records.get(kind, key), "NOT_FOUND")?.record;
       if (known !== undefined && opens(known.value, openers.slice(0, 1))) {
         return;
       }
@@ -74,14 +73,7 @@ export class StorageSecrets {
       // The first process of all, or the first one with a new secret.
       const value = records.seal(kind, key, "", openers);
       const put = await records.put({ kind, key, value, when: known?.version ?? "absent" });
-      if (put.outcome === "refused" && !isOvertaken(put.refusal.code)) {
-        accepted(put);
-      }
+      acceptedOr(put, ...OVERTAKEN);
     }
   }
-}
-
-/** Whether another process has changed a record since it was read: then it has to be read again. */
-export function isOvertaken(code: string): boolean {
-  return ["VERSION_MISMATCH", "NOT_FOUND", "ALREADY_EXISTS", "EXPIRED"].includes(code);
 }

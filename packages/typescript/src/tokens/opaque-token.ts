@@ -1,6 +1,7 @@
 /** Refresh tokens that an authorization server mints itself: the cluster sees their digests only. */
 
-import type { PresentedToken } from "../generated/jeton/v1/types.js";
+import { PresentedToken } from "../generated/jeton/v1/types.js";
+import { NO_BYTES } from "../values.js";
 import { firstHalf } from "./digest.js";
 import { Hidden } from "./hidden.js";
 import { PREFIX } from "./refresh-token.js";
@@ -50,15 +51,6 @@ export class OpaqueToken extends Hidden {
 
   /** @internal */
   presented(): PresentedToken {
-    const none = new Uint8Array();
-    return {
-      kid: 0,
-      familyId: none,
-      generation: 0n,
-      secretDigest: none,
-      mac: none,
-      opaqueDigest: this.digest(),
-      text: "",
-    };
+    return { ...PresentedToken.decode(NO_BYTES), opaqueDigest: this.digest() };
   }
 }
