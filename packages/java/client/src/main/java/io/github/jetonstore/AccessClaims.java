@@ -80,15 +80,8 @@ public record AccessClaims(
 
   /** With its {@code iat}. */
   public AccessClaims withIssuedAt(Instant issuedAt) {
-    return new AccessClaims(
-        id,
-        subject,
-        client,
-        device,
-        session,
-        familyId,
-        position,
-        Optional.of(JsonObject.given("issuedAt", issuedAt)));
+    Optional<Instant> at = Optional.of(JsonObject.given("issuedAt", issuedAt));
+    return new AccessClaims(id, subject, client, device, session, familyId, position, at);
   }
 
   private static boolean isId(String claim) {

@@ -9,8 +9,6 @@ import java.util.List;
  * Checks and revokes access tokens. The cluster doesn't store them, and decides from their claims.
  */
 public final class AccessTokens {
-  private static final Access ACTIVE = new Access.Active();
-
   private final Scope scope;
 
   AccessTokens(Scope scope) {
@@ -47,7 +45,7 @@ public final class AccessTokens {
 
   private static Access access(JsonObject json) {
     if (json.flag("active")) {
-      return ACTIVE;
+      return new Access.Active();
     }
     JsonObject denied = json.object("denied");
     JsonObject revoked = denied.object("revoked");

@@ -1,5 +1,6 @@
 package io.github.jetonstore;
 
+import java.util.List;
 import java.util.Optional;
 import java.util.function.Function;
 
@@ -27,6 +28,11 @@ public sealed interface Answer<T> {
 
   /** The answer with another value. */
   <R> Answer<R> map(Function<? super T, ? extends R> change);
+
+  /** Whether the call was refused with one of these codes. */
+  default boolean isRefusedWith(Refusal.Code... codes) {
+    return this instanceof Refused<T> no && List.of(codes).contains(no.refusal().code());
+  }
 
   /** The call was accepted. */
   record Accepted<T>(T value, long position) implements Answer<T> {

@@ -19,8 +19,8 @@ final class Caller implements AutoCloseable {
   /** Beyond it the cluster no longer remembers a call's name. */
   static final Duration TIMEOUT_MAX = Duration.ofMinutes(10);
 
-  private final Nodes nodes;
-  private final Refreshes refreshes = new Refreshes();
+  final Nodes nodes;
+  final Refreshes refreshes = new Refreshes();
   private final long attemptMs;
   private final Semaphore free = new Semaphore(CALLS_MAX, true);
   private final ExecutorService background =
@@ -53,14 +53,6 @@ final class Caller implements AutoCloseable {
       throw new IllegalArgumentException(name + " is " + duration + ": give 1 ms to 10 min");
     }
     return duration;
-  }
-
-  Nodes nodes() {
-    return nodes;
-  }
-
-  Refreshes refreshes() {
-    return refreshes;
   }
 
   boolean isClosed() {
@@ -116,35 +108,25 @@ final class Caller implements AutoCloseable {
       if (closed) {
         throw retry.ended("CLOSED", "the client was closed");
       }
-      URI node = nodes.current();
+      URI node = nodes.current(this::run);
       // A short call still leaves time for a second node.
       long firstMs = Math.min(attemptMs, call.timeoutMs() * 3 / 5) + call.waitMs();
       long ms = Math.max(1, Math.min(retry.begin(firstMs), deadline - MonotonicClock.now()));
       byte[] body = call.body().apply(MonotonicClock.now() - firstAt);
-      Reply reply;
-      try {
-        reply = nodes.post(node, call.path(), body, ms);
-      } catch (InterruptedException e) {
-        retry.abandon();
-        throw e;
+      Transport.Reply reply = nodes.transport.post(node, call.path(), body, ms);
+      if (reply.status() == 200) {
+        return reply.body();
       }
-      if (reply instanceof Reply.Answered answered) {
-        return answered.answer();
-      }
-      Reply.Failed failure = (Reply.Failed) reply;
-      if (failure.status() == 401 && nodes.renewCredentials()) {
+      if (reply.status() == 401 && nodes.transport.renewCredentials()) {
         continue;
       }
-      URI leader = nodes.endpoint(failure.leader());
+      URI leader = nodes.endpoint(reply.body().object("metadata").text("leader"));
       // Any other failure, such as a limit, is the same everywhere.
-      if (failure.status() >= 502 && !closed) {
+      if (reply.status() >= 502 && !closed) {
         // Also after the last attempt: the next call would find the same silence.
-        nodes.leave(node, leader, failure.message());
+        nodes.leave(node, leader, reply.body().text("detail"));
       }
-      long pauseMs = retry.pause(failure, leader != null, deadline - MonotonicClock.now());
-      if (pauseMs > 0) {
-        Thread.sleep(pauseMs);
-      }
+      Thread.sleep(retry.pause(reply, leader != null, deadline - MonotonicClock.now()));
     }
   }
 
@@ -152,7 +134,7 @@ final class Caller implements AutoCloseable {
   public void close() {
     refreshes.close();
     closed = true;
-    nodes.close();
+    nodes.transport.close();
     background.shutdownNow();
   }
 }

@@ -13,32 +13,18 @@ final class CallerSpan {
 
   /** Names the span in a request, if there is one. */
   static void addTo(HttpRequest.Builder request) {
-    if (IS_KNOWN) {
-      Current.addTo(request);
+    if (IS_KNOWN && Span.current().getSpanContext().isValid()) {
+      SpanContext span = Span.current().getSpanContext();
+      String ids = span.getTraceId() + "-" + span.getSpanId();
+      request.header("traceparent", "00-" + ids + "-" + span.getTraceFlags().asHex());
     }
   }
 
   private static boolean isKnown() {
     try {
-      return Current.isKnown();
+      return Span.current() != null;
     } catch (LinkageError e) {
       return false;
-    }
-  }
-
-  /** Linked only where the API is. */
-  private static final class Current {
-    static boolean isKnown() {
-      return Span.current() != null;
-    }
-
-    static void addTo(HttpRequest.Builder request) {
-      SpanContext span = Span.current().getSpanContext();
-      if (span.isValid()) {
-        String flags = span.getTraceFlags().asHex();
-        request.header(
-            "traceparent", "00-" + span.getTraceId() + "-" + span.getSpanId() + "-" + flags);
-      }
     }
   }
 }

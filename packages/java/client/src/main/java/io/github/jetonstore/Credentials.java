@@ -3,13 +3,14 @@ package io.github.jetonstore;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.net.URI;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.List;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 import javax.net.ssl.SSLContext;
 
 /**
@@ -18,9 +19,9 @@ import javax.net.ssl.SSLContext;
  */
 final class Credentials {
   private final Supplier<SSLContext> tls;
-  private final List<Path> files = new ArrayList<>();
+  private final List<Path> files;
   private final Path apiKeyFile;
-  private byte[][] contents;
+  private List<String> contents;
   private Optional<String> apiKey;
 
   /** {@code tls} may be null: no encryption. */
@@ -28,11 +29,11 @@ final class Credentials {
     this.tls = tls == null ? () -> context : tls::context;
     this.apiKeyFile = apiKeyFile;
     this.apiKey = Optional.ofNullable(apiKey).map(Credentials::clean);
-    if (tls != null) {
-      files.addAll(Arrays.asList(tls.ca(), tls.certificate(), tls.key()));
-    }
-    files.add(apiKeyFile);
-    files.removeIf(file -> file == null);
+    Tls pem = tls == null ? new Tls(null, null, null) : tls;
+    files =
+        Stream.of(apiKeyFile, pem.ca(), pem.certificate(), pem.key())
+            .filter(Objects::nonNull)
+            .toList();
     read();
   }
 
@@ -52,7 +53,7 @@ final class Credentials {
 
   /** Reads the files again. Returns whether anything in them is new. */
   synchronized boolean renew() {
-    byte[][] before = contents;
+    List<String> before = contents;
     try {
       read();
       context();
@@ -60,21 +61,21 @@ final class Credentials {
       // A file is being replaced: what was read before still counts.
       return false;
     }
-    return !Arrays.deepEquals(before, contents);
+    return !contents.equals(before);
   }
 
   private void read() {
-    byte[][] read = new byte[files.size()][];
-    for (int file = 0; file < read.length; file++) {
-      try {
-        read[file] = Files.readAllBytes(files.get(file));
-      } catch (IOException e) {
-        throw new UncheckedIOException("can't read " + files.get(file), e);
-      }
-    }
-    contents = read;
+    contents = files.stream().map(Credentials::text).toList();
     if (apiKeyFile != null) {
-      apiKey = Optional.of(clean(new String(read[read.length - 1])));
+      apiKey = Optional.of(clean(contents.get(0)));
+    }
+  }
+
+  private static String text(Path file) {
+    try {
+      return new String(Files.readAllBytes(file), StandardCharsets.UTF_8);
+    } catch (IOException e) {
+      throw new UncheckedIOException("can't read " + file, e);
     }
   }
 

@@ -23,11 +23,13 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
   private final CompletableFuture<?> sent;
   private volatile Flow.Subscription subscription;
   private volatile int status;
-  private volatile String trouble = "it is silent";
 
-  EventStream(Nodes nodes, URI node, String path) {
+  /** Why {@link #next} has returned null. */
+  volatile String trouble = "it is silent";
+
+  EventStream(Transport transport, URI node, String path) {
     sent =
-        nodes.send(
+        transport.send(
             node,
             path,
             HttpRequest.newBuilder().header("Accept", "text/event-stream"),
@@ -69,7 +71,7 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
         case "data" -> data.append(value);
         case "" -> {
           // A blank line ends an event, and a colon begins a comment.
-          if (colon < 0 && data.length() > 0) {
+          if (colon < 0 && (data.length() > 0 || !name.isEmpty())) {
             return event(name, id, data.toString());
           }
         }
@@ -78,11 +80,6 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
         }
       }
     }
-  }
-
-  /** Why {@link #next} has returned null. */
-  String trouble() {
-    return trouble;
   }
 
   private void end(Throwable error) {

@@ -37,18 +37,14 @@ public final class Families {
   /** One page of {@link #list}. {@code next}: from the page before, empty for the first one. */
   public Answer<Page<Family>> page(FamilyFilter filter, String next) {
     JsonObject request = new JsonObject().put("filter", filter.json()).put("pageToken", next);
-    return scope.read(
-        "TokenService/ListFamilies",
-        request,
-        json -> Page.of(json.object("page"), "families", Family::of));
+    return scope.read("TokenService/ListFamilies", request, Page.of("families", Family::of));
   }
 
   /** How many families match: exact up to 10,000, beyond that a minimum. */
   public Answer<Long> count(FamilyFilter filter) {
+    JsonObject request = new JsonObject().put("filter", filter.json());
     return scope.read(
-        "TokenService/CountFamilies",
-        new JsonObject().put("filter", filter.json()),
-        json -> json.object("count").number("families"));
+        "TokenService/CountFamilies", request, json -> json.object("count").number("families"));
   }
 
   /** Changes a family. Returns its new version. */

@@ -1,61 +1,48 @@
 package io.github.jetonstore;
 
-import io.github.jetonstore.json.JsonObject;
 import java.util.Map;
 
 /**
  * Selects families. All given criteria must match, and one of the first five must be given. None
  * may be empty.
  */
-public final class FamilyFilter {
-  private final JsonObject json = new JsonObject();
+public final class FamilyFilter extends Request<FamilyFilter> {
 
   /** Matches nothing yet: name a criterion. */
   public FamilyFilter() {}
 
   /** The user. */
   public FamilyFilter subject(String subject) {
-    json.putCriterion("subject", subject);
-    return this;
+    return withCriterion("subject", subject);
   }
 
   /** The client. */
   public FamilyFilter client(String client) {
-    json.putCriterion("client", client);
-    return this;
+    return withCriterion("client", client);
   }
 
   /** The device. */
   public FamilyFilter device(String device) {
-    json.putCriterion("device", device);
-    return this;
+    return withCriterion("device", device);
   }
 
   /** The session. */
   public FamilyFilter session(String session) {
-    json.putCriterion("session", session);
-    return this;
+    return withCriterion("session", session);
   }
 
   /** The grant. */
   public FamilyFilter grant(String grant) {
-    json.putCriterion("grant", grant);
-    return this;
+    return withCriterion("grant", grant);
   }
 
   /** Attributes with exactly these values. */
   public FamilyFilter attributes(Map<String, String> attributes) {
-    json.put("attributes", attributes);
-    return this;
+    return with("attributes", attributes);
   }
 
   /** Also suspended families, and for 24 hours those that were revoked or have expired. */
   public FamilyFilter includeEnded() {
-    json.put("includeDead", true);
-    return this;
-  }
-
-  JsonObject json() {
-    return json;
+    return with("includeDead", true);
   }
 }

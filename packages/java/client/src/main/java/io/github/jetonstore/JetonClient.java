@@ -1,5 +1,6 @@
 package io.github.jetonstore;
 
+import io.github.jetonstore.Nodes.PreferLeader;
 import java.net.URI;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -62,7 +63,7 @@ public final class JetonClient implements AutoCloseable {
     private Duration timeout = Duration.ofSeconds(5);
     private Duration connectTimeout = Duration.ofSeconds(1);
     private Duration attemptTimeout = Duration.ofSeconds(3);
-    private boolean preferLeader = true;
+    private PreferLeader preferLeader = PreferLeader.IF_NEAR;
     private boolean onlyEndpoints;
     private Tls tls;
     private SSLContext context;
@@ -97,11 +98,11 @@ public final class JetonClient implements AutoCloseable {
     }
 
     /**
-     * Whether to find the leader each second, and use it if it is one of the endpoints. Say {@code
-     * false} for distant nodes, so that each client stays with its own. Default: {@code true}.
+     * Whether to use the leader, if it is an endpoint: {@code true} however far away it is, {@code
+     * false} never on purpose. By default, the client uses the leader only if it is near.
      */
     public Builder preferLeader(boolean preferLeader) {
-      this.preferLeader = preferLeader;
+      this.preferLeader = preferLeader ? PreferLeader.ALWAYS : PreferLeader.NEVER;
       return this;
     }
 
@@ -161,7 +162,8 @@ public final class JetonClient implements AutoCloseable {
       if (!nodes.stream().allMatch(credentials::maySendTo)) {
         throw new IllegalArgumentException("the API key would be sent unencrypted: set tls, too");
       }
-      Nodes all = new Nodes(nodes, connectTimeout, preferLeader, onlyEndpoints, credentials);
+      Transport transport = new Transport(credentials, connectTimeout);
+      Nodes all = new Nodes(nodes, preferLeader, onlyEndpoints, transport);
       return new JetonClient(new Caller(all, attemptTimeout), timeout);
     }
   }

@@ -1,5 +1,6 @@
 package io.github.jetonstore;
 
+import io.github.jetonstore.json.JsonObject;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
@@ -14,33 +15,34 @@ public class JetonException extends RuntimeException {
   private final String reason;
   private final boolean retriable;
   private final boolean outcomeKnown;
-  private final Duration retryAfter;
-  private final transient List<Violation> violations;
+  private final long retryAfterMs;
+  private final transient JsonObject problem;
 
   JetonException(String reason, String message, boolean retriable, boolean outcomeKnown) {
-    this(reason, message, retriable, outcomeKnown, null, List.of(), null);
+    this(reason, message, retriable, outcomeKnown, new JsonObject());
   }
 
+  /** With the details of a node's problem (RFC 9457). */
   JetonException(
-      String reason,
-      String message,
-      boolean retriable,
-      boolean outcomeKnown,
-      Duration retryAfter,
-      List<Violation> violations,
-      Throwable cause) {
-    super(message, cause);
+      String reason, String message, boolean retriable, boolean outcomeKnown, JsonObject problem) {
+    super(message);
     this.reason = reason;
     this.retriable = retriable;
     this.outcomeKnown = outcomeKnown;
-    this.retryAfter = retryAfter;
-    this.violations = violations;
+    this.retryAfterMs = problem.number("retryAfterMs");
+    this.problem = problem;
+  }
+
+  /** The same failure in other words. */
+  JetonException(String reason, String message, JetonException cause) {
+    this(reason, message, cause.retriable, cause.outcomeKnown, cause.problem);
+    initCause(cause);
   }
 
   /** The answer makes no sense: a bug, or versions that don't fit. */
-  static JetonException malformed(String what, Throwable cause) {
+  static JetonException malformed(String what) {
     String message = "the answer breaks the protocol: " + what;
-    return new JetonException("MALFORMED_RESPONSE", message, false, false, null, List.of(), cause);
+    return new JetonException("MALFORMED_RESPONSE", message, false, false);
   }
 
   /** The store has something that was sealed under another secret, or by a newer release. */
@@ -72,12 +74,15 @@ public class JetonException extends RuntimeException {
 
   /** When to retry, if the cluster named a time. */
   public Optional<Duration> retryAfter() {
-    return Optional.ofNullable(retryAfter);
+    return Optional.of(Duration.ofMillis(retryAfterMs)).filter(wait -> !wait.isZero());
   }
 
   /** Which fields were wrong. */
   public List<Violation> violations() {
-    return violations == null ? List.of() : violations;
+    List<JsonObject> fields = problem == null ? List.of() : problem.objects("violations");
+    return fields.stream()
+        .map(it -> new Violation(it.text("field"), it.text("description")))
+        .toList();
   }
 
   /**

@@ -25,28 +25,27 @@ public final class Lease implements AutoCloseable {
    */
   private static final long LOOK_EVERY_MS = 1_000;
 
+  /** Its lock, holder and fence. */
+  final JsonObject name;
+
   private final Scope scope;
-  private final String lock;
-  private final String holder;
-  private final long fence;
   private final long ttlMs;
   private final List<Runnable> listeners = new ArrayList<>();
   private long until;
   private long dueAt;
   private boolean ended;
 
-  Lease(Scope scope, String lock, String holder, long fence, long ttlMs, long sentAt) {
+  Lease(Scope scope, NewLease wanted, long fence, long ttlMs, long sentAt) {
     this.scope = scope;
-    this.lock = lock;
-    this.holder = holder;
-    this.fence = fence;
+    this.name = new JsonObject().put("lock", wanted.json().text("lock"));
+    name.put("holder", wanted.json().text("holder")).put("fence", fence);
     this.ttlMs = ttlMs;
     renewed(sentAt);
   }
 
   /** The lock's name. */
   public String lock() {
-    return lock;
+    return name.text("lock");
   }
 
   /**
@@ -54,7 +53,7 @@ public final class Lease implements AutoCloseable {
    * should refuse smaller ones than it has seen: a process that was paused may act too late.
    */
   public long fence() {
-    return fence;
+    return name.number("fence");
   }
 
   /** How long it lasts if nothing renews it. Zero: it was lost or released. */
@@ -74,7 +73,7 @@ public final class Lease implements AutoCloseable {
    */
   public void check() {
     if (!isHeld()) {
-      String message = "the lease of " + lock + " has ended: another caller may hold the lock";
+      String message = "the lease of " + lock() + " has ended: another caller may hold the lock";
       throw new JetonException("LEASE_LOST", message, false, false);
     }
   }
@@ -96,10 +95,11 @@ public final class Lease implements AutoCloseable {
   /** Releases the lock. Returns whether the lease had lasted until then. */
   public boolean release() {
     // From here on nobody may act on it, however long the call takes.
-    if (!end()) {
+    boolean wasHeld = isHeld();
+    if (!end() || !wasHeld) {
       return false;
     }
-    JsonObject request = new JsonObject().put("lease", name());
+    JsonObject request = new JsonObject().put("lease", name);
     Answer<Done> answer;
     try {
       answer = scope.change("LockService/Release", request, json -> Done.DONE);
@@ -110,10 +110,7 @@ public final class Lease implements AutoCloseable {
       }
       throw e;
     }
-    if (answer instanceof Answer.Refused<Done> no && no.refusal().code() != Refusal.Code.LOST) {
-      throw new RefusedException(no.refusal());
-    }
-    return answer instanceof Answer.Accepted<Done>;
+    return !answer.isRefusedWith(Refusal.Code.LOST) && answer.orElseThrow() == Done.DONE;
   }
 
   /** Releases the lock if the cluster can be reached. Otherwise it ends by itself. */
@@ -124,10 +121,6 @@ public final class Lease implements AutoCloseable {
     } catch (JetonException e) {
       // It ends by itself.
     }
-  }
-
-  JsonObject name() {
-    return new JsonObject().put("lock", lock).put("holder", holder).put("fence", fence);
   }
 
   /** Renews it when a third of its time has passed, for as long as it is held. */
@@ -142,18 +135,17 @@ public final class Lease implements AutoCloseable {
     }
     if (next > 0) {
       scope.caller().later(Math.min(next, LOOK_EVERY_MS), this::keep);
-    } else if (!isHeld() || !renew(now)) {
-      lose();
-    } else {
+    } else if (isHeld() && renew(now)) {
       keep();
+    } else if (end()) {
+      listeners.forEach(Runnable::run);
     }
   }
 
   /** Returns whether it is not lost. */
   private boolean renew(long sentAt) {
     try {
-      Duration left = remaining().plusMillis(1);
-      if (!Locks.renew(scope.withTimeout(left), name())) {
+      if (!renewWith(scope.withTimeout(remaining().plusMillis(1)))) {
         return false;
       }
       renewed(sentAt);
@@ -166,24 +158,24 @@ public final class Lease implements AutoCloseable {
     return true;
   }
 
+  /** Makes the call of a renewal. Returns whether the lease is not lost. */
+  boolean renewWith(Scope scope) {
+    JsonObject request = new JsonObject().put("leases", List.of(name));
+    return scope
+        .change("LockService/Renew", request, json -> json.texts("lost"))
+        .orElseThrow()
+        .isEmpty();
+  }
+
   private synchronized void renewed(long sentAt) {
     until = Math.max(until, sentAt + (long) (ttlMs * (1 - RATE_ERRORS)));
     dueAt = sentAt + ttlMs / 3;
   }
 
-  private void lose() {
-    List<Runnable> notified;
-    synchronized (this) {
-      notified = ended ? List.of() : List.copyOf(listeners);
-      ended = true;
-    }
-    notified.forEach(Runnable::run);
-  }
-
-  /** Returns whether it was held until now. */
+  /** Returns whether this call has ended it. No listener is added from then on. */
   private synchronized boolean end() {
-    boolean wasHeld = isHeld();
+    boolean isFirst = !ended;
     ended = true;
-    return wasHeld;
+    return isFirst;
   }
 }

@@ -12,7 +12,8 @@ import java.time.Duration;
  * @param waiters how many callers wait for it
  */
 public record LockState(String holder, long fence, Duration remaining, long waiters) {
-  static LockState of(JsonObject json) {
+  static LockState of(JsonObject response) {
+    JsonObject json = response.object("lock");
     JsonObject held = json.object("held");
     return new LockState(
         held.text("holder"),

@@ -3,9 +3,7 @@ package io.github.jetonstore;
 import io.github.jetonstore.Flight.Result;
 import io.github.jetonstore.json.JsonObject;
 import io.github.jetonstore.sealing.Seal;
-import io.github.jetonstore.sealing.XChaCha20Poly1305;
 import java.time.Duration;
-import java.util.List;
 
 /** Locks that end by themselves, and work that one caller does for all. */
 public final class Locks {
@@ -32,40 +30,22 @@ public final class Locks {
     while (true) {
       long sentAt = MonotonicClock.now();
       JsonObject response = ask(wanted, Duration.ofMillis(Math.max(0, endsAt - sentAt)));
-      Answer<JsonObject> answer = Step.answer(response, json -> json.object("granted"));
-      if (answer instanceof Answer.Refused<JsonObject> no) {
-        if (no.refusal().code() != Refusal.Code.LOST || MonotonicClock.now() >= endsAt) {
-          return new Answer.Refused<>(no.refusal(), no.position());
-        }
-        continue;
-      }
-      JsonObject granted = answer.orElseThrow();
-      long fence = granted.number("fence");
-      long ttlMs = granted.number("ttlMs");
-      // After a wait, nobody knows how much of the lease is left: it counts from a renewal.
-      long now = MonotonicClock.now();
-      boolean isOld = granted.flag("waited") || now - sentAt > ttlMs / OLD_PART;
-      Lease lease =
-          new Lease(scope, wanted.lock, wanted.holder, fence, ttlMs, isOld ? now : sentAt);
-      if (isOld && !renewed(lease)) {
-        if (MonotonicClock.now() < endsAt) {
-          continue;
-        }
+      Answer<Lease> answer =
+          Step.answer(response, json -> lease(wanted, json.object("granted"), sentAt));
+      if (answer instanceof Answer.Accepted<Lease> granted && granted.value() == null) {
         String message = "the lock was granted, and its lease ended before the answer came";
-        return new Answer.Refused<>(
-            new Refusal.Other(Refusal.Code.LOST, message), answer.position());
+        answer =
+            new Answer.Refused<>(new Refusal.Other(Refusal.Code.LOST, message), answer.position());
       }
-      lease.keep();
-      return new Answer.Accepted<>(lease, answer.position());
+      if (!answer.isRefusedWith(Refusal.Code.LOST) || MonotonicClock.now() >= endsAt) {
+        return answer;
+      }
     }
   }
 
   /** Who holds a lock, and how many wait for it. */
   public Answer<LockState> get(String lock) {
-    return scope.read(
-        "LockService/GetLock",
-        new JsonObject().put("lock", lock),
-        json -> LockState.of(json.object("lock")));
+    return scope.read("LockService/GetLock", new JsonObject().put("lock", lock), LockState::of);
   }
 
   /**
@@ -86,7 +66,7 @@ public final class Locks {
           return landed.has("landed") ? open(flight, landed) : fly(flight, lease, work);
         }
       }
-      if (((Answer.Refused<Lease>) acquired).refusal().code() != Refusal.Code.HELD) {
+      if (!acquired.isRefusedWith(Refusal.Code.HELD)) {
         acquired.orElseThrow();
       }
       JsonObject seen =
@@ -101,38 +81,36 @@ public final class Locks {
     }
   }
 
-  /** Renews a lease. Returns whether it is not lost. */
-  static boolean renew(Scope scope, JsonObject lease) {
-    JsonObject request = new JsonObject().put("leases", List.of(lease));
-    return scope
-        .change("LockService/Renew", request, json -> json.texts("lost").isEmpty())
-        .orElseThrow();
-  }
-
-  private boolean renewed(Lease lease) {
+  /** The lease of a grant, which is renewed from now on. Null: it has ended already. */
+  private Lease lease(NewLease wanted, JsonObject granted, long sentAt) {
+    long ttlMs = granted.number("ttlMs");
+    // After a wait, nobody knows how much of the lease is left: it counts from a renewal.
+    long now = MonotonicClock.now();
+    boolean isOld = granted.flag("waited") || now - sentAt > ttlMs / OLD_PART;
+    Lease lease = new Lease(scope, wanted, granted.number("fence"), ttlMs, isOld ? now : sentAt);
     try {
-      return renew(scope, lease.name());
+      if (isOld && !lease.renewWith(scope)) {
+        return null;
+      }
     } catch (JetonException e) {
       // Nobody will use this grant: the next caller may have the lock.
       scope.caller().run(lease::close);
       throw e;
     }
+    lease.keep();
+    return lease;
   }
 
   private JsonObject ask(NewLease wanted, Duration wait) {
     byte[] id = RandomBytes.draw(Scope.ID_BYTES);
-    JsonObject request =
-        new JsonObject()
-            .put("lock", wanted.lock)
-            .put("holder", wanted.holder)
-            .put("ttlMs", wanted.ttl)
-            .put("waitMs", wait);
+    JsonObject request = wanted.json().copy().put("waitMs", wait);
     try {
       return scope.withRequestId(id).change("LockService/Acquire", request, wait);
     } catch (JetonException e) {
       if (!e.outcomeKnown()) {
         // Nobody waits for it any more. Without this, its place or lease ends by itself.
-        JsonObject withdrawal = new JsonObject().put("lock", wanted.lock).put("acquireId", id);
+        JsonObject withdrawal =
+            new JsonObject().put("lock", request.text("lock")).put("acquireId", id);
         scope.caller().run(() -> scope.change("LockService/Withdraw", withdrawal, Duration.ZERO));
       }
       throw e;
@@ -143,19 +121,17 @@ public final class Locks {
       throws E {
     byte[] result = work.run(lease);
     lease.check();
-    byte[] sealed =
-        seal(flight, lease.fence()).seal(result, RandomBytes.draw(XChaCha20Poly1305.NONCE_BYTES));
+    byte[] sealed = seal(flight, lease.fence()).seal(result, RandomBytes::draw);
     JsonObject request =
         new JsonObject()
-            .put("lease", lease.name())
+            .put("lease", lease.name)
             .put("sealedResult", sealed)
             .put("ttlMs", flight.keep);
     try {
       scope.withTimeout(PUBLISH).change("LockService/Publish", request, Duration.ZERO);
     } catch (JetonException e) {
       if (e.reason().equals("INVALID_REQUEST") || e.reason().equals("TOO_LARGE")) {
-        throw new JetonException(
-            "INVALID_REQUEST", e.getMessage(), false, true, null, e.violations(), e);
+        throw new JetonException("INVALID_REQUEST", e.getMessage(), e);
       }
       // Only the others don't get it: they do the work again.
     }
@@ -175,13 +151,11 @@ public final class Locks {
   private Result open(Flight flight, JsonObject response) {
     JsonObject landed = response.object("landed");
     long fence = landed.number("fence");
+    String unreadable = "the result of " + flight.lock + " was sealed under another secret";
     byte[] result =
         seal(flight, fence)
             .open(landed.bytes("sealedResult"))
-            .orElseThrow(
-                () ->
-                    JetonException.unreadable(
-                        "the result of " + flight.lock + " was sealed under another secret"));
+            .orElseThrow(() -> JetonException.unreadable(unreadable));
     return new Result(result, fence, true);
   }
 

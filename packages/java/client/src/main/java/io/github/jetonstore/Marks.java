@@ -1,13 +1,15 @@
 package io.github.jetonstore;
 
 import io.github.jetonstore.Access.Basis;
+import io.github.jetonstore.RevocationChange.Cutoff;
+import io.github.jetonstore.RevocationChange.Resumed;
+import io.github.jetonstore.RevocationChange.Suspended;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
@@ -23,32 +25,28 @@ final class Marks {
    */
   private static final long SKEW_MS = 5_000;
 
-  private static final Access ACTIVE = new Access.Active();
-
-  private final Map<List<String>, Mark> marks = new ConcurrentHashMap<>();
-  private final Set<Names> cutoffs = ConcurrentHashMap.newKeySet();
+  private final Map<List<Object>, Mark> marks = new ConcurrentHashMap<>();
   private volatile boolean whole = true;
 
   /**
-   * One revocation.
+   * One revocation. The end of a suspension is kept, too, so that nothing older restores it.
    *
    * @param until from then on it concerns no token that has not expired. Empty: it has no such end
-   * @param over whether it was taken back. It stays, so that nothing older restores it
-   * @param spared names that it doesn't concern
    */
   private record Mark(
+      RevocationChange change,
       RevocationCause cause,
       long position,
       Instant at,
-      Optional<Instant> until,
-      boolean over,
-      List<String> spared) {}
+      Optional<Instant> until) {
+    Access deny(Basis basis) {
+      return new Access.Denied(basis, cause, position, at);
+    }
 
-  /** Which names a cutoff gives. */
-  private record Names(boolean subject, boolean client, boolean device, boolean session) {
-    static Names of(String subject, String client, String device, String session) {
-      return new Names(
-          !subject.isEmpty(), !client.isEmpty(), !device.isEmpty(), !session.isEmpty());
+    boolean spares(AccessClaims claims) {
+      return change instanceof Cutoff cutoff
+          && (cutoff.exceptFamilyIds().contains(claims.familyId())
+              || cutoff.exceptSessions().contains(claims.session()));
     }
   }
 
@@ -61,65 +59,35 @@ final class Marks {
     return marks.size();
   }
 
-  void take(RevocationNotice notice) {
-    notice.changes().forEach(change -> take(notice, change));
-  }
-
-  private void take(RevocationNotice notice, RevocationChange change) {
+  void take(RevocationNotice notice, RevocationChange change) {
     if (change instanceof RevocationChange.FamilyRevoked one) {
-      put(notice, one.cause(), List.of("family", one.familyId()));
+      put(notice, change, one.cause(), "family", one.familyId());
     } else if (change instanceof RevocationChange.SessionEnded one) {
-      put(notice, RevocationCause.SESSION, List.of("session", one.session()));
-    } else if (change instanceof RevocationChange.Cutoff one) {
-      cutoffs.add(Names.of(one.subject(), one.client(), one.device(), one.session()));
-      List<String> spared =
-          Stream.concat(
-                  one.exceptFamilyIds().stream().map(id -> "family " + id),
-                  one.exceptSessions().stream().map(id -> "session " + id))
-              .toList();
-      Mark mark =
-          new Mark(
-              RevocationCause.CUTOFF,
-              notice.position(),
-              notice.at(),
-              notice.until(),
-              false,
-              spared);
-      put(List.of("cutoff", one.subject(), one.client(), one.device(), one.session()), mark);
+      put(notice, change, RevocationCause.SESSION, "session", one.session());
+    } else if (change instanceof Cutoff one) {
+      Object[] key = {"cutoff", one.subject(), one.client(), one.device(), one.session()};
+      put(notice, change, RevocationCause.CUTOFF, key);
     } else if (change instanceof RevocationChange.ReauthenticationRequired one) {
-      put(notice, RevocationCause.REAUTHENTICATION, List.of("reauthentication", one.subject()));
+      put(notice, change, RevocationCause.REAUTHENTICATION, "reauthentication", one.subject());
     } else if (change instanceof RevocationChange.AccessTokenRevoked one) {
-      put(notice, RevocationCause.ACCESS_TOKEN, List.of("jti", one.id(), one.client()));
-    } else if (change instanceof RevocationChange.Suspended one) {
-      suspend(notice, one.what(), false);
-    } else if (change instanceof RevocationChange.Resumed one) {
-      suspend(notice, one.what(), true);
+      put(notice, change, RevocationCause.ACCESS_TOKEN, "jti", one.id(), one.client());
+    } else if (change instanceof Suspended one) {
+      put(notice, change, RevocationCause.SUSPENSION, one.what());
+    } else if (change instanceof Resumed one) {
+      put(notice, change, RevocationCause.SUSPENSION, one.what());
     } else {
       whole = false;
     }
   }
 
-  private void suspend(RevocationNotice notice, Suspendable what, boolean over) {
-    // It lasts until it is taken back. Under a suspended family nothing new is made, and what was
-    // made before has expired by the notice's end.
-    boolean lasts = !over && !(what instanceof Suspendable.OneFamily);
-    put(
-        List.of("suspended", what.toString()),
-        new Mark(
-            RevocationCause.SUSPENSION,
-            notice.position(),
-            notice.at(),
-            lasts ? Optional.empty() : notice.until(),
-            over,
-            List.of()));
-  }
-
-  private void put(RevocationNotice notice, RevocationCause cause, List<String> key) {
-    put(key, new Mark(cause, notice.position(), notice.at(), notice.until(), false, List.of()));
-  }
-
-  private void put(List<String> key, Mark mark) {
-    marks.merge(key, mark, (old, made) -> old.position() <= made.position() ? made : old);
+  private void put(
+      RevocationNotice notice, RevocationChange change, RevocationCause cause, Object... key) {
+    // A suspension lasts until it is taken back. Under a suspended family nothing new is made, and
+    // what was made before has expired by the notice's end.
+    boolean lasts = change instanceof Suspended it && !(it.what() instanceof Suspendable.OneFamily);
+    Optional<Instant> until = lasts ? Optional.empty() : notice.until();
+    Mark mark = new Mark(change, cause, notice.position(), notice.at(), until);
+    marks.merge(List.of(key), mark, (old, made) -> old.position() <= made.position() ? made : old);
   }
 
   /** Forgets what concerns no token any more, by the cluster's clock. */
@@ -129,70 +97,57 @@ final class Marks {
 
   /** Judges a token. */
   Access judge(AccessClaims claims) {
-    return Stream.of(
-            find("jti", claims.id(), claims.client()).map(mark -> denied(Basis.JTI, mark)),
-            suspension(claims).map(mark -> denied(Basis.SUSPENSION, mark)),
-            find("session", claims.session()).map(mark -> denied(Basis.SESSION, mark)),
-            find("family", claims.familyId())
-                .or(() -> suspended(new Suspendable.OneFamily(claims.familyId())))
-                .map(mark -> denied(Basis.FAMILY, mark)))
-        .flatMap(Optional::stream)
-        .findFirst()
-        .orElseGet(() -> byAge(claims));
+    String family = claims.familyId();
+    return find("jti", claims.id(), claims.client())
+        .map(mark -> mark.deny(Basis.JTI))
+        .or(() -> suspension(claims).map(mark -> mark.deny(Basis.SUSPENSION)))
+        .or(() -> find("session", claims.session()).map(mark -> mark.deny(Basis.SESSION)))
+        .or(() -> find("family", family).map(mark -> mark.deny(Basis.FAMILY)))
+        .or(() -> find(new Suspendable.OneFamily(family)).map(mark -> mark.deny(Basis.FAMILY)))
+        .or(() -> byAge(claims))
+        .orElseGet(Access.Active::new);
   }
 
-  private Access byAge(AccessClaims claims) {
+  private Optional<Access> byAge(AccessClaims claims) {
     if (claims.position().isPresent()) {
       long position = claims.position().getAsLong();
-      return first(claims, mark -> position < mark.position())
-          .map(mark -> denied(Basis.POSITION, mark))
-          .orElse(ACTIVE);
+      return first(claims, mark -> position < mark.position()).map(it -> it.deny(Basis.POSITION));
     }
     // A token that doesn't even name its time may be older than anything.
     Instant issued = claims.issuedAt().orElse(Instant.EPOCH);
     return first(claims, mark -> !issued.isAfter(mark.at().plusMillis(SKEW_MS)))
-        .map(mark -> denied(Basis.IAT, mark))
-        .orElse(ACTIVE);
+        .map(mark -> mark.deny(Basis.IAT));
   }
 
   /** The first cutoff that matches the claims, and applies. */
   private Optional<Mark> first(AccessClaims claims, Predicate<Mark> applies) {
     List<Mark> found = new ArrayList<>();
     find("reauthentication", claims.subject()).ifPresent(found::add);
-    for (Names names : cutoffs) {
-      String subject = names.subject() ? claims.subject() : "";
-      String client = names.client() ? claims.client() : "";
-      String device = names.device() ? claims.device() : "";
-      String session = names.session() ? claims.session() : "";
-      // A claim that is missing matches nothing.
-      if (names.equals(Names.of(subject, client, device, session))) {
-        find("cutoff", subject, client, device, session)
-            .filter(mark -> !mark.spared().contains("family " + claims.familyId()))
-            .filter(mark -> !mark.spared().contains("session " + claims.session()))
-            .ifPresent(found::add);
+    // For each claim, a cutoff has either its value or no name.
+    for (String subject : List.of("", claims.subject())) {
+      for (String client : List.of("", claims.client())) {
+        for (String device : List.of("", claims.device())) {
+          for (String session : List.of("", claims.session())) {
+            find("cutoff", subject, client, device, session).ifPresent(found::add);
+          }
+        }
       }
     }
+    found.removeIf(mark -> mark.spares(claims));
     return found.stream().filter(applies).min(Comparator.comparing(Mark::position));
   }
 
   private Optional<Mark> suspension(AccessClaims claims) {
     return Stream.of(
-            suspended(new Suspendable.Subject(claims.subject())),
-            suspended(new Suspendable.Client(claims.client())),
-            suspended(new Suspendable.WholeTenant()))
+            find(new Suspendable.Subject(claims.subject())),
+            find(new Suspendable.Client(claims.client())),
+            find(new Suspendable.WholeTenant()))
         .flatMap(Optional::stream)
         .min(Comparator.comparing(Mark::position));
   }
 
-  private Optional<Mark> suspended(Suspendable what) {
-    return find("suspended", what.toString());
-  }
-
-  private Optional<Mark> find(String... key) {
-    return Optional.ofNullable(marks.get(List.of(key))).filter(mark -> !mark.over());
-  }
-
-  private static Access denied(Basis basis, Mark mark) {
-    return new Access.Denied(basis, mark.cause(), mark.position(), mark.at());
+  private Optional<Mark> find(Object... key) {
+    return Optional.ofNullable(marks.get(List.of(key)))
+        .filter(mark -> !(mark.change() instanceof Resumed));
   }
 }

@@ -5,63 +5,53 @@ import java.time.Duration;
 import java.util.Map;
 
 /** A family of refresh tokens to create: one authorization of a user for a client. */
-public final class NewFamily {
-  private final JsonObject json = new JsonObject();
-  private final JsonObject binding = new JsonObject();
+public final class NewFamily extends Request<NewFamily> {
 
   /** The user who granted the authorization ({@code sub}), and the client that it is issued to. */
   public NewFamily(String subject, String client) {
-    json.put("subject", subject).put("client", client);
+    with("subject", subject).with("client", client);
   }
 
   /** The device that it is issued to. */
   public NewFamily device(String device) {
-    json.put("device", device);
-    return this;
+    return with("device", device);
   }
 
   /** Binds the tokens to a DPoP key: its thumbprint (RFC 9449). */
   public NewFamily jkt(String jkt) {
-    binding.put("jkt", jkt);
-    return this;
+    return withMember("binding", "jkt", jkt);
   }
 
   /** Binds the tokens to a certificate: its thumbprint (RFC 8705). */
   public NewFamily certificateThumbprint(String thumbprint) {
-    binding.put("x5tS256", thumbprint);
-    return this;
+    return withMember("binding", "x5tS256", thumbprint);
   }
 
   /** The address that the request came from. */
   public NewFamily ip(String ip) {
-    json.put("ip", ip);
-    return this;
+    return with("ip", ip);
   }
 
   /**
    * Attributes for your own use: at most 16, names of at most 64 and values of at most 256 bytes.
    */
   public NewFamily attributes(Map<String, String> attributes) {
-    json.put("attributes", attributes);
-    return this;
+    return with("attributes", attributes);
   }
 
   /** Your own data: at most 64 KiB. */
   public NewFamily payload(byte[] payload) {
-    json.put("payload", payload);
-    return this;
+    return with("payload", payload);
   }
 
   /** When it ends in any case: at most 400 days. Default: the tenant's maximum. */
   public NewFamily lifetime(Duration lifetime) {
-    json.put("lifetimeMs", lifetime);
-    return this;
+    return with("lifetimeMs", lifetime);
   }
 
   /** When it ends if its token isn't exchanged. Default: the tenant's. */
   public NewFamily idle(Duration idle) {
-    json.put("idleMs", idle);
-    return this;
+    return with("idleMs", idle);
   }
 
   /**
@@ -69,14 +59,12 @@ public final class NewFamily {
    * tenant's.
    */
   public NewFamily grace(Duration grace) {
-    json.put("graceMs", grace);
-    return this;
+    return with("graceMs", grace);
   }
 
   /** The direct predecessor has grace until its successor is first used, however late. */
   public NewFamily graceUntilUsed() {
-    json.put("graceUntilUsed", true);
-    return this;
+    return with("graceUntilUsed", true);
   }
 
   /**
@@ -84,20 +72,17 @@ public final class NewFamily {
    * apply.
    */
   public NewFamily authenticatedAt(long position) {
-    json.put("authenticatedAtPosition", position);
-    return this;
+    return with("authenticatedAtPosition", position);
   }
 
   /** How many families may be active, this one included. */
   public NewFamily cap(FamilyCap cap) {
-    json.put("cap", cap.json());
-    return this;
+    return with("cap", cap.json());
   }
 
   /** The session that it is bound to, and ends with at the latest. */
   public NewFamily session(String session) {
-    json.put("session", session);
-    return this;
+    return with("session", session);
   }
 
   /**
@@ -105,14 +90,12 @@ public final class NewFamily {
    * neither.
    */
   public NewFamily code(Consumption code) {
-    json.put("code", code.json());
-    return this;
+    return with("code", code.json().copy());
   }
 
   /** The grant that it belongs to. Default: the code's. */
   public NewFamily grant(String grant) {
-    json.put("grant", grant);
-    return this;
+    return with("grant", grant);
   }
 
   /**
@@ -120,21 +103,16 @@ public final class NewFamily {
    * latest.
    */
   public NewFamily parent(String familyId) {
-    json.putHex("parentFamilyId", familyId);
-    return this;
+    return withHex("parentFamilyId", familyId);
   }
 
   /** Its id: 16 bytes in hexadecimal digits that were never used. Default: random. */
   public NewFamily id(String familyId) {
-    json.putHex("familyId", familyId);
-    return this;
+    return withHex("familyId", familyId);
   }
 
-  JsonObject json() {
-    JsonObject request = json.copy();
-    if (!request.has("familyId")) {
-      request.put("familyId", RandomBytes.draw(16));
-    }
-    return binding.members().isEmpty() ? request : request.put("binding", binding);
+  /** The request for one family: with a random id, unless it was given one. */
+  JsonObject identified() {
+    return new JsonObject().put("familyId", RandomBytes.draw(16)).putAll(json());
   }
 }

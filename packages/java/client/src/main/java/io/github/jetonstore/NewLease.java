@@ -4,15 +4,13 @@ import java.time.Duration;
 import java.util.HexFormat;
 
 /** A lock to acquire. */
-public final class NewLease {
-  final String lock;
+public final class NewLease extends Request<NewLease> {
   Duration wait = Duration.ZERO;
-  Duration ttl = Duration.ofSeconds(15);
-  String holder = HexFormat.of().formatHex(RandomBytes.draw(16));
 
   /** The lock's name. */
   public NewLease(String lock) {
-    this.lock = lock;
+    with("lock", lock).ttl(Duration.ofSeconds(15));
+    holder(HexFormat.of().formatHex(RandomBytes.draw(16)));
   }
 
   /** How long to wait while others hold it: at most 10 minutes. Default: not at all. */
@@ -26,13 +24,11 @@ public final class NewLease {
 
   /** How long it stays taken if this process dies: 100 ms to 1 h. Default: 15 s. */
   public NewLease ttl(Duration ttl) {
-    this.ttl = ttl;
-    return this;
+    return with("ttlMs", ttl);
   }
 
   /** This caller's name, for people who look at the lock. Default: random. */
   public NewLease holder(String holder) {
-    this.holder = holder;
-    return this;
+    return with("holder", holder);
   }
 }

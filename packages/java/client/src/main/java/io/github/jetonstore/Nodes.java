@@ -1,86 +1,73 @@
 package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
-import java.io.IOException;
-import java.net.ConnectException;
 import java.net.URI;
-import java.net.UnknownHostException;
-import java.net.http.HttpClient;
-import java.net.http.HttpConnectTimeoutException;
-import java.net.http.HttpRequest;
-import java.net.http.HttpRequest.BodyPublishers;
-import java.net.http.HttpResponse;
-import java.net.http.HttpResponse.BodyHandlers;
-import java.nio.channels.UnresolvedAddressException;
-import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
-import java.util.concurrent.CancellationException;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Executor;
 import java.util.concurrent.ThreadLocalRandom;
-import java.util.concurrent.TimeUnit;
-import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicLong;
-import javax.net.ssl.SSLContext;
-import javax.net.ssl.SSLException;
-import javax.net.ssl.SSLHandshakeException;
 
 /**
- * The nodes that a client may use, and the connections to them.
+ * The nodes that a client may use.
  *
  * <p>One of them is current, and gets all calls. If it fails, the next one takes its place. Once a
  * second, a client that is in use asks for the cluster's status. It learns the members, which it
- * uses if its endpoints fail. It also goes to the leader if that is an endpoint: this spares a step
- * between nodes.
+ * uses if its endpoints fail. It also goes to a near endpoint, and among those to the leader: this
+ * spares a step between nodes.
  */
 final class Nodes {
+  /** When the client goes to a leader that is one of its endpoints. */
+  enum PreferLeader {
+    ALWAYS,
+    IF_NEAR,
+    NEVER
+  }
+
   /** How long an address that didn't answer is avoided. */
   private static final long AVOIDED_MS = 5_000;
 
   private static final long LOOK_EVERY_MS = 1_000;
   private static final long LOOK_MS = 3_000;
+  private static final String STATUS = "/admin/v1/ClusterService/GetStatus";
 
-  /** The node's own answer to a deadline is worth waiting for. */
-  private static final long LAST_WORD_MS = 50;
-
+  final Transport transport;
   private final List<URI> endpoints;
-  private final Map<URI, Long> avoidedUntil = new HashMap<>();
-  private final Duration connectTimeout;
-  private final boolean preferLeader;
+  private final PreferLeader preferLeader;
   private final boolean onlyEndpoints;
-  private final Credentials credentials;
-  private final AtomicLong lookedAt = new AtomicLong(MonotonicClock.now() - LOOK_EVERY_MS);
-  private final Set<CompletableFuture<?>> unanswered = ConcurrentHashMap.newKeySet();
-  private volatile HttpClient http;
-  private volatile URI current;
+  private final Map<URI, Long> avoidedUntil = new HashMap<>();
+  private final Distances distances = new Distances();
+  private long lookedAt = MonotonicClock.now() - LOOK_EVERY_MS;
   private List<URI> members = List.of();
+  private volatile URI current;
 
   Nodes(
-      List<URI> endpoints,
-      Duration connectTimeout,
-      boolean preferLeader,
-      boolean onlyEndpoints,
-      Credentials credentials) {
+      List<URI> endpoints, PreferLeader preferLeader, boolean onlyEndpoints, Transport transport) {
     this.endpoints = endpoints;
-    this.connectTimeout = connectTimeout;
-    this.preferLeader = preferLeader && endpoints.size() > 1;
+    this.preferLeader = endpoints.size() > 1 ? preferLeader : PreferLeader.NEVER;
     this.onlyEndpoints = onlyEndpoints;
-    this.credentials = credentials;
-    this.http = open();
+    this.transport = transport;
     // Clients of one cluster spread over its nodes.
     this.current = endpoints.get(ThreadLocalRandom.current().nextInt(endpoints.size()));
   }
 
-  /** The node to call now. */
-  URI current() {
-    lookAround();
+  /** The node to call now. What is due of looking around is begun in the background. */
+  synchronized URI current(Executor background) {
+    long now = MonotonicClock.now();
+    if (now - lookedAt >= LOOK_EVERY_MS && (endpoints.size() > 1 || !onlyEndpoints)) {
+      lookedAt = now;
+      URI asked = current;
+      background.execute(() -> learn(asked, status(asked)));
+      // At its only endpoint, a client has no choice.
+      if (!endpoints.equals(List.of(current))) {
+        endpoints.stream()
+            .filter(distances::begin)
+            .forEach(node -> background.execute(() -> measure(node)));
+      }
+    }
     return current;
   }
 
@@ -94,6 +81,7 @@ final class Nodes {
     if (avoidedUntil.putIfAbsent(node, now + AVOIDED_MS) == null) {
       Log.warn("leaving the node " + node.getAuthority() + ": " + cause);
     }
+    distances.set(node, Distances.NONE);
     if (node.equals(current)) {
       current = leader == null || leader.equals(node) ? after(node) : leader;
     }
@@ -118,134 +106,54 @@ final class Nodes {
         .orElse(null);
   }
 
-  /** Sends a call to a node, and waits so long for the answer. */
-  Reply post(URI node, String path, byte[] body, long ms) throws InterruptedException {
-    HttpRequest.Builder request = posting(body, ms);
-    CallerSpan.addTo(request);
-    CompletableFuture<HttpResponse<byte[]>> sent =
-        send(node, path, request, BodyHandlers.ofByteArray());
+  /** A node's status. It is empty if the node doesn't report it. */
+  private JsonObject status(URI node) {
     try {
-      return read(sent.get(ms + LAST_WORD_MS, TimeUnit.MILLISECONDS));
-    } catch (TimeoutException e) {
-      return Reply.Failed.lost(node + " didn't answer in time", true);
-    } catch (CancellationException e) {
-      return lost(node, e);
-    } catch (ExecutionException e) {
-      return lost(node, e.getCause());
-    } finally {
-      sent.cancel(true);
+      Transport.Reply reply = transport.post(node, STATUS, new JsonObject().write(), LOOK_MS);
+      return reply.status() == 200 ? reply.body() : new JsonObject();
+    } catch (InterruptedException | IllegalStateException e) {
+      return new JsonObject();
     }
   }
 
-  private static HttpRequest.Builder posting(byte[] body, long ms) {
-    return HttpRequest.newBuilder()
-        .header("Content-Type", "application/json")
-        .header("Jeton-Deadline-Ms", Long.toString(ms))
-        .POST(BodyPublishers.ofByteArray(body));
-  }
-
-  /** Sends a request with the client's credentials. It has a connection to itself. */
-  <T> CompletableFuture<HttpResponse<T>> send(
-      URI node, String path, HttpRequest.Builder request, HttpResponse.BodyHandler<T> body) {
-    try {
-      request.uri(Endpoint.resolved(node).resolve(path));
-    } catch (UnknownHostException e) {
-      return CompletableFuture.failedFuture(e);
-    }
-    credentials.apiKey().ifPresent(key -> request.header("Authorization", "Bearer " + key));
-    CompletableFuture<HttpResponse<T>> sent = http.sendAsync(request.build(), body);
-    unanswered.add(sent);
-    sent.whenComplete((response, error) -> unanswered.remove(sent));
-    return sent;
-  }
-
-  /** Ends everything that is unanswered. */
-  void close() {
-    unanswered.forEach(sent -> sent.cancel(true));
-  }
-
-  /** Reads the credentials again, and reconnects if they are new. Returns whether they are. */
-  boolean renewCredentials() {
-    boolean renewed = credentials.renew();
-    if (renewed) {
-      http = open();
-    }
-    return renewed;
-  }
-
-  private HttpClient open() {
-    // Streams of HTTP/2 would share the fate of one connection, and nodes limit their number.
-    HttpClient.Builder builder =
-        HttpClient.newBuilder()
-            .version(HttpClient.Version.HTTP_1_1)
-            .connectTimeout(connectTimeout)
-            .proxy(HttpClient.Builder.NO_PROXY);
-    SSLContext context = credentials.context();
-    return (context == null ? builder : builder.sslContext(context)).build();
-  }
-
-  private static Reply read(HttpResponse<byte[]> response) {
-    int status = response.statusCode();
-    try {
-      JsonObject answer = JsonObject.read(response.body());
-      return status == 200 ? new Reply.Answered(answer) : Reply.Failed.of(status, answer);
-    } catch (IllegalArgumentException e) {
-      // No node has said this, but a proxy on the way.
-      return Reply.Failed.lost("HTTP status " + status + " from " + response.uri(), true);
+  /** The least of three times counts, since the first call may have to connect. */
+  private void measure(URI node) {
+    long leastNs = Distances.NONE;
+    JsonObject status;
+    int calls = 0;
+    do {
+      long sentAt = System.nanoTime();
+      status = status(node);
+      leastNs = Math.min(leastNs, System.nanoTime() - sentAt);
+    } while (status.flag("ready") && ++calls < 3);
+    distances.finish(node, status.flag("ready") ? leastNs : Distances.NONE);
+    if (!status.members().isEmpty() && !node.equals(current)) {
+      transport.hangUp(node, STATUS, LOOK_MS);
     }
   }
 
-  private Reply lost(URI node, Throwable cause) {
-    boolean unsent =
-        cause instanceof ConnectException
-            || cause instanceof HttpConnectTimeoutException
-            || cause instanceof SSLHandshakeException
-            || cause instanceof UnknownHostException
-            || cause instanceof UnresolvedAddressException;
-    if (cause instanceof SSLException) {
-      renewCredentials();
-    }
-    if (cause instanceof CancellationException) {
-      return Reply.Failed.lost("the client was closed", true);
-    }
-    if (!(cause instanceof IOException) && !unsent) {
-      throw new IllegalStateException("a request could not be sent", cause);
-    }
-    String message = cause.getMessage() == null ? "" : ": " + cause.getMessage();
-    return Reply.Failed.lost(node + ": " + cause.getClass().getSimpleName() + message, !unsent);
-  }
-
-  /** Asks for the status if that is due, in the background. If that fails, nothing changes. */
-  void lookAround() {
-    long before = lookedAt.get();
-    long now = MonotonicClock.now();
-    boolean isDue = (preferLeader || !onlyEndpoints) && now - before >= LOOK_EVERY_MS;
-    if (isDue && lookedAt.compareAndSet(before, now)) {
-      URI asked = current;
-      HttpRequest.Builder request =
-          posting(new JsonObject().write(), LOOK_MS).timeout(Duration.ofMillis(LOOK_MS));
-      send(asked, "/admin/v1/ClusterService/GetStatus", request, BodyHandlers.ofByteArray())
-          .thenAccept(response -> learn(JsonObject.read(response.body()), asked));
-    }
-  }
-
-  private synchronized void learn(JsonObject status, URI asked) {
+  private synchronized void learn(URI asked, JsonObject status) {
     List<URI> named = new ArrayList<>();
+    URI leader = null;
     for (JsonObject member : status.objects("members")) {
       try {
         URI node = Endpoint.of(member.text("clientAddress"), Endpoint.isSecure(asked.toString()));
         named.add(node);
         boolean leads = member.number("nodeId") == status.number("leaderId");
-        // The client may have left that node since, for a reason that its status doesn't show.
-        if (leads && preferLeader && endpoints.contains(node) && current.equals(asked)) {
-          current = node;
+        if (leads && preferLeader != PreferLeader.NEVER && endpoints.contains(node)) {
+          leader = node;
         }
       } catch (IllegalArgumentException e) {
         // This member has no usable address.
       }
     }
     if (!onlyEndpoints && !named.isEmpty()) {
-      members = named.stream().filter(credentials::maySendTo).toList();
+      members = named.stream().filter(transport.credentials::maySendTo).toList();
+    }
+    // The client may have left that node since, for a reason that its status doesn't show.
+    if (current.equals(asked)) {
+      boolean isForced = leader != null && preferLeader == PreferLeader.ALWAYS;
+      current = isForced ? leader : distances.choose(leader, current);
     }
   }
 }

@@ -61,8 +61,7 @@ public final class OpaqueToken extends Token {
 
   @Override
   public boolean equals(Object other) {
-    return other instanceof OpaqueToken token
-        && Digest.ofBytes(digest()).equals(Digest.ofBytes(token.digest()));
+    return other instanceof OpaqueToken token && Digest.of(text).equals(Digest.of(token.text));
   }
 
   @Override

@@ -12,8 +12,13 @@ import java.util.stream.Stream;
  * @param next what gets the next page. Empty: this is the last one
  */
 public record Page<T>(List<T> items, String next) {
-  static <T> Page<T> of(JsonObject page, String name, Function<JsonObject, T> item) {
-    return new Page<>(page.objects(name).stream().map(item).toList(), page.text("nextPageToken"));
+  /** Reads a response whose page has its items in the member {@code name}. */
+  static <T> Function<JsonObject, Page<T>> of(String name, Function<JsonObject, T> item) {
+    return json -> of(json, json.object("page").objects(name).stream().map(item).toList());
+  }
+
+  static <T> Page<T> of(JsonObject response, List<T> items) {
+    return new Page<>(items, response.object("page").text("nextPageToken"));
   }
 
   /** All items of a listing. Pages are fetched when their first item is needed. */

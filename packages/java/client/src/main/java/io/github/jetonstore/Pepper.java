@@ -35,13 +35,17 @@ public final class Pepper {
 
   /** The digest of a key. */
   public Digest digest(String key) {
-    return Digest.ofBytes(Arrays.copyOf(Hashes.hmac(secret, Hashes.utf8(key)), 16));
+    return Digest.ofBytes(Arrays.copyOf(derive(key), 16));
   }
 
   /** What opens a value that was sealed for a key. */
   public Opener opener(String key) {
     // Not the digest's own bytes: the cluster holds half of those.
-    return new Opener(Hashes.hmac(secret, Hashes.utf8("open:" + key)));
+    return new Opener(derive("open:" + key));
+  }
+
+  byte[] derive(String text) {
+    return Hashes.hmac(secret, Hashes.utf8(text));
   }
 
   /** Doesn't print the secret. */

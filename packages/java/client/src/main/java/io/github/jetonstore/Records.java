@@ -54,10 +54,8 @@ public final class Records {
 
   /** One page of {@link #find}. {@code next}: from the page before, empty for the first one. */
   public Answer<Page<StoredRecord>> page(RecordKey indexKey, String next) {
-    return scope.read(
-        "RecordService/FindRecords",
-        indexKey.json("indexKey").put("pageToken", next),
-        json -> Page.of(json.object("page"), "records", StoredRecord::of));
+    JsonObject request = indexKey.json("indexKey").put("pageToken", next);
+    return scope.read("RecordService/FindRecords", request, Page.of("records", StoredRecord::of));
   }
 
   /** A record of a kind that counts misses. {@code guesser}: a session or an address. */
@@ -100,11 +98,8 @@ public final class Records {
         return read;
       }
       Answer<Boolean> deleted = delete(found.value());
-      if (!(deleted instanceof Answer.Refused<Boolean> no)) {
-        return new Answer.Accepted<>(found.value(), deleted.position());
-      }
-      if (no.refusal().code() != Refusal.Code.VERSION_MISMATCH) {
-        return new Answer.Refused<>(no.refusal(), no.position());
+      if (!deleted.isRefusedWith(Refusal.Code.VERSION_MISMATCH)) {
+        return deleted.map(existed -> found.value());
       }
       // It has changed in between, and is still there.
     }

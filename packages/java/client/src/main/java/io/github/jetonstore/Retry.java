@@ -1,6 +1,6 @@
 package io.github.jetonstore;
 
-import java.time.Duration;
+import io.github.jetonstore.Transport.Reply;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
@@ -32,6 +32,7 @@ final class Retry {
   private int timeouts;
   private long endsAt;
   private int hops;
+  private boolean isUnderWay;
   private boolean reached;
   private boolean unknown;
   private String said = "";
@@ -47,6 +48,7 @@ final class Retry {
    */
   long begin(long paceMs) {
     attempts++;
+    isUnderWay = true;
     long limitMs = paceMs << Math.min(timeouts, 10);
     endsAt = MonotonicClock.now() + limitMs;
     return limitMs;
@@ -58,36 +60,38 @@ final class Retry {
    * @param leader whether the failure named a leader that can be reached
    * @throws JetonException if no further attempt helps, or fits into the time that is left
    */
-  long pause(Reply.Failed failure, boolean leader, long leftMs) {
+  long pause(Reply failure, boolean leader, long leftMs) {
+    isUnderWay = false;
+    String reason = failure.body().text("reason");
+    String why = failure.body().text("detail");
+    boolean notExecuted = failure.body().flag("notExecuted");
     // A node reports that the time is over a little before the attempt has to end.
     boolean late = failure.status() == 504;
     timeouts += late || MonotonicClock.now() >= endsAt ? 1 : 0;
-    reached |= !failure.reason().equals(Reply.Failed.LOST) || !failure.notExecuted();
-    boolean limited = failure.reason().equals("RATE_LIMITED");
+    reached |= !reason.equals(Reply.LOST) || !notExecuted;
+    boolean limited = reason.equals("RATE_LIMITED");
     boolean overloaded = failure.status() == 429 && !limited;
     boolean passing = failure.status() >= 502;
     boolean effective = passing || overloaded || failure.status() == 500;
-    unknown |= effective && !failure.notExecuted() && !isRead;
+    unknown |= effective && !notExecuted && !isRead;
     if (!passing && !overloaded && !(limited && unknown)) {
-      throw error(failure, failure.reason(), failure.message(), failure.status() == 429);
+      throw error(failure, reason, why, failure.status() == 429);
     }
     // The time that it names is for callers who ask the same node again.
     boolean isHop = passing && leader && hops++ < HOPS_MAX;
-    long pauseMs = !isHop ? failure.retryAfterMs() + random() : hops == 1 ? 0 : random();
+    long pauseMs =
+        !isHop ? failure.body().number("retryAfterMs") + random() : hops == 1 ? 0 : random();
     if (pauseMs >= leftMs) {
-      throw givenUp(failure);
+      throw givenUp(failure, reason, why);
     }
-    said = failure.reason().equals(Reply.Failed.LOST) ? said : failure.message();
+    said = reason.equals(Reply.LOST) ? said : why;
     return pauseMs;
-  }
-
-  /** The caller ends an attempt, which may have reached a node. */
-  void abandon() {
-    unknown |= !isRead;
   }
 
   /** The error of a call that ends before it is answered. */
   JetonException ended(String reason, String why) {
+    // An attempt without a reply may have reached a node.
+    unknown |= isUnderWay && !isRead;
     return new JetonException(reason, why + hint(), false, !unknown);
   }
 
@@ -96,21 +100,18 @@ final class Retry {
     return ThreadLocalRandom.current().nextLong(bound + 1);
   }
 
-  private JetonException givenUp(Reply.Failed last) {
-    String why = last.message();
+  private JetonException givenUp(Reply last, String reason, String why) {
     if (!reached) {
-      return error(last, last.reason(), "no node can be reached: " + why, true);
+      return error(last, reason, "no node can be reached: " + why, true);
     }
     String before = said.isEmpty() || said.equals(why) ? "" : "; before it: " + said;
     String count = attempts == 1 ? "1 attempt" : attempts + " attempts";
-    String reason = last.status() == 429 ? last.reason() : "DEADLINE_EXCEEDED";
-    return error(last, reason, "no answer after " + count + ": " + why + before, true);
+    String cause = last.status() == 429 ? reason : "DEADLINE_EXCEEDED";
+    return error(last, cause, "no answer after " + count + ": " + why + before, true);
   }
 
-  private JetonException error(Reply.Failed last, String reason, String why, boolean retriable) {
-    Duration after = last.retryAfterMs() == 0 ? null : Duration.ofMillis(last.retryAfterMs());
-    return new JetonException(
-        reason, why + hint(), retriable, !unknown, after, last.violations(), null);
+  private JetonException error(Reply last, String reason, String why, boolean retriable) {
+    return new JetonException(reason, why + hint(), retriable, !unknown, last.body());
   }
 
   private String hint() {

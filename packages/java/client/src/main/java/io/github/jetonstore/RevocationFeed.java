@@ -8,7 +8,6 @@ import java.nio.charset.StandardCharsets;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Optional;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
@@ -32,13 +31,13 @@ final class RevocationFeed implements AutoCloseable {
   private String place;
   private URI node;
   private volatile EventStream stream;
-  private List<RevocationNotice> snapshot;
+  private List<JsonObject> snapshot;
   private int failures;
   private volatile boolean closed;
 
   RevocationFeed(Scope scope, String place) {
     this.scope = scope;
-    this.nodes = scope.caller().nodes();
+    this.nodes = scope.caller().nodes;
     this.place = place;
   }
 
@@ -60,19 +59,19 @@ final class RevocationFeed implements AutoCloseable {
   Update next() throws InterruptedException {
     while (isOpen()) {
       if (stream == null) {
-        node = nodes.current();
-        stream = new EventStream(nodes, node, path());
+        node = nodes.current(scope.caller()::run);
+        stream = new EventStream(nodes.transport, node, path());
       }
       EventStream.Event event = stream.next(SILENCE_MAX_MS);
       if (event == null) {
-        leave(stream.trouble());
+        leave(stream.trouble);
         continue;
       }
       Update update = take(event);
       if (update != null) {
         failures = 0;
-        // A client that only watches must learn the members, too.
-        nodes.lookAround();
+        // A client that only watches must look around, too.
+        nodes.current(scope.caller()::run);
         return update;
       }
     }
@@ -86,6 +85,7 @@ final class RevocationFeed implements AutoCloseable {
 
   private Update take(EventStream.Event event) throws InterruptedException {
     JsonObject data = event.data();
+    String before = place;
     if (!event.id().isEmpty()) {
       place = event.id();
     }
@@ -96,21 +96,10 @@ final class RevocationFeed implements AutoCloseable {
           RevocationNotice notice = RevocationNotice.of(data, Snapshot.NONE, place);
           return new Update(List.of(notice), notice.position(), notice.at(), false);
         }
-        Snapshot part = snapshot.isEmpty() ? Snapshot.FIRST : Snapshot.MORE;
-        // Without the rest, a process that continues there would miss revocations.
-        snapshot.add(RevocationNotice.of(data, part, SNAPSHOT));
+        snapshot.add(data);
       }
       case "complete" -> {
-        List<RevocationNotice> whole = snapshot;
-        snapshot = null;
-        long position = data.number("position");
-        // An empty snapshot also replaces all earlier notices.
-        whole.add(
-            whole.isEmpty()
-                ? new RevocationNotice(
-                    position, time(), Optional.empty(), List.of(), Snapshot.FIRST, place)
-                : whole.remove(whole.size() - 1).at(place));
-        return new Update(whole, position, time(), true);
+        return complete(data.number("position"));
       }
       case "fresh" -> {
         return new Update(List.of(), data.number("position"), time(), false);
@@ -118,7 +107,7 @@ final class RevocationFeed implements AutoCloseable {
       case "problem" -> {
         // A full node is left for another one. Rejected callers may have a new key by now.
         long status = data.number("status");
-        if (status < 500 && status != 429 && !nodes.renewCredentials()) {
+        if (status < 500 && status != 429 && !nodes.transport.renewCredentials()) {
           disconnect();
           // The tenant is all that a watch looks up.
           String reason = data.text("reason").replace("NOT_FOUND", "TENANT_UNKNOWN");
@@ -127,11 +116,32 @@ final class RevocationFeed implements AutoCloseable {
         leave(data.text("detail"));
       }
       case "end" -> leave(data.text("detail"));
-      default -> {
+      case "started", "compacted" -> {
         // "started" has only a place. After "compacted" comes a snapshot.
+      }
+      default -> {
+        // It may have revoked anything, so the feed must not get past it.
+        place = before;
+        leave("it has sent the unknown event " + event.name());
       }
     }
     return null;
+  }
+
+  private Update complete(long position) {
+    if (snapshot.isEmpty()) {
+      // An empty snapshot also replaces all earlier notices.
+      JsonObject at = new JsonObject().put("position", position).put("atUnixMs", time());
+      snapshot.add(new JsonObject().put("at", at));
+    }
+    List<RevocationNotice> whole = new ArrayList<>();
+    for (JsonObject event : snapshot) {
+      // Without the rest, a process that continues at an earlier notice would miss revocations.
+      String next = whole.size() == snapshot.size() - 1 ? place : SNAPSHOT;
+      whole.add(RevocationNotice.of(event, whole.isEmpty() ? Snapshot.FIRST : Snapshot.MORE, next));
+    }
+    snapshot = null;
+    return new Update(whole, position, time(), true);
   }
 
   /** A place consists of the cluster's id, a position and its time. */

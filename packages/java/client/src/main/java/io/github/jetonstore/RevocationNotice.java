@@ -46,11 +46,6 @@ public record RevocationNotice(
         place);
   }
 
-  /** The same, to continue from another place. */
-  RevocationNotice at(String place) {
-    return new RevocationNotice(position, at, until, changes, snapshot, place);
-  }
-
   private static RevocationChange change(JsonObject json) {
     if (json.has("familyRevoked")) {
       JsonObject family = json.object("familyRevoked");

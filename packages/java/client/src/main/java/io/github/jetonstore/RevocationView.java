@@ -42,8 +42,14 @@ public final class RevocationView implements AutoCloseable {
    * Whether a token is accepted, from memory. Check its signature and expiry first. Known
    * revocations are always {@link Access.Denied}; if the view is too old, other tokens are {@link
    * Access.Stale}, and must not be accepted.
+   *
+   * @throws IllegalArgumentException if the claims have an id, but not the client that it is
+   *     revoked for
    */
   public Access check(AccessClaims claims) {
+    if (!claims.id().isEmpty() && claims.client().isEmpty()) {
+      throw new IllegalArgumentException("the claims have a jti: give its client, too");
+    }
     // Read before the marks, which are then at least as new.
     Optional<Duration> age = staleness();
     Marks judged = marks;
@@ -131,8 +137,7 @@ public final class RevocationView implements AutoCloseable {
     long anewAt = MonotonicClock.now() + FORGET_EVERY_MS;
     try (RevocationFeed opened = new RevocationFeed(scope, RevocationFeed.SNAPSHOT)) {
       feed = opened;
-      RevocationFeed.Update update = opened.next();
-      while (update != null && !closed) {
+      for (var update = opened.next(); update != null && !closed; update = opened.next()) {
         take(update);
         if (MonotonicClock.now() > anewAt) {
           if (!marks.isWhole()) {
@@ -142,7 +147,6 @@ public final class RevocationView implements AutoCloseable {
           anewAt = MonotonicClock.now() + FORGET_EVERY_MS;
           marks.forget(update.at());
         }
-        update = opened.next();
       }
     } catch (JetonException e) {
       fail(e);
@@ -161,7 +165,7 @@ public final class RevocationView implements AutoCloseable {
       probes.clear();
     }
     Marks taken = update.isSnapshot() ? new Marks() : marks;
-    update.notices().forEach(taken::take);
+    update.notices().forEach(notice -> notice.changes().forEach(it -> taken.take(notice, it)));
     marks = taken;
     position = update.position();
     failure = null;

@@ -15,7 +15,8 @@ public final class Revocations {
 
   /** Revokes everything that matches, for one login or 100,000. */
   public Answer<RevocationSummary> revoke(RevokeWhere where) {
-    return scope.change("RevocationService/RevokeWhere", where.json(), RevocationSummary::of);
+    return scope.change(
+        "RevocationService/RevokeWhere", where.json().copy(), RevocationSummary::of);
   }
 
   /** A revocation, by the position that {@link #revoke} returned. */
@@ -26,7 +27,7 @@ public final class Revocations {
 
   /** How much {@link #revoke} would revoke now. */
   public Answer<Matched> count(RevokeWhere where) {
-    JsonObject request = where.json().put("tenant", scope.tenant()).put("dryRun", true);
+    JsonObject request = where.json().copy().put("tenant", scope.tenant()).put("dryRun", true);
     return Step.answer(
         scope.ask("RevocationService/RevokeWhere", request, Duration.ZERO),
         json -> Matched.of(json.object("matched")));
@@ -51,12 +52,15 @@ public final class Revocations {
 
   /** Blocks something until {@link #resume}. Returns whether it was suspended before. */
   public Answer<Boolean> suspend(Suspendable what, String reason) {
-    return change("RevocationService/Suspend", what, reason);
+    JsonObject request =
+        new JsonObject().put("what", SuspendableFormat.write(what)).put("reason", reason);
+    return scope.change("RevocationService/Suspend", request, json -> json.flag("already"));
   }
 
   /** Ends a suspension. Returns whether it was not suspended. */
   public Answer<Boolean> resume(Suspendable what) {
-    return change("RevocationService/Resume", what, "");
+    JsonObject request = new JsonObject().put("what", SuspendableFormat.write(what));
+    return scope.change("RevocationService/Resume", request, json -> json.flag("already"));
   }
 
   /** Sends an OpenID CAEP event, such as {@code credential-change}, with its fields as JSON. */
@@ -64,13 +68,5 @@ public final class Revocations {
     JsonObject request =
         new JsonObject().put("subject", subject).put("event", event).put("details", details);
     return scope.change("RevocationService/SendSignal", request, json -> Done.DONE);
-  }
-
-  private Answer<Boolean> change(String method, Suspendable what, String reason) {
-    JsonObject request = new JsonObject().put("what", SuspendableFormat.write(what));
-    if (!"".equals(reason)) {
-      request.put("reason", reason);
-    }
-    return scope.change(method, request, json -> json.flag("already"));
   }
 }

@@ -51,8 +51,8 @@ record Scope(
 
   /** Performs a step by itself. */
   <T> Answer<T> perform(Step<T> step) {
-    Step.Plan<T> plan = step.plan(tenant);
-    return change(step.method(), plan.request(), plan.value());
+    Step.Plan<T> plan = step.plan.apply(tenant);
+    return change(step.method, plan.request(), plan.value());
   }
 
   /** Reads something. */

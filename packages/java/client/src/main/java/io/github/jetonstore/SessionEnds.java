@@ -10,7 +10,8 @@ import java.time.Instant;
  * @param idleExpiresAt if it isn't touched before
  */
 public record SessionEnds(Instant expiresAt, Instant idleExpiresAt) {
-  static SessionEnds of(JsonObject json) {
+  static SessionEnds of(JsonObject response) {
+    JsonObject json = response.object("created");
     return new SessionEnds(json.instant("expiresAtUnixMs"), json.instant("idleExpiresAtUnixMs"));
   }
 }

@@ -51,10 +51,8 @@ public final class Sessions {
 
   /** One page of {@link #list}. {@code next}: from the page before, empty for the first one. */
   public Answer<Page<Session>> page(String subject, String next) {
-    return scope.read(
-        "SessionService/ListSessions",
-        new JsonObject().put("subject", subject).put("pageToken", next),
-        json -> Page.of(json.object("page"), "sessions", Session::of));
+    JsonObject request = new JsonObject().put("subject", subject).put("pageToken", next);
+    return scope.read("SessionService/ListSessions", request, Page.of("sessions", Session::of));
   }
 
   /** The clients of a session, each once, until 24 hours after its end. */
@@ -67,9 +65,6 @@ public final class Sessions {
     return scope.read(
         "SessionService/ListSessionClients",
         new JsonObject().put("session", session).put("pageToken", next),
-        json -> {
-          JsonObject page = json.object("page");
-          return new Page<>(page.texts("clients"), page.text("nextPageToken"));
-        });
+        json -> Page.of(json, json.object("page").texts("clients")));
   }
 }

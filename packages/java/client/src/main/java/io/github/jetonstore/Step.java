@@ -3,9 +3,10 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import io.github.jetonstore.sealing.Hashes;
 import io.github.jetonstore.sealing.Seal;
-import io.github.jetonstore.sealing.XChaCha20Poly1305;
+import java.nio.charset.StandardCharsets;
 import java.time.Instant;
 import java.util.Arrays;
+import java.util.function.BiFunction;
 import java.util.function.Function;
 
 /**
@@ -15,8 +16,14 @@ import java.util.function.Function;
  * @param <T> what it answers if it takes effect
  */
 public final class Step<T> {
-  private final String method;
-  private final Function<String, Plan<T>> plan;
+  private static final String UNREADABLE =
+      "the token is spent, and its successor can't be opened: another client or a newer release"
+          + " has sealed it";
+
+  final String method;
+
+  /** Generates and seals what it needs for a tenant. */
+  final Function<String, Plan<T>> plan;
 
   private Step(String method, Function<String, Plan<T>> plan) {
     this.method = method;
@@ -32,11 +39,9 @@ public final class Step<T> {
         "TokenService/CreateFamily",
         tenant -> {
           byte[] secret = RandomBytes.draw(RefreshToken.SECRET_BYTES);
-          JsonObject request = family.json();
-          request.put("secretDigest", Hashes.firstHalf(secret));
-          byte[] id = request.bytes("familyId");
+          JsonObject request = family.identified().put("secretDigest", Hashes.firstHalf(secret));
           Function<JsonObject, RefreshToken> first =
-              issued -> nativeToken(tenant, id, 0, secret, issued);
+              issued -> nativeToken(tenant, request.bytes("familyId"), 0, secret, issued);
           return new Plan<>(request, response -> issued(response, "created", first));
         });
   }
@@ -45,7 +50,7 @@ public final class Step<T> {
   public static Step<IssuedToken<OpaqueToken>> issue(NewFamily family, OpaqueToken first) {
     return simple(
         "TokenService/CreateFamily",
-        family.json().put("secretDigest", first.digest()).put("opaque", true),
+        family.identified().put("secretDigest", first.digest()).put("opaque", true),
         response -> issued(response, "created", issued -> first));
   }
 
@@ -57,23 +62,13 @@ public final class Step<T> {
         "TokenService/Rotate",
         tenant -> {
           byte[] secret = RandomBytes.draw(RefreshToken.SECRET_BYTES);
-          long next = token.generation() + 1;
+          String client = context.json().text("client");
           Seal seal =
-              Seal.ofNative(
-                  tenant, token.family(), token.generation(), context.client(), token.secret());
-          Function<byte[], Function<JsonObject, RefreshToken>> made =
-              opened -> issued -> nativeToken(tenant, token.family(), next, opened, issued);
-          return new Plan<>(
-              rotation(token, context, Hashes.firstHalf(secret), seal, secret),
-              response -> {
-                if (!response.has("replayed")) {
-                  return rotated(response, made.apply(secret));
-                }
-                byte[] opened = open(seal, response);
-                // What an earlier attempt of this very call did is its own rotation.
-                boolean isOwn = Arrays.equals(opened, secret);
-                return replayed(response, isOwn, made.apply(opened));
-              });
+              Seal.ofNative(tenant, token.family(), token.generation(), client, token.secret());
+          BiFunction<byte[], JsonObject, RefreshToken> next =
+              (opened, issued) ->
+                  nativeToken(tenant, token.family(), token.generation() + 1, opened, issued);
+          return rotation(context.json().copy(), token, seal, secret, next);
         });
   }
 
@@ -83,21 +78,14 @@ public final class Step<T> {
     return new Step<>(
         "TokenService/Rotate",
         tenant -> {
-          Seal seal = Seal.ofOpaque(tenant, context.client(), token.expose());
-          byte[] text = Hashes.utf8(successor.expose());
-          JsonObject request = rotation(token, context, successor.digest(), seal, text);
-          if (context.adopts()) {
+          JsonObject request = context.json().copy();
+          if (context.adopts) {
             request.put("losers", "LOSERS_ADOPT");
           }
-          return new Plan<>(
-              request,
-              response -> {
-                if (!response.has("replayed")) {
-                  return rotated(response, issued -> successor);
-                }
-                OpaqueToken opened = OpaqueToken.of(new String(open(seal, response)));
-                return replayed(response, opened.equals(successor), issued -> opened);
-              });
+          Seal seal = Seal.ofOpaque(tenant, request.text("client"), token.expose());
+          BiFunction<byte[], JsonObject, OpaqueToken> next =
+              (opened, issued) -> OpaqueToken.of(new String(opened, StandardCharsets.UTF_8));
+          return rotation(request, token, seal, Hashes.utf8(successor.expose()), next);
         });
   }
 
@@ -120,7 +108,7 @@ public final class Step<T> {
 
   /** Creates or replaces a record, as {@link Records#put}. */
   public static Step<Long> putRecord(NewRecord record) {
-    return simple("RecordService/PutRecord", record.json(), json -> json.number("version"));
+    return simple("RecordService/PutRecord", record.json().copy(), json -> json.number("version"));
   }
 
   /** Changes a record, as {@link Records#update}. */
@@ -153,7 +141,7 @@ public final class Step<T> {
 
   /** Consumes a record, as {@link Records#consume}. */
   public static Step<ConsumedRecord> consume(Consumption consumption) {
-    JsonObject request = new JsonObject().put("record", consumption.json());
+    JsonObject request = new JsonObject().put("record", consumption.json().copy());
     return simple(
         "RecordService/Consume", request, json -> ConsumedRecord.of(json.object("first")));
   }
@@ -166,10 +154,7 @@ public final class Step<T> {
 
   /** Starts a session, as {@link Sessions#create}. */
   public static Step<SessionEnds> createSession(NewSession session) {
-    return simple(
-        "SessionService/CreateSession",
-        session.json(),
-        json -> SessionEnds.of(json.object("created")));
+    return simple("SessionService/CreateSession", session.json(), SessionEnds::of);
   }
 
   /** Renews or changes a session, as {@link Sessions#touch(SessionChange)}. */
@@ -187,19 +172,10 @@ public final class Step<T> {
         "SessionService/EndSession", request, json -> SessionEnd.of(json.object("ended")));
   }
 
-  String method() {
-    return method;
-  }
-
   /** Its member in a transaction. */
   String name() {
     String name = method.substring(method.indexOf('/') + 1);
     return Character.toLowerCase(name.charAt(0)) + name.substring(1);
-  }
-
-  /** Generates and seals what it needs for a tenant. */
-  Plan<T> plan(String tenant) {
-    return plan.apply(tenant);
   }
 
   /** A response as an answer. */
@@ -218,49 +194,46 @@ public final class Step<T> {
     return new Step<>(method, tenant -> new Plan<>(request.copy(), value));
   }
 
-  private static JsonObject rotation(
-      Token token, RefreshContext context, byte[] digest, Seal seal, byte[] successor) {
-    byte[] sealed = seal.seal(successor, RandomBytes.draw(XChaCha20Poly1305.NONCE_BYTES));
-    return context
-        .json()
-        .put("token", token.presented())
-        .put("successor", new JsonObject().put("secretDigest", digest).put("seal", sealed));
+  /** {@code next} makes a token from a successor's secret, and from what the cluster has issued. */
+  private static <T> Plan<Rotation<T>> rotation(
+      JsonObject request,
+      Token token,
+      Seal seal,
+      byte[] secret,
+      BiFunction<byte[], JsonObject, T> next) {
+    byte[] sealed = seal.seal(secret, RandomBytes::draw);
+    JsonObject successor =
+        new JsonObject().put("secretDigest", Hashes.firstHalf(secret)).put("seal", sealed);
+    request.put("token", token.presented()).put("successor", successor);
+    return new Plan<>(request, response -> rotated(response, seal, secret, next));
   }
 
-  private static byte[] open(Seal seal, JsonObject response) {
-    return seal.open(response.object("replayed").bytes("seal"))
-        .orElseThrow(
-            () ->
-                JetonException.unreadable(
-                    "the token is spent, and its successor can't be opened: another client or a newer"
-                        + " release has sealed it"));
-  }
-
-  private static <T> Rotation<T> rotated(JsonObject response, Function<JsonObject, T> token) {
+  private static <T> Rotation<T> rotated(
+      JsonObject response, Seal seal, byte[] secret, BiFunction<byte[], JsonObject, T> next) {
     if (response.has("superseded")) {
-      JsonObject superseded = response.object("superseded");
-      return new Rotation.Superseded<>(superseded.number("headGeneration"));
+      return new Rotation.Superseded<>(response.object("superseded").number("headGeneration"));
     }
-    boolean adopted = response.has("adopted");
+    if (!response.has("replayed")) {
+      boolean adopted = response.has("adopted");
+      return new Rotation.Next<>(
+          adopted ? Rotation.How.ADOPTED : Rotation.How.ROTATED,
+          issued(response, adopted ? "adopted" : "rotated", issued -> next.apply(secret, issued)));
+    }
+    JsonObject replay = response.object("replayed").put("position", response.number("position"));
+    byte[] opened =
+        seal.open(replay.bytes("seal")).orElseThrow(() -> JetonException.unreadable(UNREADABLE));
+    // What an earlier attempt of this very call did is its own rotation.
     return new Rotation.Next<>(
-        adopted ? Rotation.How.ADOPTED : Rotation.How.ROTATED,
-        issued(response, adopted ? "adopted" : "rotated", token));
-  }
-
-  private static <T> Rotation<T> replayed(
-      JsonObject response, boolean isOwn, Function<JsonObject, T> token) {
-    JsonObject replay =
-        response.object("replayed").copy().put("position", response.number("position"));
-    return new Rotation.Next<>(
-        isOwn ? Rotation.How.ROTATED : Rotation.How.REPLAYED, issued(replay, "token", token));
+        Arrays.equals(opened, secret) ? Rotation.How.ROTATED : Rotation.How.REPLAYED,
+        issued(replay, "token", issued -> next.apply(opened, issued)));
   }
 
   private static <T> IssuedToken<T> issued(
       JsonObject response, String name, Function<JsonObject, T> token) {
-    JsonObject issued =
-        response
-            .optionalObject(name)
-            .orElseThrow(() -> JetonException.malformed("it has neither token nor refusal", null));
+    if (!response.has(name)) {
+      throw JetonException.malformed("it has neither token nor refusal");
+    }
+    JsonObject issued = response.object(name);
     return new IssuedToken<>(
         token.apply(issued),
         issued.hex("familyId"),
@@ -277,7 +250,7 @@ public final class Step<T> {
     if (issued.number("generation") != generation
         || !Arrays.equals(issued.bytes("familyId"), family)
         || mac.length != 16) {
-      throw JetonException.malformed("it has another token than the one that was asked for", null);
+      throw JetonException.malformed("it has another token than the one that was asked for");
     }
     return RefreshToken.of(tenant, (int) issued.number("kid"), family, generation, secret, mac);
   }

@@ -9,12 +9,10 @@ final class SuspendableFormat {
   static JsonObject write(Suspendable what) {
     JsonObject json = new JsonObject();
     if (what instanceof Suspendable.Subject one) {
-      return json.putCriterion("subject", one.subject());
-    }
-    if (what instanceof Suspendable.Client one) {
-      return json.putCriterion("client", one.client());
-    }
-    if (what instanceof Suspendable.OneFamily one) {
+      return json.put("subject", JsonObject.criterion("subject", one.subject()));
+    } else if (what instanceof Suspendable.Client one) {
+      return json.put("client", JsonObject.criterion("client", one.client()));
+    } else if (what instanceof Suspendable.OneFamily one) {
       return json.putHex("familyId", one.familyId());
     }
     // Null must not stand for the whole tenant.

@@ -1,7 +1,6 @@
 package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
-import java.util.Optional;
 
 /** Issues, exchanges, checks and revokes refresh tokens. */
 public final class Tokens {
@@ -26,8 +25,7 @@ public final class Tokens {
    * in any processes, it is rotated once, and all of them get the identical successor.
    */
   public Answer<Rotation<RefreshToken>> refresh(String token, RefreshContext context) {
-    Optional<RefreshToken> parsed = RefreshToken.read(token);
-    return parsed.isPresent() ? refresh(parsed.get(), context) : noToken();
+    return RefreshToken.read(token).map(it -> refresh(it, context)).orElseGet(Tokens::noToken);
   }
 
   /** The same for a client that has proved no key. */
@@ -50,8 +48,7 @@ public final class Tokens {
    * The family of a token, if it is the newest of an active family. It changes and detects nothing.
    */
   public Answer<Family> validate(String token) {
-    Optional<Token> parsed = Token.parse(token);
-    return parsed.isPresent() ? validate(parsed.get()) : noToken();
+    return Token.parse(token).map(this::validate).orElseGet(Tokens::noToken);
   }
 
   /** The same for a token at hand. */
@@ -67,10 +64,9 @@ public final class Tokens {
 
   /** Revokes the family of what a client sent (RFC 7009), even if that token is spent. */
   public Answer<RevocationResult> revoke(String token, String client) {
-    Optional<Token> parsed = Token.parse(token);
-    return parsed.isPresent()
-        ? revoke(parsed.get(), client)
-        : new Answer.Accepted<>(RevocationResult.UNKNOWN, 0);
+    return Token.parse(token)
+        .map(parsed -> revoke(parsed, client))
+        .orElseGet(() -> new Answer.Accepted<>(RevocationResult.UNKNOWN, 0));
   }
 
   /** The same for a token at hand. */

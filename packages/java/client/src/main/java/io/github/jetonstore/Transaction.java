@@ -3,7 +3,6 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
@@ -20,7 +19,7 @@ public final class Transaction {
 
   /** Conditions, checked in order before anything changes: at most 32. */
   public Transaction when(When... conditions) {
-    Arrays.stream(conditions).map(When::json).forEach(this.conditions::add);
+    List.of(conditions).forEach(condition -> this.conditions.add(condition.json));
     return this;
   }
 
@@ -37,25 +36,21 @@ public final class Transaction {
   }
 
   /** A step that has generated and sealed what it needs. */
-  private record Planned<T>(Step<T> step, Step.Plan<T> plan) {
-    static <T> Planned<T> of(Step<T> step, String tenant) {
-      return new Planned<>(step, step.plan(tenant));
-    }
-
+  private record Planned(Step<?> step, Step.Plan<?> plan) {
     JsonObject json() {
       return new JsonObject().put(step.name(), plan.request());
     }
 
     /** What each step did, it did at the position of all. */
-    Answer<T> answer(JsonObject response, long position) {
-      JsonObject own = response.object(step.name()).copy().put("position", position);
+    Answer<?> answer(JsonObject response, long position) {
+      JsonObject own = response.object(step.name()).put("position", position);
       return Step.answer(own, plan.value());
     }
   }
 
   TransactionResult send(Scope scope) {
-    List<Planned<?>> then = plan(steps, scope);
-    List<Planned<?>> others = plan(otherwise, scope);
+    List<Planned> then = plan(steps, scope);
+    List<Planned> others = plan(otherwise, scope);
     JsonObject request =
         new JsonObject()
             .put("compare", conditions)
@@ -67,42 +62,41 @@ public final class Transaction {
         response.has("unmet")
             ? OptionalInt.of((int) response.number("unmet"))
             : OptionalInt.empty();
-    List<Planned<?>> branch = unmet.isEmpty() ? then : others;
+    List<Planned> branch = unmet.isEmpty() ? then : others;
     if (response.has("refusal")) {
       Refusal refusal = RefusalReader.read(response.object("refusal"));
       return new TransactionResult.Stopped(refusal, null, unmet, position);
     }
     if (response.has("stopped")) {
       JsonObject stopped = response.object("stopped");
-      Planned<?> stopper = branch.get((int) stopped.number("operation"));
+      Planned stopper = branch.get((int) stopped.number("operation"));
       Refusal refusal = refusal(stopper.answer(stopped.object("answer"), position));
       return new TransactionResult.Stopped(refusal, stopper.step(), unmet, position);
     }
     List<JsonObject> answers = response.object("done").objects("answers");
     if (answers.size() != branch.size()) {
-      throw JetonException.malformed("not every step of the transaction was answered", null);
+      throw JetonException.malformed("not every step of the transaction was answered");
     }
     Map<Step<?>, Object> values = new IdentityHashMap<>();
     for (int step = 0; step < answers.size(); step++) {
-      Planned<?> planned = branch.get(step);
+      Planned planned = branch.get(step);
       values.put(planned.step(), planned.answer(answers.get(step), position).orElseThrow());
     }
     return new TransactionResult.Performed(values, unmet, position);
   }
 
-  private static List<Planned<?>> plan(List<Step<?>> steps, Scope scope) {
-    return steps.stream().<Planned<?>>map(step -> Planned.of(step, scope.tenant())).toList();
+  private static List<Planned> plan(List<Step<?>> steps, Scope scope) {
+    return steps.stream().map(step -> new Planned(step, step.plan.apply(scope.tenant()))).toList();
   }
 
   private static Refusal refusal(Answer<?> answer) {
     if (answer instanceof Answer.Refused<?> refused) {
       return refused.refusal();
     }
-    if (answer instanceof Answer.Accepted<?> accepted
-        && accepted.value() instanceof Rotation.Superseded<?> newer) {
+    if (answer.orElseThrow() instanceof Rotation.Superseded<?> newer) {
       String message = "another caller has received a newer token of this family";
       return new Refusal.NotNewest(Refusal.Code.SPENT, message, newer.headGeneration());
     }
-    throw JetonException.malformed("a step stopped the transaction without being refused", null);
+    throw JetonException.malformed("a step stopped the transaction without being refused");
   }
 }

@@ -1,25 +1,17 @@
 package io.github.jetonstore;
 
-import java.util.List;
-
 /**
  * A failure after the other server has answered. The vault stores its answer before it asks again;
  * if the process ends first, the tokens are lost.
  */
 public final class UnsavedException extends JetonException {
   private static final long serialVersionUID = 1L;
+  private static final String HINT = "; the other server's newest tokens are not stored yet";
 
   private final transient UpstreamTokens unsaved;
 
   UnsavedException(JetonException cause, UpstreamTokens unsaved) {
-    super(
-        cause.reason(),
-        cause.getMessage() + "; the other server's newest tokens are not stored yet",
-        cause.retriable(),
-        cause.outcomeKnown(),
-        cause.retryAfter().orElse(null),
-        List.of(),
-        cause);
+    super(cause.reason(), cause.getMessage() + HINT, cause);
     this.unsaved = unsaved;
   }
 

@@ -2,7 +2,7 @@ package io.github.jetonstore;
 
 import io.github.jetonstore.Refreshes.Place;
 import io.github.jetonstore.Refreshes.Unsaved;
-import io.github.jetonstore.sealing.Hashes;
+import io.github.jetonstore.Refusal.Code;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
@@ -56,6 +56,7 @@ public final class Vault {
   private static final int KNOWN_MAX = 10_000;
 
   private final Scope scope;
+  private final Records records;
   private final Pepper names;
   private final Opener opener;
   private final byte[] flightSecret;
@@ -73,20 +74,15 @@ public final class Vault {
   private record Known(VaultEntry entry, long at) {}
 
   Vault(Scope scope, byte[] secret, byte[]... others) {
-    if (secret.length < Pepper.BYTES_MIN) {
-      throw Pepper.tooShort(secret);
-    }
-    this.unsaved = scope.caller().refreshes().unsaved;
+    // One secret for each purpose.
+    Pepper root = new Pepper(secret);
+    this.unsaved = scope.caller().refreshes.unsaved;
     this.scope = scope;
-    this.names = new Pepper(purposed(secret, "names"));
-    this.opener = new Opener(purposed(secret, "records"));
-    this.flightSecret = purposed(secret, "flights");
+    this.records = new Records(scope);
+    this.names = new Pepper(root.derive("jeton/vault/1/names"));
+    this.opener = new Opener(root.derive("jeton/vault/1/records"));
+    this.flightSecret = root.derive("jeton/vault/1/flights");
     this.older = Arrays.stream(others).map(other -> new Vault(scope, other)).toList();
-  }
-
-  /** One secret for each purpose. */
-  static byte[] purposed(byte[] secret, String purpose) {
-    return Hashes.hmac(secret, Hashes.utf8("jeton/vault/1/" + purpose));
   }
 
   /** Asks the other server for new tokens. */
@@ -122,13 +118,10 @@ public final class Vault {
       }
       Supplier<VaultEntry> flight = () -> refreshed(name, refresh, refusedAccessToken, entry);
       String id = key.digest().hex() + refusedAccessToken;
+      Supplier<CompletableFuture<VaultEntry>> start =
+          () -> CompletableFuture.supplyAsync(flight, scope.caller()::run);
       CompletableFuture<VaultEntry> asked =
-          asking.compute(
-              id,
-              (it, old) ->
-                  old == null || old.isDone()
-                      ? CompletableFuture.supplyAsync(flight, scope.caller()::run)
-                      : old);
+          asking.compute(id, (it, old) -> old == null || old.isDone() ? start.get() : old);
       asked.whenComplete((made, error) -> asking.remove(id, asked));
       return asked.get(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS).tokens();
     } catch (JetonException e) {
@@ -193,14 +186,15 @@ public final class Vault {
    * Stores with the first secret what was stored with an older one. A process whose first secret is
    * the older one may be refreshing it: so its lock is needed, too.
    */
+  @SuppressWarnings("try") // the lease is only held
   private void move(String name, Lease lease) {
     for (Vault vault : older) {
       RecordKey old = vault.key(name);
       if (read(old, scope).isEmpty()) {
         continue;
       }
-      Lease held = new Locks(scope).acquire(new NewLease(lock(old)).waiting(REFRESH)).orElseThrow();
-      try {
+      try (Lease held =
+          new Locks(scope).acquire(new NewLease(lock(old)).waiting(REFRESH)).orElseThrow()) {
         Optional<VaultEntry> entry = read(old, scope).map(vault::open);
         if (entry.isPresent()) {
           VaultEntry moved =
@@ -208,8 +202,6 @@ public final class Vault {
           replace(name, Step.putRecord(record(key(name), moved).madeFrom(old)));
           mark();
         }
-      } finally {
-        held.close();
       }
       return;
     }
@@ -272,7 +264,7 @@ public final class Vault {
   private byte[] fly(
       String name, Refresh refresh, String refused, Lease lease, CompletableFuture<Void> landed) {
     RecordKey key = key(name);
-    scope.caller().refreshes().begin(place(key), landed).ifPresent(CompletableFuture::join);
+    scope.caller().refreshes.begin(place(key), landed).ifPresent(CompletableFuture::join);
     try {
       Unsaved waiting = unsaved.get(place(key));
       if (waiting != null) {
@@ -301,22 +293,21 @@ public final class Vault {
       throws ExecutionException, InterruptedException, TimeoutException {
     Optional<VaultEntry> old = stored.map(this::open);
     CompletableFuture<UpstreamTokens> issued = new CompletableFuture<>();
-    Thread thread =
-        new Thread(
-            () -> {
-              try {
-                issued.complete(refresh.refresh(old.map(VaultEntry::tokens)));
-              } catch (Exception | Error e) {
-                issued.completeExceptionally(e);
-              }
-            },
-            "jeton-vault-refresh");
+    Runnable ask =
+        () -> {
+          try {
+            issued.complete(refresh.refresh(old.map(VaultEntry::tokens)));
+          } catch (Exception | Error e) {
+            issued.completeExceptionally(e);
+          }
+        };
     // However late it is, and also if the lease was lost: nobody else has this refresh token. So
     // it is stored by a thread that is not interrupted.
     CompletableFuture<Optional<VaultEntry>> saved =
         issued
             .thenApply(tokens -> old.orElse(VaultEntry.NONE).after(tokens, lease.fence()))
             .thenApplyAsync(made -> save(key, new Unsaved(made, stored)), scope.caller()::run);
+    Thread thread = new Thread(ask, "jeton-vault-refresh");
     thread.setDaemon(true);
     lease.check();
     thread.start();
@@ -345,15 +336,11 @@ public final class Vault {
             old -> record.ifVersion(old.version()).ifCreated(old.createdPosition()),
             record::ifAbsent);
     Answer<Long> put = new Records(scope.withTimeout(SAVE)).put(record);
-    if (put instanceof Answer.Refused<Long> no) {
-      switch (no.refusal().code()) {
-        case VERSION_MISMATCH, ALREADY_EXISTS, NOT_FOUND -> {
-          unsaved.remove(place(key), made);
-          return read(key, scope).map(this::open);
-        }
-        default -> throw new RefusedException(no.refusal());
-      }
+    if (put.isRefusedWith(Code.VERSION_MISMATCH, Code.ALREADY_EXISTS, Code.NOT_FOUND)) {
+      unsaved.remove(place(key), made);
+      return read(key, scope).map(this::open);
     }
+    put.orElseThrow();
     unsaved.remove(place(key), made);
     mark();
     return Optional.of(made.made());
@@ -361,12 +348,12 @@ public final class Vault {
 
   /** Leaves a marker, by which vaults with another secret can suspect that theirs is wrong. */
   private void mark() {
-    tryOnce(hasMarked, () -> records().put(new NewRecord(key(MARKER)).indexKey(MARKERS.digest())));
+    tryOnce(hasMarked, () -> records.put(new NewRecord(key(MARKER)).indexKey(MARKERS.digest())));
   }
 
   /** To a wrong secret the vault looks empty. That is no error: applications may share a tenant. */
   private void checkSecret() {
-    List<RecordKey> markers = records().find(MARKERS).map(StoredRecord::key).toList();
+    List<RecordKey> markers = records.find(MARKERS).map(StoredRecord::key).toList();
     if (!markers.isEmpty() && !isMarked(markers)) {
       Log.warn(
           "the vault's secret may be wrong: only other secrets have stored tokens in the tenant "
@@ -390,14 +377,13 @@ public final class Vault {
 
   private static Optional<StoredRecord> read(RecordKey key, Scope scope) {
     Answer<StoredRecord> answer = new Records(scope).get(key);
-    boolean isMissing =
-        answer instanceof Answer.Refused<StoredRecord> no
-            && no.refusal().code() == Refusal.Code.NOT_FOUND;
-    return isMissing ? Optional.empty() : Optional.of(answer.orElseThrow());
+    return answer.isRefusedWith(Code.NOT_FOUND)
+        ? Optional.empty()
+        : Optional.of(answer.orElseThrow());
   }
 
   private VaultEntry open(StoredRecord stored) {
-    return records()
+    return records
         .open(stored.key(), stored.value(), opener)
         .map(text -> VaultEntry.read(text, stored.roots()))
         .orElseThrow(
@@ -405,12 +391,8 @@ public final class Vault {
   }
 
   private NewRecord record(RecordKey key, VaultEntry entry) {
-    NewRecord record = new NewRecord(key).value(records().seal(key, entry.write(), opener));
+    NewRecord record = new NewRecord(key).value(records.seal(key, entry.write(), opener));
     return entry.roots().equals(Roots.NONE) ? record : record.roots(entry.roots()).lifetime(ROOTED);
-  }
-
-  private Records records() {
-    return new Records(scope);
   }
 
   private RecordKey key(String name) {

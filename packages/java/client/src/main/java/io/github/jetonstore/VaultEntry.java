@@ -67,15 +67,12 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
       issued.refreshToken().orElseThrow(() -> new IllegalStateException("the response is empty"));
       // The old fence lets other callers find this flight's failure.
       Optional<Instant> expired = Optional.of(Instant.EPOCH);
-      return new VaultEntry(
-          new UpstreamTokens(tokens.accessToken(), expired, refreshToken, tokens.rest()),
-          fence,
-          roots);
+      var spent = new UpstreamTokens(tokens.accessToken(), expired, refreshToken, tokens.rest());
+      return new VaultEntry(spent, fence, roots);
     }
-    return new VaultEntry(
-        new UpstreamTokens(issued.accessToken(), issued.expiresAt(), refreshToken, issued.rest()),
-        newFence,
-        roots);
+    var whole =
+        new UpstreamTokens(issued.accessToken(), issued.expiresAt(), refreshToken, issued.rest());
+    return new VaultEntry(whole, newFence, roots);
   }
 
   /** Whether it may be used without a refresh. */

@@ -1,6 +1,7 @@
 package io.github.jetonstore;
 
 import com.sun.net.httpserver.HttpExchange;
+import com.sun.net.httpserver.HttpHandler;
 import com.sun.net.httpserver.HttpServer;
 import io.github.jetonstore.json.JsonObject;
 import java.io.IOException;
@@ -51,6 +52,20 @@ final class FakeNode implements AutoCloseable {
       }
     } catch (Exception e) {
       throw new IOException(e);
+    }
+  }
+
+  /** Also answers at this path, without remembering the requests. */
+  FakeNode at(String path, HttpHandler handler) {
+    server.createContext(path, handler);
+    return this;
+  }
+
+  static void respond(HttpExchange exchange, String text) throws IOException {
+    try (exchange) {
+      exchange.getRequestBody().readAllBytes();
+      exchange.sendResponseHeaders(200, text.length());
+      exchange.getResponseBody().write(text.getBytes());
     }
   }
 

@@ -56,7 +56,8 @@ class TokenTest {
     JsonObject vector = Vectors.read("vault.json");
     byte[] secret = hex(vector, "secret");
     for (String purpose : List.of("names", "records", "flights")) {
-      assertArrayEquals(hex(vector, purpose), Vault.purposed(secret, purpose));
+      assertArrayEquals(
+          hex(vector, purpose), new Pepper(secret).derive("jeton/vault/1/" + purpose));
     }
     Digest name = new Pepper(hex(vector, "names")).digest(vector.text("name"));
     assertEquals(vector.text("key"), name.hex());

@@ -6,9 +6,15 @@ import java.nio.CharBuffer;
 import java.nio.charset.CharacterCodingException;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.HexFormat;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.StringJoiner;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+import java.util.stream.Collectors;
 
 /**
  * Reads and writes JSON (RFC 8259), so that the client needs no library for it. Objects are maps,
@@ -17,6 +23,9 @@ import java.util.Map;
 public final class Json {
   /** Deeper values are refused, before they exhaust the stack. */
   private static final int DEPTH_MAX = 100;
+
+  private static final Pattern LITERAL =
+      Pattern.compile("true|false|null|-?(0|[1-9][0-9]*)(\\.[0-9]+)?([eE][+-]?[0-9]+)?");
 
   private final String text;
   private int at;
@@ -51,53 +60,38 @@ public final class Json {
    * @throws IllegalArgumentException if a text has half of a surrogate pair
    */
   public static byte[] write(Object value) {
-    StringBuilder out = new StringBuilder(256);
-    write(value, out);
     try {
-      ByteBuffer bytes = StandardCharsets.UTF_8.newEncoder().encode(CharBuffer.wrap(out));
-      byte[] written = new byte[bytes.remaining()];
-      bytes.get(written);
-      return written;
+      ByteBuffer bytes = StandardCharsets.UTF_8.newEncoder().encode(CharBuffer.wrap(text(value)));
+      return Arrays.copyOf(bytes.array(), bytes.limit());
     } catch (CharacterCodingException e) {
       throw new IllegalArgumentException(
           "a text has half of a surrogate pair: it is no Unicode", e);
     }
   }
 
-  private static void write(Object value, StringBuilder out) {
+  private static String text(Object value) {
     if (value instanceof String text) {
-      quote(text, out);
+      return quote(text);
     } else if (value instanceof Map<?, ?> members) {
-      char before = '{';
-      for (Map.Entry<?, ?> member : members.entrySet()) {
-        if (member.getValue() != null) {
-          quote(String.valueOf(member.getKey()), out.append(before));
-          write(member.getValue(), out.append(':'));
-          before = ',';
-        }
-      }
-      out.append(before == '{' ? "{}" : "}");
+      return members.entrySet().stream()
+          .filter(member -> member.getValue() != null)
+          .map(member -> quote(String.valueOf(member.getKey())) + ":" + text(member.getValue()))
+          .collect(Collectors.joining(",", "{", "}"));
     } else if (value instanceof Iterable<?> items) {
-      char before = '[';
-      for (Object item : items) {
-        write(item, out.append(before));
-        before = ',';
-      }
-      out.append(before == '[' ? "[]" : "]");
+      StringJoiner array = new StringJoiner(",", "[", "]");
+      items.forEach(item -> array.add(text(item)));
+      return array.toString();
+    } else if (value instanceof Double number && !Double.isFinite(number)) {
+      throw new IllegalArgumentException("JSON has no number " + number);
     } else if (value == null || value instanceof Boolean || value instanceof Number) {
-      if (value instanceof Double number && !Double.isFinite(number)) {
-        throw new IllegalArgumentException("JSON has no number " + number);
-      }
-      out.append(value);
-    } else {
-      throw new IllegalArgumentException("JSON can't hold a " + value.getClass().getName());
+      return String.valueOf(value);
     }
+    throw new IllegalArgumentException("JSON can't hold a " + value.getClass().getName());
   }
 
-  private static void quote(String text, StringBuilder out) {
-    out.append('"');
-    for (int place = 0; place < text.length(); place++) {
-      char character = text.charAt(place);
+  private static String quote(String text) {
+    StringBuilder out = new StringBuilder(text.length() + 2).append('"');
+    for (char character : text.toCharArray()) {
       if (character == '"' || character == '\\') {
         out.append('\\').append(character);
       } else if (character < ' ') {
@@ -106,69 +100,46 @@ public final class Json {
         out.append(character);
       }
     }
-    out.append('"');
+    return out.append('"').toString();
   }
 
   private Object value(int depth) {
     if (depth > DEPTH_MAX) {
       throw wrong("it is nested deeper than " + DEPTH_MAX);
     }
-    skipBlanks();
-    return switch (peek()) {
-      case '{' -> object(depth);
-      case '[' -> array(depth);
-      case '"' -> string();
-      case 't' -> word("true", true);
-      case 'f' -> word("false", false);
-      case 'n' -> word("null", null);
-      default -> number();
-    };
-  }
-
-  private Map<String, Object> object(int depth) {
-    Map<String, Object> members = new LinkedHashMap<>();
-    at++;
-    skipBlanks();
-    if (accept('}')) {
+    if (accept('{')) {
+      Map<String, Object> members = new LinkedHashMap<>();
+      readUntil('}', () -> members.put(name(), value(depth + 1)));
       return members;
     }
-    do {
-      skipBlanks();
-      String name = string();
-      skipBlanks();
-      expect(':');
-      members.put(name, value(depth + 1));
-      skipBlanks();
-    } while (accept(','));
-    expect('}');
-    return members;
-  }
-
-  private List<Object> array(int depth) {
-    List<Object> items = new ArrayList<>();
-    at++;
-    skipBlanks();
-    if (accept(']')) {
+    if (accept('[')) {
+      List<Object> items = new ArrayList<>();
+      readUntil(']', () -> items.add(value(depth + 1)));
       return items;
     }
-    do {
-      items.add(value(depth + 1));
-      skipBlanks();
-    } while (accept(','));
-    expect(']');
-    return items;
+    return accept('"') ? string() : literal();
   }
 
-  private String string() {
+  /** Reads the members of an object, or the items of an array. */
+  private void readUntil(char end, Runnable readOne) {
+    if (!accept(end)) {
+      do {
+        readOne.run();
+      } while (accept(','));
+      expect(end);
+    }
+  }
+
+  private String name() {
     expect('"');
-    int from = at;
-    while (peek() != '"' && peek() != '\\') {
-      at++;
-    }
-    if (peek() == '"') {
-      return text.substring(from, at++);
-    }
-    StringBuilder out = new StringBuilder(text.substring(from, at));
+    String name = string();
+    expect(':');
+    return name;
+  }
+
+  /** Reads what follows an opening quote. */
+  private String string() {
+    StringBuilder out = new StringBuilder();
     for (char character = next(); character != '"'; character = next()) {
       out.append(character == '\\' ? escaped() : character);
     }
@@ -184,41 +155,23 @@ public final class Json {
       case 'n' -> '\n';
       case 'r' -> '\r';
       case 't' -> '\t';
-      case 'u' -> {
-        int code = 0;
-        for (int digits = 0; digits < 4; digits++) {
-          int digit = Character.digit(next(), 16);
-          if (digit < 0) {
-            throw wrong("an escape has no four digits");
-          }
-          code = code * 16 + digit;
-        }
-        yield (char) code;
-      }
+      case 'u' -> (char) HexFormat.fromHexDigits("" + next() + next() + next() + next());
       default -> throw wrong("there is no escape \\" + character);
     };
   }
 
-  private Number number() {
-    int from = at;
-    while (at < text.length() && "+-.0123456789eE".indexOf(text.charAt(at)) >= 0) {
-      at++;
-    }
-    String digits = text.substring(from, at);
-    if (!digits.matches("-?(0|[1-9][0-9]*)(\\.[0-9]+)?([eE][+-]?[0-9]+)?")) {
+  private Object literal() {
+    Matcher found = LITERAL.matcher(text).region(at, text.length());
+    if (!found.lookingAt()) {
       throw wrong("a value was expected");
     }
-    BigDecimal number = new BigDecimal(digits);
-    boolean isWhole = digits.matches("-?[0-9]{1,18}");
-    return isWhole ? (Number) number.longValueExact() : number;
-  }
-
-  private Object word(String word, Object value) {
-    if (!text.startsWith(word, at)) {
-      throw wrong("a value was expected");
-    }
-    at += word.length();
-    return value;
+    at = found.end();
+    String word = found.group();
+    return switch (word) {
+      case "true", "false" -> Boolean.valueOf(word);
+      case "null" -> null;
+      default -> word.matches("-?[0-9]{1,18}") ? Long.valueOf(word) : new BigDecimal(word);
+    };
   }
 
   private void skipBlanks() {
@@ -227,22 +180,18 @@ public final class Json {
     }
   }
 
-  private char peek() {
+  private char next() {
     if (at >= text.length()) {
       throw wrong("it ends too early");
     }
-    return text.charAt(at);
+    return text.charAt(at++);
   }
 
-  private char next() {
-    char character = peek();
-    at++;
-    return character;
-  }
-
+  /** Skips blanks, and the character if it is the next one. */
   private boolean accept(char character) {
-    boolean accepted = peek() == character;
-    at += accepted ? 1 : 0;
+    skipBlanks();
+    boolean accepted = next() == character;
+    at -= accepted ? 0 : 1;
     return accepted;
   }
 

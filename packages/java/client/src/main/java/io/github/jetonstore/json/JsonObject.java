@@ -15,15 +15,7 @@ import java.util.OptionalLong;
  * and instants milliseconds. What is missing reads as protobuf's default.
  */
 public final class JsonObject {
-  private final Map<String, Object> members;
-
-  public JsonObject() {
-    this(new LinkedHashMap<>());
-  }
-
-  private JsonObject(Map<String, Object> members) {
-    this.members = members;
-  }
+  private final Map<String, Object> members = new LinkedHashMap<>();
 
   /**
    * Reads an object.
@@ -34,11 +26,13 @@ public final class JsonObject {
     return of(Json.read(bytes)).orElseThrow(() -> new IllegalArgumentException("no JSON object"));
   }
 
-  @SuppressWarnings("unchecked") // the reader makes no maps with other keys
   private static Optional<JsonObject> of(Object value) {
-    return value instanceof Map<?, ?> members
-        ? Optional.of(new JsonObject((Map<String, Object>) members))
-        : Optional.empty();
+    if (!(value instanceof Map<?, ?> members)) {
+      return Optional.empty();
+    }
+    JsonObject object = new JsonObject();
+    members.forEach((name, member) -> object.members.put((String) name, member));
+    return Optional.of(object);
   }
 
   /** Its members, as {@link Json} has them. */
@@ -53,67 +47,61 @@ public final class JsonObject {
 
   /** Another one with the same members. */
   public JsonObject copy() {
-    return new JsonObject(new LinkedHashMap<>(members));
+    return new JsonObject().putAll(this);
   }
 
-  public JsonObject put(String name, String value) {
-    return set(name, value);
+  /** Sets a member. Null is rejected, also in a list or map: a criterion would match more. */
+  public JsonObject put(String name, Object value) {
+    members.put(name, encode(name, value));
+    return this;
   }
 
-  public JsonObject put(String name, boolean value) {
-    return set(name, value);
+  public JsonObject putAll(JsonObject other) {
+    members.putAll(other.members);
+    return this;
   }
 
-  public JsonObject put(String name, long value) {
-    return set(name, Long.toUnsignedString(value));
-  }
-
-  public JsonObject put(String name, byte[] value) {
-    return set(name, Base64.getEncoder().encodeToString(given(name, value)));
-  }
-
-  /** Rounded up: a short duration never becomes none. */
-  public JsonObject put(String name, Duration value) {
-    if (given(name, value).isNegative()) {
-      throw new IllegalArgumentException(name + " is negative: " + value);
+  private static Object encode(String name, Object value) {
+    if (given(name, value) instanceof Number number) {
+      return Long.toUnsignedString(number.longValue());
+    } else if (value instanceof byte[] bytes) {
+      return Base64.getEncoder().encodeToString(bytes);
+    } else if (value instanceof Duration duration) {
+      if (duration.isNegative()) {
+        throw new IllegalArgumentException(name + " is negative: " + value);
+      }
+      // Rounded up: a short duration never becomes none.
+      return encode(name, duration.plusNanos(999_999).toMillis());
+    } else if (value instanceof Instant instant) {
+      return encode(name, Duration.ofMillis(instant.toEpochMilli()));
+    } else if (value instanceof List<?> items) {
+      return items.stream().map(item -> encode(name, item)).toList();
+    } else if (value instanceof Map<?, ?> texts) {
+      texts.forEach((key, text) -> given(name + "." + key, text));
+      return new LinkedHashMap<>(texts);
     }
-    return put(name, value.plusNanos(999_999).toMillis());
+    return value instanceof JsonObject object ? object.members : value;
   }
 
-  public JsonObject put(String name, Instant value) {
-    return put(name, Duration.ofMillis(given(name, value).toEpochMilli()));
-  }
-
-  public JsonObject put(String name, JsonObject value) {
-    return set(name, given(name, value).members);
-  }
-
-  public JsonObject put(String name, Map<String, String> value) {
-    // A member that is null would not be written: a criterion would silently match more.
-    given(name, value).forEach((key, text) -> given(name + "." + key, text));
-    return set(name, new LinkedHashMap<>(value));
-  }
-
-  /** A list of texts or objects. */
-  public JsonObject put(String name, List<?> value) {
-    return set(name, given(name, value).stream().map(JsonObject::item).toList());
-  }
-
-  /** A text that selects something. Nodes read an empty one as "any". */
-  public JsonObject putCriterion(String name, String value) {
+  /** Returns a text that selects something, unless it is empty: nodes read that as "any". */
+  public static String criterion(String name, String value) {
     if (value == null || value.isEmpty()) {
       throw new IllegalArgumentException(
           name + " is empty, and would match all users: leave it out if you mean that");
     }
-    return set(name, value);
+    return value;
+  }
+
+  public JsonObject putHex(String name, String digits) {
+    return put(name, bytesOfHex(name, digits));
   }
 
   /** The bytes of hexadecimal digits, such as a family's id. */
-  public JsonObject putHex(String name, String digits) {
+  public static byte[] bytesOfHex(String name, String digits) {
     if (!given(name, digits).matches("(\\p{XDigit}{2})*+")) {
       throw new IllegalArgumentException(name + " is no hexadecimal number");
     }
-    return put(name, HexFormat.of().parseHex(digits));
+    return HexFormat.of().parseHex(digits);
   }
 
   /** Returns an argument, unless it is null. */
@@ -122,18 +110,6 @@ public final class JsonObject {
       throw new IllegalArgumentException(name + " is null: give a value, or leave it out");
     }
     return value;
-  }
-
-  private JsonObject set(String name, Object value) {
-    members.put(name, given(name, value));
-    return this;
-  }
-
-  private static Object item(Object item) {
-    if (item instanceof byte[] bytes) {
-      return Base64.getEncoder().encodeToString(bytes);
-    }
-    return item instanceof JsonObject object ? object.members : item;
   }
 
   /** Whether the member is there and not null. */
@@ -159,12 +135,10 @@ public final class JsonObject {
 
   public OptionalLong optionalNumber(String name) {
     Object value = members.get(name);
-    if (value instanceof Number number) {
-      return OptionalLong.of(number.longValue());
+    if (value instanceof String text) {
+      return OptionalLong.of(Long.parseUnsignedLong(text));
     }
-    return value instanceof String text
-        ? OptionalLong.of(Long.parseUnsignedLong(text))
-        : OptionalLong.empty();
+    return value instanceof Number it ? OptionalLong.of(it.longValue()) : OptionalLong.empty();
   }
 
   public byte[] bytes(String name) {
@@ -197,7 +171,7 @@ public final class JsonObject {
     return number(name) == 0 ? Optional.empty() : Optional.of(instant(name));
   }
 
-  /** An object without members if there is none. */
+  /** A copy of a nested object. It has no members if there is none. */
   public JsonObject object(String name) {
     return optionalObject(name).orElseGet(JsonObject::new);
   }
@@ -231,7 +205,7 @@ public final class JsonObject {
     }
   }
 
-  private List<?> list(String name) {
+  public List<?> list(String name) {
     return members.get(name) instanceof List<?> items ? items : List.of();
   }
 }

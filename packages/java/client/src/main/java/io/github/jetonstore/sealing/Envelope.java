@@ -4,6 +4,8 @@ import static io.github.jetonstore.sealing.Hashes.join;
 import static io.github.jetonstore.sealing.Hashes.withLength;
 import static io.github.jetonstore.sealing.XChaCha20Poly1305.NONCE_BYTES;
 import static io.github.jetonstore.sealing.XChaCha20Poly1305.TAG_BYTES;
+import static io.github.jetonstore.sealing.XChaCha20Poly1305.decrypt;
+import static io.github.jetonstore.sealing.XChaCha20Poly1305.encrypt;
 
 import java.util.Arrays;
 import java.util.List;
@@ -44,9 +46,10 @@ public final class Envelope {
     byte[] dataKey = random.apply(KEY_BYTES);
     byte[] sealed = {VERSION, (byte) openers.size()};
     for (byte[] opener : openers) {
-      sealed = join(sealed, wrap(Hashes.derive(opener, context, PURPOSE), dataKey, random));
+      sealed =
+          join(sealed, encrypt(Hashes.derive(opener, context, PURPOSE), context, dataKey, random));
     }
-    return join(sealed, wrap(dataKey, value, random));
+    return join(sealed, encrypt(dataKey, context, value, random));
   }
 
   /** The value; empty if this opener doesn't open it, or not in this place. */
@@ -55,27 +58,14 @@ public final class Envelope {
       return Optional.empty();
     }
     int valueAt = 2 + (sealed[1] & 0xff) * WRAP_BYTES;
-    if (sealed.length < valueAt + NONCE_BYTES + TAG_BYTES) {
-      return Optional.empty();
-    }
     byte[] key = Hashes.derive(opener, context, PURPOSE);
-    for (int at = 2; at < valueAt; at += WRAP_BYTES) {
-      Optional<byte[]> dataKey = unwrap(key, Arrays.copyOfRange(sealed, at, at + WRAP_BYTES));
+    for (int at = 2; at < valueAt && valueAt < sealed.length; at += WRAP_BYTES) {
+      Optional<byte[]> dataKey =
+          decrypt(key, context, Arrays.copyOfRange(sealed, at, at + WRAP_BYTES));
       if (dataKey.isPresent()) {
-        return unwrap(dataKey.get(), Arrays.copyOfRange(sealed, valueAt, sealed.length));
+        return decrypt(dataKey.get(), context, Arrays.copyOfRange(sealed, valueAt, sealed.length));
       }
     }
     return Optional.empty();
-  }
-
-  private byte[] wrap(byte[] key, byte[] content, IntFunction<byte[]> random) {
-    byte[] nonce = random.apply(NONCE_BYTES);
-    return join(nonce, XChaCha20Poly1305.encrypt(key, nonce, context, content));
-  }
-
-  private Optional<byte[]> unwrap(byte[] key, byte[] wrapped) {
-    byte[] nonce = Arrays.copyOf(wrapped, NONCE_BYTES);
-    byte[] content = Arrays.copyOfRange(wrapped, NONCE_BYTES, wrapped.length);
-    return XChaCha20Poly1305.decrypt(key, nonce, context, content);
   }
 }

@@ -4,10 +4,10 @@ import static io.github.jetonstore.sealing.Hashes.join;
 import static io.github.jetonstore.sealing.Hashes.u64;
 import static io.github.jetonstore.sealing.Hashes.utf8;
 import static io.github.jetonstore.sealing.Hashes.withLength;
-import static io.github.jetonstore.sealing.XChaCha20Poly1305.NONCE_BYTES;
 
 import java.util.Arrays;
 import java.util.Optional;
+import java.util.function.IntFunction;
 
 /**
  * How a successor, or the result of a single flight, travels through the store without the store
@@ -49,18 +49,16 @@ public final class Seal {
     return new Seal(1, "jeton/flight/1", secret, context, join(context, u64(fence)));
   }
 
-  /** Seals {@code content}. */
-  public byte[] seal(byte[] content, byte[] nonce) {
-    return join(new byte[] {version}, nonce, XChaCha20Poly1305.encrypt(key, nonce, aad, content));
+  /** Seals {@code content}. {@code random} draws so many bytes. */
+  public byte[] seal(byte[] content, IntFunction<byte[]> random) {
+    return join(new byte[] {version}, XChaCha20Poly1305.encrypt(key, aad, content, random));
   }
 
   /** The content; empty if it was changed, or sealed for another place, secret or version. */
   public Optional<byte[]> open(byte[] sealed) {
-    if (sealed.length <= NONCE_BYTES || sealed[0] != version) {
+    if (sealed.length == 0 || sealed[0] != version) {
       return Optional.empty();
     }
-    byte[] nonce = Arrays.copyOfRange(sealed, 1, 1 + NONCE_BYTES);
-    byte[] content = Arrays.copyOfRange(sealed, 1 + NONCE_BYTES, sealed.length);
-    return XChaCha20Poly1305.decrypt(key, nonce, aad, content);
+    return XChaCha20Poly1305.decrypt(key, aad, Arrays.copyOfRange(sealed, 1, sealed.length));
   }
 }

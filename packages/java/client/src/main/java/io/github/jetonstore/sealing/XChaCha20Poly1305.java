@@ -5,6 +5,7 @@ import java.nio.ByteOrder;
 import java.security.GeneralSecurityException;
 import java.util.Arrays;
 import java.util.Optional;
+import java.util.function.IntFunction;
 import javax.crypto.AEADBadTagException;
 import javax.crypto.Cipher;
 import javax.crypto.spec.IvParameterSpec;
@@ -26,37 +27,35 @@ public final class XChaCha20Poly1305 {
 
   private XChaCha20Poly1305() {}
 
-  /** The sealed content, and the tag behind it. */
-  public static byte[] encrypt(byte[] key, byte[] nonce, byte[] aad, byte[] plain) {
-    try {
-      return run(Cipher.ENCRYPT_MODE, key, nonce, aad, plain);
-    } catch (GeneralSecurityException e) {
-      throw new IllegalStateException("the JDK lacks ChaCha20-Poly1305", e);
-    }
+  /** A nonce that {@code random} draws, the sealed content, and the tag. */
+  static byte[] encrypt(byte[] key, byte[] aad, byte[] plain, IntFunction<byte[]> random) {
+    byte[] nonce = random.apply(NONCE_BYTES);
+    return Hashes.join(nonce, run(Cipher.ENCRYPT_MODE, key, nonce, aad, plain).orElseThrow());
   }
 
-  /** The content; empty if any bit of it, of the nonce or of {@code aad} was changed. */
-  public static Optional<byte[]> decrypt(byte[] key, byte[] nonce, byte[] aad, byte[] sealed) {
+  /** The content; empty if any bit of {@code sealed} or of {@code aad} was changed. */
+  static Optional<byte[]> decrypt(byte[] key, byte[] aad, byte[] sealed) {
+    if (sealed.length < NONCE_BYTES + TAG_BYTES) {
+      return Optional.empty();
+    }
+    byte[] content = Arrays.copyOfRange(sealed, NONCE_BYTES, sealed.length);
+    return run(Cipher.DECRYPT_MODE, key, Arrays.copyOf(sealed, NONCE_BYTES), aad, content);
+  }
+
+  private static Optional<byte[]> run(
+      int mode, byte[] key, byte[] nonce, byte[] aad, byte[] input) {
+    byte[] subkey = hchacha20(key, Arrays.copyOf(nonce, 16));
+    byte[] shortNonce = Hashes.join(new byte[4], Arrays.copyOfRange(nonce, 16, NONCE_BYTES));
     try {
-      return sealed.length < TAG_BYTES
-          ? Optional.empty()
-          : Optional.of(run(Cipher.DECRYPT_MODE, key, nonce, aad, sealed));
+      Cipher cipher = Cipher.getInstance("ChaCha20-Poly1305");
+      cipher.init(mode, new SecretKeySpec(subkey, "ChaCha20"), new IvParameterSpec(shortNonce));
+      cipher.updateAAD(aad);
+      return Optional.of(cipher.doFinal(input));
     } catch (AEADBadTagException e) {
       return Optional.empty();
     } catch (GeneralSecurityException e) {
       throw new IllegalStateException("the JDK lacks ChaCha20-Poly1305", e);
     }
-  }
-
-  private static byte[] run(int mode, byte[] key, byte[] nonce, byte[] aad, byte[] input)
-      throws GeneralSecurityException {
-    byte[] subkey = hchacha20(key, Arrays.copyOf(nonce, 16));
-    byte[] shortNonce = new byte[12];
-    System.arraycopy(nonce, 16, shortNonce, 4, 8);
-    Cipher cipher = Cipher.getInstance("ChaCha20-Poly1305");
-    cipher.init(mode, new SecretKeySpec(subkey, "ChaCha20"), new IvParameterSpec(shortNonce));
-    cipher.updateAAD(aad);
-    return cipher.doFinal(input);
   }
 
   /** A key of 32 bytes, made of a key and the first 16 bytes of a nonce. */

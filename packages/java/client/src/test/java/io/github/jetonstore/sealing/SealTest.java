@@ -24,9 +24,12 @@ class SealTest {
     }
     for (JsonObject vector : vectors.objects("xchacha20poly1305")) {
       assertArrayEquals(
-          hex(vector, "sealed"),
+          Hashes.join(hex(vector, "nonce"), hex(vector, "sealed")),
           XChaCha20Poly1305.encrypt(
-              hex(vector, "key"), hex(vector, "nonce"), hex(vector, "aad"), hex(vector, "plain")));
+              hex(vector, "key"),
+              hex(vector, "aad"),
+              hex(vector, "plain"),
+              count -> hex(vector, "nonce")));
     }
   }
 
@@ -71,7 +74,7 @@ class SealTest {
     List<JsonObject> vectors = kind.objects("vectors");
     for (JsonObject vector : vectors) {
       Seal seal = place.apply(vector);
-      byte[] sealed = seal.seal(content.apply(vector), hex(vector, "nonce"));
+      byte[] sealed = seal.seal(content.apply(vector), count -> hex(vector, "nonce"));
       assertArrayEquals(hex(vector, "seal"), sealed, vector.text("name"));
       assertArrayEquals(content.apply(vector), seal.open(sealed).orElseThrow());
     }

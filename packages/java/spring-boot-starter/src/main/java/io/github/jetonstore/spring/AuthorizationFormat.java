@@ -7,6 +7,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.Function;
 import org.springframework.security.jackson.SecurityJacksonModules;
 import org.springframework.security.oauth2.core.AuthorizationGrantType;
 import org.springframework.security.oauth2.core.OAuth2AccessToken;
@@ -14,7 +15,9 @@ import org.springframework.security.oauth2.core.OAuth2DeviceCode;
 import org.springframework.security.oauth2.core.OAuth2RefreshToken;
 import org.springframework.security.oauth2.core.OAuth2Token;
 import org.springframework.security.oauth2.core.OAuth2UserCode;
+import org.springframework.security.oauth2.core.endpoint.OAuth2ParameterNames;
 import org.springframework.security.oauth2.core.oidc.OidcIdToken;
+import org.springframework.security.oauth2.core.oidc.endpoint.OidcParameterNames;
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
 import org.springframework.security.oauth2.server.authorization.OAuth2AuthorizationCode;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
@@ -28,57 +31,29 @@ import tools.jackson.databind.json.JsonMapper;
 final class AuthorizationFormat {
   private static final TypeReference<Map<String, Object>> MAP = new TypeReference<>() {};
 
+  /** The classes of an authorization's tokens, by the names of their types. */
+  static final Map<String, Class<? extends OAuth2Token>> TOKENS =
+      Map.of(
+          OAuth2ParameterNames.CODE, OAuth2AuthorizationCode.class,
+          OAuth2ParameterNames.ACCESS_TOKEN, OAuth2AccessToken.class,
+          OAuth2ParameterNames.REFRESH_TOKEN, OAuth2RefreshToken.class,
+          OidcParameterNames.ID_TOKEN, OidcIdToken.class,
+          OAuth2ParameterNames.DEVICE_CODE, OAuth2DeviceCode.class,
+          OAuth2ParameterNames.USER_CODE, OAuth2UserCode.class);
+
   private final JsonMapper mapper;
 
   AuthorizationFormat(ClassLoader loader) {
     mapper = JsonMapper.builder().addModules(SecurityJacksonModules.getModules(loader)).build();
   }
 
-  /** How a token is made from what was written of it. */
-  private interface Maker {
-    OAuth2Token make(String value, Instant issuedAt, Instant expiresAt, Map<String, Object> token);
-  }
-
-  private static final Map<Class<? extends OAuth2Token>, Maker> MAKERS =
-      Map.of(
-          OAuth2AuthorizationCode.class,
-          (value, issuedAt, expiresAt, token) ->
-              new OAuth2AuthorizationCode(value, issuedAt, expiresAt),
-          OAuth2AccessToken.class,
-          (value, issuedAt, expiresAt, token) ->
-              new OAuth2AccessToken(
-                  new OAuth2AccessToken.TokenType((String) token.get("type")),
-                  value,
-                  issuedAt,
-                  expiresAt,
-                  texts(token.get("scopes"))),
-          OAuth2RefreshToken.class,
-          (value, issuedAt, expiresAt, token) -> new OAuth2RefreshToken(value, issuedAt, expiresAt),
-          OidcIdToken.class,
-          (value, issuedAt, expiresAt, token) ->
-              new OidcIdToken(
-                  value,
-                  issuedAt,
-                  expiresAt,
-                  map(
-                      map(token.get("metadata"))
-                          .get(OAuth2Authorization.Token.CLAIMS_METADATA_NAME))),
-          OAuth2UserCode.class,
-          (value, issuedAt, expiresAt, token) -> new OAuth2UserCode(value, issuedAt, expiresAt),
-          OAuth2DeviceCode.class,
-          (value, issuedAt, expiresAt, token) -> new OAuth2DeviceCode(value, issuedAt, expiresAt));
-
   byte[] write(OAuth2Authorization authorization) {
     Map<String, Object> tokens = new LinkedHashMap<>();
-    MAKERS
-        .keySet()
-        .forEach(
-            type -> {
-              OAuth2Authorization.Token<? extends OAuth2Token> token = authorization.getToken(type);
-              if (token != null) {
-                tokens.put(type.getSimpleName(), written(token));
-              }
-            });
+    for (Class<? extends OAuth2Token> type : TOKENS.values()) {
+      if (authorization.getToken(type) != null) {
+        tokens.put(type.getSimpleName(), written(authorization.getToken(type)));
+      }
+    }
     Map<String, Object> json = new LinkedHashMap<>();
     json.put("id", authorization.getId());
     json.put("client", authorization.getRegisteredClientId());
@@ -104,38 +79,42 @@ final class AuthorizationFormat {
     return json;
   }
 
-  /** The client that an authorization belongs to. */
-  String client(Map<String, Object> json) {
-    return (String) json.get("client");
-  }
-
-  Map<String, Object> read(byte[] text) {
-    return mapper.readValue(text, MAP);
-  }
-
-  OAuth2Authorization.Builder authorization(Map<String, Object> json, RegisteredClient client) {
+  /** {@code clients} finds a registered client by its id. */
+  OAuth2Authorization read(byte[] text, Function<String, RegisteredClient> clients) {
+    Map<String, Object> json = mapper.readValue(text, MAP);
     OAuth2Authorization.Builder authorization =
-        OAuth2Authorization.withRegisteredClient(client)
+        OAuth2Authorization.withRegisteredClient(clients.apply((String) json.get("client")))
             .id((String) json.get("id"))
             .principalName((String) json.get("principal"))
             .authorizationGrantType(new AuthorizationGrantType((String) json.get("grant")))
             .authorizedScopes(texts(json.get("scopes")))
             .attributes(attributes -> attributes.putAll(map(json.get("attributes"))));
-    Map<String, Object> tokens = map(json.get("tokens"));
-    MAKERS.forEach(
-        (type, maker) -> {
-          if (tokens.containsKey(type.getSimpleName())) {
-            Map<String, Object> token = map(tokens.get(type.getSimpleName()));
-            OAuth2Token made =
-                maker.make(
-                    (String) token.get("value"),
-                    (Instant) token.get("issuedAt"),
-                    (Instant) token.get("expiresAt"),
-                    token);
-            authorization.token(made, metadata -> metadata.putAll(map(token.get("metadata"))));
-          }
-        });
-    return authorization;
+    for (Class<? extends OAuth2Token> type : TOKENS.values()) {
+      Map<String, Object> token = map(map(json.get("tokens")).get(type.getSimpleName()));
+      if (!token.isEmpty()) {
+        authorization.token(token(type, token), all -> all.putAll(map(token.get("metadata"))));
+      }
+    }
+    return authorization.build();
+  }
+
+  private static OAuth2Token token(Class<?> type, Map<String, Object> json) {
+    String value = (String) json.get("value");
+    Instant issuedAt = (Instant) json.get("issuedAt");
+    Instant expiresAt = (Instant) json.get("expiresAt");
+    Object claims = map(json.get("metadata")).get(OAuth2Authorization.Token.CLAIMS_METADATA_NAME);
+    return switch (type.getSimpleName()) {
+      case "OAuth2AuthorizationCode" -> new OAuth2AuthorizationCode(value, issuedAt, expiresAt);
+      case "OAuth2RefreshToken" -> new OAuth2RefreshToken(value, issuedAt, expiresAt);
+      case "OidcIdToken" -> new OidcIdToken(value, issuedAt, expiresAt, map(claims));
+      case "OAuth2DeviceCode" -> new OAuth2DeviceCode(value, issuedAt, expiresAt);
+      case "OAuth2UserCode" -> new OAuth2UserCode(value, issuedAt, expiresAt);
+      default -> {
+        var tokenType = new OAuth2AccessToken.TokenType((String) json.get("type"));
+        yield new OAuth2AccessToken(
+            tokenType, value, issuedAt, expiresAt, texts(json.get("scopes")));
+      }
+    };
   }
 
   @SuppressWarnings("unchecked") // written above

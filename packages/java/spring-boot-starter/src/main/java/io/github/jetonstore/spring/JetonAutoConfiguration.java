@@ -11,13 +11,13 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean
 import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnWebApplication;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.boot.context.properties.PropertyMapper;
 import org.springframework.boot.ssl.SslBundles;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.security.oauth2.jwt.DPoPProofJwtDecoderFactory;
 import org.springframework.security.oauth2.jwt.DPoPProofReplayValidator;
 import org.springframework.security.oauth2.jwt.Jwt;
-import org.springframework.util.StringUtils;
 
 /** The connection, and what resource servers need. */
 @AutoConfiguration(
@@ -33,15 +33,12 @@ public final class JetonAutoConfiguration {
     JetonClient.Builder client =
         JetonClient.builder(properties.endpoints().toArray(String[]::new))
             .timeout(properties.timeout());
-    if (StringUtils.hasText(properties.sslBundle())) {
-      client.tls(bundles.getObject().getBundle(properties.sslBundle()).createSslContext());
-    }
-    if (StringUtils.hasText(properties.apiKey())) {
-      client.apiKey(properties.apiKey());
-    }
-    if (properties.apiKeyFile() != null) {
-      client.apiKeyFile(properties.apiKeyFile());
-    }
+    PropertyMapper set = PropertyMapper.get();
+    set.from(properties.sslBundle())
+        .whenHasText()
+        .to(name -> client.tls(bundles.getObject().getBundle(name).createSslContext()));
+    set.from(properties.apiKey()).whenHasText().to(client::apiKey);
+    set.from(properties.apiKeyFile()).to(client::apiKeyFile);
     return client.build();
   }
 

@@ -9,9 +9,7 @@ import io.github.jetonstore.Step;
 import io.github.jetonstore.StoredRecord;
 import io.github.jetonstore.Tenant;
 import io.github.jetonstore.Transaction;
-import io.github.jetonstore.TransactionResult;
 import java.nio.charset.StandardCharsets;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.stream.Collectors;
@@ -51,15 +49,15 @@ public final class JetonOAuth2AuthorizationConsentService
         consent.getAuthorities().stream()
             .map(GrantedAuthority::getAuthority)
             .collect(Collectors.joining("\n"));
-    List<Step<?>> steps = removals(consent);
-    steps.set(0, Step.putRecord(new NewRecord(keys(consent).get(0)).value(authorities)));
-    transact(steps).orElseThrow();
+    List<RecordKey> keys = keys(consent);
+    Step<Long> put = Step.putRecord(new NewRecord(keys.get(0)).value(authorities));
+    tenant.transact(removal(keys.subList(1, keys.size())).then(put)).orElseThrow();
   }
 
   @Override
   public void remove(OAuth2AuthorizationConsent consent) {
     Assert.notNull(consent, "authorizationConsent cannot be null");
-    transact(removals(consent)).orElseThrow();
+    tenant.transact(removal(keys(consent))).orElseThrow();
   }
 
   @Override
@@ -67,24 +65,20 @@ public final class JetonOAuth2AuthorizationConsentService
     Assert.hasText(registeredClientId, "registeredClientId cannot be empty");
     Assert.hasText(principalName, "principalName cannot be empty");
     List<RecordKey> keys = keys(registeredClientId, principalName);
-    StoredRecord found = null;
-    for (RecordKey key : keys) {
-      Answer<StoredRecord> answer = tenant.records().get(key);
-      boolean isMissing =
-          answer instanceof Answer.Refused<StoredRecord> no
-              && no.refusal().code() == Refusal.Code.NOT_FOUND;
-      if (!isMissing) {
-        found = answer.orElseThrow();
-        break;
-      }
-    }
+    StoredRecord found =
+        keys.stream()
+            .map(tenant.records()::get)
+            .filter(answer -> !answer.isRefusedWith(Refusal.Code.NOT_FOUND))
+            .findFirst()
+            .map(Answer::orElseThrow)
+            .orElse(null);
     if (found == null) {
       return null;
     }
     if (!found.key().equals(keys.get(0))) {
       // It outlasts the old secret. If it has changed meanwhile, it is moved next time.
       NewRecord moved = new NewRecord(keys.get(0)).value(found.value());
-      transact(List.of(Step.deleteRecord(found), Step.putRecord(moved)));
+      tenant.transact(new Transaction().then(Step.deleteRecord(found), Step.putRecord(moved)));
     }
     String authorities = new String(found.value(), StandardCharsets.UTF_8);
     return OAuth2AuthorizationConsent.withId(registeredClientId, principalName)
@@ -92,14 +86,8 @@ public final class JetonOAuth2AuthorizationConsentService
         .build();
   }
 
-  private TransactionResult transact(List<Step<?>> steps) {
-    return tenant.transact(new Transaction().then(steps.toArray(Step<?>[]::new)));
-  }
-
-  private List<Step<?>> removals(OAuth2AuthorizationConsent consent) {
-    List<Step<?>> steps = new ArrayList<>();
-    keys(consent).forEach(key -> steps.add(Step.deleteRecord(key)));
-    return steps;
+  private static Transaction removal(List<RecordKey> keys) {
+    return new Transaction().then(keys.stream().map(Step::deleteRecord).toArray(Step<?>[]::new));
   }
 
   private List<RecordKey> keys(OAuth2AuthorizationConsent consent) {

@@ -1,8 +1,12 @@
 package io.github.jetonstore.spring;
 
+import static org.springframework.security.oauth2.core.endpoint.OAuth2ParameterNames.CODE;
+import static org.springframework.security.oauth2.core.endpoint.OAuth2ParameterNames.DEVICE_CODE;
+import static org.springframework.security.oauth2.core.endpoint.OAuth2ParameterNames.STATE;
+import static org.springframework.security.oauth2.core.endpoint.OAuth2ParameterNames.USER_CODE;
+
 import io.github.jetonstore.Answer;
 import io.github.jetonstore.Digest;
-import io.github.jetonstore.Family;
 import io.github.jetonstore.JetonException;
 import io.github.jetonstore.NewFamily;
 import io.github.jetonstore.NewRecord;
@@ -11,6 +15,7 @@ import io.github.jetonstore.Pepper;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.RefreshContext;
 import io.github.jetonstore.Refusal;
+import io.github.jetonstore.Refusal.Code;
 import io.github.jetonstore.RefusedException;
 import io.github.jetonstore.Roots;
 import io.github.jetonstore.Rotation;
@@ -23,27 +28,20 @@ import io.github.jetonstore.TransactionResult;
 import io.github.jetonstore.spring.ReadMark.By;
 import java.time.Duration;
 import java.time.Instant;
-import java.util.ArrayList;
 import java.util.HexFormat;
 import java.util.List;
-import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
-import java.util.function.Function;
 import java.util.stream.Stream;
 import org.springframework.security.oauth2.core.OAuth2AccessToken;
 import org.springframework.security.oauth2.core.OAuth2AuthenticationException;
-import org.springframework.security.oauth2.core.OAuth2DeviceCode;
 import org.springframework.security.oauth2.core.OAuth2Error;
 import org.springframework.security.oauth2.core.OAuth2ErrorCodes;
 import org.springframework.security.oauth2.core.OAuth2RefreshToken;
 import org.springframework.security.oauth2.core.OAuth2Token;
-import org.springframework.security.oauth2.core.OAuth2UserCode;
 import org.springframework.security.oauth2.core.endpoint.OAuth2ParameterNames;
-import org.springframework.security.oauth2.core.oidc.OidcIdToken;
 import org.springframework.security.oauth2.core.oidc.endpoint.OidcParameterNames;
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
-import org.springframework.security.oauth2.server.authorization.OAuth2AuthorizationCode;
 import org.springframework.security.oauth2.server.authorization.OAuth2AuthorizationService;
 import org.springframework.security.oauth2.server.authorization.OAuth2TokenType;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
@@ -125,24 +123,18 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   public void save(OAuth2Authorization authorization) {
     Assert.notNull(authorization, "authorization cannot be null");
     ReadMark read = ReadMark.of(authorization);
-    if (read == null) {
-      ReadMark unread = new ReadMark(By.ID, 0, 0, null, familyId(authorization));
-      Optional<Refusal> refusal = save(authorization, unread);
-      if (refusal.isEmpty()) {
-        return;
-      }
+    ReadMark unread = new ReadMark(By.ID, 0, 0, null, familyId(authorization));
+    Optional<Refusal> refusal = save(authorization, read == null ? unread : read);
+    if (read == null && refusal.isPresent()) {
       OAuth2Authorization known = findById(authorization.getId());
-      if (refusal.get().code() != Refusal.Code.ALREADY_EXISTS || known == null) {
-        throw error(refusal.get());
+      if (refusal.get().code() == Code.ALREADY_EXISTS && known != null) {
+        // It is an update by a caller who has not read it through this service.
+        refusal = save(authorization, ReadMark.of(known));
       }
-      // It is an update by a caller who has not read it through this service.
-      read = ReadMark.of(known);
     }
-    save(authorization, read)
-        .ifPresent(
-            refusal -> {
-              throw error(refusal);
-            });
+    if (refusal.isPresent()) {
+      throw error(refusal.get());
+    }
   }
 
   private Optional<Refusal> save(OAuth2Authorization authorization, ReadMark read) {
@@ -155,18 +147,16 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
     String client = client(authorization.getRegisteredClientId()).getClientId();
     String refreshToken = refresh == null ? null : refresh.getToken().getTokenValue();
-    List<Step<?>> steps = new ArrayList<>();
+    Transaction steps = new Transaction();
     Step<Rotation<OpaqueToken>> rotation = null;
     if (refreshToken != null && read.refreshToken == null) {
       NewFamily family = family(authorization, client).id(read.family);
-      steps.add(Step.issue(family, OpaqueToken.of(refreshToken)));
+      steps.then(Step.issue(family, OpaqueToken.of(refreshToken)));
     } else if (refreshToken != null && !refreshToken.equals(read.refreshToken)) {
+      RefreshContext context = new RefreshContext(client).adopt();
       rotation =
-          Step.refresh(
-              OpaqueToken.of(read.refreshToken),
-              OpaqueToken.of(refreshToken),
-              new RefreshContext(client).adopt());
-      steps.add(rotation);
+          Step.refresh(OpaqueToken.of(read.refreshToken), OpaqueToken.of(refreshToken), context);
+      steps.then(rotation);
     }
     Roots roots = Roots.NONE.withSubject(authorization.getPrincipalName()).withClient(client);
     if (refreshToken != null) {
@@ -174,7 +164,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
     // An authorization of an older version keeps its family, and is stored as that version does.
     boolean isOld = !read.family.equals(hex(Digest.of(authorization.getId())));
-    byte[] written = format.write(withoutMark(authorization));
+    byte[] written = format.write(ReadMark.without(authorization));
     Step<Long> put = null;
     if (read.by != By.ACCESS_TOKEN) {
       NewRecord record = record(key, written, roots, expiresAt(authorization));
@@ -186,7 +176,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         record.ifAbsent();
       }
       put = Step.putRecord(record);
-      steps.add(put);
+      steps.then(put);
     }
     OAuth2Authorization.Token<OAuth2AccessToken> access = authorization.getAccessToken();
     if (access != null) {
@@ -195,12 +185,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       }
       String value = access.getToken().getTokenValue();
       RecordKey accessKey = new RecordKey(ACCESS_KIND, digest(value, isOld));
-      Instant end = end(access.getToken());
-      steps.add(
-          Step.putRecord(
-              record(accessKey, written, roots, end).indexKey(key.digest()).madeFrom(key)));
+      NewRecord record = record(accessKey, written, roots, end(access.getToken()));
+      steps.then(Step.putRecord(record.indexKey(key.digest()).madeFrom(key)));
     }
-    TransactionResult done = tenant.transact(new Transaction().then(steps.toArray(Step<?>[]::new)));
+    TransactionResult done = tenant.transact(steps);
     if (done instanceof TransactionResult.Stopped stopped) {
       return Optional.of(stopped.refusal());
     }
@@ -209,11 +197,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         && performed.answer(rotation) instanceof Rotation.Next<OpaqueToken> next
         && next.how() == Rotation.How.REPLAYED) {
       // More than a hundred callers had this token. The client can retry.
+      String why = "too many requests have used this refresh token at once";
       throw new OAuth2AuthenticationException(
-          new OAuth2Error(
-              OAuth2ErrorCodes.TEMPORARILY_UNAVAILABLE,
-              "too many requests have used this refresh token at once",
-              null));
+          new OAuth2Error(OAuth2ErrorCodes.TEMPORARILY_UNAVAILABLE, why, null));
     }
     if (put != null) {
       read.version = performed.answer(put);
@@ -245,80 +231,66 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     Assert.notNull(authorization, "authorization cannot be null");
     String family = familyId(authorization);
     RecordKey key = key(family);
-    List<Step<?>> steps = new ArrayList<>();
-    steps.add(Step.deleteRecords(new RecordKey(ACCESS_KIND, key.digest())));
-    steps.add(Step.deleteRecord(key));
+    Transaction steps = new Transaction();
+    steps.then(Step.deleteRecords(new RecordKey(ACCESS_KIND, key.digest())));
+    steps.then(Step.deleteRecord(key));
     if (authorization.getRefreshToken() != null) {
-      steps.add(Step.revokeFamily(family, "removed"));
+      steps.then(Step.revokeFamily(family, "removed"));
     }
-    tenant.transact(new Transaction().then(steps.toArray(Step<?>[]::new))).orElseThrow();
+    tenant.transact(steps).orElseThrow();
   }
 
   @Override
   public OAuth2Authorization findById(String id) {
     Assert.hasText(id, "id cannot be empty");
-    return first(
-        digests(id, null),
-        digest -> read(tenant.records().get(new RecordKey(KIND, digest)), By.ID, null));
+    return find(KIND, id, By.ID);
   }
 
   @Override
   public OAuth2Authorization findByToken(String token, OAuth2TokenType tokenType) {
     Assert.hasText(token, "token cannot be empty");
     if (tokenType == null) {
-      return Stream.<Function<String, OAuth2Authorization>>of(
-              this::findByAccessToken, this::findByRefreshToken, value -> findByOther(value, null))
-          .map(find -> find.apply(token))
-          .filter(Objects::nonNull)
-          .findFirst()
-          .orElse(null);
+      return Optional.ofNullable(find(ACCESS_KIND, token, By.ACCESS_TOKEN))
+          .or(() -> Optional.ofNullable(findByRefreshToken(token)))
+          .orElseGet(() -> findByOther(token, null));
     }
-    if (OAuth2TokenType.ACCESS_TOKEN.equals(tokenType)) {
-      return findByAccessToken(token);
-    }
-    return OAuth2TokenType.REFRESH_TOKEN.equals(tokenType)
-        ? findByRefreshToken(token)
-        : findByOther(token, tokenType.getValue());
+    return switch (tokenType.getValue()) {
+      case OAuth2ParameterNames.ACCESS_TOKEN -> find(ACCESS_KIND, token, By.ACCESS_TOKEN);
+      case OAuth2ParameterNames.REFRESH_TOKEN -> findByRefreshToken(token);
+      default -> findByOther(token, tokenType.getValue());
+    };
   }
 
-  private OAuth2Authorization findByAccessToken(String token) {
-    return first(
-        digests(token, null),
-        digest ->
-            read(tenant.records().get(new RecordKey(ACCESS_KIND, digest)), By.ACCESS_TOKEN, null));
+  /** By the key of a record. */
+  private OAuth2Authorization find(String kind, String key, By by) {
+    return first(keys(kind, key, null).map(it -> read(tenant.records().get(it), by, null)));
   }
 
   /** Also by a spent token: only exchanging it shows whether it was stolen. */
   private OAuth2Authorization findByRefreshToken(String token) {
-    Optional<Family> family =
-        Token.parse(token)
-            .flatMap(parsed -> found(tenant.families().get(parsed)))
-            .filter(found -> found.ended().isEmpty());
-    if (family.isEmpty()) {
-      return null;
-    }
-    return read(tenant.records().get(key(family.get().id())), By.REFRESH_TOKEN, token);
+    return Token.parse(token)
+        .flatMap(parsed -> found(tenant.families().get(parsed)))
+        .filter(family -> family.ended().isEmpty())
+        .map(family -> read(tenant.records().get(key(family.id())), By.REFRESH_TOKEN, token))
+        .orElse(null);
   }
 
   private OAuth2Authorization findByOther(String value, String type) {
     OAuth2Authorization found =
-        first(
-            digests(value, type),
-            digest -> read(tenant.records().newest(new RecordKey(KIND, digest)), By.ID, null));
+        first(keys(KIND, value, type).map(it -> read(tenant.records().newest(it), By.ID, null)));
     return found != null && (type == null || value.equals(valueOf(found, type))) ? found : null;
   }
 
-  private static OAuth2Authorization first(
-      Stream<Digest> digests, Function<Digest, OAuth2Authorization> find) {
-    return digests.map(find).filter(Objects::nonNull).findFirst().orElse(null);
+  private static OAuth2Authorization first(Stream<OAuth2Authorization> found) {
+    return found.filter(Objects::nonNull).findFirst().orElse(null);
   }
 
   /** What a value may be found by: see {@link #digest}. */
-  private Stream<Digest> digests(String value, String type) {
-    Stream<Digest> peppered = secrets.stream().map(secret -> secret.digest(value));
-    return OAuth2ParameterNames.USER_CODE.equals(type)
+  private Stream<RecordKey> keys(String kind, String value, String type) {
+    Stream<RecordKey> peppered = secrets.stream().map(it -> new RecordKey(kind, it.digest(value)));
+    return USER_CODE.equals(type)
         ? peppered
-        : Stream.concat(Stream.of(Digest.of(value)), peppered);
+        : Stream.concat(Stream.of(RecordKey.of(kind, value)), peppered);
   }
 
   /** What a value is stored as. Only user codes can be guessed, but older versions pepper all. */
@@ -327,18 +299,17 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   private OAuth2Authorization read(Answer<StoredRecord> answer, By by, String refreshToken) {
-    Optional<StoredRecord> record = found(answer);
-    if (record.isEmpty()) {
+    StoredRecord record = found(answer).orElse(null);
+    if (record == null) {
       return null;
     }
     byte[] text =
         secrets.stream()
-            .flatMap(secret -> open(record.get(), secret).stream())
+            .map(secret -> tenant.records().open(record.key(), record.value(), secret.opener(KIND)))
+            .flatMap(Optional::stream)
             .findFirst()
             .orElseThrow(() -> new IllegalStateException(WRONG_SECRET));
-    Map<String, Object> json = format.read(text);
-    OAuth2Authorization authorization =
-        format.authorization(json, client(format.client(json))).build();
+    OAuth2Authorization authorization = format.read(text, this::client);
     OAuth2Authorization.Builder result = OAuth2Authorization.from(authorization);
     OAuth2Authorization.Token<OAuth2RefreshToken> newest = authorization.getRefreshToken();
     if (refreshToken != null && newest != null) {
@@ -349,26 +320,16 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
     String known = newest == null ? null : newest.getToken().getTokenValue();
     String presented = refreshToken == null ? known : refreshToken;
-    Digest family =
-        by == By.ACCESS_TOKEN ? record.get().indexKeys().get(0) : record.get().key().digest();
-    return new ReadMark(by, answer.position(), record.get().version(), presented, hex(family))
-        .addTo(result)
-        .build();
-  }
-
-  private Optional<byte[]> open(StoredRecord record, Pepper secret) {
-    return tenant.records().open(record.key(), record.value(), secret.opener(KIND));
+    Digest family = by == By.ACCESS_TOKEN ? record.indexKeys().get(0) : record.key().digest();
+    ReadMark mark = new ReadMark(by, answer.position(), record.version(), presented, hex(family));
+    return mark.addTo(result).build();
   }
 
   /** What was found; empty if there is nothing, or it was revoked. */
   private static <T> Optional<T> found(Answer<T> answer) {
-    if (answer instanceof Answer.Refused<T> no) {
-      return switch (no.refusal().code()) {
-        case NOT_FOUND, REVOKED, EXPIRED, SUSPENDED -> Optional.empty();
-        default -> throw new RefusedException(no.refusal());
-      };
-    }
-    return answer.toOptional();
+    return answer.isRefusedWith(Code.NOT_FOUND, Code.REVOKED, Code.EXPIRED, Code.SUSPENDED)
+        ? Optional.empty()
+        : Optional.of(answer.orElseThrow());
   }
 
   private NewFamily family(OAuth2Authorization authorization, String client) {
@@ -396,7 +357,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   private static Instant expiresAt(OAuth2Authorization authorization) {
-    return TOKENS.values().stream()
+    return AuthorizationFormat.TOKENS.values().stream()
         .map(authorization::getToken)
         .filter(Objects::nonNull)
         .map(token -> end(token.getToken()))
@@ -410,51 +371,23 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return (end.isAfter(now) ? end : now).plus(AFTER_EXPIRY);
   }
 
-  private static final Map<String, Class<? extends OAuth2Token>> TOKENS =
-      Map.of(
-          OAuth2ParameterNames.CODE,
-          OAuth2AuthorizationCode.class,
-          OAuth2ParameterNames.ACCESS_TOKEN,
-          OAuth2AccessToken.class,
-          OAuth2ParameterNames.REFRESH_TOKEN,
-          OAuth2RefreshToken.class,
-          OidcParameterNames.ID_TOKEN,
-          OidcIdToken.class,
-          OAuth2ParameterNames.DEVICE_CODE,
-          OAuth2DeviceCode.class,
-          OAuth2ParameterNames.USER_CODE,
-          OAuth2UserCode.class);
-
   /** Everything that it is found by, besides access and refresh tokens. */
   private List<Digest> indexKeys(OAuth2Authorization authorization, boolean isOld) {
-    return Stream.of(
-            OAuth2ParameterNames.STATE,
-            OAuth2ParameterNames.CODE,
-            OidcParameterNames.ID_TOKEN,
-            OAuth2ParameterNames.DEVICE_CODE,
-            OAuth2ParameterNames.USER_CODE)
+    return Stream.of(STATE, CODE, OidcParameterNames.ID_TOKEN, DEVICE_CODE, USER_CODE)
         .filter(type -> StringUtils.hasText(valueOf(authorization, type)))
-        .map(
-            type ->
-                digest(
-                    valueOf(authorization, type),
-                    isOld || type.equals(OAuth2ParameterNames.USER_CODE)))
+        .map(type -> digest(valueOf(authorization, type), isOld || type.equals(USER_CODE)))
         .distinct()
         .toList();
   }
 
   private static String valueOf(OAuth2Authorization authorization, String type) {
-    if (type.equals(OAuth2ParameterNames.STATE)) {
+    if (type.equals(STATE)) {
       return authorization.getAttribute(type);
     }
-    Class<? extends OAuth2Token> tokenClass = TOKENS.get(type);
-    OAuth2Authorization.Token<? extends OAuth2Token> token =
-        tokenClass == null ? null : authorization.getToken(tokenClass);
-    return token == null ? null : token.getToken().getTokenValue();
-  }
-
-  private static OAuth2Authorization withoutMark(OAuth2Authorization authorization) {
-    return OAuth2Authorization.from(authorization).attributes(ReadMark::remove).build();
+    return Optional.ofNullable(AuthorizationFormat.TOKENS.get(type))
+        .map(authorization::getToken)
+        .map(token -> token.getToken().getTokenValue())
+        .orElse(null);
   }
 
   /** The family of an authorization's refresh tokens, as access tokens name it. */

@@ -3,7 +3,6 @@ package io.github.jetonstore.spring;
 import io.github.jetonstore.Answer;
 import io.github.jetonstore.RecordKey;
 import io.github.jetonstore.Refusal;
-import io.github.jetonstore.RefusedException;
 import io.github.jetonstore.Tenant;
 import java.time.Duration;
 import java.util.Objects;
@@ -34,20 +33,13 @@ public final class JetonReplayCache implements Cache {
   @Override
   public ValueWrapper putIfAbsent(Object key, Object value) {
     CacheValue proof = (CacheValue) value;
+    RecordKey id = RecordKey.of(KIND, (String) key);
     Answer<?> answer =
-        tenant
-            .records()
-            .seenOnce(
-                RecordKey.of(KIND, (String) key),
-                proof.getJwkThumbprint(),
-                proof.getExpiresAt().plus(CLOCKS));
-    if (answer instanceof Answer.Refused<?> no) {
-      Refusal.Code code = no.refusal().code();
-      if (code != Refusal.Code.REPLAY && code != Refusal.Code.EXPIRED) {
-        throw new RefusedException(no.refusal());
-      }
+        tenant.records().seenOnce(id, proof.getJwkThumbprint(), proof.getExpiresAt().plus(CLOCKS));
+    if (answer.isRefusedWith(Refusal.Code.REPLAY, Refusal.Code.EXPIRED)) {
       return new SimpleValueWrapper(value);
     }
+    answer.orElseThrow();
     return null;
   }
 

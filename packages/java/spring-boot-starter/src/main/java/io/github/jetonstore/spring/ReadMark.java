@@ -1,7 +1,6 @@
 package io.github.jetonstore.spring;
 
 import java.io.Serializable;
-import java.util.Map;
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
 
 /**
@@ -55,8 +54,8 @@ final class ReadMark implements Serializable {
     return authorization.attribute(ATTRIBUTE, this);
   }
 
-  static void remove(Map<String, Object> attributes) {
-    attributes.remove(ATTRIBUTE);
+  static OAuth2Authorization without(OAuth2Authorization authorization) {
+    return OAuth2Authorization.from(authorization).attributes(all -> all.remove(ATTRIBUTE)).build();
   }
 
   @Override

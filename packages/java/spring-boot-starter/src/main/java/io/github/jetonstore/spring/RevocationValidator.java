@@ -2,12 +2,11 @@ package io.github.jetonstore.spring;
 
 import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.RevocationView;
-import java.nio.charset.StandardCharsets;
 import java.time.Instant;
 import java.util.Collection;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
-import java.util.stream.Stream;
 import org.springframework.security.oauth2.core.OAuth2Error;
 import org.springframework.security.oauth2.core.OAuth2ErrorCodes;
 import org.springframework.security.oauth2.core.OAuth2TokenValidator;
@@ -19,14 +18,14 @@ import org.springframework.security.oauth2.jwt.Jwt;
  * the cluster; if that fails, too, the request fails.
  */
 public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
-  /** The longest name that a revocation can have. */
-  private static final int NAME_BYTES_MAX = 256;
-
   /** A token that claims a later issue would escape all revocations until then. */
   private static final long ISSUED_AHEAD_S_MAX = 60;
 
   /** The cluster forgets a revoked token so long after its expiry. Spring tolerates a minute. */
   private static final long EXPIRED_S_MAX = 5;
+
+  private static final List<Class<?>> NO_NAMES =
+      List.of(Collection.class, Map.class, Boolean.class, Double.class);
 
   private final RevocationView view;
 
@@ -59,11 +58,13 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
             // A jti is revoked together with its client, and the cluster refuses one without it.
             .withId(client.isEmpty() ? "" : text(token, "jti"))
             .withSession(text(token, "sid"))
-            .withFamily(text(token, "jeton_family", "\\p{XDigit}{32}"))
+            .withFamily(text(token, "jeton_family"))
             .withDevice(text(token, "jeton_device"));
-    String position = text(token, "jpos", "\\d{1,19}");
-    if (!position.isEmpty()) {
+    String position = text(token, "jpos");
+    if (position.matches("\\d{1,19}")) {
       claims = claims.withPosition(Long.parseUnsignedLong(position));
+    } else if (!position.isEmpty()) {
+      throw new IllegalArgumentException("The claim jpos has the wrong form");
     }
     Instant issued = token.getIssuedAt();
     // Spring makes up an iat for a token without one: a second before its expiry.
@@ -77,22 +78,13 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     return claims.withIssuedAt(issued);
   }
 
-  private static String text(Jwt token, String claim) {
-    return text(token, claim, "(?s).*");
-  }
-
   /** Some issuers write ids as numbers. A claim that is null or empty counts as absent. */
-  private static String text(Jwt token, String claim, String form) {
+  private static String text(Jwt token, String claim) {
     Object value = Objects.requireNonNullElse(token.getClaims().get(claim), "");
-    String text = value.toString();
-    boolean isName =
-        Stream.of(Collection.class, Map.class, Boolean.class, Double.class)
-                .noneMatch(kind -> kind.isInstance(value))
-            && text.getBytes(StandardCharsets.UTF_8).length <= NAME_BYTES_MAX;
-    if (!text.isEmpty() && !(isName && text.matches(form))) {
+    if (NO_NAMES.stream().anyMatch(kind -> kind.isInstance(value))) {
       throw new IllegalArgumentException("The claim " + claim + " has the wrong form");
     }
-    return text;
+    return value.toString();
   }
 
   private static OAuth2TokenValidatorResult invalid(String why) {

@@ -104,7 +104,7 @@ class AuthorizationServiceTest {
 
   private static OAuth2Authorization withoutMark(OAuth2Authorization found) {
     assertNotNull(found);
-    return OAuth2Authorization.from(found).attributes(ReadMark::remove).build();
+    return ReadMark.without(found);
   }
 
   private static void assertFound(OAuth2Authorization expected, String value, String type) {

@@ -1,0 +1,139 @@
+package io.github.jetonstore;
+
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import com.sun.net.httpserver.HttpExchange;
+import io.github.jetonstore.FakeNode.Reply;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.BooleanSupplier;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** What a view does with streams that no node of this release sends. */
+@Timeout(60)
+class RevocationViewTest {
+  private static final AccessClaims ALICE = AccessClaims.of("alice", "web");
+  private static final Duration PATIENCE = Duration.ofSeconds(30);
+
+  private final AtomicLong position = new AtomicLong(1);
+  private final AtomicInteger probes = new AtomicInteger();
+  private final BlockingQueue<String> queries = new LinkedBlockingQueue<>();
+  private final BlockingQueue<String> once = new LinkedBlockingQueue<>();
+  private final CountDownLatch disconnected = new CountDownLatch(1);
+  private final FakeNode node = new FakeNode(request -> probed());
+  private final JetonClient client =
+      JetonClient.builder(node.address()).onlyEndpoints(true).build();
+
+  /** What each stream begins with, and what it then repeats. */
+  private volatile String start = snapshot(1);
+
+  private volatile String repeated = fresh(1);
+
+  RevocationViewTest() throws IOException {
+    node.at("/v1/WatchService/Watch", this::stream);
+  }
+
+  @AfterEach
+  void stop() {
+    client.close();
+    node.close();
+  }
+
+  @Test
+  void anUnknownEventIsNotSkipped() throws Exception {
+    start = snapshot(1) + "event: later\nid: c.2.0\ndata: {}\n\n";
+    repeated = fresh(2);
+    position.set(2);
+    try (RevocationView view = client.tenant("acme").view()) {
+      queries.take();
+      assertTrue(queries.take().endsWith("from=c.1.0"), "it continues before the event");
+      await(() -> probes.get() > 2);
+      assertInstanceOf(Access.Stale.class, view.check(ALICE));
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"{\"later\":{}}", "{\"suspended\":{\"later\":\"x\"}}"})
+  void anUnknownChangeMakesTheViewStale(String change) throws Exception {
+    try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
+      view.awaitFresh(PATIENCE);
+      String event = "{\"at\":{\"position\":\"2\"},\"changes\":[" + change + "]}";
+      repeated = "event: revocation\nid: c.2.0\ndata: " + event + "\n\n";
+      await(() -> view.check(ALICE) instanceof Access.Stale);
+    }
+  }
+
+  @Test
+  void aNodeThatSendsOnlyCommentsIsLeft() throws Exception {
+    repeated = ": no majority\n\n";
+    RevocationView view = client.tenant("acme").view();
+    queries.take();
+    queries.take();
+    view.close();
+  }
+
+  @Test
+  void aViewRecoversAtARestoredClusterWithLowerPositions() throws Exception {
+    position.set(1_000);
+    try (RevocationView view = client.tenant("acme").view()) {
+      await(() -> probes.get() > 0);
+      position.set(1);
+      int before = probes.get();
+      await(() -> probes.get() > before + 1);
+      once.add(snapshot(1));
+      view.awaitFresh(PATIENCE);
+    }
+  }
+
+  @Test
+  void aClosedViewClosesItsConnection() throws Exception {
+    try (RevocationView view = client.tenant("acme").view()) {
+      view.awaitFresh(PATIENCE);
+    }
+    disconnected.await();
+  }
+
+  private static String snapshot(long at) {
+    return "event: snapshot\ndata: {}\n\n" + fresh(at).replace("fresh", "complete");
+  }
+
+  private static String fresh(long at) {
+    return "event: fresh\nid: c.%d.0\ndata: {\"position\":\"%d\"}\n\n".formatted(at, at);
+  }
+
+  private Reply probed() {
+    Reply reply = new Reply(200, "{\"position\":\"" + position + "\"}");
+    probes.incrementAndGet();
+    return reply;
+  }
+
+  private void stream(HttpExchange exchange) {
+    queries.add(exchange.getRequestURI().getQuery());
+    try (exchange) {
+      exchange.sendResponseHeaders(200, 0);
+      for (String text = start; ; text = once.isEmpty() ? repeated : once.remove()) {
+        exchange.getResponseBody().write(text.getBytes());
+        exchange.getResponseBody().flush();
+        Thread.sleep(50);
+      }
+    } catch (IOException | InterruptedException e) {
+      disconnected.countDown();
+    }
+  }
+
+  private static void await(BooleanSupplier condition) throws InterruptedException {
+    while (!condition.getAsBoolean()) {
+      Thread.sleep(10);
+    }
+  }
+}
