@@ -161,7 +161,7 @@ def test_a_key_is_replaced_while_the_old_one_reads(nodes: Cluster) -> None:
     async def run() -> None:
         async with jeton.Client(nodes.endpoints) as client:
             before, between, after, late, wrong = (
-                JetonStore(client.tenant(f"kv-{tenant}"), key)
+                JetonStore(client.tenant(f"kv-{tenant}"), key, application="calendar")
                 for key in (old, [old, new], [new, old], new, WRONG)
             )
             await before.put_many(["a", "b", "c", "d"], [{"n": 1}] * 4)
@@ -182,9 +182,28 @@ def test_a_key_is_replaced_while_the_old_one_reads(nodes: Cluster) -> None:
             for call in (wrong.get("a"), wrong.put("a", {}), wrong.delete("a")):
                 with pytest.raises(jeton.SealError, match="stored with another key"):
                     await call
-            # A second application that an earlier release has let store values keeps working.
-            await JetonStore(wrong._tenant, WRONG, application="second").put("own", {})
-            assert [await wrong.get("own"), await wrong.get("a")] == [{}, None]
+
+    asyncio.run(run())
+
+
+def test_two_applications_share_a_tenant(nodes: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    nodes.expect("tenant", "create", "two-applications")
+
+    async def run() -> None:
+        async with jeton.Client(nodes.endpoints, timeout=60) as client:
+            first, second = (
+                JetonStore(client.tenant("two-applications"), key) for key in (b"f" * 16, WRONG)
+            )
+            await first.put("k", {"of": "first"})
+            assert "secret may be wrong" not in caplog.text
+            assert await second.get_many(["k", "l"]) == [None, None]
+            await second.put("k", {"of": "second"})
+            assert [await it.get("k") for it in (first, second)] == [
+                {"of": "first"},
+                {"of": "second"},
+            ]
+            assert await second.delete("k") and await first.get("k")
+            assert caplog.text.count("secret may be wrong") == 1
 
     asyncio.run(run())
 

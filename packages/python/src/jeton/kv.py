@@ -13,8 +13,7 @@ The cluster sees neither keys nor values:
  names, records = HMAC-SHA-256(the store's key, `jeton/kv/1/` and `names` or `records`)
 ```
 
-One more record opens only with the right keys, so that a process with a wrong key fails instead of
-finding nothing.
+One more record, which only the right keys open, shows why a process with a wrong key finds nothing.
 
 A revoked record leaves its key free. So each task stores a value with the position at which it has
 read it, and the cluster refuses the value if the tenant was revoked since.
@@ -24,6 +23,7 @@ from __future__ import annotations
 
 import hmac
 import json
+import logging
 from asyncio import Task, current_task, gather
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -42,7 +42,7 @@ from key_value.aio.protocols import AsyncKeyValue
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX
 from jeton._fastmcp import noting_failures
-from jeton.errors import InvalidRequest, SealError, Violation
+from jeton.errors import SealError, invalid
 from jeton.model import Record, Refused, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import Pepper, Secret, digest
@@ -53,6 +53,8 @@ VALUE_BYTES_MAX = 256 * 1024
 """The largest value, sealed."""
 _READS_MAX = 1_000
 """How many of its latest reads a task remembers."""
+_OTHER_KEY = "values that were stored with another key: give the same key everywhere, or [new, old]"
+_MAY_BE_WRONG = "a JetonStore's secret may be wrong: the tenant %r has %s, or name each application"
 
 
 class JetonStore(AsyncKeyValue):
@@ -75,8 +77,9 @@ class JetonStore(AsyncKeyValue):
         To replace it, give a list: the first one stores, all read. The client stays yours: it
         connects by itself, and you close it.
 
-        With another key than the tenant's values have, calls raise `SealError`. Applications that
-        share a tenant but not their key each name their `application`.
+        If the tenant's values have another key, the store logs a warning: they may belong to
+        another application. If it names its `application`, and that application's values have
+        another key, calls raise `SealError`.
         """
         secrets = documents.secrets(key)
         self.default_collection = default_collection
@@ -84,7 +87,8 @@ class JetonStore(AsyncKeyValue):
         self._peppers = [Pepper(hmac.digest(it, b"jeton/kv/1/names", "sha256")) for it in secrets]
         self._openers = [Secret(hmac.digest(it, b"jeton/kv/1/records", "sha256")) for it in secrets]
         self._check_key = digest(f"jeton/kv/1/check{application}")
-        self._is_key_right = False
+        self._application = application
+        self._is_checked = False
         self._reads: WeakKeyDictionary[Task[Any], dict[bytes, int]] = WeakKeyDictionary()
 
     def __repr__(self) -> str:
@@ -119,7 +123,7 @@ class JetonStore(AsyncKeyValue):
     async def _get(
         self, collection: str | None, key: str, reads: dict[bytes, int]
     ) -> tuple[dict[str, Any] | None, float | None]:
-        await self._compare_keys()
+        await self._check()
         places = list(zip(self._digests(collection, key), self._openers, strict=True))
         reads.pop(places[0][0], None)
         # Meanwhile it may be stored again, with the first key: so that is tried again at the end.
@@ -134,8 +138,6 @@ class JetonStore(AsyncKeyValue):
             if record.expires_at is not None:
                 left = max(0.0, (record.expires_at - datetime.now(timezone.utc)).total_seconds())
             value = self._open(place, record, opener)
-            # Earlier releases let a second application store values without naming itself.
-            self._is_key_right = True
             if place != places[0][0]:
                 # It may last longer than the old key, and another process may change it meanwhile.
                 sealed = self._seal(collection, key, value)
@@ -144,7 +146,6 @@ class JetonStore(AsyncKeyValue):
                 )
                 await self._put(collection, key, sealed, None, when, expires_at=record.expires_at)
             return value, left
-        await self._check()
         return None, None
 
     async def put(
@@ -192,8 +193,7 @@ class JetonStore(AsyncKeyValue):
     ) -> None:
         """Keeps several values. Nothing is kept if one of them can't be."""
         if len(keys) != len(values):
-            words = f"has {len(keys)} keys and {len(values)} values"
-            raise InvalidRequest([Violation("keys", words)])
+            raise invalid("keys", f"has {len(keys)} keys and {len(values)} values")
         lifetime = _lifetime(ttl)
         pairs = zip(keys, values, strict=True)
         sealed = [(key, self._seal(collection, key, value)) for key, value in pairs]
@@ -237,28 +237,24 @@ class JetonStore(AsyncKeyValue):
         return sum(await gather(*(self.delete(key, collection=collection) for key in keys)))
 
     async def _check(self) -> None:
-        """Raises `SealError` if the tenant's values were stored with a key that is missing here."""
-        await self._compare_keys()
-        if not self._is_key_right:
-            raise SealError(
-                f"the values of the tenant {self._tenant.name} were stored with another key: give "
-                "JetonStore the same key everywhere, or [new, old], or name its application"
-            )
-
-    async def _compare_keys(self) -> None:
-        if self._is_key_right:
+        """Reports it if the tenant's values were stored with a key that is missing here."""
+        if self._is_checked:
             return
         place = self._check_key
         record = documents.found(await self._tenant.get_record(_KIND, place))
         if record is not None and not self._opens(record, self._openers):
-            return
-        if record is None or not self._opens(record, self._openers[:1]):
+            if self._application:
+                raise SealError(f"{self._application!r} has {_OTHER_KEY}")
+            # Concurrent first calls log only once.
+            if not self._is_checked:
+                logging.getLogger("jeton").warning(_MAY_BE_WRONG, self._tenant.name, _OTHER_KEY)
+        elif record is None or not self._opens(record, self._openers[:1]):
             # The first process of all, or the first one with a new key. If another one is faster,
             # it has stored the same.
             value = self._tenant.seal_value(_KIND, place, b"", self._openers)
             version = None if record is None else record.version
             await self._tenant.put_record(_KIND, place, value, absent=not record, version=version)
-        self._is_key_right = True
+        self._is_checked = True
 
     def _opens(self, record: Record, openers: Sequence[Secret]) -> bool:
         for opener in openers:
