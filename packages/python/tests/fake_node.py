@@ -4,6 +4,7 @@ code."""
 from __future__ import annotations
 
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
@@ -68,6 +69,13 @@ class FakeNode:
         self.members: list[str] = []
         self.leader = ""
         """What its status says of its cluster."""
+        self.is_ready = True
+        self.distance = 0.0
+        """How long its status takes."""
+        self.statuses = 0
+        self.news: list[bytes] = []
+        """What every watch sends before its first echo."""
+        self.now_ms = 1
         self.refuses: tuple[grpc.StatusCode, str] | None = None
         """Turns every stream away."""
         self.watches = 0
@@ -113,6 +121,7 @@ class FakeNode:
             request = v1("WatchRequest").FromString(data)
             if request.WhichOneof("request") == "start":
                 yield v1("WatchResponse")(started=self._place()).SerializeToString()
+                yield from self.news
             else:
                 echo = v1("WatchEcho")(nonce=request.probe.nonce, at=self._place())
                 yield v1("WatchResponse")(echo=echo).SerializeToString()
@@ -121,9 +130,11 @@ class FakeNode:
         yield v1("SnapshotRevocationsResponse")(complete_at=self._place()).SerializeToString()
 
     def _place(self) -> Any:
-        return v1("FeedPosition")(cluster_id=bytes(16), position=1, at_unix_ms=1)
+        return v1("FeedPosition")(cluster_id=bytes(16), position=1, at_unix_ms=self.now_ms)
 
     def status(self, _: bytes, context: grpc.ServicerContext) -> bytes:
+        self.statuses += 1
+        time.sleep(self.distance)
         member = messages()["jeton.admin.v1.Member"]
         members = [
             member(node_id=place, client_address=address)
@@ -131,7 +142,7 @@ class FakeNode:
         ]
         leader = self.members.index(self.leader) + 1 if self.leader else 0
         response = messages()["jeton.admin.v1.GetStatusResponse"](
-            members=members, leader_id=leader, ready=True
+            members=members, leader_id=leader, ready=self.is_ready
         )
         return bytes(response.SerializeToString())
 

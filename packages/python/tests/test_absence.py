@@ -15,7 +15,7 @@ from typing import Any
 import grpc
 import pytest
 from faces import Face, pause, until
-from fake_node import FakeNode, messages
+from fake_node import FakeNode, messages, v1
 from test_vault import Shelf
 
 import jeton
@@ -109,6 +109,42 @@ def test_a_rejected_key_is_an_error_and_a_view_keeps_trying(face: Face) -> None:
 
     with FakeNode() as node:
         node.ends_watches = lambda it: it.abort(grpc.StatusCode.UNAUTHENTICATED, "who are you?")
+        face.run(story())
+
+
+def event(until_ms: int | None = None, **change: Any) -> bytes:
+    """A message of a watch with one change."""
+    at = v1("FeedPosition")(cluster_id=bytes(16), position=1, at_unix_ms=1)
+    it = v1("RevocationEvent")(at=at, until_unix_ms=until_ms, changes=[change])
+    return bytes(v1("WatchResponse")(event=it).SerializeToString())
+
+
+@pytest.mark.parametrize("unknown", ["message", "change", "suspended", "resumed"])
+def test_a_view_skips_nothing_unknown(face: Face, unknown: str) -> None:
+    async def story() -> None:
+        async with face.client(node.endpoint) as client:
+            view = client.tenant("acme").view()
+            await until(face, lambda: node.watches > 2)
+            assert "upgrade it" in view._watcher.why_left
+            assert view.check(jeton.Claims("alice", "web", position=1)).stale
+
+    with FakeNode() as node:
+        roots = {} if unknown in ("message", "change") else {unknown: {}}
+        node.news = [b"\xfa\x07\x00" if unknown == "message" else event(**roots)]
+        face.run(story())
+
+
+def test_a_view_forgets_by_the_clusters_clock(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("jeton.view._FORGET_EVERY", 0.0)
+
+    async def story() -> None:
+        async with face.client(node.endpoint) as client, client.tenant("acme").view() as view:
+            assert len(view) == 1, "only by this machine's clock its time is over"
+            node.now_ms = 1000
+            await until(face, lambda: len(view) == 0)
+
+    with FakeNode() as node:
+        node.news = [event(1000, session_ended="s")]
         face.run(story())
 
 

@@ -22,6 +22,7 @@ from opentelemetry import trace
 
 import jeton
 from jeton._transport import blocking
+from jeton._transport.scout import Scout
 from jeton.sync import Client
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
@@ -59,7 +60,8 @@ def ask(face: Face, endpoints: list[str] | str, within: float | None = None, **o
 
 
 def in_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Begins with the first endpoint, not with a random one."""
+    """Begins with the first endpoint, not with a random one, and doesn't go to a nearer one."""
+    monkeypatch.setattr(Scout, "choose", lambda _, current, leader: current)
     monkeypatch.setattr("jeton._transport.router.random.randrange", lambda _: 0)
 
 
@@ -81,17 +83,24 @@ def test_answers_find_those_who_asked(face: Face) -> None:
 def test_callers_of_one_process_share_a_request(face: Face) -> None:
     token = jeton.RefreshToken._made(bytes(4), 1, FAMILY, 0, bytes(32), bytes(16))
 
+    began: list[None] = []
+
+    class Questions(dict[Any, Any]):
+        def setdefault(self, key: Any, own: Any = None) -> Any:
+            found = super().setdefault(key, own)
+            began.append(None)
+            return found
+
     def rotated(_: Any) -> Any:
         # Not before everybody waits.
-        (state,) = client._core.states.values()
-        (question,) = state.sharing._questions.values()
-        while len(question.waiting) < 49:
+        while len(began) < 50:
             time.sleep(0.001)
         issued = v1("IssuedToken")(family_id=FAMILY, generation=1, kid=1, mac=bytes(16))
         return {"rotate": v1("RotateResponse")(position=9, rotated=issued)}
 
     async def story() -> None:
         async with client:
+            client._core.state.sharing._questions = Questions()
             acme = client.tenant("acme")
             replies = await face.together([lambda: acme.refresh(token, "web")] * 50)
             answers = [jeton.unwrap(it) for it in replies]
@@ -164,7 +173,7 @@ def test_an_idle_connection_answers_pings(monkeypatch: pytest.MonkeyPatch) -> No
         connecting = runtime.connect(settings.addresses[0], settings, 1e9, pipeline=False)
         link = blocking.run(connecting)
         assert isinstance(link, blocking.BlockingLink)
-        runtime._tend(link)
+        link.begin_tending()
         node, _ = listener.accept()
         with node:
             node.settimeout(10)
@@ -288,7 +297,7 @@ def test_an_idle_connection_to_a_dead_node_ends(monkeypatch: pytest.MonkeyPatch)
         runtime = blocking.BlockingRuntime()
         link = blocking.run(runtime.connect(settings.addresses[0], settings, 1e9, pipeline=False))
         assert isinstance(link, blocking.BlockingLink)
-        runtime._tend(link)
+        link.begin_tending()
         deadline = time.monotonic() + 10
         while not link.broken:
             assert time.monotonic() < deadline
@@ -361,28 +370,6 @@ def test_a_hint_elsewhere_is_followed_only_if_a_member_is_there(face: Face, two:
     first.answer = then(leads(second.endpoint), deleted)
     ask(face, first.endpoint)
     assert len(second.operations) == 1
-
-
-def test_a_client_goes_to_the_leader_and_follows_when_another_one_leads(
-    face: Face, two: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("jeton._transport.router._SEEK_EVERY", 0.0)
-    # Machines that run tests may be busy.
-    monkeypatch.setattr("jeton._transport.router._SEEK_WITHIN", 10.0)
-    for node in two:
-        node.answer, node.members = deleted, [two[0].endpoint, two[1].endpoint]
-
-    async def story() -> None:
-        async with face.client([node.endpoint for node in two]) as client:
-            acme = client.tenant("acme")
-            for leader, other in (two, reversed(two)):
-                two[0].leader = two[1].leader = leader.endpoint
-                await acme.delete_record("code", "k")
-                asked = len(leader.operations), len(other.operations)
-                await acme.delete_record("code", "k")
-                assert (len(leader.operations), len(other.operations)) == (asked[0] + 1, asked[1])
-
-    face.run(story())
 
 
 def test_two_nodes_that_name_each_other_make_no_tight_loop(face: Face, two: Any) -> None:

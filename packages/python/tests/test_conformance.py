@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -15,7 +16,6 @@ from jeton._refreshes import Presented
 from jeton._transport.blocking import run
 from jeton._transport.pipeline import Request
 from jeton.errors import SealError
-from jeton.flight import _context
 from jeton.sync import Client
 from jeton.vault import _grant, _text
 
@@ -78,51 +78,40 @@ def test_xchacha20_poly1305() -> None:
         assert sealing.decrypt(key, sealed, aad) == h(it["plain"])
 
 
-def native(it: dict[str, str]) -> tuple[bytes, str, bytes]:
-    context = sealing.native_context(it["tenant"], h(it["family_id"]), int(it["generation"]))
-    return context, it["client"], h(it["presented_secret"])
+def native(it: dict[str, str]) -> tuple[sealing.Seal, bytes]:
+    place = it["tenant"], h(it["family_id"]), int(it["generation"])
+    seal = sealing.native(*place, it["client"], h(it["presented_secret"]))
+    return seal, h(it["successor_secret"])
 
 
-def opaque(it: dict[str, str]) -> tuple[bytes, str, bytes]:
-    context = sealing.text(it["tenant"]) + tokens.digest(it["presented"])
-    return context, it["client"], it["presented"].encode()
+def opaque(it: dict[str, str]) -> tuple[sealing.Seal, bytes]:
+    shown = it["presented"].encode()
+    seal = sealing.opaque(it["tenant"], tokens.digest(shown), it["client"], shown)
+    return seal, it["successor"].encode()
 
 
-def flight(it: dict[str, str]) -> tuple[bytes, int, bytes]:
-    return sealing.text(it["tenant"]) + sealing.text(it["lock"]), int(it["fence"]), h(it["secret"])
+def flight(it: dict[str, str]) -> tuple[sealing.Seal, bytes]:
+    seal = sealing.flight(it["tenant"], it["lock"], int(it["fence"]), h(it["secret"]))
+    return seal, h(it["result"])
 
 
-def test_native_seals() -> None:
-    for it in SEALS["native"]["vectors"]:
-        place, successor = native(it), h(it["successor_secret"])
-        assert place[0] == h(it["context"])
-        assert sealing.seal_native(*place, successor, h(it["nonce"])) == h(it["seal"])
-        assert sealing.open_native(*place, h(it["seal"])) == successor
-    for it in SEALS["native"]["must_not_open"]:
+def closed(seal: sealing.Seal, plain: bytes, nonce: bytes) -> bytes:
+    with patch.object(sealing, "draw", return_value=nonce):
+        return seal.close(plain)
+
+
+@pytest.mark.parametrize("kind", [native, opaque, flight])
+def test_seals(kind: Any) -> None:
+    vectors = SEALS[kind.__name__]
+    for it in vectors["vectors"]:
+        seal, plain = kind(it)
+        assert seal.aad.startswith(h(it["context"]))
+        assert closed(seal, plain, h(it["nonce"])) == h(it["seal"])
+        assert seal.open(h(it["seal"])) == plain
+    seal, _ = kind(vectors["vectors"][0])
+    for it in vectors["must_not_open"]:
         with pytest.raises(SealError):
-            sealing.open_native(*native(SEALS["native"]["vectors"][0]), h(it["seal"]))
-
-
-def test_opaque_seals() -> None:
-    for it in SEALS["opaque"]["vectors"]:
-        place, successor = opaque(it), it["successor"].encode()
-        assert place[0] == h(it["context"])
-        assert sealing.seal_opaque(*place, successor, h(it["nonce"])) == h(it["seal"])
-        assert sealing.open_opaque(*place, h(it["seal"])) == successor
-    for it in SEALS["opaque"]["must_not_open"]:
-        with pytest.raises(SealError):
-            sealing.open_opaque(*opaque(SEALS["opaque"]["vectors"][0]), h(it["seal"]))
-
-
-def test_seals_of_single_flights() -> None:
-    for it in SEALS["flight"]["vectors"]:
-        place, result = flight(it), h(it["result"])
-        assert place[0] == h(it["context"])
-        assert sealing.seal_flight(*place, result, h(it["nonce"])) == h(it["seal"])
-        assert sealing.open_flight(*place, h(it["seal"])) == result
-    for it in SEALS["flight"]["must_not_open"]:
-        with pytest.raises(SealError):
-            sealing.open_flight(*flight(SEALS["flight"]["vectors"][0]), h(it["seal"]))
+            seal.open(h(it["seal"]))
 
 
 def opener(it: dict[str, str]) -> jeton.Secret:
@@ -168,11 +157,8 @@ def test_a_vault_is_kept_alike(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(sealing, "draw", lambda size: h(VAULT["random"])[:size])
         assert vault._seal(VAULT["name"], text) == h(VAULT["sealed"])
         failure = VAULT["failure"]
-        place = _context(vault._tenant, lock)
-        fence, plain = int(failure["fence"]), failure["text"].encode()
-        nonce = h(failure["nonce"])
-        sealed = sealing.seal_flight(place, fence, vault._flights, plain, nonce)
-        assert sealed == h(failure["sealed"])
+        seal = sealing.flight(VAULT["tenant"], lock, int(failure["fence"]), vault._flights)
+        assert closed(seal, failure["text"].encode(), h(failure["nonce"])) == h(failure["sealed"])
 
 
 def test_answered_refreshes_are_kept_alike() -> None:
@@ -181,10 +167,8 @@ def test_answered_refreshes_are_kept_alike() -> None:
     assert shown.lock == it["lock"]
     result = shown.result(it["answer"])
     assert result.decode() == it["text"]
-    place = sealing.text(it["tenant"]) + sealing.text(it["lock"])
-    secret, nonce = it["refreshToken"].encode(), h(it["nonce"])
-    sealed = sealing.seal_flight(place, int(it["fence"]), secret, result, nonce)
-    assert sealed == h(it["sealed"])
+    seal = sealing.flight(it["tenant"], it["lock"], int(it["fence"]), it["refreshToken"].encode())
+    assert closed(seal, result, h(it["nonce"])) == h(it["sealed"])
 
 
 class Client_without_nodes:  # noqa: N801

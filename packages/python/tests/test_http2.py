@@ -8,7 +8,8 @@ import pytest
 
 from jeton._transport import hpack
 from jeton._transport.failure import Failure
-from jeton._transport.http2 import Broken, Connection
+from jeton._transport.http2 import Connection
+from jeton._wire.codec import WireError
 
 DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
 OK = hpack.encode([(b":status", b"200"), (b"content-type", b"application/grpc")])
@@ -120,7 +121,7 @@ def test_a_proxy_that_answers_is_no_node() -> None:
 )
 def test_a_peer_that_breaks_the_protocol_is_left(data: bytes) -> None:
     connection, _ = opened()
-    with pytest.raises(Broken):
+    with pytest.raises(WireError):
         connection.receive(data)
 
 

@@ -13,7 +13,7 @@ import pytest
 from fake_node import messages
 
 from jeton._wire import messages as own
-from jeton._wire.codec import Message, WireError, fields
+from jeton._wire.codec import Message, WireError, fields, varint
 
 NAMES = {
     re.sub(r"^(jeton\.(admin\.)?v1|google\.rpc)\.|\.", "", name): made
@@ -82,14 +82,14 @@ def test_a_message_is_written_and_read_as_others_do(made: type[Message]) -> None
         written = read.encode()
         if has_all:
             assert theirs.FromString(written) == message
-        assert made.decode(written) == read  # type: ignore[attr-defined]
+        assert made.decode(written).encode() == written  # type: ignore[attr-defined]
 
 
 def test_every_message_of_the_pipeline_is_there() -> None:
     operations = messages()["jeton.v1.Operation"].DESCRIPTOR.oneofs_by_name["request"].fields
     for field in operations:
         operation = getattr(own, field.name.upper())
-        assert operation.number == field.number
+        assert operation.key == varint(field.number << 3 | 2)
         asked = field.message_type.fields_by_name
         assert operation.named == ("request" in asked), field.name
 

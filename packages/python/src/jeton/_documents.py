@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from jeton.errors import SealError
 from jeton.model import Record, Refusal, RefusalCode, Refused, is_list
 from jeton.tokens import Secret, long_enough
+
+if TYPE_CHECKING:
+    from jeton import Tenant, sync
+
+    Sealer = Tenant | sync.Tenant
 
 T = TypeVar("T")
 Keys = bytes | str | Sequence[bytes | str]
@@ -21,18 +26,6 @@ _GONE = (
     RefusalCode.SUSPENDED,
     RefusalCode.SESSION_DEAD,
 )
-
-
-class Sealer(Protocol):
-    """A tenant, whichever way it waits."""
-
-    def seal_value(
-        self, kind: str, key: str | bytes, value: bytes, openers: Sequence[Secret]
-    ) -> bytes:
-        """Seals a value for a record."""
-
-    def open_value(self, kind: str, key: str | bytes, sealed: bytes, opener: Secret) -> bytes:
-        """Opens a record's value."""
 
 
 def secrets(keys: Keys) -> list[bytes]:

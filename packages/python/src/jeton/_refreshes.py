@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
 from jeton import flight
-from jeton.errors import Error, InvalidRequest, Violation, encoded
+from jeton.errors import Error, encoded, invalid
 from jeton.locks import TTL, Lease, give_back
 from jeton.model import Seconds, ms
 from jeton.tokens import digest
@@ -44,6 +44,12 @@ FORM_BYTES_MAX = 64 * 1024
 
 Answer = dict[str, Any]
 """A token endpoint's answer (RFC 6749 section 5.1)."""
+Response = tuple[int, list[tuple[str, str]], bytes]
+"""Status, headers and body."""
+
+_HEADERS = {"content-type": "application/json", "cache-control": "no-store", "pragma": "no-cache"}
+_USED_WORDS = "this refresh token was used by another client, or for another key, scope or resource"
+_USED = {"error": "invalid_grant", "error_description": _USED_WORDS}
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +105,7 @@ class Refreshes:
         self._grace = ms(grace) / 1000
         if not 0 < self._grace <= _GRACE_MAX:
             words = f"is {self._grace} s: give more than nothing, and at most an hour"
-            raise InvalidRequest([Violation("grace", words)])
+            raise invalid("grace", words)
         self._timeout = TIMEOUT if timeout is None else tenant._seconds(timeout)
 
     async def join(self, shown: Presented) -> Lease | bytes:
@@ -126,19 +132,39 @@ class Refreshes:
 
         async def whole() -> Answer | None:
             try:
-                answer = await refresh()
-            except BaseException:
+                if (answer := await refresh()) is None:
+                    return None
+                await self.land(shown, lease, answer)
+                return dict(answer)
+            finally:
                 await give_back(lease)
-                raise
-            if answer is None:
-                await give_back(lease)
-                return None
-            await self.land(shown, lease, answer)
-            return dict(answer)
 
         core = self._tenant._core
         # Threads can't be interrupted, and may hold what only they can use.
         return await (whole() if core.runtime.loop() is None else core.state.shelter.run(whole))
+
+    async def respond(
+        self, shown: Presented, endpoint: Callable[[], Awaitable[tuple[int, bytes]]]
+    ) -> Response | None:
+        """The same over HTTP. None: `endpoint` was called, and its own response is to be sent."""
+        is_called = False
+
+        async def refresh() -> Answer | None:
+            nonlocal is_called
+            is_called = True
+            return _tokens(*await endpoint())
+
+        try:
+            answer = await self.answer(shown, refresh)
+        except Error as error:
+            # The endpoint's own errors are passed on.
+            if is_called:
+                raise
+            logging.getLogger("jeton").warning("a refresh got the status 503: %s", error)
+            return _response(503, {"error": "temporarily_unavailable"})
+        if is_called:
+            return None
+        return _response(400, _USED) if answer is None else _response(200, answer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +202,7 @@ def refresh_request(headers: Mapping[str, str], body: bytes, native: Any) -> Tok
     return TokenRequest(headers, form, native) if form.get("refresh_token") else None
 
 
-def tokens(status: int, body: bytes) -> Answer | None:
+def _tokens(status: int, body: bytes) -> Answer | None:
     """The answer that a server has given. None: it has refused, or failed."""
     if status != 200:
         return None
@@ -187,23 +213,6 @@ def tokens(status: int, body: bytes) -> Answer | None:
     return answer if isinstance(answer, dict) and "access_token" in answer else None
 
 
-HEADERS = {
-    "content-type": "application/json",
-    "cache-control": "no-store",
-    "pragma": "no-cache",
-}
-"""Of every answer that is given here."""
-
-
-def response(answer: Answer | None) -> tuple[int, bytes]:
-    """Status and body for a token that is presented again."""
-    if answer is not None:
-        return 200, json.dumps(answer).encode()
-    words = "this refresh token was used by another client, or for another key, scope or resource"
-    return 400, json.dumps({"error": "invalid_grant", "error_description": words}).encode()
-
-
-def unavailable(error: Error) -> tuple[int, bytes]:
-    """Status and body if the cluster has failed. Nothing was refreshed."""
-    logging.getLogger("jeton").warning("a refresh got the status 503: %s", error)
-    return 503, b'{"error":"temporarily_unavailable"}'
+def _response(status: int, answer: Answer) -> Response:
+    body = json.dumps(answer).encode()
+    return status, [*_HEADERS.items(), ("content-length", str(len(body)))], body

@@ -15,6 +15,7 @@ from __future__ import annotations
 import hmac
 import os
 import struct
+from dataclasses import dataclass
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers import Cipher
@@ -93,47 +94,39 @@ def _versioned(seal: bytes, version: int) -> bytes:
     return seal[1:]
 
 
-def native_context(tenant: str, family: bytes, generation: int) -> bytes:
-    """Where a native token stands."""
-    return text(tenant) + family + generation.to_bytes(8, "big")
+@dataclass(frozen=True, slots=True, repr=False)
+class Seal:
+    """How one token's successor, or one flight's result, is sealed."""
+
+    version: int
+    key: bytes
+    aad: bytes
+
+    def close(self, plain: bytes) -> bytes:
+        """Seals it."""
+        return bytes([self.version]) + encrypt(self.key, draw(NONCE_BYTES), plain, self.aad)
+
+    def open(self, sealed: bytes) -> bytes:
+        """Opens what `close` made. Raises `SealError`."""
+        return decrypt(self.key, _versioned(sealed, self.version), self.aad)
 
 
-def seal_native(context: bytes, client: str, secret: bytes, plain: bytes, nonce: bytes) -> bytes:
-    """Seals a successor's secret under that of the presented token."""
-    key = derive(secret, context, b"jeton/seal/1")
-    return b"\x01" + encrypt(key, nonce, plain, context + text(client))
+def native(tenant: str, family: bytes, generation: int, client: str, secret: bytes) -> Seal:
+    """For a successor's secret, under that of the presented token."""
+    context = text(tenant) + family + generation.to_bytes(8, "big")
+    return Seal(1, derive(secret, context, b"jeton/seal/1"), context + text(client))
 
 
-def open_native(context: bytes, client: str, secret: bytes, seal: bytes) -> bytes:
-    """Opens what `seal_native` made."""
-    sealed = _versioned(seal, 1)
-    if len(seal) != 1 + _WRAP_BYTES:
-        raise SealError(f"the seal has {len(seal)} bytes instead of {1 + _WRAP_BYTES}")
-    return decrypt(derive(secret, context, b"jeton/seal/1"), sealed, context + text(client))
+def opaque(tenant: str, digest: bytes, client: str, presented: bytes) -> Seal:
+    """For a successor's text, under the presented one."""
+    context = text(tenant) + digest
+    return Seal(2, derive(presented, context, b"jeton/seal/2"), context + text(client))
 
 
-def seal_opaque(context: bytes, client: str, presented: bytes, plain: bytes, nonce: bytes) -> bytes:
-    """Seals a successor's text under the presented one."""
-    key = derive(presented, context, b"jeton/seal/2")
-    return b"\x02" + encrypt(key, nonce, plain, context + text(client))
-
-
-def open_opaque(context: bytes, client: str, presented: bytes, seal: bytes) -> bytes:
-    """Opens what `seal_opaque` made."""
-    key = derive(presented, context, b"jeton/seal/2")
-    return decrypt(key, _versioned(seal, 2), context + text(client))
-
-
-def seal_flight(context: bytes, fence: int, secret: bytes, plain: bytes, nonce: bytes) -> bytes:
-    """Seals the result of a single flight under its secret."""
-    key = derive(secret, context, b"jeton/flight/1")
-    return b"\x01" + encrypt(key, nonce, plain, context + fence.to_bytes(8, "big"))
-
-
-def open_flight(context: bytes, fence: int, secret: bytes, seal: bytes) -> bytes:
-    """Opens what `seal_flight` made."""
-    key = derive(secret, context, b"jeton/flight/1")
-    return decrypt(key, _versioned(seal, 1), context + fence.to_bytes(8, "big"))
+def flight(tenant: str, lock: str, fence: int, secret: bytes) -> Seal:
+    """For the result of a single flight, under its secret."""
+    context = text(tenant) + text(lock)
+    return Seal(1, derive(secret, context, b"jeton/flight/1"), context + fence.to_bytes(8, "big"))
 
 
 def seal_record(context: bytes, openers: list[bytes], plain: bytes, random: bytes) -> bytes:

@@ -15,10 +15,9 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class _Question:
+    over: Signal
     answers: list[Any] = field(default_factory=list)
     """The answer, unless the work has failed."""
-    is_over: bool = False
-    waiting: list[Signal] = field(default_factory=list)
 
 
 class Sharing:
@@ -38,7 +37,7 @@ class Sharing:
         """
         deadline = monotonic() + timeout
         while True:
-            own = _Question()
+            own = _Question(self._runtime.signal())
             question = self._questions.setdefault(key, own)
             if question is own:
                 try:
@@ -46,13 +45,8 @@ class Sharing:
                     return own.answers[0], False
                 finally:
                     del self._questions[key]
-                    own.is_over = True
-                    for signal in own.waiting:
-                        signal.set()
-            signal = self._runtime.signal()
-            question.waiting.append(signal)
-            # It may have been over before the signal was there.
-            if not question.is_over and not await signal.wait(deadline - monotonic()):
+                    own.over.set()
+            if not await question.over.wait(deadline - monotonic()):
                 error = DeadlineExceeded("the deadline passed while another caller was asking")
                 error.outcome_known = False
                 raise error

@@ -17,6 +17,7 @@ import os
 import signal
 import threading
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from contextlib import suppress
 from time import monotonic, sleep
 from typing import Any, TypeVar
@@ -47,21 +48,19 @@ class Shelter:
 
         Raises `DeadlineExceeded` if it takes longer. A later result is passed to `late`.
         """
-        done, gate = self._runtime.signal(), threading.Lock()
-        results: list[T] = []
-        errors: list[BaseException] = []
-        is_waiting = True
+        done = self._runtime.signal()
+        outcome: Future[T] = Future()
 
         async def whole() -> None:
             try:
                 result = await work()
             except BaseException as error:
-                errors.append(error)
+                if outcome.set_running_or_notify_cancel():
+                    outcome.set_exception(error)
             else:
-                with gate:
-                    results.append(result)
-                    is_late = not is_waiting
-                if is_late and late is not None:
+                if outcome.set_running_or_notify_cancel():
+                    outcome.set_result(result)
+                elif late is not None:
                     await late(result)
             finally:
                 self._unfinished.discard(done)
@@ -74,15 +73,14 @@ class Shelter:
         try:
             await done.wait(seconds)
         finally:
-            with gate:
-                is_waiting = False
-        if results:
-            return results[0]
-        if errors:
-            raise errors[0]
-        error = DeadlineExceeded("the deadline passed; the work goes on")
-        error.outcome_known = False
-        raise error
+            is_late = outcome.cancel()
+        if is_late:
+            overdue = DeadlineExceeded("the deadline passed; the work goes on")
+            overdue.outcome_known = False
+            raise overdue
+        if (error := outcome.exception()) is not None:
+            raise error
+        return outcome.result()
 
     async def settle(self) -> None:
         """Waits until nothing is unfinished."""

@@ -3,22 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, MutableMapping
 from inspect import isawaitable
 from typing import Any
 
-from jeton._refreshes import (
-    FORM_BYTES_MAX,
-    GRACE,
-    HEADERS,
-    Refreshes,
-    TokenRequest,
-    refresh_request,
-    response,
-    tokens,
-    unavailable,
-)
-from jeton.errors import Error
+from jeton._refreshes import FORM_BYTES_MAX, GRACE, Refreshes, TokenRequest, refresh_request
 from jeton.model import Seconds
 from jeton.tenant import Tenant
 
@@ -82,32 +71,21 @@ class RefreshOnce:
         if request is None or who is None:
             return await self._app(scope, _again(read, receive), send)
         sent: list[Message] = []
-        began = False
         # What is repeated has to be readable here.
         plain = [it for it in scope["headers"] if it[0] != b"accept-encoding"]
         known = {**scope, "headers": plain, "jeton.client": who}
 
-        async def refresh() -> Mapping[str, Any] | None:
-            nonlocal began
-            began = True
+        async def keep(message: Message) -> None:
+            sent.append(message)
 
-            async def keep(message: Message) -> None:
-                sent.append(message)
-
+        async def endpoint() -> tuple[int, bytes]:
             await self._app(known, _again(read, _never), keep)
             status = next(it["status"] for it in sent if it["type"] == "http.response.start")
-            return tokens(status, b"".join(it.get("body", b"") for it in sent))
+            return status, b"".join(it.get("body", b"") for it in sent)
 
-        try:
-            status, body = response(await self._refreshes.answer(request.presented(who), refresh))
-        except Error as error:
-            # The endpoint's own errors are passed on.
-            if began:
-                raise
-            status, body = unavailable(error)
-        if not sent:
-            length = {"content-length": str(len(body))}
-            pairs = [(n.encode(), v.encode()) for n, v in {**HEADERS, **length}.items()]
+        if repeated := await self._refreshes.respond(request.presented(who), endpoint):
+            status, texts, body = repeated
+            pairs = [(name.encode(), value.encode()) for name, value in texts]
             sent = [
                 {"type": "http.response.start", "status": status, "headers": pairs},
                 {"type": "http.response.body", "body": body},

@@ -172,9 +172,9 @@ class Options:
           long that may take.
         * `only_endpoints`: connects to `endpoints` alone. Else also to the other members of the
           cluster, whose addresses the client learns from a node's status.
-        * `prefer_leader`: looks for the leader once a second, and calls it: among nodes that are
-          near each other a read takes two thirds of the time then. `None`: if the leader is one of
-          `endpoints`. `False`: clients stay spread over all nodes, each near its own.
+        * `prefer_leader`: `None`: calls go to the nearest of `endpoints`, and to the leader if it
+          is about as near: a read takes two thirds of the time there. `False`: the leader gets no
+          preference. `True`: calls always go to the leader, however far away it is.
         """
         settings = Settings.of(
             endpoints,

@@ -114,7 +114,7 @@ async def await_landing(
     seen = unwrap(unless_refused(answer, lambda: answer.landed))
     if seen is None:
         return None
-    result = sealing.open_flight(_context(tenant, lock), seen.fence, secret, seen.sealed_result)
+    result = sealing.flight(tenant.name, lock, seen.fence, secret).open(seen.sealed_result)
     return Landed(result, seen.fence, shared=True)
 
 
@@ -126,8 +126,7 @@ async def land(
     The work is done, and its result is valid even if they don't receive it: so an error is
     returned, not raised.
     """
-    nonce = sealing.draw(sealing.NONCE_BYTES)
-    sealed = sealing.seal_flight(_context(tenant, lease.lock), lease.fence, secret, result, nonce)
+    sealed = sealing.flight(tenant.name, lease.lock, lease.fence, secret).close(result)
     request = m.PublishRequest(
         lease=lease._name, sealed_result=sealed, ttl_ms=ms(ttl), release=True
     )
@@ -140,7 +139,3 @@ async def land(
     lease._is_released = True
     lease._end()
     return None
-
-
-def _context(tenant: Tenant, lock: str) -> bytes:
-    return sealing.text(tenant.name) + sealing.text(lock)

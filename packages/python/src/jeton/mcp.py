@@ -152,12 +152,10 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
         async def work() -> OAuthToken:
             try:
                 token: OAuthToken = await exchange(client, refresh_token, scopes)
-            except BaseException:
+                await refreshes.land(shown, lease, token.model_dump(mode="json", exclude_none=True))
+                return token
+            finally:
                 await give_back(lease)
-                raise
-            answer = token.model_dump(mode="json", exclude_none=True)
-            await refreshes.land(shown, lease, answer)
-            return token
 
         return await core.state.shelter.run(work)
 

@@ -35,6 +35,7 @@ Seconds = float | timedelta
 
 T = TypeVar("T")
 _NO_ID = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+_ID_BYTES_MAX = 256
 
 
 def instant(unix_ms: int) -> datetime:
@@ -528,6 +529,8 @@ class Claims:
             text = getattr(self, name)
             if text is not None and (not isinstance(text, str) or _NO_ID.search(text)):
                 raise invalid(name, "must be text, without control characters")
+            if text and len(text.encode()) > _ID_BYTES_MAX:
+                raise invalid(name, f"has more than {_ID_BYTES_MAX} bytes")
         position: Any = self.position
         with suppress(ValueError):
             position = int(position) if isinstance(position, str) else position
@@ -803,3 +806,9 @@ class LockState:
     """Seconds until it ends unless it is renewed."""
     waiters: int
     read: ReadMark
+
+    @classmethod
+    def of(cls, it: m.Lock, read: m.ReadMark | None) -> LockState:
+        """Reads the cluster's message."""
+        held = it.held or m.LockHold()
+        return cls(held.holder, held.fence, held.remaining_ms / 1000, it.waiters, ReadMark.of(read))

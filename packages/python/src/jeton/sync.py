@@ -87,11 +87,8 @@ def _same(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any,
     return call
 
 
-class Listing(Iterator[T], Generic[T]):
+class Listing(_Face[asker.Listing[T]], Iterator[T]):
     """All that is listed, page by page, as it is asked for."""
-
-    def __init__(self, it: asker.Listing[T]) -> None:
-        self._it = it
 
     def __next__(self) -> T:
         try:
@@ -128,11 +125,8 @@ class Lease(_Face[locks.Lease]):
     release = _blocking(locks.Lease.release)
 
 
-class Held(AbstractContextManager[Lease]):
+class Held(_Face[locks.Held], AbstractContextManager[Lease]):
     """A lock that is held for as long as a block runs. See `Tenant.lock`."""
-
-    def __init__(self, it: locks.Held) -> None:
-        self._it = it
 
     def __enter__(self) -> Lease:
         return Lease(run(self._it.__aenter__()))

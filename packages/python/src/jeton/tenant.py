@@ -7,7 +7,7 @@ from copy import copy
 from dataclasses import replace
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from jeton import _documents as documents
 from jeton import _sealing as sealing
@@ -20,9 +20,9 @@ from jeton._operations.sessions import Sessions
 from jeton._refreshes import GRACE, Answer, Presented, Refreshes
 from jeton._transport.pipeline import Request
 from jeton._wire import messages as m
-from jeton._wire.codec import Message, Operation, WireError, put_text
+from jeton._wire.codec import Operation, Q, R, WireError, put_text
 from jeton.errors import Error, InvalidRequest, ProtocolError, as_bytes, invalid
-from jeton.model import Cutoff, Everywhere, Issued, Refusal, RefusalCode, Seconds, ms, unwrap
+from jeton.model import Cutoff, Everywhere, Issued, Refusal, Seconds, ms, unwrap
 from jeton.tokens import long_enough
 from jeton.transactions import Step, Steps, Stopped, Transacted, When
 from jeton.vault import MARGIN, Vault
@@ -32,11 +32,8 @@ from jeton.watching import Place, Watcher
 if TYPE_CHECKING:
     from jeton.client import Core
 
-Q = TypeVar("Q", bound=Message)
-R = TypeVar("R", bound=Message)
-
 _WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll"
-_OWN_TROUBLE = (RefusalCode.TENANT_UNKNOWN, RefusalCode.NAME_REUSED, RefusalCode.STALE_REQUEST)
+_OWN_TROUBLE = ("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST")
 """Refusals that are about the calling server, and not about its user."""
 TIMEOUT_MAX = 600.0
 """The longest that a call may take: beyond it, its name is no longer remembered."""
@@ -101,10 +98,10 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
             data = await self._core.state.router.call(request, request.first + seconds, pace)
             answer = _decoded(operation.decode, data)
             refusal = getattr(answer, "refusal", None)
-            if refusal is not None and refusal.code in _OWN_TROUBLE:
+            if refusal is not None and refusal.code.name in _OWN_TROUBLE:
                 trouble = Error(refusal.message)
                 trouble.reason = refusal.code.name
-                trouble.outcome_known = refusal.code is not RefusalCode.STALE_REQUEST
+                trouble.outcome_known = trouble.reason != "STALE_REQUEST"
                 self._raise_if_strict(trouble, "the call returns a refusal, as for a bad token")
         except Error as error:
             error.request_id = name

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Generator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from jeton._operations.asker import Key, key_digest
 from jeton._operations.families import Families
@@ -12,7 +12,7 @@ from jeton._operations.records import Records
 from jeton._operations.revocations import Revocations
 from jeton._operations.sessions import Sessions
 from jeton._wire import messages as m
-from jeton._wire.codec import Message, Operation
+from jeton._wire.codec import Message, Operation, Q, R
 from jeton.errors import ProtocolError, invalid
 from jeton.locks import Lease
 from jeton.model import Refusal, Seconds, Superseded, family_id
@@ -20,8 +20,6 @@ from jeton.model import Refusal, Seconds, Superseded, family_id
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
-Q = TypeVar("Q", bound=Message)
-R = TypeVar("R", bound=Message)
 Step = Coroutine[Any, Any, Any]
 """An operation of a transaction, as `Tenant.step` makes it."""
 _PARTS = frozenset(m.TransactOperation.__slots__)
@@ -89,16 +87,15 @@ class Stopped:
         return False
 
 
+@dataclass(slots=True)
 class _Question:
     """A step's request. Awaiting it returns the answer that the transaction gives it."""
 
-    def __init__(self, operation: Operation[Any, Any], message: Message) -> None:
-        self.operation = operation
-        self.message = message
+    operation: Operation[Any, Any]
+    message: Message
 
     def __await__(self) -> Generator[_Question, Any, Any]:
-        answer = yield self
-        return answer
+        return (yield self)
 
 
 class Steps(Families, Sessions, Records, Revocations):
@@ -136,9 +133,7 @@ class _Branch:
             name = question.operation.name if isinstance(question, _Question) else "this"
             if name not in _PARTS:
                 raise invalid(f"{field}[{place}]", f"{name} can't be part of a transaction")
-            operation = m.TransactOperation()
-            setattr(operation, name, question.message)
-            self.operations.append(operation)
+            self.operations.append(m.TransactOperation(**{name: question.message}))
 
     def finish(self, place: int, answer: m.TransactAnswer) -> Any:
         """What a step makes of its answer."""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, get_args
 from jeton._clock import uptime
 from jeton._transport.runtime import Signal
 from jeton.errors import DeadlineExceeded, Error, invalid, mistyped
-from jeton.model import Access, Basis, Cause, Claims, Seconds, instant, unix_ms, unwrap
+from jeton.model import Access, Basis, Claims, Seconds, instant, unix_ms, unwrap
 from jeton.watching import Change, Event, Fresh, Notice, Snapshot, Watcher
 
 if TYPE_CHECKING:
@@ -38,9 +38,7 @@ class _Mark(NamedTuple):
     at: int
     until: datetime | None
     """When it can matter to no access token any more."""
-    cause: Cause
-    except_families: tuple[bytes, ...]
-    except_sessions: tuple[str, ...]
+    change: Change
 
 
 class Marks:
@@ -66,14 +64,8 @@ class Marks:
                 continue
             # A suspension lasts until it is taken back. Under a family's nothing new is made.
             lasts = change.kind == "suspended" and not change.family
-            self._marks[key] = _Mark(
-                event.position,
-                event.place.unix_ms,
-                None if lasts else event.until,
-                change.cause,
-                change.except_families,
-                change.except_sessions,
-            )
+            until = None if lasts else event.until
+            self._marks[key] = _Mark(event.position, event.place.unix_ms, until, change)
 
     def _key(self, change: Change) -> tuple[str | bytes, ...]:
         if change.kind == "cutoff":
@@ -95,62 +87,46 @@ class Marks:
     def judge(self, claims: Claims) -> Access | None:
         """The first reason to deny an access token: by the same rule as `CheckAccess`."""
         find = self._marks.get
-        if claims.jti and claims.client:
-            mark = find(("access_token_revoked", claims.jti, claims.client))
-            if mark is not None:
-                return _denied(Basis.JTI, mark)
-        suspensions = [find(("suspended", "", "", b""))]
-        if claims.subject:
-            suspensions.append(find(("suspended", claims.subject, "", b"")))
-        if claims.client:
-            suspensions.append(find(("suspended", "", claims.client, b"")))
-        suspended = [mark for mark in suspensions if mark is not None]
-        if suspended:
-            return _denied(Basis.SUSPENSION, _first(suspended))
-        if claims.session:
-            mark = find(("session_ended", claims.session))
-            if mark is not None:
-                return _denied(Basis.SESSION, mark)
-        if claims.family:
-            mark = find(("family_revoked", claims.family))
-            mark = mark or find(("suspended", "", "", claims.family))
-            if mark is not None:
-                return _denied(Basis.FAMILY, mark)
+        if mark := find(("access_token_revoked", claims.jti, claims.client)):
+            return _denied(Basis.JTI, mark)
+        # A suspension that names nothing is the tenant's.
+        roots = ("", ""), (claims.subject, ""), ("", claims.client)
+        if suspended := [mark for root in roots if (mark := find(("suspended", *root, b"")))]:
+            return _denied(Basis.SUSPENSION, *suspended)
+        if mark := find(("session_ended", claims.session)):
+            return _denied(Basis.SESSION, mark)
+        family = claims.family
+        if mark := find(("family_revoked", family)) or find(("suspended", "", "", family)):
+            return _denied(Basis.FAMILY, mark)
         cutoffs = self._cutoffs(claims)
         if claims.position is not None:
             hits = [mark for mark in cutoffs if claims.position < mark.position]
-            return _denied(Basis.POSITION, _first(hits)) if hits else None
+            return _denied(Basis.POSITION, *hits) if hits else None
         # One without an issue time may be older than any cutoff.
         issued_at = 0 if claims.issued_at is None else unix_ms(claims.issued_at)
         hits = [mark for mark in cutoffs if issued_at <= mark.at + _SKEW_MS]
-        return _denied(Basis.IAT, _first(hits)) if hits else None
+        return _denied(Basis.IAT, *hits) if hits else None
 
     def _cutoffs(self, claims: Claims) -> list[_Mark]:
         """The newest cutoffs that match what the claims name, and a call to authenticate anew."""
-        found = []
-        if claims.subject:
-            mark = self._marks.get(("reauthentication", claims.subject))
-            if mark is not None:
-                found.append(mark)
+        mark = self._marks.get(("reauthentication", claims.subject))
+        found = [] if mark is None else [mark]
         names = claims.subject, claims.client, claims.device, claims.session
         for mask in tuple(self._masks):
             chosen = tuple(name if wanted else "" for name, wanted in zip(names, mask, strict=True))
             if any(wanted and not name for name, wanted in zip(chosen, mask, strict=True)):
                 continue
             mark = self._marks.get(("cutoff", *chosen))
-            if mark is None or claims.family in mark.except_families:
+            if mark is None or claims.family in mark.change.except_families:
                 continue
-            if claims.session not in mark.except_sessions:
+            if claims.session not in mark.change.except_sessions:
                 found.append(mark)
         return found
 
 
-def _first(marks: list[_Mark]) -> _Mark:
-    return min(marks, key=lambda mark: mark.position)
-
-
-def _denied(basis: Basis, mark: _Mark) -> Access:
-    return Access(False, basis, mark.cause, mark.position, instant(mark.at))
+def _denied(basis: Basis, *marks: _Mark) -> Access:
+    first = min(marks, key=lambda mark: mark.position)
+    return Access(False, basis, first.change.cause, first.position, instant(first.at))
 
 
 class RevocationView:
@@ -226,6 +202,8 @@ class RevocationView:
         denied = self._marks.judge(claims)
         if denied is not None:
             return denied
+        if claims.jti and not claims.client:
+            raise invalid("client", "is empty: name the client that the jti was issued to")
         if self._on_stale == "allow":
             return Access(active=True)
         if confirmed is None or uptime() - confirmed > self._max_staleness:

@@ -23,6 +23,7 @@ from jeton._clock import uptime
 from jeton._transport.failure import CallError, Failed, NotSent, TimedOut
 from jeton._transport.link import Call, Link
 from jeton._transport.runtime import Signal
+from jeton._transport.settings import Address
 from jeton._wire import messages as m
 from jeton._wire.codec import WireError
 from jeton.errors import mistyped
@@ -214,7 +215,7 @@ class Watcher:
         self._probe_every = probe_every
         self._silence = silence
         self._next = random.randrange(len(tenant._core.settings.addresses))
-        self._address = tenant._core.settings.addresses[0]
+        self._address: Address | None = None
         self._is_closed = False
         self._left = 0
         """How many nodes were left since the last message."""
@@ -279,7 +280,7 @@ class Watcher:
 
     def _leave(self, why: str, at_least: float = 0.0) -> None:
         self.why_left = why
-        if not self._is_closed:
+        if not self._is_closed and self._address is not None:
             self._tenant._core.state.router.report(self._address, why)
         if self._open is not None:
             self._open.link.close()
@@ -296,7 +297,10 @@ class Watcher:
         # or this check sees it.
         if self._is_closed or await self._pausing.wait(max(0.0, self._pause_until - monotonic())):
             return None
-        addresses = core.state.router.hints.addresses
+        addresses, current = core.state.router.hints.addresses, core.state.router.address
+        # The node that gets the client's calls comes first, unless it has just been left.
+        if self._left <= 1 and current and current in addresses and current != self._address:
+            self._next = addresses.index(current)
         self._address = addresses[self._next % len(addresses)]
         self._next += 1
         deadline = monotonic() + core.settings.connect_timeout
@@ -325,9 +329,8 @@ class Watcher:
 
     async def _take_snapshot(self, link: Link) -> Snapshot:
         deadline = monotonic() + _SNAPSHOT_TIME
-        call = link.open(_SNAPSHOT, _SNAPSHOT_TIME)
-        call.send(m.SnapshotRevocationsRequest(tenant=self._tenant.name).encode())
-        call.finish()
+        request = m.SnapshotRevocationsRequest(tenant=self._tenant.name)
+        call = Call(link, _SNAPSHOT, request.encode(), _SNAPSHOT_TIME)
         events: list[Event] = []
         while (data := await call.next(deadline)) is not None:
             part = m.SnapshotRevocationsResponse.decode(data)
@@ -337,10 +340,9 @@ class Watcher:
         raise NotSent("the snapshot was cut off")
 
     async def _start(self, link: Link, begin: Place | None) -> _Open:
-        call = link.open(_WATCH)
         place = None if begin is None else begin.message()
         start = m.WatchStart(tenant=self._tenant.name, from_=place)
-        call.send(m.WatchRequest(start=start).encode())
+        call = Call(link, _WATCH, m.WatchRequest(start=start).encode())
         data = await call.next(monotonic() + self._silence)
         response = m.WatchResponse.decode(data or b"")
         self.place = Place.of(response.started)
@@ -363,13 +365,15 @@ class Watcher:
             raise NotSent("it ended the stream")
         response = m.WatchResponse.decode(data)
         open.received_at = monotonic()
-        self._left = 0
+        notice: Notice | None
         if response.event is not None:
-            event = _event(response.event)
-            self.place = event.place
-            return event
-        if response.echo is None:
-            raise WireError("the node said something unknown")
-        self.place = Place.of(response.echo.at)
-        sent = open.echoed(response.echo.nonce)
-        return None if sent is None else Fresh(self.place, sent)
+            notice = _event(response.event)
+            self.place = notice.place
+        elif response.echo is not None:
+            self.place = Place.of(response.echo.at)
+            sent = open.echoed(response.echo.nonce)
+            notice = None if sent is None else Fresh(self.place, sent)
+        else:
+            raise WireError("the node sent a message that this client doesn't know: upgrade it")
+        self._left = 0
+        return notice

@@ -2,24 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from http import HTTPStatus
 from io import BytesIO
 from typing import Any
 
-from jeton._refreshes import (
-    FORM_BYTES_MAX,
-    GRACE,
-    HEADERS,
-    Refreshes,
-    TokenRequest,
-    refresh_request,
-    response,
-    tokens,
-    unavailable,
-)
+from jeton._refreshes import FORM_BYTES_MAX, GRACE, Refreshes, TokenRequest, refresh_request
 from jeton._transport.blocking import run
-from jeton.errors import Error
 from jeton.model import Seconds
 from jeton.sync import Tenant
 
@@ -79,27 +68,16 @@ class RefreshOnce:
         environ.pop("HTTP_ACCEPT_ENCODING", None)
         environ["jeton.client"] = who
         given: list[tuple[str, list[tuple[str, str]], bytes]] = []
-        began = False
 
-        async def refresh() -> Mapping[str, Any] | None:
-            nonlocal began
-            began = True
+        async def endpoint() -> tuple[int, bytes]:
             given.append(_called(self._app, environ))
-            return tokens(int(given[0][0][:3]), given[0][2])
+            return int(given[0][0][:3]), given[0][2]
 
-        try:
-            answer = run(self._refreshes.answer(request.presented(who), refresh))
-            status, text = response(answer)
-        except Error as error:
-            # The endpoint's own errors are passed on.
-            if began:
-                raise
-            status, text = unavailable(error)
-        if given:
-            ((line, headers, text),) = given
-        else:
+        if repeated := run(self._refreshes.respond(request.presented(who), endpoint)):
+            status, headers, text = repeated
             line = f"{status} {HTTPStatus(status).phrase}"
-            headers = [*HEADERS.items(), ("content-length", str(len(text)))]
+        else:
+            ((line, headers, text),) = given
         start_response(line, headers)
         return [text]
 

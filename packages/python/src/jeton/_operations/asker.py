@@ -10,13 +10,11 @@ from inspect import iscoroutinefunction
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 from jeton._wire import messages as m
-from jeton._wire.codec import Message, Operation
+from jeton._wire.codec import Operation, Q, R
 from jeton.errors import Error, ProtocolError, invalid, mistyped
 from jeton.model import ReadMark, Refusal, Refused, Seconds, ms
 from jeton.tokens import digest
 
-Q = TypeVar("Q", bound=Message)
-R = TypeVar("R", bound=Message)
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -51,17 +49,18 @@ class Asker(ABC):
         operation: Operation[Any, Any],
         request: Any,
         timeout: Seconds | None,
-        items: Callable[[Any, ReadMark], list[T]],
+        field: str,
+        make: Callable[[Any, ReadMark], T],
     ) -> Listing[T]:
-        """Repeats a request for each page, of which `items` makes what is listed."""
+        """Repeats a request for each page, and lists what `make` makes of its `field`."""
 
         async def fetch(page_token: str) -> Page[T] | Refusal:
             request.page_token = page_token or request.page_token
             answer = await self._ask(operation, request, timeout)
             if answer.refusal is not None:
                 return Refusal.of(answer.refusal)
-            page = given(answer.page, "page")
-            return items(page, ReadMark.of(answer.read)), page.next_page_token
+            page, read = given(answer.page, "page"), ReadMark.of(answer.read)
+            return [make(it, read) for it in getattr(page, field)], page.next_page_token
 
         return Listing(fetch)
 

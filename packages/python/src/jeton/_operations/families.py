@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -221,16 +222,15 @@ class Families(Asker):
         request_id: bytes | None,
     ) -> Refreshed:
         own: bytes | OpaqueToken
-        client, nonce = request.client, sealing.draw(sealing.NONCE_BYTES)
+        client = request.client
         if isinstance(token, RefreshToken):
             own = sealing.draw(32)
-            context = sealing.native_context(self.name, token.family, token.generation)
-            seal = sealing.seal_native(context, client, token._secret, own, nonce)
+            seal = sealing.native(self.name, token.family, token.generation, client, token._secret)
         else:
             own = successor or OpaqueToken()
-            context = sealing.text(self.name) + token.digest
-            seal = sealing.seal_opaque(context, client, token._bytes, own._bytes, nonce)
-        request.successor = m.Successor(secret_digest=_digest(own), seal=seal)
+            seal = sealing.opaque(self.name, token.digest, client, token._bytes)
+        sealed = seal.close(own._bytes if isinstance(own, OpaqueToken) else own)
+        request.successor = m.Successor(secret_digest=_digest(own), seal=sealed)
         answer = await self._ask(m.ROTATE, request, timeout, request_id)
         if answer.superseded is not None:
             return Superseded(answer.superseded.head_generation, answer.position)
@@ -241,7 +241,7 @@ class Families(Asker):
         it, secret = answer.rotated or answer.adopted, own
         if answer.replayed is not None:
             it = answer.replayed.token
-            secret = self._opened(token, client, context, answer.replayed.seal)
+            secret = _successor(token, seal.open(answer.replayed.seal))
         issued = self._issued(given(it, "token"), answer.position, secret)
         place = issued.family, issued.generation - 1
         if isinstance(token, RefreshToken) and place != (token.family, token.generation):
@@ -249,17 +249,6 @@ class Families(Asker):
         # What an earlier attempt of this very call did is this call's own rotation.
         issued.replayed, issued.adopted = secret != own, answer.adopted is not None
         return issued
-
-    @staticmethod
-    def _opened(token: Token, client: str, context: bytes, seal: bytes) -> bytes | OpaqueToken:
-        """The successor that the winner has left."""
-        if isinstance(token, RefreshToken):
-            return sealing.open_native(context, client, token._secret, seal)
-        plain = sealing.open_opaque(context, client, token._bytes, seal)
-        try:
-            return OpaqueToken(plain.decode())
-        except ValueError:
-            raise SealError("what was sealed is no token") from None
 
     def _issued(self, it: m.IssuedToken, position: int, own: bytes | OpaqueToken) -> Issued:
         """A token, made of its secret and of what the cluster adds to it."""
@@ -359,14 +348,13 @@ class Families(Asker):
 
         Only here a text is never an id: opaque tokens may look alike, and ids are not secret.
         """
-        shown = None if isinstance(family, bytes) else parsed(family)
-        if shown is None and not isinstance(family, bytes):
+        request = m.GetFamilyRequest(consistency=consistency(at_least, max_age))
+        if isinstance(family, bytes):
+            request.family_id = family
+        elif shown := parsed(family):
+            request.token = shown._presented()
+        else:
             return NO_TOKEN
-        request = m.GetFamilyRequest(
-            family_id=family if isinstance(family, bytes) else b"",
-            consistency=consistency(at_least, max_age),
-            token=None if shown is None else shown._presented(),
-        )
         answer = await self._ask(m.GET_FAMILY, request, timeout)
         return unless_refused(answer, lambda: _family(answer.family, answer.read))
 
@@ -396,11 +384,7 @@ class Families(Asker):
             page_size=page_size,
             consistency=consistency(at_least, max_age),
         )
-
-        def families(page: m.FamilyPage, read: ReadMark) -> list[Family]:
-            return [Family.of(it, read) for it in page.families]
-
-        return self._list(m.LIST_FAMILIES, request, timeout, families)
+        return self._list(m.LIST_FAMILIES, request, timeout, "families", Family.of)
 
     @with_criteria
     async def count_families(
@@ -427,6 +411,16 @@ class Families(Asker):
             return Refusal.of(answer.refusal)
         count = given(answer.count, "count")
         return Count(count.families, count.at_least)
+
+
+def _successor(token: Token, plain: bytes) -> bytes | OpaqueToken:
+    """The successor that the winner has sealed."""
+    if isinstance(token, OpaqueToken):
+        with suppress(ValueError):
+            return OpaqueToken(plain.decode())
+    elif len(plain) == 32:
+        return plain
+    raise SealError("what was sealed is no token")
 
 
 def _opaque(token: OpaqueToken | None, field: str) -> OpaqueToken | None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from jeton._operations.asker import Asker, consistency, given
+from jeton._operations.asker import Asker, consistency, given, unless_refused
 from jeton._wire import messages as m
-from jeton.model import LockState, ReadMark, Refusal, Seconds
+from jeton.model import LockState, Refusal, Seconds
 
 
 class LockStates(Asker):
@@ -21,14 +21,4 @@ class LockStates(Asker):
         """Returns a lock's holder, and how many callers wait."""
         request = m.GetLockRequest(lock=lock, consistency=consistency(at_least, max_age))
         answer = await self._ask(m.GET_LOCK, request, timeout)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        it = given(answer.lock, "lock")
-        held = it.held or m.LockHold()
-        return LockState(
-            holder=held.holder,
-            fence=held.fence,
-            remaining=held.remaining_ms / 1000,
-            waiters=it.waiters,
-            read=ReadMark.of(answer.read),
-        )
+        return unless_refused(answer, lambda: LockState.of(given(answer.lock, "lock"), answer.read))

@@ -174,11 +174,7 @@ class Records(Asker):
             page_size=page_size,
             consistency=consistency(at_least, max_age),
         )
-
-        def records(page: m.RecordPage, read: ReadMark) -> list[Record]:
-            return [Record.of(it, read) for it in page.records]
-
-        return self._list(m.FIND_RECORDS, request, timeout, records)
+        return self._list(m.FIND_RECORDS, request, timeout, "records", Record.of)
 
     async def look_up_record(
         self,

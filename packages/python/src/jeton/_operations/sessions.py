@@ -141,11 +141,7 @@ class Sessions(Asker):
             page_size=page_size,
             consistency=consistency(at_least, max_age),
         )
-
-        def sessions(page: m.SessionPage, read: ReadMark) -> list[Session]:
-            return [Session.of(it, read) for it in page.sessions]
-
-        return self._list(m.LIST_SESSIONS, request, timeout, sessions)
+        return self._list(m.LIST_SESSIONS, request, timeout, "sessions", Session.of)
 
     def list_session_clients(
         self,
@@ -167,4 +163,4 @@ class Sessions(Asker):
             page_token=page_token,
             consistency=consistency(at_least, max_age),
         )
-        return self._list(m.LIST_SESSION_CLIENTS, request, timeout, lambda page, _: page.clients)
+        return self._list(m.LIST_SESSION_CLIENTS, request, timeout, "clients", lambda it, _: it)

@@ -2,7 +2,8 @@
 
 ```text
  router         which node to talk to
- ├ hints        the leader, and whether to call it
+ ├ hints        the members, and whether to call them
+ ├ scout        which endpoints are near
  ├ retry        what may be repeated, when, and what to say in the end
  └ link         a connection to one node
    ├ pipeline   many operations on one stream of it

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
+import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import nullcontext, suppress
 from functools import partial
 from time import monotonic
@@ -13,11 +15,11 @@ from typing import Any, TypeVar, cast
 
 from jeton._transport import addresses
 from jeton._transport.failure import NotSent
-from jeton._transport.http2 import Broken
 from jeton._transport.identity import Shown
 from jeton._transport.link import Link, Waiter
-from jeton._transport.runtime import PATIENCE, Cancel, Mutex, Runtime, Signal
+from jeton._transport.runtime import PATIENCE, Cancel, Runtime, Signal
 from jeton._transport.settings import Address, Settings
+from jeton._wire.codec import WireError
 
 T = TypeVar("T")
 
@@ -25,16 +27,19 @@ T = TypeVar("T")
 class _Waiter:
     __slots__ = ("future",)
 
-    def __init__(self, future: asyncio.Future[bool]) -> None:
-        self.future = future
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.future: asyncio.Future[bool] = loop.create_future()
 
-    def wake(self) -> None:
+    def wake(self, in_time: bool = True) -> None:
         if not self.future.done():
-            self.future.set_result(True)
+            self.future.set_result(in_time)
 
-    def give_up(self) -> None:
-        if not self.future.done():
-            self.future.set_result(False)
+    async def wait(self, seconds: float) -> bool:
+        timer = self.future.get_loop().call_later(seconds, self.wake, False)
+        try:
+            return await self.future
+        finally:
+            timer.cancel()
 
 
 class AsyncLink(Link, asyncio.Protocol):
@@ -51,17 +56,11 @@ class AsyncLink(Link, asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
 
     def waiter(self) -> _Waiter:
-        return _Waiter(self._loop.create_future())
+        return _Waiter(self._loop)
 
     async def wait(self, waiter: Waiter, deadline: float) -> bool:
         assert isinstance(waiter, _Waiter)
-        if waiter.future.done():
-            return True
-        timer = self._loop.call_later(deadline - monotonic(), waiter.give_up)
-        try:
-            return await waiter.future
-        finally:
-            timer.cancel()
+        return waiter.future.done() or await waiter.wait(deadline - monotonic())
 
     def flush(self) -> None:
         """Sends a single operation at once, several after all ready tasks have run."""
@@ -90,7 +89,7 @@ class AsyncLink(Link, asyncio.Protocol):
         self._has_received = True
         try:
             self.http.receive(data)
-        except Broken as error:
+        except WireError as error:
             self._break(str(error))
         if self.http.out:
             self._send()
@@ -144,34 +143,12 @@ class _Signal(Signal):
     async def wait(self, seconds: float) -> bool:
         if self._is_set:
             return True
-        loop = asyncio.get_running_loop()
-        waiter = _Waiter(loop.create_future())
+        waiter = _Waiter(asyncio.get_running_loop())
         self._waiting.add(waiter)
-        timer = loop.call_later(seconds, waiter.give_up)
         try:
-            return await waiter.future
+            return await waiter.wait(seconds)
         finally:
-            timer.cancel()
             self._waiting.discard(waiter)
-
-
-class _Mutex(Mutex):
-    def __init__(self) -> None:
-        self._is_held = False
-        self._free = _Signal()
-
-    async def acquire(self, seconds: float) -> bool:
-        end = monotonic() + seconds
-        while self._is_held:
-            if not await self._free.wait(max(0.0, end - monotonic())):
-                return False
-        self._is_held = True
-        self._free.clear()
-        return True
-
-    def release(self) -> None:
-        self._is_held = False
-        self._free.set()
 
 
 class _Lasting(asyncio.Task[T]):
@@ -192,8 +169,31 @@ class _Lasting(asyncio.Task[T]):
 
 def _close_late(reaching: Future[socket.socket]) -> None:
     """Closes a connection that comes after its caller has given up."""
-    if not reaching.cancelled() and reaching.exception() is None:
+    if reaching.exception() is None:
         reaching.result().close()
+
+
+async def _socket_to(address: Address, seconds: float) -> socket.socket:
+    """Connects in a thread, which the look-up of the name needs.
+
+    It is a thread of its own, as a program's jobs may occupy all those of the event loop, and the
+    end of the process doesn't wait for it.
+    """
+    reaching: Future[socket.socket] = Future()
+    reaching.set_running_or_notify_cancel()
+
+    def reach() -> None:
+        try:
+            reaching.set_result(addresses.connect(address.host, address.port, seconds))
+        except Exception as error:
+            reaching.set_exception(error)
+
+    threading.Thread(target=reach, name="jeton-connect", daemon=True).start()
+    try:
+        return await asyncio.wrap_future(reaching)
+    except asyncio.CancelledError:
+        reaching.add_done_callback(_close_late)
+        raise
 
 
 class AsyncRuntime(Runtime):
@@ -219,55 +219,28 @@ class AsyncRuntime(Runtime):
         # Transports belong to an event loop that doesn't run here.
         self._tasks = set()
 
-    async def connect(
-        self, address: Address, settings: Settings, deadline: float, *, pipeline: bool = True
-    ) -> Link:
+    async def _reach(self, address: Address, settings: Settings, deadline: float) -> Link:
         loop = asyncio.get_running_loop()
-        shown = settings.shown(address)
+        shown, left = settings.shown(address), max(0.001, deadline - monotonic())
 
         async def connecting() -> AsyncLink:
-            # In a thread, as the look-up of the name is: one of its own, as a program's jobs may
-            # occupy all those of the event loop.
-            left = max(0.001, deadline - monotonic())
-            pool = ThreadPoolExecutor(1, "jeton-connect")
-            reaching = pool.submit(addresses.connect, address.host, address.port, left)
-            pool.shutdown(wait=False)
-            try:
-                sock = await asyncio.wrap_future(reaching)
-            except asyncio.CancelledError:
-                reaching.add_done_callback(_close_late)
-                raise
-            sock.setblocking(False)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             _, made = await loop.create_connection(
                 lambda: AsyncLink(address, settings, shown),
-                sock=sock,
+                sock=await _socket_to(address, left),
                 ssl=shown.context,
-                server_hostname=settings.server_name(address) if shown.context else None,
+                server_hostname=shown.server_name if shown.context else None,
             )
             return made
 
+        # Older `wait_for` makes a task, which lasting work may still need when the loop ends.
+        work = connecting() if sys.version_info >= (3, 12) else _Lasting(connecting(), loop=loop)
         try:
-            # What has to be finished may need it when the loop ends.
-            task = _Lasting(connecting(), loop=loop)
-            link = await asyncio.wait_for(task, max(0.0, deadline - monotonic()))
+            return await asyncio.wait_for(work, left)
         except asyncio.TimeoutError:
             raise NotSent("it did not answer in time") from None
-        except OSError as error:
-            raise NotSent(str(error)) from None
-        try:
-            if pipeline:
-                await link.start(deadline)
-        except BaseException:
-            link.close()
-            raise
-        return link
 
     def signal(self) -> Signal:
         return _Signal()
-
-    def mutex(self) -> Mutex:
-        return _Mutex()
 
     def start(
         self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, lasting: bool = False

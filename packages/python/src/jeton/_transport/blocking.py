@@ -21,17 +21,16 @@ import ssl
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from time import monotonic, sleep
 from typing import Any, TypeVar
 
 from jeton._transport import addresses
-from jeton._transport.failure import NotSent
-from jeton._transport.http2 import Broken
 from jeton._transport.identity import Shown
 from jeton._transport.link import Link, Waiter
-from jeton._transport.runtime import PATIENCE, Cancel, Mutex, Runtime, Signal
+from jeton._transport.runtime import PATIENCE, Cancel, Runtime, Signal
 from jeton._transport.settings import Address, Settings
+from jeton._wire.codec import WireError
 
 T = TypeVar("T")
 _READ_BYTES = 65_536
@@ -132,8 +131,18 @@ class BlockingLink(Link):
         """Begins TLS, if it is wanted."""
         context = self.shown.context
         if context is not None:
-            self._tls = _Tls(context, self.settings.server_name(self.address))
+            self._tls = _Tls(context, self.shown.server_name)
             self._tls.shake_hands(self._in)
+
+    async def start(self, deadline: float) -> None:
+        await super().start(deadline)
+        if self.is_open:
+            self.begin_tending()
+
+    def begin_tending(self) -> None:
+        """Answers pings between calls, as long as this connection lasts."""
+        link = weakref.ref(self)
+        threading.Thread(target=_tend, args=(link,), name="jeton-tend", daemon=True).start()
 
     def waiter(self) -> _Waiter:
         return _Waiter()
@@ -180,7 +189,7 @@ class BlockingLink(Link):
         try:
             with self.lock:
                 self.http.receive(self._tls.opened(data) if self._tls else data)
-        except (Broken, ssl.SSLError) as error:
+        except (WireError, ssl.SSLError) as error:
             self._hang_up(str(error))
         if self.http.out:
             self.flush()
@@ -314,78 +323,31 @@ class _Signal(Signal):
         return self._event.wait(seconds)
 
 
-class _Mutex(Mutex):
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-
-    async def acquire(self, seconds: float) -> bool:
-        return self._lock.acquire(timeout=max(0.0, seconds))
-
-    def release(self) -> None:
-        self._lock.release()
-
-
 class BlockingRuntime(Runtime):
     """Threads."""
 
     outlives_fork = True
 
     def __init__(self) -> None:
-        self._made: weakref.WeakSet[BlockingLink] = weakref.WeakSet()
-        """All connections."""
         self._links: weakref.WeakSet[BlockingLink] = weakref.WeakSet()
-        """Those that are tended."""
-        self._tends = False
 
     def abandon(self) -> None:
-        links = list(self._made)
-        self.__init__()  # type: ignore[misc]
+        links, self._links = self._links, weakref.WeakSet()
         for link in links:
             link.abandon()
 
-    def _tend(self, link: BlockingLink) -> None:
-        """Answers pings between calls, as long as there is a connection."""
-        self._links.add(link)
-        if not self._tends:
-            self._tends = True
-            whose = weakref.ref(self)
-            threading.Thread(
-                target=_tend_all, args=(whose,), name="jeton-tend", daemon=True
-            ).start()
-
-    async def connect(
-        self, address: Address, settings: Settings, deadline: float, *, pipeline: bool = True
-    ) -> Link:
-        shown = settings.shown(address)
-        left = max(0.001, deadline - monotonic())
-        sock = None
-        try:
-            sock = addresses.connect(address.host, address.port, left)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            link = BlockingLink(address, settings, shown, sock)
-        except OSError as error:
-            if sock is not None:
-                sock.close()
-            raise NotSent(str(error)) from None
-        self._made.add(link)
-        try:
-            try:
-                link.encrypt()
-            except OSError as error:
-                raise NotSent(str(error)) from None
-            if pipeline:
-                await link.start(deadline)
-                self._tend(link)
-        except BaseException:
-            link.close()
-            raise
+    async def _reach(self, address: Address, settings: Settings, deadline: float) -> Link:
+        shown, left = settings.shown(address), max(0.001, deadline - monotonic())
+        with ExitStack() as on_failure:
+            sock = on_failure.enter_context(addresses.connect(address.host, address.port, left))
+            link = on_failure.enter_context(closing(BlockingLink(address, settings, shown, sock)))
+            self._links.add(link)
+            link.encrypt()
+            on_failure.pop_all()
         return link
 
     def signal(self) -> Signal:
         return _Signal()
-
-    def mutex(self) -> Mutex:
-        return _Mutex()
 
     def start(
         self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, lasting: bool = False
@@ -420,18 +382,10 @@ def _finish() -> None:
         thread.join(max(0.0, end - monotonic()))
 
 
-def _tend_all(reference: weakref.ref[BlockingRuntime]) -> None:
+def _tend(reference: weakref.ref[BlockingLink]) -> None:
     while True:
         sleep(_TEND_EVERY)
-        runtime = reference()
-        if runtime is None:
+        if (link := reference()) is None or link.broken:
             return
-        for link in list(runtime._links):
-            if link.broken:
-                runtime._links.discard(link)
-            else:
-                link.tend()
-        if not runtime._links:
-            runtime._tends = False
-            return
-        del runtime
+        link.tend()
+        del link

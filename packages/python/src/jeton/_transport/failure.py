@@ -6,6 +6,7 @@ import base64
 import binascii
 from contextlib import suppress
 from dataclasses import dataclass, field
+from enum import IntEnum
 from urllib.parse import unquote
 
 from jeton import errors
@@ -13,30 +14,33 @@ from jeton._transport.hpack import Headers
 from jeton._wire import messages as m
 from jeton._wire.codec import WireError
 
-OK = 0
-CANCELLED = 1
-UNKNOWN = 2
-INVALID_ARGUMENT = 3
-DEADLINE_EXCEEDED = 4
-PERMISSION_DENIED = 7
-RESOURCE_EXHAUSTED = 8
-OUT_OF_RANGE = 11
-UNIMPLEMENTED = 12
-INTERNAL = 13
-UNAVAILABLE = 14
-UNAUTHENTICATED = 16
 
-NAMES = (
-    "OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND",
-    "ALREADY_EXISTS", "PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED",
-    "OUT_OF_RANGE", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED",
-)  # fmt: skip
-"""Of the codes of gRPC."""
+class Code(IntEnum):
+    """The codes of gRPC."""
+
+    OK = 0
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    DATA_LOSS = 15
+    UNAUTHENTICATED = 16
+
 
 # What a proxy's answer means, by its HTTP status.
 _HTTP = {
-    400: INTERNAL, 401: UNAUTHENTICATED, 403: PERMISSION_DENIED, 404: UNIMPLEMENTED,
-    429: UNAVAILABLE, 502: UNAVAILABLE, 503: UNAVAILABLE, 504: UNAVAILABLE,
+    400: Code.INTERNAL, 401: Code.UNAUTHENTICATED, 403: Code.PERMISSION_DENIED,
+    404: Code.UNIMPLEMENTED, **dict.fromkeys((429, 502, 503, 504), Code.UNAVAILABLE),
 }  # fmt: skip
 
 
@@ -75,10 +79,10 @@ class Failure:
         status = found.get(b"grpc-status")
         if status is None:
             http = found.get(b":status", b"")
-            code = _HTTP.get(int(http) if http.isdigit() else 0, UNKNOWN)
+            code: int = _HTTP.get(int(http) if http.isdigit() else 0, Code.UNKNOWN)
             return cls(code, f"this is no gRPC: HTTP status {http.decode('ascii', 'replace')}")
-        code = int(status) if status.isdigit() else UNKNOWN
-        if code == OK:
+        code = int(status) if status.isdigit() else Code.UNKNOWN
+        if code == Code.OK:
             return None
         words = unquote(found.get(b"grpc-message", b"").decode("ascii", "replace"))
         failure = cls(code, words)
@@ -90,27 +94,25 @@ class Failure:
     @property
     def is_denial(self) -> bool:
         """Whether the node doesn't let this client in."""
-        return self.code in (PERMISSION_DENIED, UNAUTHENTICATED)
+        return self.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED)
 
     def error(self) -> errors.Error:
         """As the caller gets it."""
         error: errors.Error
         if self.violations:
             error = errors.InvalidRequest(errors.Violation(*it) for it in self.violations)
-        elif self.code == RESOURCE_EXHAUSTED:
+        elif self.code == Code.RESOURCE_EXHAUSTED:
             error = errors.Overloaded(self.message)
             error.retry_after = self.retry_after
         elif self.is_denial:
             error = errors.Denied(self.message)
         else:
-            name = NAMES[self.code] if 0 <= self.code < len(NAMES) else "UNKNOWN"
+            name = Code(self.code).name if 0 <= self.code < len(Code) else "UNKNOWN"
             error = errors.Error(f"{self.message} ({name})")
         error.reason = self.reason
         return error
 
     def _add_details(self, encoded: bytes) -> None:
-        if not encoded:
-            return
         status = m.Status.decode(base64.b64decode(encoded + b"=" * (-len(encoded) % 4)))
         self.message = status.message or self.message
         for detail in status.details:

@@ -6,7 +6,6 @@ its address must be configured, or be a member's in the status of a connected no
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable
 
 from jeton._transport.settings import ENDPOINTS_MAX, Address, Settings
@@ -15,15 +14,6 @@ UNREACHABLE_FOR = 5.0
 """How long an address that didn't answer is skipped."""
 _ASK_EVERY = 1.0
 """How often a status is requested because of an unconfirmed address."""
-
-
-class Verdict(enum.Enum):
-    """Whether to go where a hint points."""
-
-    FOLLOW = enum.auto()
-    ASK = enum.auto()
-    """Only if the status of the node that gave the hint names a member there."""
-    PASS = enum.auto()
 
 
 class Hints:
@@ -45,16 +35,16 @@ class Hints:
         """The configured nodes, and then the other members."""
         return list(dict.fromkeys([*self._configured, *self._members]))
 
-    def judge(self, address: Address, now: float) -> Verdict:
-        """Whether to call that address. Returns `ASK` only now and then: it costs a status."""
-        if now < self._unreachable.get(address, now):
-            return Verdict.PASS
-        if self.knows(address):
-            return Verdict.FOLLOW
-        if not self._learns or now - self._asked < _ASK_EVERY:
-            return Verdict.PASS
+    def may_call(self, address: Address, now: float) -> bool:
+        """Whether it is known, and has not just failed to answer."""
+        return self.knows(address) and now >= self._unreachable.get(address, now)
+
+    def should_confirm(self, address: Address, now: float) -> bool:
+        """Whether to look for an unknown address in a status. Only now and then: that is a call."""
+        if self.knows(address) or not self._learns or now - self._asked < _ASK_EVERY:
+            return False
         self._asked = now
-        return Verdict.ASK
+        return True
 
     def name_members(self, addresses: Iterable[Address]) -> None:
         """Keeps where the members are, in place of what was known of them."""
@@ -62,7 +52,5 @@ class Hints:
 
     def unreachable(self, address: Address, now: float) -> None:
         """That address doesn't answer."""
-        self._unreachable = {
-            known: until for known, until in self._unreachable.items() if now < until
-        }
+        self._unreachable = {it: until for it, until in self._unreachable.items() if now < until}
         self._unreachable[address] = now + UNREACHABLE_FOR

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from jeton._wire.codec import varint
+from jeton._wire.codec import WireError, read_varint, varint
 
 Headers = list[tuple[bytes, bytes]]
 
@@ -92,10 +92,6 @@ _STATIC: Headers = [
 ]
 
 
-class HeaderError(ValueError):
-    """These bytes are no headers."""
-
-
 def encode(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Headers as literals that no table remembers."""
     out = bytearray()
@@ -134,7 +130,7 @@ def _unpack(data: bytes) -> bytes:
                 code = length = 0
     # What is left fills the last byte: fewer than eight ones.
     if length > 7 or code != (1 << length) - 1:
-        raise HeaderError("a text breaks off")
+        raise WireError("a text breaks off")
     return bytes(out)
 
 
@@ -159,7 +155,7 @@ class Decoder:
                 elif first & 0xE0 == 0x20:
                     self._bytes_max, at = self._number(data, at, 5)
                     if self._bytes_max > TABLE_BYTES:
-                        raise HeaderError("the table is larger than was agreed")
+                        raise WireError("the table is larger than was agreed")
                     self._shrink()
                 else:
                     keep = bool(first & 0x40)
@@ -175,12 +171,12 @@ class Decoder:
                         self._bytes += len(name) + len(value) + 32
                         self._shrink()
         except IndexError:
-            raise HeaderError("headers are cut off") from None
+            raise WireError("headers are cut off") from None
         return headers
 
     def _entry(self, place: int) -> tuple[bytes, bytes]:
         if place == 0:
-            raise HeaderError("there is no header 0")
+            raise WireError("there is no header 0")
         if place <= len(_STATIC):
             return _STATIC[place - 1]
         return self._table[place - len(_STATIC) - 1]
@@ -194,24 +190,15 @@ class Decoder:
     def _number(data: bytes, at: int, bits: int) -> tuple[int, int]:
         full = (1 << bits) - 1
         number = data[at] & full
-        at += 1
         if number < full:
-            return number, at
-        shift = 0
-        while True:
-            byte = data[at]
-            at += 1
-            number += (byte & 127) << shift
-            if byte < 128:
-                return number, at
-            shift += 7
-            if shift > 28:
-                raise HeaderError("a number is too large")
+            return number, at + 1
+        rest, at = read_varint(data, at + 1)
+        return full + rest, at
 
     def _text(self, data: bytes, at: int) -> tuple[bytes, int]:
         packed = data[at] & 0x80
         length, at = self._number(data, at, 7)
         text = data[at : at + length]
         if len(text) < length:
-            raise HeaderError("headers are cut off")
+            raise WireError("headers are cut off")
         return (_unpack(text) if packed else text), at + length

@@ -14,10 +14,11 @@ from __future__ import annotations
 
 import struct
 from collections import deque
-from typing import Protocol
+from dataclasses import dataclass, field
 
 from jeton._transport import hpack
-from jeton._transport.failure import UNAVAILABLE, Failure
+from jeton._transport.failure import Code, Failure
+from jeton._wire.codec import WireError
 
 _DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PUSH, _PING, _GOAWAY, _WINDOW, _CONTINUATION = (
     0, 1, 3, 4, 5, 6, 7, 8, 9,
@@ -42,11 +43,7 @@ _REFUSED = 7
 _CANCEL = 8
 
 
-class Broken(Exception):
-    """The connection can't be used any more: in words, why."""
-
-
-class Sink(Protocol):
+class Sink:
     """Receives what a call returns."""
 
     def began(self) -> None:
@@ -62,24 +59,22 @@ class Sink(Protocol):
         """Everything that was sent has left."""
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Stream:
     """One call."""
 
-    __slots__ = ("began", "buffer", "id", "pending", "sink", "taken", "wanted", "window")
-
-    def __init__(self, id: int, window: int, sink: Sink) -> None:
-        self.id = id
-        self.window = window
-        self.sink = sink
-        self.began = False
-        self.buffer = bytearray()
-        """What came of a message that isn't whole yet."""
-        self.wanted = 0
-        """How many bytes that has to have."""
-        self.pending: deque[tuple[bytes, bool]] = deque()
-        """What the peer has no room for yet, and whether it is the end."""
-        self.taken = 0
-        """Bytes received since the last confirmation."""
+    id: int
+    window: int
+    sink: Sink
+    began: bool = False
+    buffer: bytearray = field(default_factory=bytearray)
+    """What came of a message that isn't whole yet."""
+    wanted: int = 0
+    """How many bytes that has to have."""
+    pending: deque[tuple[bytes, bool]] = field(default_factory=deque)
+    """What the peer has no room for yet, and whether it is the end."""
+    taken: int = 0
+    """Bytes received since the last confirmation."""
 
 
 class Connection:
@@ -156,7 +151,7 @@ class Connection:
     def receive(self, data: bytes) -> None:
         """Takes in what came.
 
-        Raises `Broken` if it makes no sense.
+        Raises `WireError` if it makes no sense.
         """
         if self._rest:
             data = self._rest + data
@@ -165,7 +160,7 @@ class Connection:
             size = data[at] << 16 | data[at + 1] << 8 | data[at + 2]
             stop = at + 9 + size
             if size > _FRAME_MAX:
-                raise Broken("this is no HTTP/2, or it breaks the protocol")
+                raise WireError("this is no HTTP/2, or it breaks the protocol")
             if stop > end:
                 break
             stream = int.from_bytes(data[at + 5 : at + 9], "big") & _WINDOW_MAX
@@ -190,13 +185,13 @@ class Connection:
 
     def _take(self, kind: int, flags: int, id: int, payload: bytes) -> None:
         if self._block is not None and kind != _CONTINUATION:
-            raise Broken("headers are interrupted")
+            raise WireError("headers are interrupted")
         if kind == _HEADERS:
             self._block = (id, flags, bytearray(_unpadded(flags, payload)))
             self._headers(flags)
         elif kind == _CONTINUATION:
             if self._block is None or self._block[0] != id:
-                raise Broken("a continuation of headers has no beginning")
+                raise WireError("a continuation of headers has no beginning")
             self._block[2].extend(payload)
             self._headers(flags)
         elif kind == _SETTINGS and not flags & _ACK:
@@ -209,13 +204,12 @@ class Connection:
             self._grow(id, _number(payload) & _WINDOW_MAX)
         elif kind == _RST_STREAM:
             code = _number(payload)
-            failure = Failure(UNAVAILABLE, f"the node has cut the call off (HTTP/2 error {code})")
-            failure.not_executed = code == _REFUSED
-            self._end(id, failure)
+            words = f"the node has cut the call off (HTTP/2 error {code})"
+            self._end(id, Failure(Code.UNAVAILABLE, words, not_executed=code == _REFUSED))
         elif kind == _GOAWAY:
             self._go_away(payload)
         elif kind == _PUSH:
-            raise Broken("the node sent an unrequested push")
+            raise WireError("the node sent an unrequested push")
 
     def _data(self, flags: int, id: int, payload: bytes) -> None:
         size = len(payload)
@@ -238,7 +232,7 @@ class Connection:
         if payload:
             self._messages(stream, payload)
         if flags & _END_STREAM:
-            self._end(id, Failure(UNAVAILABLE, "the call ended without a status"))
+            self._end(id, Failure(Code.UNAVAILABLE, "the call ended without a status"))
 
     @staticmethod
     def _messages(stream: Stream, data: bytes) -> None:
@@ -247,7 +241,7 @@ class Connection:
         while end - at >= 5:
             length = int.from_bytes(data[at + 1 : at + 5], "big")
             if data[at] or length > MESSAGE_BYTES_MAX:
-                raise Broken("a message is compressed, or too large")
+                raise WireError("a message is compressed, or too large")
             stop = at + 5 + length
             if stop > end:
                 wanted = 5 + length
@@ -261,14 +255,11 @@ class Connection:
         assert self._block is not None
         id, first_flags, block = self._block
         if len(block) > _HEADERS_MAX:
-            raise Broken("headers are too large")
+            raise WireError("headers are too large")
         if not flags & _END_HEADERS:
             return
         self._block = None
-        try:
-            headers = self._decoder.decode(bytes(block))
-        except hpack.HeaderError as error:
-            raise Broken(str(error)) from None
+        headers = self._decoder.decode(bytes(block))
         stream = self._streams.get(id)
         if stream is None:
             return
@@ -292,11 +283,11 @@ class Connection:
 
     def _settings(self, payload: bytes) -> None:
         if len(payload) % 6:
-            raise Broken("settings are cut off")
+            raise WireError("settings are cut off")
         for key, value in struct.iter_unpack(">HI", payload):
             if key == 4:
                 if value > _WINDOW_MAX:
-                    raise Broken("a window is too large")
+                    raise WireError("a window is too large")
                 for stream in self._streams.values():
                     stream.window += value - self._first_window
                 self._first_window = value
@@ -338,12 +329,12 @@ class Connection:
         words = payload[8:].decode("utf-8", "replace")
         self.leaving = f"the node takes no more calls{': ' if words else ''}{words}"
         for id in [id for id in self._streams if id > last]:
-            self._end(id, Failure(UNAVAILABLE, self.leaving, not_executed=True))
+            self._end(id, Failure(Code.UNAVAILABLE, self.leaving, not_executed=True))
 
 
 def _number(payload: bytes) -> int:
     if len(payload) < 4:
-        raise Broken("a frame is cut off")
+        raise WireError("a frame is cut off")
     return int.from_bytes(payload[:4], "big")
 
 
@@ -354,5 +345,5 @@ def _unpadded(flags: int, payload: bytes) -> bytes:
     if flags & _PRIORITY:
         begin += 5
     if begin + end > len(payload):
-        raise Broken("a frame has more padding than bytes")
+        raise WireError("a frame has more padding than bytes")
     return payload[begin : len(payload) - end]

@@ -65,8 +65,7 @@ class Tls:
 
     def _digest(self) -> bytes:
         """Of what the files hold now."""
-        held = (hashlib.sha256(_read(file)).digest() for file in self._files())
-        return hashlib.sha256(b"".join(held)).digest()
+        return b"".join(hashlib.sha256(_read(file)).digest() for file in self._files())
 
 
 def _no_passphrase() -> NoReturn:
@@ -84,8 +83,10 @@ def _read(file: File) -> bytes:
 class Shown(NamedTuple):
     """What one connection is encrypted with, and what its calls show."""
 
-    context: ssl.SSLContext | None = None
-    authorization: bytes | None = None
+    context: ssl.SSLContext | None
+    server_name: str
+    """What the node's certificate must have."""
+    authorization: bytes | None
 
 
 class Encryption:

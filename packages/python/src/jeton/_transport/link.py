@@ -11,25 +11,17 @@ from contextlib import AbstractContextManager
 from time import monotonic
 from typing import Protocol
 
-from jeton._transport.failure import (
-    CANCELLED,
-    INTERNAL,
-    UNAVAILABLE,
-    UNKNOWN,
-    CallError,
-    Failed,
-    Failure,
-    Lost,
-    NotSent,
-    TimedOut,
-)
-from jeton._transport.http2 import Connection
+from jeton._transport.failure import CallError, Code, Failed, Failure, Lost, NotSent, TimedOut
+from jeton._transport.http2 import Connection, Sink
 from jeton._transport.identity import Shown
 from jeton._transport.pipeline import Pipeline, Request, Slot
 from jeton._transport.settings import Address, Settings
 from jeton._version import __version__
+from jeton._wire import messages as m
+from jeton._wire.codec import WireError
 
-BROKEN = (UNAVAILABLE, CANCELLED, UNKNOWN, INTERNAL)
+_STATUS = "/jeton.admin.v1.ClusterService/GetStatus"
+BROKEN = (Code.UNAVAILABLE, Code.CANCELLED, Code.UNKNOWN, Code.INTERNAL)
 """Codes that were made up on the way if no reason came with them."""
 
 
@@ -127,10 +119,8 @@ class Link(ABC):
 
         Raises `CallError`.
         """
-        call = self.open(path, deadline - monotonic())
+        call = Call(self, path, message, deadline - monotonic())
         try:
-            call.send(message)
-            call.finish()
             answer = await call.next(deadline)
         except Failed as error:
             failure = error.failure
@@ -143,17 +133,18 @@ class Link(ABC):
             raise Lost("the call ended without an answer")
         return answer
 
-    def open(self, path: str, timeout: float | None = None) -> Call:
-        """Begins a call of its own."""
-        if self.broken:
-            raise NotSent(self.broken)
-        return Call(self, path, timeout)
+    async def status(self, deadline: float) -> m.GetStatusResponse:
+        """What the node reports of itself and its cluster. Raises `CallError`."""
+        try:
+            return m.GetStatusResponse.decode(await self.ask(_STATUS, b"", deadline))
+        except WireError as error:
+            raise Lost(str(error)) from None
 
     def end(self, why: str) -> None:
         """Ends all calls on the connection. With `lock` held."""
         if not self.broken:
             self.broken = why
-            self.http.close(Failure(UNAVAILABLE, why))
+            self.http.close(Failure(Code.UNAVAILABLE, why))
 
     lock: AbstractContextManager[object]
     """Held while the protocol's state is touched."""
@@ -179,30 +170,30 @@ class Link(ABC):
         """Drops a connection whose user is gone, or in another process. Any thread may do it."""
 
 
-class Call:
-    """A call of its own: a `Sink` of its stream."""
+class Call(Sink):
+    """A call with a stream of its own."""
 
-    def __init__(self, link: Link, path: str, timeout: float | None) -> None:
+    def __init__(self, link: Link, path: str, message: bytes, timeout: float | None = None) -> None:
+        """Begins it. With a `timeout` this is the only request; without one, more may follow."""
         self._link = link
         self._messages: deque[bytes] = deque()
         self._has_ended = False
         self._failure: Failure | None = None
         self._waiter: Waiter | None = None
         with link.lock:
+            if link.broken:
+                raise NotSent(link.broken)
             self._stream = link.http.open(path, self, timeout)
+            link.http.send(self._stream, message)
+            if timeout is not None:
+                link.http.finish(self._stream)
+        link.flush()
 
     def send(self, message: bytes) -> None:
         """Sends a message."""
         with self._link.lock:
             if not self._has_ended:
                 self._link.http.send(self._stream, message)
-        self._link.flush()
-
-    def finish(self) -> None:
-        """Ends the requests: no message will follow."""
-        with self._link.lock:
-            if not self._has_ended:
-                self._link.http.finish(self._stream)
         self._link.flush()
 
     def cancel(self) -> None:
@@ -234,12 +225,6 @@ class Call:
         waiter, self._waiter = self._waiter, None
         if waiter is not None:
             waiter.wake()
-
-    def began(self) -> None:
-        """No caller waits for that."""
-
-    def writable(self) -> None:
-        """No caller waits for that."""
 
     def received(self, message: bytes) -> None:
         """Keeps a message until it is asked for."""

@@ -11,23 +11,14 @@ others are resent.
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from time import monotonic
 
-from jeton._transport import trace
-from jeton._transport.failure import (
-    INVALID_ARGUMENT,
-    OUT_OF_RANGE,
-    CallError,
-    Failed,
-    Failure,
-    Full,
-    Lost,
-    NotSent,
-)
-from jeton._transport.http2 import Broken, Connection
+from jeton._transport.failure import CallError, Code, Failed, Failure, Full, Lost, NotSent
+from jeton._transport.http2 import Connection, Sink
 from jeton._wire.codec import WireError, fields, varint
 
 PATH = "/jeton.v1.PipelineService/Pipeline"
@@ -43,26 +34,36 @@ _TAKEN_BYTES = 128 * 1024
 """Every node takes messages of so many bytes."""
 
 
+def _trace_parent() -> bytes:
+    """The current span, as a field of an operation: `traceparent`.
+
+    Empty without one, and in programs that don't import OpenTelemetry.
+    """
+    current = getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)
+    if current is None:
+        return b""
+    span = current().get_span_context()
+    if not span.is_valid:
+        return b""
+    return b"\x7a\x3700-%032x-%016x-%02x" % (span.trace_id, span.span_id, span.trace_flags & 1)
+
+
+@dataclass(slots=True, eq=False, repr=False)
 class Request:
     """What is asked, the same over all attempts."""
 
-    __slots__ = ("first", "head", "key", "name", "parent", "rest")
-
-    def __init__(
-        self, key: bytes, head: bytes, name: bytes | None, rest: bytes | Callable[[], bytes]
-    ) -> None:
-        self.key = key
-        """What its field begins with in the messages of the pipeline."""
-        self.head = head
-        """The message's first field: the tenant."""
-        self.name = name
-        """The 16 bytes of its name, if it has one."""
-        self.rest = rest
-        """All fields behind its name; made anew for each attempt if they change with time."""
-        self.first = monotonic()
-        """When it was first tried: its age counts from here."""
-        self.parent = trace.parent()
-        """The caller's span, as a field of the operation."""
+    key: bytes
+    """What its field begins with in the messages of the pipeline."""
+    head: bytes
+    """The message's first field: the tenant."""
+    name: bytes | None
+    """The 16 bytes of its name, if it has one."""
+    rest: bytes | Callable[[], bytes]
+    """All fields behind its name; made anew for each attempt if they change with time."""
+    first: float = field(default_factory=monotonic)
+    """When it was first tried: its age counts from here."""
+    parent: bytes = field(default_factory=_trace_parent)
+    """The caller's span, as a field of the operation."""
 
     def encode(self, now: float) -> bytes:
         """The message, as old as it is now."""
@@ -90,8 +91,8 @@ class Slot:
     answer: bytes | CallError | None = None
 
 
-class Pipeline:
-    """The client's side of one stream: a `Sink` of it."""
+class Pipeline(Sink):
+    """The client's side of one stream."""
 
     def __init__(self, http: Connection, accepted: Callable[[], None]) -> None:
         self._http = http
@@ -143,8 +144,7 @@ class Pipeline:
                 operation = self._encode(slot, now)
                 if len(operation) > OPERATION_BYTES_MAX:
                     words = f"the request has {len(operation)} bytes: no node takes so many"
-                    failure = Failure(INVALID_ARGUMENT, words, "TOO_LARGE", not_executed=True)
-                    self._settle(slot, Failed(failure))
+                    self._settle(slot, _too_large(Code.INVALID_ARGUMENT, words))
                     continue
                 slot.sent = len(operation)
                 size += slot.sent
@@ -178,12 +178,9 @@ class Pipeline:
 
     def received(self, message: bytes) -> None:
         """Passes every answer to its caller."""
-        try:
-            for key, result in fields(message):
-                if key == 10:
-                    self._answer(result)
-        except WireError as error:
-            raise Broken(str(error)) from None
+        for key, result in fields(message):
+            if key == 10:
+                self._answer(result)
 
     def _answer(self, result: bytes) -> None:
         tag = kind = 0
@@ -213,16 +210,14 @@ class Pipeline:
         self.refused = failure
         why = self.refused_why()
         slots = list(self.slots.values())
-        is_size = failure is not None and failure.code == OUT_OF_RANGE
+        is_size = failure is not None and failure.code == Code.OUT_OF_RANGE
         largest = max((slot.sent for slot in slots if slot.sent > _TAKEN_BYTES), default=0)
         for slot in slots:
             if not slot.sent:
                 self._settle(slot, NotSent(why))
             elif is_size and slot.sent == largest:
                 words = f"it is larger than a node takes: {why}"
-                self._settle(
-                    slot, Failed(Failure(OUT_OF_RANGE, words, "TOO_LARGE", not_executed=True))
-                )
+                self._settle(slot, _too_large(Code.OUT_OF_RANGE, words))
             else:
                 self._settle(slot, Lost(why))
         self._queue.clear()
@@ -231,3 +226,7 @@ class Pipeline:
     def refused_why(self) -> str:
         """Why it is over, in words."""
         return self.refused.message if self.refused else "the node ended the stream"
+
+
+def _too_large(code: Code, words: str) -> Failed:
+    return Failed(Failure(code, words, "TOO_LARGE", not_executed=True))

@@ -23,8 +23,7 @@ import random
 from dataclasses import dataclass
 
 from jeton import errors
-from jeton._transport import failure as f
-from jeton._transport.failure import CallError, Failure
+from jeton._transport.failure import CallError, Code, Failed, Failure, Full, Lost, TimedOut
 
 HOPS_MAX = 3
 """How often one operation goes where a failure pointed."""
@@ -32,7 +31,7 @@ _PAUSE_FIRST = 0.01
 _PAUSE_MAX = 0.2
 _LAST_TRY = 0.05
 """What an attempt needs at least, if the cluster has answered one before it."""
-_PASSING = (f.UNAVAILABLE, f.DEADLINE_EXCEEDED, f.CANCELLED)
+_PASSING = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 
 
 @dataclass(slots=True)
@@ -89,25 +88,25 @@ class Retry:
         Raises `errors.Error` if it is over.
         """
         # A node reports that the time is over a little before the attempt has to end.
-        is_late = isinstance(error, f.Failed) and error.failure.code == f.DEADLINE_EXCEEDED
+        is_late = isinstance(error, Failed) and error.failure.code == Code.DEADLINE_EXCEEDED
         # Timers may be early, too.
-        self._timeouts += is_late or isinstance(error, f.TimedOut) or now >= self._end
-        if isinstance(error, f.Failed):
+        self._timeouts += is_late or isinstance(error, TimedOut) or now >= self._end
+        if isinstance(error, Failed):
             return self._judge_failure(error.failure, now)
-        if isinstance(error, f.Full) and not self._unknown:
+        if isinstance(error, Full) and not self._unknown:
             raise errors.Overloaded(f"{error}: wait for some, or use another client")
-        if isinstance(error, f.TimedOut):
+        if isinstance(error, TimedOut):
             self._reached = True
-        if isinstance(error, f.Lost) or (isinstance(error, f.TimedOut) and error.sent):
+        if isinstance(error, Lost) or (isinstance(error, TimedOut) and error.sent):
             self._may_have_happened()
-        return self._again(0.0, not isinstance(error, f.Full), str(error), now)
+        return self._again(0.0, not isinstance(error, Full), str(error), now)
 
     def _judge_failure(self, failure: Failure, now: float) -> Again:
         self._reached = True
         is_passing = failure.code in _PASSING
         is_limit = failure.reason == "RATE_LIMITED"
-        is_load = failure.code == f.RESOURCE_EXHAUSTED and not is_limit
-        if not failure.not_executed and (is_passing or is_load or failure.code == f.INTERNAL):
+        is_load = failure.code == Code.RESOURCE_EXHAUSTED and not is_limit
+        if not failure.not_executed and (is_passing or is_load or failure.code == Code.INTERNAL):
             self._may_have_happened()
         if not (is_passing or is_load or (is_limit and self._unknown)):
             error = failure.error()

@@ -5,9 +5,8 @@ reports that it can't serve, the next endpoint or member that answers becomes cu
 that still work are kept for coming back. An operation whose failure names the leader goes there
 alone.
 
-Calls to the leader are fastest. So once a second, after an answered call, the client asks the node
-for the leader, which becomes current; with `prefer_leader=False` clients that are spread over all
-nodes stay so.
+Once a second, an answered call makes the client look for a better node in the background. That is
+the one that the `scout` chooses, or with `prefer_leader=True` the leader, however far away it is.
 """
 
 from __future__ import annotations
@@ -17,32 +16,26 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from time import monotonic
 
 from jeton._shelter import Shelter
-from jeton._transport.failure import UNAUTHENTICATED, CallError, Failed, NotSent, TimedOut
-from jeton._transport.hints import Hints, Verdict
+from jeton._transport.failure import CallError, Code, Failed, NotSent, TimedOut
+from jeton._transport.hints import Hints
 from jeton._transport.link import Link
 from jeton._transport.pipeline import Request
 from jeton._transport.retry import Retry
-from jeton._transport.runtime import Runtime
+from jeton._transport.runtime import Mutex, Runtime
+from jeton._transport.scout import Scout
 from jeton._transport.settings import Address, Settings
-from jeton._wire import messages as m
 from jeton.errors import DeadlineExceeded
 
-_STATUS = "/jeton.admin.v1.ClusterService/GetStatus"
 _SEEK_EVERY = 1.0
-"""How often a node is asked for the leader."""
-_SEEK_WITHIN = 0.25
-"""How long a call that was answered may wait for that."""
+"""How often the client looks for a better node."""
 _MEET_EVERY = 60.0
 """How often a new connection is used to learn the members."""
 _REPORT_EVERY = 5.0
 """How often the log says that one node was left."""
-
-
-def _is_stranger(error: CallError) -> bool:
-    return isinstance(error, Failed) and error.failure.code == UNAUTHENTICATED
 
 
 class Router:
@@ -55,16 +48,24 @@ class Router:
         self._current: Link | None = None
         self._links: dict[Address, Link] = {}
         self._next = random.randrange(len(settings.addresses))
-        self._connecting = runtime.mutex()
+        self._connecting = Mutex(runtime)
         self._shelter = Shelter(runtime)
-        self._seek_at = 0.0 if settings.prefer_leader is not False else float("inf")
-        self._meet_at = 0.0 if settings.members else float("inf")
+        self._scout = Scout(runtime, settings)
+        self._seek_at = 0.0
+        self._meet_at = 0.0 if settings.members else inf
         self._reported: dict[Address, float] = {}
         self.is_closed = False
+
+    @property
+    def address(self) -> Address | None:
+        """Where the current node is, if there is one."""
+        link = self._current
+        return None if link is None else link.address
 
     def close(self) -> None:
         """Ends all connections."""
         self.is_closed = True
+        self._scout.close()
         for link in list(self._links.values()):
             link.close()
 
@@ -82,8 +83,7 @@ class Router:
             except CallError as error:
                 tried = request.first, link, error
             else:
-                if monotonic() >= self._seek_at:
-                    await self._seek_leader(link)
+                self._seek_if_due(link)
                 return answer
         retry = Retry(request.name is not None, deadline, pace)
         return await self._repeat(lambda link, end: link.call(request, end), retry, tried)
@@ -132,13 +132,16 @@ class Router:
                 link = None
                 try:
                     link = await self._link_to(leader, end)
-                    return await attempt(link, end)
+                    answer = await attempt(link, end)
+                    self._seek_if_due(link)
+                    return answer
                 except CallError as raised:
                     error = raised
             if link is not None and isinstance(error, TimedOut):
                 # Also if this call has no time for another one: the next call has.
                 self._leave(link, error)
-            if link is not None and _is_stranger(error) and link.is_outdated:
+            is_stranger = isinstance(error, Failed) and error.failure.code == Code.UNAUTHENTICATED
+            if link is not None and is_stranger and link.is_outdated:
                 # Its key or certificate has ended, and there is a newer one.
                 link.close()
                 continue
@@ -164,7 +167,7 @@ class Router:
             await self._enter(half)
             try:
                 # An earlier caller may have found that no node answers there.
-                if self.hints.judge(leader, monotonic()) is Verdict.FOLLOW:
+                if self.hints.may_call(leader, monotonic()):
                     return await self._open(leader, half)
             except CallError:
                 # Too little time proves nothing about the leader.
@@ -176,7 +179,7 @@ class Router:
 
     async def _enter(self, end: float) -> None:
         """One caller connects for all that wait."""
-        if not await self._connecting.acquire(end - monotonic()):
+        if not await self._connecting.acquire(end):
             raise NotSent("no endpoint answered in time")
 
     async def _link(self, end: float) -> Link:
@@ -208,6 +211,7 @@ class Router:
                     link = await self._open(address, end)
                 except NotSent as error:
                     whys.append(f"{address}: {error}")
+                    self._scout.forget(address)
                     self.report(address, error)
                     continue
                 if link.waits is None:
@@ -269,6 +273,7 @@ class Router:
         """Changes to another node, if this is still the current one."""
         if self._current is link:
             self._current = None
+            self._scout.forget(link.address)
             self.report(link.address, why)
 
     def _forget_gone(self) -> None:
@@ -285,33 +290,40 @@ class Router:
         # A node that names itself may be about to step down: asking it again needs a pause.
         if leader == link.address:
             return None
-        verdict = self.hints.judge(leader, monotonic())
-        if verdict is Verdict.ASK:
+        if self.hints.should_confirm(leader, monotonic()):
             await self._learn_members(link, deadline)
-            verdict = self.hints.judge(leader, monotonic())
-        return leader if verdict is Verdict.FOLLOW else None
+        return leader if self.hints.may_call(leader, monotonic()) else None
 
-    async def _seek_leader(self, link: Link) -> None:
-        """Changes to the leader, if that is another node. Nothing is lost if it isn't found."""
-        now = monotonic()
-        self._seek_at = now + _SEEK_EVERY
-        leader = await self._learn_members(link, now + _SEEK_WITHIN)
-        may = self.settings.prefer_leader or leader in self.settings.addresses
-        if leader is None or leader == link.address or not may:
+    def _seek_if_due(self, link: Link) -> None:
+        if monotonic() >= self._seek_at and link is self._current:
+            self._seek_at = monotonic() + _SEEK_EVERY
+            # An interpreter that is ending starts no thread, but the call has its answer.
+            with suppress(RuntimeError):
+                self.runtime.start(partial(self._seek, link), "jeton-scout")
+
+    async def _seek(self, link: Link) -> None:
+        """Changes to a better node than the current one. Nothing is lost if none is found."""
+        prefer_leader, within = self.settings.prefer_leader, self.settings.connect_timeout
+        if not prefer_leader and not self.is_closed:
+            await self._scout.survey(link.address, monotonic() + _SEEK_EVERY)
+        best = None if prefer_leader is False else await self._learn_members(link, inf)
+        if not prefer_leader:
+            best = self._scout.choose(link.address, best)
+        if best is None or best == link.address or self._current is not link:
             return
-        try:
-            found = await self._link_to(leader, now + _SEEK_WITHIN)
-        except CallError:
-            return
-        # Unless a caller has left the old one meanwhile, for a reason that its status doesn't know.
-        if self._current is link and found.waits is None:
-            self._current = found
+        with suppress(CallError):
+            found = await self._link_to(best, monotonic() + 2 * within)
+            if found.address != best or found.waits is not None:
+                self._scout.forget(best)
+            # Unless a caller has left the old one meanwhile, for a reason that no status shows.
+            elif self._current is link:
+                self._current = found
 
     async def _learn_members(self, link: Link, deadline: float) -> Address | None:
         """Asks a node for its cluster's members and leader."""
         until = min(deadline, monotonic() + self.settings.connect_timeout)
         try:
-            status = m.GetStatusResponse.decode(await link.ask(_STATUS, b"", until))
+            status = await link.status(until)
         except CallError:
             return None
         addresses = {}

@@ -7,11 +7,14 @@ done, so they run to their end in one go, and `blocking.run` gives their result.
 
 from __future__ import annotations
 
+import threading
 from abc import ABC, abstractmethod
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Coroutine
+from time import monotonic
 from typing import Any
 
+from jeton._transport.failure import NotSent
 from jeton._transport.link import Link
 from jeton._transport.settings import Address, Settings
 
@@ -38,16 +41,27 @@ class Signal(ABC):
         """Waits until it is raised. False: it wasn't in time."""
 
 
-class Mutex(ABC):
+class Mutex:
     """A lock that may be held while its holder waits."""
 
-    @abstractmethod
-    async def acquire(self, seconds: float) -> bool:
-        """Takes it. False: others held it for so long."""
+    def __init__(self, runtime: Runtime) -> None:
+        self._lock = threading.Lock()
+        self._released = runtime.signal()
 
-    @abstractmethod
+    async def acquire(self, deadline: float) -> bool:
+        """Takes it. False: others held it until the deadline."""
+        while True:
+            # Lowered before the attempt, so that no release after the attempt is missed.
+            self._released.clear()
+            if self._lock.acquire(blocking=False):
+                return True
+            if not await self._released.wait(deadline - monotonic()):
+                return False
+
     def release(self) -> None:
         """Gives it back."""
+        self._lock.release()
+        self._released.set()
 
 
 class Runtime(ABC):
@@ -68,7 +82,6 @@ class Runtime(ABC):
     def abandon(self) -> None:
         """Lets go of what belongs to the process that this one was forked from."""
 
-    @abstractmethod
     async def connect(
         self, address: Address, settings: Settings, deadline: float, *, pipeline: bool = True
     ) -> Link:
@@ -76,6 +89,21 @@ class Runtime(ABC):
 
         Raises `NotSent`, and `Failed` if the node doesn't let this client in.
         """
+        try:
+            link = await self._reach(address, settings, deadline)
+        except OSError as error:
+            raise NotSent(str(error)) from None
+        if pipeline:
+            try:
+                await link.start(deadline)
+            except BaseException:
+                link.close()
+                raise
+        return link
+
+    @abstractmethod
+    async def _reach(self, address: Address, settings: Settings, deadline: float) -> Link:
+        """A connection, encrypted if that is wanted. Raises `OSError` or `NotSent`."""
 
     async def sleep(self, seconds: float) -> None:
         """Lets time pass."""
@@ -84,10 +112,6 @@ class Runtime(ABC):
     @abstractmethod
     def signal(self) -> Signal:
         """A new flag, lowered."""
-
-    @abstractmethod
-    def mutex(self) -> Mutex:
-        """A new lock."""
 
     @abstractmethod
     def start(

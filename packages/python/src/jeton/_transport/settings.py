@@ -78,15 +78,11 @@ class Settings:
         try:
             return Shown(
                 None if self.encryption is None else self.encryption.context(),
+                (self.encryption and self.encryption.server_name) or address.host,
                 None if self.api_key is None else self.api_key.header(),
             )
         except ValueError as error:
             raise NotSent(str(error)) from None
-
-    def server_name(self, address: Address) -> str:
-        """What the certificate of the node at this address must have."""
-        name = None if self.encryption is None else self.encryption.server_name
-        return name or address.host
 
     @classmethod
     def of(

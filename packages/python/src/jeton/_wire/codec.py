@@ -17,7 +17,7 @@ R = TypeVar("R", bound="Message")
 
 
 class WireError(ValueError):
-    """These bytes are no message."""
+    """These bytes break the protocol: they are no message, or no HTTP/2."""
 
 
 class WireEnum(enum.IntEnum):
@@ -40,27 +40,17 @@ class Message:
         """Its bytes."""
         raise NotImplementedError
 
-    def __eq__(self, other: object) -> bool:
-        if type(self) is not type(other):
-            return NotImplemented
-        names = self.__slots__
-        return all(getattr(self, name) == getattr(other, name) for name in names)
-
-    __hash__ = None  # type: ignore[assignment]
-
 
 class Operation(Generic[Q, R]):
     """An operation of the pipeline."""
 
-    __slots__ = ("decode", "key", "name", "named", "number")
+    __slots__ = ("decode", "key", "name", "named")
 
     def __init__(self, name: str, number: int, decode: Callable[[bytes], R], named: bool) -> None:
         self.name = name
         """As in the .proto file."""
-        self.number = number
-        """Of its field in the messages of the pipeline."""
         self.key = varint(number << 3 | 2)
-        """What that field begins with."""
+        """What its field begins with in the messages of the pipeline."""
         self.decode = decode
         """Reads its answer."""
         self.named = named

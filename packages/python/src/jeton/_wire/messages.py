@@ -8025,264 +8025,65 @@ class BadRequest(Message):
         return self
 
 
-class GetStatusRequest(Message):
-    """See ClusterService.GetStatus."""
-
-    __slots__ = ()
-
-    def encode(self) -> bytes:
-        out = bytearray()
-        return bytes(out)
-
-    @classmethod
-    def decode(cls, data: bytes) -> GetStatusRequest:
-        self = cls()
-        return self
-
-
 class GetStatusResponse(Message):
     """See ClusterService.GetStatus."""
 
-    __slots__ = ('cluster_id', 'node_id', 'leader_id', 'term', 'last_log_index', 'applied_index', 'position', 'members', 'log_syncs', 'log_entries', 'commands_applied', 'checkpoint_index', 'base_index', 'ready', 'why_not_ready', 'version', 'started_at_unix_ms', 'clock_unix_ms', 'committed_index', 'rotations_collapsed', 'commands_waiting', 'overlay_bytes', 'base_bytes', 'missing_members', 'level', 'clock_jump_ms', 'unprotected', )
+    __slots__ = ('leader_id', 'members', 'ready', )
 
     def __init__(
         self,
         *,
-        cluster_id: bytes = b"",
-        node_id: int = 0,
         leader_id: int = 0,
-        term: int = 0,
-        last_log_index: int = 0,
-        applied_index: int = 0,
-        position: int = 0,
         members: list[Member] | None = None,
-        log_syncs: int = 0,
-        log_entries: int = 0,
-        commands_applied: int = 0,
-        checkpoint_index: int = 0,
-        base_index: int = 0,
         ready: bool = False,
-        why_not_ready: str = "",
-        version: str = "",
-        started_at_unix_ms: int = 0,
-        clock_unix_ms: int = 0,
-        committed_index: int = 0,
-        rotations_collapsed: int = 0,
-        commands_waiting: int = 0,
-        overlay_bytes: int = 0,
-        base_bytes: int = 0,
-        missing_members: list[str] | None = None,
-        level: int = 0,
-        clock_jump_ms: int = 0,
-        unprotected: list[str] | None = None,
     ) -> None:
-        self.cluster_id = cluster_id
-        self.node_id = node_id
         self.leader_id = leader_id
-        self.term = term
-        self.last_log_index = last_log_index
-        self.applied_index = applied_index
-        self.position = position
         self.members = members if members is not None else []
-        self.log_syncs = log_syncs
-        self.log_entries = log_entries
-        self.commands_applied = commands_applied
-        self.checkpoint_index = checkpoint_index
-        self.base_index = base_index
         self.ready = ready
-        self.why_not_ready = why_not_ready
-        self.version = version
-        self.started_at_unix_ms = started_at_unix_ms
-        self.clock_unix_ms = clock_unix_ms
-        self.committed_index = committed_index
-        self.rotations_collapsed = rotations_collapsed
-        self.commands_waiting = commands_waiting
-        self.overlay_bytes = overlay_bytes
-        self.base_bytes = base_bytes
-        self.missing_members = missing_members if missing_members is not None else []
-        self.level = level
-        self.clock_jump_ms = clock_jump_ms
-        self.unprotected = unprotected if unprotected is not None else []
 
     def encode(self) -> bytes:
         out = bytearray()
-        if self.cluster_id:
-            put_bytes(out, b"\x0a", self.cluster_id, 'cluster_id')
-        if self.node_id:
-            put_number(out, b"\x10", self.node_id, 'node_id')
         if self.leader_id:
             put_number(out, b"\x18", self.leader_id, 'leader_id')
-        if self.term:
-            put_number(out, b"\x20", self.term, 'term')
-        if self.last_log_index:
-            put_number(out, b"\x28", self.last_log_index, 'last_log_index')
-        if self.applied_index:
-            put_number(out, b"\x30", self.applied_index, 'applied_index')
-        if self.position:
-            put_number(out, b"\x38", self.position, 'position')
         for in_members in self.members:
             put_bytes(out, b"\x42", in_members.encode())
-        if self.log_syncs:
-            put_number(out, b"\x50", self.log_syncs, 'log_syncs')
-        if self.log_entries:
-            put_number(out, b"\x58", self.log_entries, 'log_entries')
-        if self.commands_applied:
-            put_number(out, b"\x60", self.commands_applied, 'commands_applied')
-        if self.checkpoint_index:
-            put_number(out, b"\x68", self.checkpoint_index, 'checkpoint_index')
-        if self.base_index:
-            put_number(out, b"\x70", self.base_index, 'base_index')
         if self.ready:
             put_number(out, b"\x78", self.ready, 'ready')
-        if self.why_not_ready not in ("", None):
-            put_text(out, b"\x82\x01", self.why_not_ready, 'why_not_ready')
-        if self.version not in ("", None):
-            put_text(out, b"\x8a\x01", self.version, 'version')
-        if self.started_at_unix_ms:
-            put_number(out, b"\x90\x01", self.started_at_unix_ms, 'started_at_unix_ms')
-        if self.clock_unix_ms:
-            put_number(out, b"\x98\x01", self.clock_unix_ms, 'clock_unix_ms')
-        if self.committed_index:
-            put_number(out, b"\xa0\x01", self.committed_index, 'committed_index')
-        if self.rotations_collapsed:
-            put_number(out, b"\xa8\x01", self.rotations_collapsed, 'rotations_collapsed')
-        if self.commands_waiting:
-            put_number(out, b"\xb0\x01", self.commands_waiting, 'commands_waiting')
-        if self.overlay_bytes:
-            put_number(out, b"\xb8\x01", self.overlay_bytes, 'overlay_bytes')
-        if self.base_bytes:
-            put_number(out, b"\xc0\x01", self.base_bytes, 'base_bytes')
-        for in_missing_members in self.missing_members:
-            put_text(out, b"\xda\x01", in_missing_members, 'missing_members')
-        if self.level:
-            put_number(out, b"\xe0\x01", self.level, 'level')
-        if self.clock_jump_ms:
-            put_number(out, b"\xf0\x01", self.clock_jump_ms, 'clock_jump_ms')
-        for in_unprotected in self.unprotected:
-            put_text(out, b"\x82\x02", in_unprotected, 'unprotected')
         return bytes(out)
 
     @classmethod
     def decode(cls, data: bytes) -> GetStatusResponse:
         self = cls()
         for key, value in fields(data):
-            if key == 10:
-                self.cluster_id = value
-            elif key == 16:
-                self.node_id = value
-            elif key == 24:
+            if key == 24:
                 self.leader_id = value
-            elif key == 32:
-                self.term = value
-            elif key == 40:
-                self.last_log_index = value
-            elif key == 48:
-                self.applied_index = value
-            elif key == 56:
-                self.position = value
             elif key == 66:
                 self.members.append(Member.decode(value))
-            elif key == 80:
-                self.log_syncs = value
-            elif key == 88:
-                self.log_entries = value
-            elif key == 96:
-                self.commands_applied = value
-            elif key == 104:
-                self.checkpoint_index = value
-            elif key == 112:
-                self.base_index = value
             elif key == 120:
                 self.ready = value != 0
-            elif key == 130:
-                self.why_not_ready = text(value)
-            elif key == 138:
-                self.version = text(value)
-            elif key == 144:
-                self.started_at_unix_ms = value
-            elif key == 152:
-                self.clock_unix_ms = value
-            elif key == 160:
-                self.committed_index = value
-            elif key == 168:
-                self.rotations_collapsed = value
-            elif key == 176:
-                self.commands_waiting = value
-            elif key == 184:
-                self.overlay_bytes = value
-            elif key == 192:
-                self.base_bytes = value
-            elif key == 218:
-                self.missing_members.append(text(value))
-            elif key == 224:
-                self.level = value
-            elif key == 240:
-                self.clock_jump_ms = value
-            elif key == 258:
-                self.unprotected.append(text(value))
         return self
 
 
 class Member(Message):
     """A member of the cluster."""
 
-    __slots__ = ('node_id', 'peer_address', 'client_address', 'voter', 'leader', 'lag_entries', 'reachable', 'level', 'silent_ms', 'disk_full', 'name', 'version', )
+    __slots__ = ('node_id', 'client_address', )
 
     def __init__(
         self,
         *,
         node_id: int = 0,
-        peer_address: str = "",
         client_address: str = "",
-        voter: bool = False,
-        leader: bool = False,
-        lag_entries: int | None = None,
-        reachable: bool | None = None,
-        level: int | None = None,
-        silent_ms: int | None = None,
-        disk_full: bool | None = None,
-        name: str = "",
-        version: str = "",
     ) -> None:
         self.node_id = node_id
-        self.peer_address = peer_address
         self.client_address = client_address
-        self.voter = voter
-        self.leader = leader
-        self.lag_entries = lag_entries
-        self.reachable = reachable
-        self.level = level
-        self.silent_ms = silent_ms
-        self.disk_full = disk_full
-        self.name = name
-        self.version = version
 
     def encode(self) -> bytes:
         out = bytearray()
         if self.node_id:
             put_number(out, b"\x08", self.node_id, 'node_id')
-        if self.peer_address not in ("", None):
-            put_text(out, b"\x12", self.peer_address, 'peer_address')
         if self.client_address not in ("", None):
             put_text(out, b"\x1a", self.client_address, 'client_address')
-        if self.voter:
-            put_number(out, b"\x20", self.voter, 'voter')
-        if self.leader:
-            put_number(out, b"\x28", self.leader, 'leader')
-        if self.lag_entries is not None:
-            put_number(out, b"\x30", self.lag_entries, 'lag_entries')
-        if self.reachable is not None:
-            put_number(out, b"\x40", self.reachable, 'reachable')
-        if self.level is not None:
-            put_number(out, b"\x48", self.level, 'level')
-        if self.silent_ms is not None:
-            put_number(out, b"\x50", self.silent_ms, 'silent_ms')
-        if self.disk_full is not None:
-            put_number(out, b"\x58", self.disk_full, 'disk_full')
-        if self.name not in ("", None):
-            put_text(out, b"\x62", self.name, 'name')
-        if self.version not in ("", None):
-            put_text(out, b"\x6a", self.version, 'version')
         return bytes(out)
 
     @classmethod
@@ -8291,28 +8092,8 @@ class Member(Message):
         for key, value in fields(data):
             if key == 8:
                 self.node_id = value
-            elif key == 18:
-                self.peer_address = text(value)
             elif key == 26:
                 self.client_address = text(value)
-            elif key == 32:
-                self.voter = value != 0
-            elif key == 40:
-                self.leader = value != 0
-            elif key == 48:
-                self.lag_entries = value
-            elif key == 64:
-                self.reachable = value != 0
-            elif key == 72:
-                self.level = value
-            elif key == 80:
-                self.silent_ms = value
-            elif key == 88:
-                self.disk_full = value != 0
-            elif key == 98:
-                self.name = text(value)
-            elif key == 106:
-                self.version = text(value)
         return self
 
 

@@ -22,10 +22,11 @@ from authlib.oauth2.rfc6749 import InvalidGrantError
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX, accepted, family_lifetimes, is_replayed
+from jeton._operations.asker import Key
 from jeton._operations.families import Code
 from jeton._sealing import draw
 from jeton.authlib.kept import AuthorizationCode, DeviceCredential, Token
-from jeton.errors import InvalidRequest, Violation
+from jeton.errors import invalid
 from jeton.model import Record, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
 from jeton.sync import Tenant
 from jeton.tokens import Pepper, Secret, digest
@@ -188,12 +189,9 @@ class Store:
 
     def query_token(self, text: str, hint: str | None = None) -> Token | None:
         """An access or refresh token. None: it is revoked, or never was."""
-        finds = [self.access_token, self.refresh_token]
-        for find in finds[::-1] if hint == "refresh_token" else finds:
-            found = find(text)
-            if found is not None:
-                return found
-        return None
+        if hint == "refresh_token":
+            return self.refresh_token(text) or self.access_token(text)
+        return self.access_token(text) or self.refresh_token(text)
 
     def access_token(self, text: str) -> Token | None:
         """An access token. None: it is revoked, or never was."""
@@ -332,7 +330,8 @@ class Store:
         # What the user types leads here, until they have answered.
         device = digest(data["device_code"]).hex()
         asked = {"client": client, "scope": scope or "", "device": device}
-        self._answer(data["user_code"], asked, data["expires_in"])
+        key, opener = self._peppered(data["user_code"])
+        unwrap(self._put(_ANSWER, key, asked, opener, lifetime=data["expires_in"]))
 
     def query_device(self, text: str) -> DeviceCredential | None:
         """A device that waits."""
@@ -405,31 +404,27 @@ class Store:
         record = self._get(_ANSWER, key)
         return None if record is None else self._open(_ANSWER, key, record, opener)
 
-    def _answer(self, user_code: str, value: dict[str, Any], lifetime: float) -> None:
-        key, opener = self._peppered(user_code)
-        sealed = documents.seal(self._tenant, _ANSWER, key, value, opener)
-        unwrap(self._tenant.put_record(_ANSWER, key, sealed, absent=True, lifetime=lifetime))
-
     def _peppered(self, user_code: str) -> tuple[bytes, Secret]:
         """What is known of a code that could be guessed, and what opens its value."""
         if self._pepper is None:
-            words = "is needed for devices: give at least 16 random bytes"
-            raise InvalidRequest([Violation("pepper", words)])
+            raise invalid("pepper", "is needed for devices: give at least 16 random bytes")
         # Users type it in any form.
         code = "".join(it for it in user_code.upper() if it.isalnum())
         return self._pepper.digest(code), self._pepper.opener(code)
 
     # Records.
 
-    def _get(self, kind: str, key: str | bytes) -> Record | None:
+    def _get(self, kind: str, key: Key) -> Record | None:
         return documents.found(self._tenant.get_record(kind, key))
 
-    def _put(self, kind: str, key: str, value: dict[str, Any], **more: Any) -> Updated | Refusal:
-        sealed = documents.seal(self._tenant, kind, key, value, Secret(key))
+    def _put(
+        self, kind: str, key: Key, value: dict[str, Any], opener: Secret | None = None, **more: Any
+    ) -> Updated | Refusal:
+        sealed = documents.seal(self._tenant, kind, key, value, opener or Secret(key))
         return self._tenant.put_record(kind, key, sealed, absent=True, **more)
 
     def _open(
-        self, kind: str, key: str | bytes, record: Record, opener: Secret | None = None
+        self, kind: str, key: Key, record: Record, opener: Secret | None = None
     ) -> dict[str, Any]:
         return documents.opened(self._tenant, kind, key, record, opener or Secret(key))
 

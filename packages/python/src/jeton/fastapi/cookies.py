@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import Mapping
 from http.cookies import SimpleCookie
 from typing import Any
 
 from fastapi.requests import HTTPConnection
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from jeton.errors import Error
 
 _SCOPE = "jeton.cookies"
-
-Scope = MutableMapping[str, Any]
-Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
 
 
 def cookies_of(request: HTTPConnection) -> dict[str, str]:
@@ -29,11 +25,7 @@ def cookies_of(request: HTTPConnection) -> dict[str, str]:
 class Cookies:
     """An ASGI middleware. See the module."""
 
-    def __init__(
-        self,
-        app: Callable[[Scope, Receive, Send], Awaitable[None]],
-        attributes: Mapping[str, Any],
-    ) -> None:
+    def __init__(self, app: ASGIApp, attributes: Mapping[str, Any]) -> None:
         self._app = app
         self._attributes = {"path": "/", "samesite": "lax", "httponly": True, **attributes}
 

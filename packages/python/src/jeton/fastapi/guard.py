@@ -56,8 +56,6 @@ _ASKING = 1.0
 _REFRESHING = 15.0
 """How long a refresh may take, in any process."""
 _SECRET_BYTES_MIN = 16
-_NAME_BYTES_MAX = 256
-"""The longest name that a revocation can have."""
 _LOG_EVERY = 10.0
 _log = logging.getLogger("jeton")
 
@@ -220,8 +218,7 @@ class Guard(SecurityBase):
             # Some issuers write ids as numbers. A claim that is null or empty counts as absent.
             if (value := token.get(name)) in (None, ""):
                 return ""
-            is_name = type(value) in (str, int) and len(str(value).encode()) <= _NAME_BYTES_MAX
-            if not is_name or not re.fullmatch(form, str(value)):
+            if type(value) not in (str, int) or not re.fullmatch(form, str(value)):
                 raise ValueError(f"the claim {name} has the wrong form")
             return str(value)
 

@@ -1,0 +1,129 @@
+"""Which node a client uses. The stories in `conformance/` have distant nodes and outages."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from math import inf
+
+import pytest
+from faces import Face, pause, until
+from fake_node import FakeNode
+
+import jeton
+from jeton._transport.blocking import BlockingRuntime, run
+from jeton._transport.scout import Scout
+from jeton._transport.settings import Address
+
+A, B, C, MEMBER = (Address("127.0.0.1", port) for port in range(1, 5))
+Two = tuple[FakeNode, FakeNode]
+
+
+@pytest.fixture
+def two(monkeypatch: pytest.MonkeyPatch) -> Iterator[Two]:
+    monkeypatch.setattr("jeton._transport.router._SEEK_EVERY", 0.05)
+    monkeypatch.setattr("jeton._transport.router.random.randrange", lambda _: 0)
+    # Machines that run tests may be busy.
+    monkeypatch.setattr("jeton._transport.scout._NEAR", 0.2)
+    with FakeNode() as first, FakeNode() as second:
+        first.members = second.members = [first.endpoint, second.endpoint]
+        yield first, second
+
+
+def scout_of(*endpoints: object) -> Scout:
+    return Scout(BlockingRuntime(), jeton.Client(map(str, endpoints))._core.settings)
+
+
+async def goes_to(face: Face, client: jeton.Client, node: FakeNode) -> None:
+    seen, deadline = len(node.operations), time.monotonic() + 10
+    while len(node.operations) == seen:
+        assert time.monotonic() < deadline
+        await client.tenant("acme").get_family(bytes(16))
+        await pause(face, 0.01)
+
+
+@pytest.mark.parametrize(
+    ("ms", "current", "leader", "chosen"),
+    [
+        ((1, 2, 5), A, C, C),
+        ((1, 2, 7), B, C, B),
+        ((1, 2, 7), C, C, A),
+        ((1, 2, 5), B, None, B),
+        ((1, 2, 5), B, MEMBER, B),
+        ((9, 2, inf), MEMBER, MEMBER, B),
+        ((inf, 2, 3), A, A, B),
+        ((inf, inf, inf), MEMBER, A, MEMBER),
+    ],
+)
+def test_the_choice(
+    ms: tuple[float, ...], current: Address, leader: Address | None, chosen: Address
+) -> None:
+    scout = scout_of(A, B, C)
+    scout._distances = {it: far / 1000 for it, far in zip((A, B, C), ms, strict=True)}
+    assert scout.choose(current, leader) == chosen
+
+
+def test_the_first_results_move_no_client(two: Two) -> None:
+    two[0].distance = 0.5
+    slow, quick = (Address.parse(node.endpoint) for node in two)
+    scout = scout_of(slow, quick)
+    run(scout.survey(slow, 0))
+    while scout.choose(MEMBER, None) != quick:
+        time.sleep(0.01)
+    assert scout.choose(slow, quick) == slow
+
+
+def test_only_a_ready_node_has_a_distance_until_it_is_left(two: Two) -> None:
+    two[0].is_ready = False
+    unready, ready = (Address.parse(node.endpoint) for node in two)
+    scout = scout_of(unready, ready)
+    run(scout.survey(unready, time.monotonic() + 10))
+    assert scout.choose(unready, unready) == ready
+    scout.forget(ready)
+    run(scout.survey(unready, time.monotonic() + 10))
+    assert scout.choose(unready, ready) == unready
+    assert [node.statuses for node in two] == [1, 3]
+
+
+def test_an_only_endpoint_is_measured_only_from_elsewhere(two: Two) -> None:
+    only = Address.parse(two[0].endpoint)
+    scout = scout_of(only)
+    for current, statuses in ((only, 0), (MEMBER, 3)):
+        run(scout.survey(current, time.monotonic() + 10))
+        assert two[0].statuses == statuses
+
+
+def test_a_near_leader_gets_the_calls_and_new_watches(face: Face, two: Two) -> None:
+    async def story() -> None:
+        async with face.client([node.endpoint for node in two]) as client:
+            for leader in (two[1], two[0], two[1]):
+                two[0].leader = two[1].leader = leader.endpoint
+                await goes_to(face, client, leader)
+            await until(face, lambda: str(client._core.state.router.address) == two[1].endpoint)
+            async with client.tenant("acme").view():
+                assert [node.watches for node in two] == [0, 1]
+
+    face.run(story())
+
+
+def test_prefer_leader_goes_to_a_distant_leader_that_is_no_endpoint(face: Face, two: Two) -> None:
+    two[0].leader = two[1].leader = two[1].endpoint
+    two[1].distance = 0.3
+
+    async def story() -> None:
+        async with face.client(two[0].endpoint, prefer_leader=True) as client:
+            await goes_to(face, client, two[1])
+
+    face.run(story())
+
+
+def test_without_prefer_leader_a_client_stays(face: Face, two: Two) -> None:
+    two[0].leader = two[1].leader = two[1].endpoint
+
+    async def story() -> None:
+        async with face.client([node.endpoint for node in two], prefer_leader=False) as client:
+            for _ in range(30):
+                await goes_to(face, client, two[0])
+
+    face.run(story())
+    assert not two[1].operations
