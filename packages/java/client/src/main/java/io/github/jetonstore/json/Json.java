@@ -11,10 +11,8 @@ import java.util.HexFormat;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.StringJoiner;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
-import java.util.stream.Collectors;
 
 /**
  * Reads and writes JSON (RFC 8259), so that the client needs no library for it. Objects are maps,
@@ -60,8 +58,10 @@ public final class Json {
    * @throws IllegalArgumentException if a text has half of a surrogate pair
    */
   public static byte[] write(Object value) {
+    StringBuilder out = new StringBuilder(256);
+    write(value, out);
     try {
-      ByteBuffer bytes = StandardCharsets.UTF_8.newEncoder().encode(CharBuffer.wrap(text(value)));
+      ByteBuffer bytes = StandardCharsets.UTF_8.newEncoder().encode(CharBuffer.wrap(out));
       return Arrays.copyOf(bytes.array(), bytes.limit());
     } catch (CharacterCodingException e) {
       throw new IllegalArgumentException(
@@ -69,29 +69,40 @@ public final class Json {
     }
   }
 
-  private static String text(Object value) {
+  private static void write(Object value, StringBuilder out) {
     if (value instanceof String text) {
-      return quote(text);
+      quote(text, out);
     } else if (value instanceof Map<?, ?> members) {
-      return members.entrySet().stream()
-          .filter(member -> member.getValue() != null)
-          .map(member -> quote(String.valueOf(member.getKey())) + ":" + text(member.getValue()))
-          .collect(Collectors.joining(",", "{", "}"));
+      char before = '{';
+      for (Map.Entry<?, ?> member : members.entrySet()) {
+        if (member.getValue() != null) {
+          quote(String.valueOf(member.getKey()), out.append(before));
+          write(member.getValue(), out.append(':'));
+          before = ',';
+        }
+      }
+      out.append(before == '{' ? "{}" : "}");
     } else if (value instanceof Iterable<?> items) {
-      StringJoiner array = new StringJoiner(",", "[", "]");
-      items.forEach(item -> array.add(text(item)));
-      return array.toString();
-    } else if (value instanceof Double number && !Double.isFinite(number)) {
-      throw new IllegalArgumentException("JSON has no number " + number);
+      char before = '[';
+      for (Object item : items) {
+        write(item, out.append(before));
+        before = ',';
+      }
+      out.append(before == '[' ? "[]" : "]");
     } else if (value == null || value instanceof Boolean || value instanceof Number) {
-      return String.valueOf(value);
+      if (value instanceof Double number && !Double.isFinite(number)) {
+        throw new IllegalArgumentException("JSON has no number " + number);
+      }
+      out.append(value);
+    } else {
+      throw new IllegalArgumentException("JSON can't hold a " + value.getClass().getName());
     }
-    throw new IllegalArgumentException("JSON can't hold a " + value.getClass().getName());
   }
 
-  private static String quote(String text) {
-    StringBuilder out = new StringBuilder(text.length() + 2).append('"');
-    for (char character : text.toCharArray()) {
+  private static void quote(String text, StringBuilder out) {
+    out.append('"');
+    for (int place = 0; place < text.length(); place++) {
+      char character = text.charAt(place);
       if (character == '"' || character == '\\') {
         out.append('\\').append(character);
       } else if (character < ' ') {
@@ -100,7 +111,7 @@ public final class Json {
         out.append(character);
       }
     }
-    return out.append('"').toString();
+    out.append('"');
   }
 
   private Object value(int depth) {
