@@ -35,10 +35,13 @@ public record AccessClaims(
   private static final int ID_BYTES_MAX = 256;
   private static final Pattern FAMILY_ID = Pattern.compile("(\\p{XDigit}{32})?");
 
+  /** A control character, or half of a surrogate pair. */
+  private static final Pattern UNUSABLE = Pattern.compile("[\\p{Cc}\\p{Cs}]");
+
   /** Rejects an unusable claim, which no revocation would match. */
   public AccessClaims {
     if (!Stream.of(id, subject, client, device, session, familyId).allMatch(AccessClaims::isId)) {
-      throw new IllegalArgumentException("a claim is null, too long, or has a control character");
+      throw new IllegalArgumentException("a claim is null, too long, or has an invalid character");
     }
     if (position.orElse(0) < 0 || !FAMILY_ID.matcher(familyId).matches()) {
       throw new IllegalArgumentException("the claims have a negative position, or no family's id");
@@ -87,7 +90,7 @@ public record AccessClaims(
   private static boolean isId(String claim) {
     return claim != null
         && Hashes.utf8(claim).length <= ID_BYTES_MAX
-        && claim.chars().noneMatch(Character::isISOControl);
+        && !UNUSABLE.matcher(claim).find();
   }
 
   JsonObject json() {

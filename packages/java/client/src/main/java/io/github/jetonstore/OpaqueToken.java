@@ -4,6 +4,7 @@ import io.github.jetonstore.json.JsonObject;
 import io.github.jetonstore.sealing.Hashes;
 import java.util.Base64;
 import java.util.Optional;
+import java.util.function.IntFunction;
 
 /** A refresh token that your server generates. The cluster receives only its digest. */
 public final class OpaqueToken extends Token {
@@ -20,8 +21,14 @@ public final class OpaqueToken extends Token {
 
   /** A new one, with 256 random bits. */
   public static OpaqueToken random() {
-    byte[] drawn = RandomBytes.draw(RefreshToken.SECRET_BYTES);
-    return new OpaqueToken(Base64.getUrlEncoder().withoutPadding().encodeToString(drawn));
+    return random(RandomBytes::draw);
+  }
+
+  /** Draws again if the text happens to begin like a native token. */
+  static OpaqueToken random(IntFunction<byte[]> random) {
+    byte[] drawn = random.apply(RefreshToken.SECRET_BYTES);
+    String text = Base64.getUrlEncoder().withoutPadding().encodeToString(drawn);
+    return read(text).orElseGet(() -> random(random));
   }
 
   /**

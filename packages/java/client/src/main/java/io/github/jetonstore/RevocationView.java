@@ -18,6 +18,9 @@ public final class RevocationView implements AutoCloseable {
   private static final long FORGET_EVERY_MS = 60_000;
   private static final int PROBES_MAX = 32;
 
+  /** An idle feed reports once a second, so data that waits for the feed gets almost this old. */
+  private static final long IDLE_AGE_MS = 2_000;
+
   private final Scope scope;
   private final Duration maxStaleness;
   private final Deque<Probe> probes = new ArrayDeque<>();
@@ -25,6 +28,7 @@ public final class RevocationView implements AutoCloseable {
   private volatile RevocationFeed feed;
   private long confirmedAt = -1;
   private long position;
+  private long receivedAt = Long.MIN_VALUE;
   private JetonException failure;
   private volatile boolean closed;
 
@@ -168,13 +172,21 @@ public final class RevocationView implements AutoCloseable {
     update.notices().forEach(notice -> notice.changes().forEach(it -> taken.take(notice, it)));
     marks = taken;
     position = update.position();
+    receivedAt = MonotonicClock.now();
     failure = null;
     confirm();
   }
 
-  /** Everything up to a probe's position has arrived: the data is as old as that probe. */
+  /**
+   * Everything up to a probe's position has arrived: the data is as old as that probe. The feed
+   * must also have reported since the probe was sent, or the position may be another cluster's. A
+   * view whose limit is too short to wait for that accepts a slightly earlier report.
+   */
   private synchronized void confirm() {
-    while (!probes.isEmpty() && Long.compareUnsigned(probes.peek().position(), position) <= 0) {
+    long sentBy = receivedAt + Math.max(0, IDLE_AGE_MS - maxStaleness.toMillis());
+    while (!probes.isEmpty()
+        && probes.peek().sentAt() <= sentBy
+        && Long.compareUnsigned(probes.peek().position(), position) <= 0) {
       confirmedAt = Math.max(confirmedAt, probes.remove().sentAt());
     }
     notifyAll();

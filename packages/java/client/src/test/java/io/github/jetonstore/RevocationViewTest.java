@@ -38,6 +38,7 @@ class RevocationViewTest {
   private volatile String start = snapshot(1);
 
   private volatile String repeated = fresh(1);
+  private volatile long pauseMs = 50;
 
   RevocationViewTest() throws IOException {
     node.at("/v1/WatchService/Watch", this::stream);
@@ -96,6 +97,40 @@ class RevocationViewTest {
   }
 
   @Test
+  void anotherClustersPositionDoesNotKeepAViewFresh() throws Exception {
+    start = snapshot(40);
+    repeated = fresh(40);
+    try (RevocationView view = client.tenant("acme").view()) {
+      view.awaitFresh(PATIENCE);
+      // The probes get the lower position of a new cluster, and the feed gets nothing.
+      start = repeated = ": silence\n\n";
+      await(() -> view.check(ALICE) instanceof Access.Stale);
+      int before = probes.get();
+      await(() -> probes.get() > before + 1);
+      assertInstanceOf(Access.Stale.class, view.check(ALICE));
+    }
+  }
+
+  @Test
+  void aViewWithAShortLimitDoesNotWaitForTheFeedsNextReport() {
+    repeated = ": silence\n\n";
+    try (RevocationView view = client.tenant("acme").view(Duration.ofSeconds(1))) {
+      view.awaitFresh(PATIENCE);
+    }
+  }
+
+  @Test
+  void anIdleViewStaysFresh() throws Exception {
+    pauseMs = 1_000;
+    try (RevocationView view = client.tenant("acme").view()) {
+      view.awaitFresh(PATIENCE);
+      int before = probes.get();
+      await(() -> probes.get() > before + 7 || !view.check(ALICE).isActive());
+      assertTrue(probes.get() > before + 7, "it became stale");
+    }
+  }
+
+  @Test
   void aClosedViewClosesItsConnection() throws Exception {
     try (RevocationView view = client.tenant("acme").view()) {
       view.awaitFresh(PATIENCE);
@@ -124,7 +159,7 @@ class RevocationViewTest {
       for (String text = start; ; text = once.isEmpty() ? repeated : once.remove()) {
         exchange.getResponseBody().write(text.getBytes());
         exchange.getResponseBody().flush();
-        Thread.sleep(50);
+        Thread.sleep(pauseMs);
       }
     } catch (IOException | InterruptedException e) {
       disconnected.countDown();

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.jetonstore.json.JsonObject;
+import java.util.Base64;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 
@@ -78,5 +79,12 @@ class TokenTest {
       assertTrue(printed.contains("(…"), printed);
       assertFalse(printed.contains("secret"), printed);
     }
+  }
+
+  @Test
+  void aRandomOpaqueTokenNeverBeginsLikeANativeOne() {
+    byte[] unlucky = Base64.getUrlDecoder().decode("jrt_" + "A".repeat(39));
+    var draws = List.of(unlucky, new byte[32]).iterator();
+    assertEquals("A".repeat(43), OpaqueToken.random(count -> draws.next()).expose());
   }
 }
