@@ -18,6 +18,7 @@ import org.springframework.context.annotation.Configuration;
 import org.springframework.security.oauth2.jwt.DPoPProofJwtDecoderFactory;
 import org.springframework.security.oauth2.jwt.DPoPProofReplayValidator;
 import org.springframework.security.oauth2.jwt.Jwt;
+import org.springframework.security.oauth2.server.resource.authentication.JwtAuthenticationProvider;
 
 /** The connection, and what resource servers need. */
 @AutoConfiguration(
@@ -65,6 +66,14 @@ public final class JetonAutoConfiguration {
     @ConditionalOnProperty("jeton.check-access-tokens")
     RevocationValidator jetonRevocationValidator(RevocationView view) {
       return new RevocationValidator(view);
+    }
+
+    @Bean
+    @ConditionalOnClass(JwtAuthenticationProvider.class)
+    @ConditionalOnProperty("jeton.check-access-tokens")
+    static RevocationCheckInstaller jetonRevocationCheckInstaller(
+        ObjectProvider<RevocationValidator> validator) {
+      return new RevocationCheckInstaller(validator);
     }
 
     /** Accepts each DPoP proof once, at all instances together. */

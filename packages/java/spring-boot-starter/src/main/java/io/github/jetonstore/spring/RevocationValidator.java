@@ -1,17 +1,23 @@
 package io.github.jetonstore.spring;
 
+import com.nimbusds.jose.JWSObject;
 import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.RevocationView;
+import java.text.ParseException;
 import java.time.Instant;
 import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.regex.Pattern;
+import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.security.oauth2.core.OAuth2Error;
 import org.springframework.security.oauth2.core.OAuth2ErrorCodes;
 import org.springframework.security.oauth2.core.OAuth2TokenValidator;
 import org.springframework.security.oauth2.core.OAuth2TokenValidatorResult;
 import org.springframework.security.oauth2.jwt.Jwt;
+import org.springframework.security.oauth2.jwt.JwtDecoder;
+import org.springframework.security.oauth2.jwt.JwtValidationException;
 
 /**
  * Rejects revoked access tokens at a resource server, from memory. If the view is too old, it asks
@@ -19,7 +25,7 @@ import org.springframework.security.oauth2.jwt.Jwt;
  */
 public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
   /** A token that claims a later issue would escape all revocations until then. */
-  private static final long ISSUED_AHEAD_S_MAX = 60;
+  private static final long ISSUED_AHEAD_S_MAX = 5;
 
   /** The cluster forgets a revoked token so long after its expiry. Spring tolerates a minute. */
   private static final long EXPIRED_S_MAX = 5;
@@ -27,11 +33,30 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
   private static final List<Class<?>> NO_NAMES =
       List.of(Collection.class, Map.class, Boolean.class, Double.class);
 
+  private static final Pattern DOUBLE = Pattern.compile("-?\\d+\\.\\d+(E-?\\d+)?");
+
+  /** Whether a validator has accepted the token that this thread is decoding. */
+  private static final ThreadLocal<Boolean> IS_ACCEPTED = new ThreadLocal<>();
+
   private final RevocationView view;
 
   /** The validator. */
   public RevocationValidator(RevocationView view) {
     this.view = Objects.requireNonNull(view, "view");
+  }
+
+  /** Validates the tokens of a decoder, unless the decoder does that itself, as Boot's does. */
+  static JwtDecoder after(JwtDecoder decoder, ObjectProvider<RevocationValidator> validator) {
+    return text -> {
+      IS_ACCEPTED.set(false);
+      Jwt token = decoder.decode(text);
+      if (!IS_ACCEPTED.get()) {
+        for (OAuth2Error error : validator.getObject().validate(token).getErrors()) {
+          throw new JwtValidationException(error.getDescription(), List.of(error));
+        }
+      }
+      return token;
+    };
   }
 
   @Override
@@ -46,9 +71,9 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     } catch (IllegalArgumentException e) {
       return invalid(e.getMessage());
     }
-    return view.checkOrAsk(claims).isActive()
-        ? OAuth2TokenValidatorResult.success()
-        : invalid("The token was revoked");
+    boolean isActive = view.checkOrAsk(claims).isActive();
+    IS_ACCEPTED.set(isActive);
+    return isActive ? OAuth2TokenValidatorResult.success() : invalid("The token was revoked");
   }
 
   private static AccessClaims claimsOf(Jwt token) {
@@ -81,10 +106,23 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
   /** Some issuers write ids as numbers. A claim that is null or empty counts as absent. */
   private static String text(Jwt token, String claim) {
     Object value = Objects.requireNonNullElse(token.getClaims().get(claim), "");
-    if (NO_NAMES.stream().anyMatch(kind -> kind.isInstance(value))) {
+    if (NO_NAMES.stream().anyMatch(kind -> kind.isInstance(value))
+        || wasDouble(token, claim, value.toString())) {
       throw new IllegalArgumentException("The claim " + claim + " has the wrong form");
     }
     return value.toString();
+  }
+
+  /** Decoders turn a numeric sub into a text, even a rounded one. Only the payload shows that. */
+  private static boolean wasDouble(Jwt token, String claim, String value) {
+    try {
+      return DOUBLE.matcher(value).matches()
+          && JWSObject.parse(token.getTokenValue()).getPayload().toJSONObject().get(claim)
+              instanceof Double;
+    } catch (ParseException e) {
+      // The payload is encrypted.
+      return true;
+    }
   }
 
   private static OAuth2TokenValidatorResult invalid(String why) {

@@ -35,6 +35,7 @@ class ManualTest {
   private static final String AROUND =
       """
       import io.github.jetonstore.*;
+      import io.github.jetonstore.spring.*;
       import java.nio.file.Path;
       import java.time.*;
       import java.util.Base64;
@@ -44,7 +45,7 @@ class ManualTest {
       import org.springframework.security.config.Customizer;
       import org.springframework.security.config.annotation.web.builders.HttpSecurity;
       import org.springframework.security.jackson.SecurityJacksonModules;
-      import org.springframework.security.oauth2.jwt.DPoPProofJwtDecoderFactory;
+      import org.springframework.security.oauth2.jwt.*;
       import org.springframework.security.web.SecurityFilterChain;
       import tools.jackson.databind.JacksonModule;
       import tools.jackson.databind.json.JsonMapper;

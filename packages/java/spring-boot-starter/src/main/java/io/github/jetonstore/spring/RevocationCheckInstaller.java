@@ -1,0 +1,49 @@
+package io.github.jetonstore.spring;
+
+import org.springframework.beans.DirectFieldAccessor;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.security.oauth2.jwt.JwtDecoder;
+import org.springframework.security.oauth2.server.resource.authentication.JwtAuthenticationProvider;
+
+/**
+ * Adds the check for revoked tokens to the application's own decoders. It changes only providers
+ * for access tokens, so a decoder that also reads ID tokens treats those as before.
+ */
+final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitializingSingleton {
+  private static final String UNCHECKED =
+      "This server may accept revoked tokens: jeton.check-access-tokens can't reach all its"
+          + " decoders. Add the bean RevocationValidator to each JWT decoder that you create";
+
+  private final ObjectProvider<RevocationValidator> validator;
+  private int providers;
+  private int filters;
+
+  RevocationCheckInstaller(ObjectProvider<RevocationValidator> validator) {
+    this.validator = validator;
+  }
+
+  /** Spring Security also passes the parts of its filter chains through this method. */
+  @Override
+  public Object postProcessAfterInitialization(Object bean, String name) {
+    if (bean instanceof JwtAuthenticationProvider) {
+      // The class is final, and has no accessor. If the field is renamed, the start fails.
+      DirectFieldAccessor fields = new DirectFieldAccessor(bean);
+      JwtDecoder decoder = (JwtDecoder) fields.getPropertyValue("jwtDecoder");
+      fields.setPropertyValue("jwtDecoder", RevocationValidator.after(decoder, validator));
+      providers++;
+    } else if (bean.getClass().getSimpleName().equals("BearerTokenAuthenticationFilter")) {
+      // Applications without servlets can't load that class.
+      filters++;
+    }
+    return bean;
+  }
+
+  @Override
+  public void afterSingletonsInstantiated() {
+    if (providers == 0 || providers < filters) {
+      System.getLogger("jeton").log(System.Logger.Level.WARNING, UNCHECKED);
+    }
+  }
+}
