@@ -25,6 +25,7 @@ mod opaque;
 mod predicates;
 mod records;
 mod redis;
+mod regions;
 mod resource_servers;
 mod restores;
 mod revocation;

@@ -99,6 +99,8 @@ impl Callers {
         }
         invariants::liveness::holds(self).await?;
         invariants::late_copies::holds(self).await?;
+        invariants::latency::holds(self).await?;
+        invariants::acknowledged::holds(self).await?;
         invariants::replicas::holds(self).await
     }
 

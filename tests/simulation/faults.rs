@@ -18,6 +18,7 @@ use crate::callers::PATIENCE;
 use crate::invariants::liveness;
 use crate::node::{CALLERS, Machine, address};
 use crate::stage::{Order, Stage};
+use crate::work;
 use crate::world::{chance, choose, choose_apart, now, trace};
 
 /// Pauses between faults, and how long they last.
@@ -188,25 +189,31 @@ impl Faults {
                 }
                 self.join(sim);
                 self.machines.iter().for_each(|machine| machine.set_clock(0));
+                self.machines.iter().for_each(|machine| machine.set_slowness(0));
                 self.note(format_args!("calm"));
-                self.stage.done();
             }
-            Some(Order::CutOff(node)) => {
-                let others = self.machines.iter().map(|other| other.number);
-                let cuts = others.filter(|other| *other != node).map(|it| Cut::Both(node, it));
-                self.cut(sim, cuts.collect());
-                self.stage.done();
-            }
-            Some(Order::Delay(node)) => {
-                self.cut(sim, vec![Cut::Both(CALLERS, node)]);
-                self.stage.done();
-            }
-            Some(Order::StandStill(node)) => {
-                self.stand_still(sim, node, Duration::MAX);
-                self.stage.done();
+            Some(Order::CutOff(node)) => self.cut_off(sim, &[node]),
+            Some(Order::CutOffBoth(one, other)) => self.cut_off(sim, &[one, other]),
+            Some(Order::Delay(node)) => self.cut(sim, vec![Cut::Both(CALLERS, node)]),
+            Some(Order::StandStill(node)) => self.stand_still(sim, node, Duration::MAX),
+            Some(Order::Stall(node)) => self.machine(node).set_slowness(work::STALLED_MS),
+            Some(Order::PowerFailsBeside(spared)) => {
+                let up = self.machines.iter().filter(|it| it.number != spared && !it.is_down.get());
+                for node in up.map(|it| it.number).collect::<Vec<_>>() {
+                    self.lose(sim, node, Loss::Unsynced);
+                    self.ends.push((now(), End::Start(node)));
+                }
             }
         }
+        self.stage.done();
         Ok(())
+    }
+
+    /// These nodes can't talk to the others.
+    fn cut_off(&mut self, sim: &mut Sim<'_>, nodes: &[usize]) {
+        let others = (1..=self.machines.len()).filter(|other| !nodes.contains(other));
+        let cuts = others.flat_map(|other| nodes.iter().map(move |node| Cut::Both(*node, other)));
+        self.cut(sim, cuts.collect());
     }
 
     /// Starts nodes again that stopped because of their disks. No other node may stop.
@@ -379,6 +386,12 @@ impl Faults {
             true => Loss::Nothing,
             false => Loss::Some(choose(Rng::random)),
         };
+        self.lose(sim, node, loss);
+        let pause = if chance(30) { some(RESTART_MS) } else { some(LAST_MS) };
+        self.ends.push((now() + pause, End::Start(node)));
+    }
+
+    fn lose(&mut self, sim: &mut Sim<'_>, node: usize, loss: Loss) {
         self.note(format_args!("node {node} crashes: {loss:?}"));
         let machine = self.machine(node);
         // First: what ends with the process must not reach the disk.
@@ -386,8 +399,6 @@ impl Faults {
         machine.is_down.set(true);
         sim.crash(address(node));
         self.counts.crashes += 1;
-        let pause = if chance(30) { some(RESTART_MS) } else { some(LAST_MS) };
-        self.ends.push((now() + pause, End::Start(node)));
     }
 
     fn end(&mut self, sim: &mut Sim<'_>, end: End) {

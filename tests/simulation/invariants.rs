@@ -1,7 +1,9 @@
 //! What must hold in every simulation, beside the verdicts of the plays.
 
+pub mod acknowledged;
 pub mod keys;
 pub mod late_copies;
+pub mod latency;
 pub mod listings;
 pub mod liveness;
 pub mod replicas;

@@ -7,6 +7,7 @@
 //!  faults.rs   what fails, and when                        network.rs   connections
 //!  callers.rs  what clients and operators do meanwhile     node.rs      a server and its machine
 //!  invariants  what must hold                              world.rs     time, choices, trace
+//!  regions.rs  distances between the nodes
 //! ```
 //!
 //! Each seed has a process of its own, because the system's random generator is replaced
@@ -19,6 +20,7 @@ mod faults;
 mod invariants;
 mod network;
 mod node;
+mod regions;
 mod seed;
 mod stage;
 mod work;
@@ -38,8 +40,10 @@ use parking_lot::Mutex;
 const SEED: &str = "JETON_SIMULATION_SEED";
 /// Names a fault to plant there.
 const FAULT: &str = "JETON_SIMULATION_FAULT";
-/// Short seeds that the tests always run, twice. Each planted fault must fail one of them.
-const SEEDS: [u64; 3] = [12, 6, 1];
+/// Short seeds that the tests always run. Each planted fault must fail one of them.
+const SEEDS: [u64; 5] = [12, 1, 6, 11, 10];
+/// So many of them run twice.
+const REPEATED: usize = 2;
 
 /// One test, as other test programs call it.
 enum Check {
@@ -110,7 +114,7 @@ fn checks() -> Result<Vec<Check>> {
     let found = list.lines().filter(|line| !line.starts_with('#'));
     let found = found.map(|line| line.parse().with_context(|| format!("no seed: {line}")));
     let found: Vec<u64> = found.collect::<Result<_>>()?;
-    let always = SEEDS.into_iter().map(|seed| Check::Seed { seed, repeat: true });
+    let always = (0..).zip(SEEDS).map(|(at, seed)| Check::Seed { seed, repeat: at < REPEATED });
     let found = found.into_iter().map(|seed| Check::Seed { seed, repeat: false });
     let planted = Fault::ALL.iter().map(|fault| Check::Planted(*fault));
     Ok(planted.chain(always).chain(found).collect())

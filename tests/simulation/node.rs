@@ -17,6 +17,7 @@ use jeton_storage::disk::MemDisk;
 use parking_lot::Mutex;
 
 use crate::network::{Simulated, listen};
+use crate::regions::Regions;
 use crate::{work, world};
 
 /// The port for clients; the next one is for peers.
@@ -49,6 +50,8 @@ pub struct Machine {
 pub struct Cluster {
     pub voters: usize,
     pub timing: Timing,
+    /// Without regions, each message takes a random time.
+    pub regions: Option<Regions>,
     /// Whether members change. Then one more node waits for an invitation.
     pub changes: bool,
     /// Whether all members know the commands of the Redis protocol.

@@ -16,6 +16,7 @@ use rand_of_system::rngs::StdRng;
 use crate::callers::Callers;
 use crate::faults::{Counts, Faults};
 use crate::node::{CALLERS, Cluster, Machine, address};
+use crate::regions::Regions;
 use crate::stage::Stage;
 use crate::world::{chance, choose, now};
 use crate::{work, world};
@@ -72,9 +73,11 @@ fn simulate(seed: u64) -> Result<Report> {
     world::begin(seed);
     work::begin();
     let delay_ms = choose(|rng| *[1, 5, 20, 75, 150].choose(rng).unwrap_or(&1));
+    let has_regions = seed % 2 == 1;
     let mut cluster = Cluster {
         voters: if chance(30) { 5 } else { 3 },
-        timing: if delay_ms > 20 { Timing::Regions } else { Timing::Local },
+        timing: if delay_ms > 20 || has_regions { Timing::Regions } else { Timing::Local },
+        regions: None,
         changes: chance(25),
         keys: true,
         operations: if seed < SHORT { 0 } else { 2_000 },
@@ -83,11 +86,13 @@ fn simulate(seed: u64) -> Result<Report> {
     let older = Level(choose(|rng| rng.random_range(0..Level::KNOWN.0)));
     let old_percent = if chance(30) { 50 } else { 0 };
     cluster.keys = old_percent == 0 || older >= Level::OF_KEYS;
-    println!("{cluster:?}, messages take up to {delay_ms} ms");
+    cluster.regions = has_regions.then(Regions::chosen);
+    let tick_ms = if has_regions { 2 } else { (delay_ms / 5).clamp(1, 5) };
+    println!("{cluster:?}; without regions, messages take up to {delay_ms} ms");
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
         .simulation_duration(LONGEST)
-        .tick_duration(Duration::from_millis((delay_ms / 5).clamp(1, 5)))
+        .tick_duration(Duration::from_millis(tick_ms))
         .tcp_capacity(65_536)
         .min_message_latency(Duration::ZERO)
         .max_message_latency(Duration::from_millis(delay_ms))
@@ -109,6 +114,7 @@ fn simulate(seed: u64) -> Result<Report> {
         let callers = Callers::connect(calling, cluster).await?;
         Ok(callers.perform().await?)
     });
+    cluster.regions.inspect(|regions| regions.lay(&sim, nodes));
     let mut faults = Faults::new(machines, Rc::clone(&stage), QUIET, cluster.timing);
     faults.has_standstills = seed >= SHORT;
     loop {

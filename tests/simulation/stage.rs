@@ -17,6 +17,12 @@ pub enum Order {
     Delay(usize),
     /// This node stands still until then, with requests in its sockets.
     StandStill(usize),
+    /// These two nodes can only talk to each other.
+    CutOffBoth(usize, usize),
+    /// The disk of this node takes a second for each sync.
+    Stall(usize),
+    /// All nodes but this one lose their power, and start again.
+    PowerFailsBeside(usize),
 }
 
 #[derive(Default)]

@@ -12,6 +12,9 @@ use tokio::runtime::{Handle, Id};
 
 use crate::world::{chance, choose};
 
+/// A disk that is as slow as this takes all that time for every sync.
+pub const STALLED_MS: u64 = 1_000;
+
 thread_local! {
     /// The longest time of a sync in milliseconds, by the runtime of a node.
     static SLOW_MS: RefCell<HashMap<Id, Rc<Cell<u64>>>> = RefCell::default();
@@ -38,6 +41,7 @@ fn later(name: &str, work: Work) {
         _ => 2,
     };
     let pause_ms = match chance(60) {
+        _ if at_most_ms == STALLED_MS => STALLED_MS,
         true => 0,
         false => choose(|rng| rng.random_range(0..=at_most_ms)),
     };

@@ -170,7 +170,7 @@ setters!(self: Config {
 
     /// Connects to the leader while it can be reached, which saves the hop from another node. The
     /// client asks for the leader once a second, and also uses failures that name it. Default off:
-    /// clients spread over all endpoints.
+    /// the client uses its nearest endpoint, or any of those that are equally near.
     pub fn prefer_leader(prefer: bool) => self.prefer_leader = prefer;
 
     /// Sets which addresses the client may connect to. Default [`Reach::Members`]. Set

@@ -55,6 +55,12 @@ faults! {
     ForgottenRotation,
     /// A node that stood still treats the requests in its sockets as new.
     UnnoticedStandstill,
+    /// A follower takes its own vote and the leader's for a majority of any number of voters.
+    UncountedVotes,
+    /// A follower applies an entry that the leader has promised, before it has synced it.
+    UnsyncedPromise,
+    /// Reads name the leader's commit index, and ignore its promises.
+    IgnoredPromise,
 }
 
 #[cfg(feature = "planted-faults")]

@@ -38,7 +38,10 @@ pub use crate::family::import::is_moving_in;
 pub use crate::family::list::{FamilyCursor, FamilyQuery, FamilySlice, families};
 pub use crate::lock::expire::next_lease_due;
 pub use crate::lock::view::{flight, lock, settled};
-pub use crate::revocation::view::{DueSweep, MatchScope, next_revocation_sweep, revocation};
+pub use crate::maintenance::sweep::next_expiry_due;
+pub use crate::revocation::view::{
+    DueSweep, MatchScope, next_revocation_sweep, revocation, sweep_due_since,
+};
 pub use crate::session::list::{session, session_clients, sessions, signed_in};
 pub use crate::tenant::tenant_keys;
 pub use crate::token::mac::TenantKeys;

@@ -172,6 +172,7 @@ transcripts! {
     nothing_returns_with_the_clock: "nothing returns with the clock.txt",
     a_retry_comes_after_a_jump: "a retry comes after a jump.txt",
     a_forgotten_login_is_revoked: "a forgotten login is revoked.txt",
+    a_late_logout_keeps_the_id: "a late logout keeps the id.txt",
     what_a_cutoff_hides_stays_hidden: "what a cutoff hides stays hidden.txt",
     a_revocation_is_repeated: "a revocation is repeated.txt",
     a_record_about_a_family_is_erased: "a record about a family is erased.txt",

@@ -35,6 +35,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub use fault::Fault;
 
 use crate::cluster::{Cluster, ClusterSpec, Host};
+use crate::distances::RoundTrips;
 use crate::plays::{KINDS, Setup, play_with};
 use crate::recorder::Recorder;
 use crate::redis_apps;
@@ -76,6 +77,8 @@ pub struct Plan {
     pub from: Option<PathBuf>,
     /// Number of nodes.
     pub nodes: usize,
+    /// The distances between them.
+    pub round_trips: Option<RoundTrips>,
     /// Seed of all random choices.
     pub seed: u64,
     /// How long faults go on. It takes longer if a kind has not happened by then.
@@ -218,6 +221,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         false => log("Redis sessions with users are left out: the older release has none"),
     }
     spec.wrong_clocks = true;
+    spec.round_trips.clone_from(&plan.round_trips);
     spec.hosts = machines.hosts(plan.nodes);
     let mut cluster = Cluster::start(spec)?;
     log(&format!("{} nodes start, data in {}", plan.nodes, dir.display()));

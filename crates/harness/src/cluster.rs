@@ -24,6 +24,7 @@ use jeton_client::admin::ClusterStatus;
 use jeton_client::{Client, Config, Reach, Tls};
 use tokio::time::{Instant, sleep};
 
+use crate::distances::{Relays, RoundTrips};
 use crate::footprint::{Memory, disk_bytes};
 use crate::pki::Pki;
 use crate::ports::free_address;
@@ -65,6 +66,8 @@ pub struct ClusterSpec {
     pub audited: bool,
     /// The host of each node. Nodes without one are on loopback.
     pub hosts: Vec<Host>,
+    /// The distances between the nodes, which then get `timing = "regions"`.
+    pub round_trips: Option<RoundTrips>,
 }
 
 /// Where a node runs.
@@ -98,6 +101,7 @@ impl ClusterSpec {
             tls: false,
             audited: false,
             hosts: Vec::new(),
+            round_trips: None,
         }
     }
 
@@ -115,6 +119,7 @@ pub struct Cluster {
     temporary: Option<Scratch>,
     pki: Option<Pki>,
     how: Option<How>,
+    relays: Option<Relays>,
 }
 
 /// Changes a client's configuration so that it can call the nodes.
@@ -145,7 +150,8 @@ impl Cluster {
         let peers: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
         let expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
         let pki = if spec.tls { Some(Pki::new(&dir)?) } else { None };
-        let mut cluster = Self { spec, nodes: Vec::new(), dir, temporary, pki, how: None };
+        let relays = spec.round_trips.clone().map(Relays::new);
+        let mut cluster = Self { spec, nodes: Vec::new(), dir, temporary, pki, how: None, relays };
         for (client, peer) in addresses {
             cluster.start_node(client, peer, expect, &peers)?;
         }
@@ -173,7 +179,18 @@ impl Cluster {
         std::fs::create_dir_all(&home).with_context(|| format!("can't make {}", home.display()))?;
         let host = host_of(&self.spec, self.nodes.len());
         let data_dir = host.data_dir.unwrap_or_else(|| home.join("data"));
-        let mut args = server_args(&self.spec, expect, &home, client_address, peer_address, peers);
+        // The other nodes reach it through its relay.
+        let listen = match self.relays {
+            Some(_) => address_on(&self.spec, self.nodes.len())?,
+            None => peer_address,
+        };
+        let mut args = server_args(&self.spec, expect, &home, client_address, listen, peers);
+        if self.relays.is_some() {
+            args.extend([
+                "--timing=regions".into(),
+                format!("--peer-advertise={peer_address}").into(),
+            ]);
+        }
         args.extend(["--data-dir".into(), data_dir.clone().into()]);
         if let Some(pki) = &self.pki {
             args.extend(pki.node(&name, &home)?);
@@ -182,7 +199,11 @@ impl Cluster {
             args.extend(["--audit-log".into(), home.join(AUDIT_LOG).into()]);
         }
         let (binary, log) = (self.spec.binary.clone(), home.join("log"));
-        let process = Process::start(ProcessSpec { binary, args, log, network: host.network })?;
+        let network = host.network.clone();
+        let process = Process::start(ProcessSpec { binary, args, log, network })?;
+        if let Some(relays) = &mut self.relays {
+            relays.add(peer_address, listen, host.network.as_deref(), process.latest_pid())?;
+        }
         let client = None;
         self.nodes.push(Node { name, data_dir, client_address, peer_address, process, client });
         Ok(())

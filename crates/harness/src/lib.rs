@@ -15,6 +15,7 @@
 
 // What the machine provides.
 pub mod caller;
+pub mod distances;
 pub mod footprint;
 pub mod pki;
 pub mod ports;

@@ -9,6 +9,8 @@ use std::ffi::OsString;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -45,13 +47,16 @@ pub struct Process {
     _stdin: Option<ChildStdin>,
     /// CPU time of earlier runs, read just before they ended.
     cpu_before: Duration,
+    /// The process id of the latest run.
+    latest_pid: Arc<AtomicU32>,
 }
 
 impl Process {
     /// Starts the process.
     pub fn start(spec: ProcessSpec) -> Result<Self> {
         let (child, cpu_before) = (None, Duration::ZERO);
-        let mut process = Self { spec, child, _stdin: None, cpu_before };
+        let mut process =
+            Self { spec, child, _stdin: None, cpu_before, latest_pid: Arc::default() };
         process.restart()?;
         Ok(process)
     }
@@ -92,6 +97,7 @@ impl Process {
             .spawn()
             .with_context(|| format!("can't start {}", self.spec.binary.display()))?;
         self._stdin = child.stdin.take();
+        self.latest_pid.store(child.id().unwrap_or_default(), Ordering::Relaxed);
         self.child = Some(child);
         Ok(())
     }
@@ -104,6 +110,11 @@ impl Process {
     /// Its process id while it runs.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().and_then(Child::id)
+    }
+
+    /// The id of its latest process, also after later restarts.
+    pub(crate) fn latest_pid(&self) -> Arc<AtomicU32> {
+        Arc::clone(&self.latest_pid)
     }
 
     /// The program that it runs now.

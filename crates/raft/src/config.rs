@@ -36,6 +36,8 @@ pub struct NodeConfig {
     pub skip_commands: Vec<CommandId>,
     /// The timers between the nodes. Default [`Timers::LOCAL`].
     pub timers: Timers,
+    /// Of the voters that are fit, one with the highest priority leads. Default 1.
+    pub leader_priority: u32,
     /// Largest allowed difference between this node's clock and the median. Default 2 s.
     pub clock_skew_max: Duration,
     /// Approximate memory for the state. Rows that don't fit are read from disk when needed.
@@ -61,6 +63,9 @@ pub struct NodeConfig {
     /// Whether [`crate::Node::times`] knows when entries were written and applied. Default: no.
     pub keeps_times: bool,
 }
+
+/// The priority of a node that has no other setting, or whose release has none.
+pub(crate) const PRIORITY_DEFAULT: u32 = 1;
 
 /// A leader that lost its quorum stops its heartbeats for this many times `election_max`. That is
 /// long enough for two elections, each after the last lease that it granted has expired.
@@ -88,7 +93,7 @@ pub struct Timers {
 impl Timers {
     /// For nodes in one region: a silent leader is replaced after 650 to 800 ms.
     pub const LOCAL: Self = Self::of_millis(80, 250, 400);
-    /// For round trips of up to 200 ms: a silent leader is replaced after 3.4 to 4 s.
+    /// For round trips of up to 200 ms: a leader is replaced after it has been silent for 1,350 ms.
     pub const REGIONS: Self = Self::of_millis(450, 1_350, 2_000);
 
     const fn of_millis(heartbeat: u64, election_min: u64, election_max: u64) -> Self {
@@ -102,6 +107,12 @@ impl Timers {
     /// The longest round trip for which these timers are suitable.
     pub(crate) fn round_trip_max(&self) -> Duration {
         self.heartbeat / 2
+    }
+
+    /// The silence after which followers replace their leader without waiting for openraft's
+    /// timers: three heartbeats. An operator who has chosen other timers gets exactly those.
+    pub(crate) fn silence_max(&self) -> Option<Duration> {
+        (*self == Self::REGIONS).then_some(self.election_min)
     }
 
     /// How long a node may be unable to serve before it reports that: longer than an election
@@ -133,6 +144,7 @@ impl NodeConfig {
             other_clusters: Vec::new(),
             skip_commands: Vec::new(),
             timers: Timers::LOCAL,
+            leader_priority: PRIORITY_DEFAULT,
             clock_skew_max: Duration::from_secs(2),
             state_memory_bytes: 1 << 30,
             checkpoint_bytes: 64 << 20,

@@ -1,5 +1,6 @@
 //! The health of this node and its cluster: what members report, and what is wrong.
 
+pub(crate) mod backlog;
 mod members;
 pub(crate) mod other_clusters;
 pub(crate) mod problem;
@@ -22,6 +23,7 @@ use crate::replica::Replica;
 use crate::types::trouble::Trouble;
 use crate::write::Writes;
 use crate::write::disk_space::DiskSpace;
+use backlog::BacklogWatch;
 use stalls::Stalls;
 use status::Status;
 
@@ -38,6 +40,7 @@ pub(crate) struct HealthMonitor {
     names: Arc<MemberNames>,
     /// How much of the time the host keeps this node from running.
     stalls: Stalls,
+    backlog: BacklogWatch,
     /// Other clusters found at the addresses of this one.
     other_clusters: Mutex<Vec<Trouble>>,
     /// Troubles that only the server sees.
@@ -68,6 +71,7 @@ impl HealthMonitor {
             introductions: Arc::clone(introductions),
             names: Arc::clone(names),
             stalls: Stalls::default(),
+            backlog: BacklogWatch::default(),
             other_clusters: Mutex::default(),
             server_troubles: Mutex::default(),
             describe: OnceLock::new(),
@@ -90,6 +94,7 @@ impl HealthMonitor {
         troubles.extend(self.other_clusters.lock().clone());
         troubles.extend(self.space.disk_low());
         troubles.extend(self.stalls.trouble());
+        troubles.extend(self.backlog.trouble());
         troubles
     }
 }

@@ -3,4 +3,5 @@
 
 pub(crate) mod failover;
 pub(crate) mod heartbeats;
+pub(crate) mod placement;
 pub(crate) mod transfer;

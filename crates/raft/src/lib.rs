@@ -66,6 +66,7 @@ mod leader;
 mod node;
 
 pub use config::{NodeConfig, Timers};
+pub use health::backlog::Backlog;
 pub use health::problem::Problem;
 pub use health::status::{MemberStatus, Status};
 pub use maintenance::backup::{Backup, pieces};
@@ -84,7 +85,7 @@ pub use types::command_id::{CommandId, CommandSummary, NoCommandId};
 pub use types::durations::{Durations, Stages};
 pub use types::errors::{DISK_FULL_PAUSE, MembersError, ProposeError, ReadError, StartError};
 pub use types::node_health::Health;
-pub use types::reply_sink::{ReplySink, ReplyWaiter};
+pub use types::reply_sink::{CommandPlace, ReplySink, ReplyWaiter};
 pub use types::severity::Severity;
 pub use types::trouble::{Trouble, TroubleKind};
 pub use types::{Member, NodeId};

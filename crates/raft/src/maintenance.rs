@@ -7,4 +7,5 @@ pub(crate) mod compaction;
 pub(crate) mod level_upgrade;
 pub(crate) mod lock_expiry;
 pub(crate) mod revocation_sweep;
+mod steps;
 pub(crate) mod sweeps;

@@ -53,6 +53,7 @@ use crate::membership::introductions::Introductions;
 use crate::peer::member_names::MemberNames;
 use crate::read::{Consistency, ReadPoint, Reads, relay};
 use crate::replica::Replica;
+use crate::replica::distances::FAR;
 use crate::replica::seams::Seams;
 use crate::store::timeline::EntryTimes;
 use crate::types::errors::{MembersError, MembersResult, ProposeError, ReadError, StartError};
@@ -350,6 +351,32 @@ impl Node {
         Box::pin(relay::ask_leader(&self.inner.parts.replica, read, deadline))
     }
 
+    /// Lets the leader run an encoded call that may write, and returns its answer. `None`: there is
+    /// no leader, or it has not run the call.
+    ///
+    /// # Errors
+    /// [`ProposeError::Unknown`] if it may have run the call.
+    pub fn run_at_leader(
+        &self,
+        call: Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Option<Bytes>, ProposeError>> {
+        Box::pin(relay::run_at_leader(&self.inner.parts.replica, call, deadline))
+    }
+
+    /// The term in which this node leads, as far as it knows.
+    #[must_use]
+    pub fn leads_in(&self) -> Option<u64> {
+        let now = self.inner.parts.replica.leadership();
+        now.leads().then_some(now.term)
+    }
+
+    /// Whether the calls at this node wait for nodes beyond its data centre.
+    #[must_use]
+    pub fn is_far(&self) -> bool {
+        self.inner.parts.replica.distances().of_calls() >= FAR
+    }
+
     /// Sends an encoded read to all other members at once, and returns their answers by node id.
     /// `None`: that member gave none before the deadline.
     pub fn ask_others(
@@ -373,7 +400,7 @@ impl Node {
     /// # Errors
     /// [`ReadError`] if that does not happen before the deadline.
     pub fn wait_ready(&self, deadline: Instant) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(self.inner.parts.reads.confirmed(deadline))
+        Box::pin(self.inner.parts.reads.prove(deadline))
     }
 
     /// Waits until every member, including learners, has applied `position`. Returns the members
@@ -443,7 +470,8 @@ impl Node {
         self.on_runtime(timed_out, async move |it| it.transfer.transfer_target().await)
     }
 
-    /// Transfers leadership to a voter, and waits until that voter leads. Only on the leader.
+    /// Transfers leadership to a voter, and waits until that voter leads. For an hour, the cluster
+    /// then doesn't move it to a better voter. Only on the leader.
     ///
     /// # Errors
     /// [`MembersError`].
@@ -452,7 +480,7 @@ impl Node {
         to: NodeId,
         deadline: Instant,
     ) -> BoxFuture<'_, MembersResult<()>> {
-        self.on_runtime(timed_out, async move |it| it.transfer.transfer_leader(to, deadline).await)
+        self.on_runtime(timed_out, async move |it| it.transfer.choose_leader(to, deadline).await)
     }
 
     /// Reverts the last jump of the cluster's clock, if the hosts' clocks were wrong then. Returns

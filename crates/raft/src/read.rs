@@ -29,7 +29,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::replica::Replica;
 use crate::types::errors::ReadError;
 use crate::types::leadership::ConfirmedIndex;
-use confirm_leader::AnswerTimes;
+use read_index::Counter;
 
 /// Interval of automatic rounds while clients read with a bound on the age.
 const REFRESH_EVERY: Duration = Duration::from_millis(200);
@@ -67,21 +67,27 @@ pub struct ReadPoint {
 pub(crate) struct ConfirmedRound {
     pub(crate) index: ConfirmedIndex,
     pub(crate) sent: Instant,
+    /// Whether the leader has reached a majority itself.
+    pub(crate) is_proof: bool,
 }
 
 /// Finds points for reads. It holds the reads that wait for a round, and the latest rounds.
 pub(crate) struct Reads {
     replica: Arc<Replica>,
-    waiting: Mutex<Vec<oneshot::Sender<ConfirmedRound>>>,
+    /// By their [`Counter`].
+    waiting: Mutex<[Vec<oneshot::Sender<ConfirmedRound>>; 2]>,
     more: Notify,
-    /// When the newest confirmed round was sent.
+    /// When the newest round was sent in which the leader reached a majority.
     confirmed: Mutex<Option<Instant>>,
+    /// The same, of the rounds whose index this node has applied.
+    proven: Mutex<Option<Instant>>,
+    /// When this follower last failed to count a majority by itself.
+    uncounted: Mutex<Option<Instant>>,
     /// The newest confirmed round whose index this node has applied.
     reached: Mutex<Option<ConfirmedRound>>,
     /// When a client last read with a bound.
     bounded_at: Mutex<Option<Instant>>,
     bounded: Notify,
-    answer_times: AnswerTimes,
     /// This node can't keep up with its leader.
     lags: AtomicBool,
     /// Rounds that confirmed a read index since the start.
@@ -103,10 +109,11 @@ impl Reads {
             waiting: Mutex::default(),
             more: Notify::new(),
             confirmed: Mutex::default(),
+            proven: Mutex::default(),
+            uncounted: Mutex::default(),
             reached: Mutex::default(),
             bounded_at: Mutex::default(),
             bounded: Notify::new(),
-            answer_times: AnswerTimes::default(),
             lags: AtomicBool::default(),
             rounds: AtomicU64::default(),
         })
@@ -117,14 +124,20 @@ impl Reads {
         if let Some(why) = self.replica.not_serving() {
             return Err(ReadError::NotServing { why });
         }
-        let confirmed = self.new_round(deadline).await?;
+        let confirmed = self.new_round(Counter::Reader, deadline).await?;
         Ok(confirmed.index.stamp.max(self.replica.machine_clock()))
     }
 
     /// Waits for a linearizable point.
     pub(crate) async fn confirmed(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
-        let ConfirmedRound { index, sent } = self.confirmed_round(deadline).await?;
+        let ConfirmedRound { index, sent, .. } = self.confirmed_round(deadline).await?;
         Ok(self.point(index.stamp, Some(sent.elapsed())))
+    }
+
+    /// Waits for a linearizable point that also proves that this node can serve.
+    pub(crate) async fn prove(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
+        let round = self.applied_round(Counter::Leader, deadline).await?;
+        Ok(self.point(round.index.stamp, Some(round.sent.elapsed())))
     }
 
     /// Waits for a round that was confirmed after this call, and until this node has applied its
@@ -133,12 +146,20 @@ impl Reads {
         &self,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
+        self.applied_round(Counter::Reader, deadline).await
+    }
+
+    async fn applied_round(
+        &self,
+        counter: Counter,
+        deadline: Instant,
+    ) -> Result<ConfirmedRound, ReadError> {
         if Fault::UnconfirmedRead.is_planted() {
             let (index, stamp) = (self.replica.applied_now(), self.replica.machine_clock());
             let index = ConfirmedIndex { index, term: 0, stamp };
-            return Ok(ConfirmedRound { index, sent: Instant::now() });
+            return Ok(ConfirmedRound { index, sent: Instant::now(), is_proof: false });
         }
-        let confirmed = self.new_round(deadline).await?;
+        let confirmed = self.new_round(counter, deadline).await?;
         self.applied(confirmed.index, deadline).await?;
         self.reach(confirmed);
         Ok(confirmed)
@@ -150,8 +171,9 @@ impl Reads {
             self.bounded.notified().await;
             while self.read_lately(Instant::now()) {
                 let next = Instant::now() + REFRESH_EVERY;
+                let until = next + self.replica.distances().of_calls() * 2;
                 // Without a quorum the data grows older, and readers receive its age.
-                if let Err(ReadError::Shutdown) = self.confirmed_round(next).await {
+                if let Err(ReadError::Shutdown) = self.confirmed_round(until).await {
                     return;
                 }
                 tokio::time::sleep_until(next).await;
@@ -204,9 +226,9 @@ impl Reads {
         proven.is_some_and(|at| at.elapsed() >= self.replica.config().timers.patience())
     }
 
-    /// Proves regularly that this node can serve, by the same linearizable read that its clients
-    /// use. A new proof begins while others are under way. So the age of the last proof shows how
-    /// far the node lags, not how often it tries.
+    /// Proves regularly that this node can serve, by a linearizable read that the leader
+    /// confirms. A new proof begins while others are under way. So the age of the last proof
+    /// shows how far the node lags, not how often it tries.
     pub(crate) async fn run_proofs(self: &Arc<Self>) {
         let mut under_way = JoinSet::new();
         let mut ticks = tokio::time::interval(PROVE_EVERY);
@@ -223,7 +245,7 @@ impl Reads {
             under_way.spawn(async move {
                 // A later answer proves nothing.
                 let deadline = Instant::now() + reads.replica.config().timers.patience();
-                if let Err(error) = reads.confirmed_round(deadline).await {
+                if let Err(error) = reads.prove(deadline).await {
                     tracing::debug!(%error, "this node can't answer now");
                 }
             });
@@ -270,6 +292,10 @@ impl Reads {
 
     /// Notes that this node has applied the round's index.
     fn reach(&self, confirmed: ConfirmedRound) {
+        if confirmed.is_proof {
+            let mut proven = self.proven.lock();
+            *proven = (*proven).max(Some(confirmed.sent));
+        }
         let mut reached = self.reached.lock();
         if reached.is_none_or(|old| old.sent < confirmed.sent) {
             *reached = Some(confirmed);
@@ -278,13 +304,13 @@ impl Reads {
 
     /// When this node last proved that it can serve, and when a leader was last confirmed to it.
     pub(crate) fn last_proof(&self) -> (Option<Instant>, Option<Instant>) {
-        let reached = self.reached.lock().map(|last| last.sent);
-        (reached, *self.confirmed.lock())
+        let proven = *self.proven.lock();
+        (proven, *self.confirmed.lock())
     }
 
     /// Drops the waiting reads: they return that the node is stopping.
     pub(crate) fn close(&self) {
-        self.waiting.lock().clear();
+        self.waiting.lock().iter_mut().for_each(Vec::clear);
     }
 
     /// Whether this node has contact to a leader, but can't keep up with it.

@@ -1,7 +1,12 @@
 //! This node's copy of the cluster: its log, its state, and its role in consensus.
 
+mod answer_times;
+pub(crate) mod candidates;
+mod chosen_leader;
 pub(crate) mod digests;
+pub(crate) mod distances;
 pub(crate) mod liveness;
+mod promises;
 pub(crate) mod quorum;
 mod role;
 pub(crate) mod seams;
@@ -40,8 +45,12 @@ use crate::types::errors::{Boxed, StartError, boxed};
 use crate::types::leadership::Leadership;
 use crate::types::node_health::Health;
 use crate::types::{NodeId, Vote};
+use answer_times::AnswerTimes;
+use chosen_leader::ChosenLeader;
 use digests::ReportedDigests;
+use distances::Distances;
 use liveness::Liveness;
+use promises::Promises;
 use quorum::Questions;
 use seams::Seams;
 
@@ -68,6 +77,10 @@ pub(crate) struct Replica {
     leadership: watch::Sender<Leadership>,
     health: watch::Sender<Health>,
     liveness: Liveness,
+    distances: Distances,
+    answer_times: AnswerTimes,
+    promises: Promises,
+    chosen: ChosenLeader,
     stages: Stages,
     /// The last marker read, and its decoded counters.
     seen_meta: Mutex<(Bytes, Arc<Meta>)>,
@@ -105,7 +118,7 @@ impl Replica {
                 })
                 .map_err(boxed(StartError::State))?;
         let peers = Peers::new(seams.connector.clone(), identity, Arc::clone(&seams.disk))
-            .waited_by(Arc::clone(&progress.waited));
+            .sending(log_store.clone(), Arc::clone(&progress.waited));
         names.locate(Arc::clone(peers.addresses()));
         let raft_config = config.openraft(identity.cluster.to_string());
         let raft_config =
@@ -138,6 +151,10 @@ impl Replica {
             leadership: watch::Sender::default(),
             health: watch::Sender::new(Health::Serving),
             liveness: Liveness::default(),
+            distances: Distances::default(),
+            answer_times: AnswerTimes::default(),
+            promises: Promises::default(),
+            chosen: ChosenLeader::default(),
             stages,
             seen_meta: Mutex::default(),
         };
@@ -203,6 +220,22 @@ impl Replica {
 
     pub(crate) fn liveness(&self) -> &Liveness {
         &self.liveness
+    }
+
+    pub(crate) fn distances(&self) -> &Distances {
+        &self.distances
+    }
+
+    pub(crate) fn answer_times(&self) -> &AnswerTimes {
+        &self.answer_times
+    }
+
+    pub(crate) fn promises(&self) -> &Promises {
+        &self.promises
+    }
+
+    pub(crate) fn chosen(&self) -> &ChosenLeader {
+        &self.chosen
     }
 
     pub(crate) fn stages(&self) -> &Stages {

@@ -2,6 +2,7 @@
 
 pub(crate) mod applier;
 pub(crate) mod apply_watch;
+pub(crate) mod awaited_replies;
 pub(crate) mod follower_waiters;
 pub(crate) mod levels;
 pub(crate) mod log_store;

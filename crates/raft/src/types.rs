@@ -102,6 +102,20 @@ pub struct Proposal {
     pub bytes: Bytes,
     /// The decoded entry; `None` if it came from disk or from a peer.
     pub entry: Option<Arc<CoreEntry>>,
+    /// Called with the entry's id when the leader appends it to its log.
+    pub appended: Option<Arc<dyn Fn(LogId) + Send + Sync>>,
+}
+
+impl From<Bytes> for Proposal {
+    fn from(bytes: Bytes) -> Self {
+        Self { bytes, entry: None, appended: None }
+    }
+}
+
+impl From<Arc<CoreEntry>> for Proposal {
+    fn from(entry: Arc<CoreEntry>) -> Self {
+        Self { bytes: jeton_core::codec::encode_entry(&entry), entry: Some(entry), appended: None }
+    }
 }
 
 impl fmt::Debug for Proposal {

@@ -214,8 +214,17 @@ impl Writes {
     }
 
     /// Whether clients' commands wait or are under way.
-    pub(crate) fn clients_write(&self) -> bool {
+    fn clients_write(&self) -> bool {
         self.queue.waiting().0 > 0 || !self.open_batches.is_empty()
+    }
+
+    /// Whether clients' commands keep the nodes busy. Those that wait for distant nodes don't.
+    pub(crate) fn is_busy(&self) -> bool {
+        if self.queue.is_far.load(Ordering::Relaxed) {
+            self.queued() > 0
+        } else {
+            self.clients_write()
+        }
     }
 
     /// Whether commands of another tenant than this have arrived lately.

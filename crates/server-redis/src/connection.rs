@@ -21,7 +21,7 @@ use jeton_core::identity::{Grant, Role};
 use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisAnswer;
 use jeton_server_base::access::Caller;
-use jeton_server_base::admission::Action;
+use jeton_server_base::admission::{Action, Permit};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::connections::accept::Connection;
 use jeton_server_base::connections::limit::ConnectionSlot;
@@ -33,15 +33,14 @@ use tonic::transport::server::Connected as _;
 use tracing::info;
 
 use crate::command_table::{self, lower};
+use crate::connection::eval::{EVAL, is_script};
 use crate::connection::key_commands::CommandGroup;
 use crate::connection::transaction::{Queue, Watched};
 use crate::errors::error_of;
 use crate::lua::Departure;
-use crate::proposal::PATIENCE;
+use crate::proposal::{METHOD, PATIENCE};
 use crate::server::RedisServer;
 
-/// The method whose permission all commands need.
-pub(super) const METHOD: &str = "/redis";
 /// The tenant of clients that name none.
 const TENANT: &str = "default";
 /// How long a connection beyond the limit waits for another one to close.
@@ -81,6 +80,8 @@ pub(super) struct Session {
     /// Whether the connection is closed after the current answer.
     pub(super) ends: bool,
     pub(super) departure: Departure,
+    /// The permits of the next scripts of a pipeline: each counts once towards the limits.
+    admitted: Vec<Permit>,
 }
 
 /// Answers on their way to the client.
@@ -149,6 +150,7 @@ impl Session {
             watched: Watched::default(),
             ends: false,
             departure: Departure::default(),
+            admitted: Vec::new(),
         }
     }
 
@@ -244,7 +246,8 @@ impl Session {
         out: &mut Output,
     ) -> io::Result<()> {
         let mut group = CommandGroup::default();
-        for request in requests {
+        let mut requests = requests.into_iter().peekable();
+        while let Some(request) = requests.next() {
             let words = match request {
                 Request::Words(words) => words,
                 Request::TooLarge { words, bytes } => {
@@ -266,7 +269,16 @@ impl Session {
             }
             self.run_group(&mut group, out).await?;
             if name == "exec" || name.starts_with("eval") {
-                self.script_command(&name, &words[1..], arrived, out).await?;
+                let mut commands = vec![words];
+                while self.may_run_together(&commands)
+                    && let Some(Request::Words(next)) = requests.next_if(is_script)
+                {
+                    commands.push(next);
+                }
+                let mut commands = &commands[..];
+                while !commands.is_empty() && !self.ends {
+                    commands = &commands[self.script_commands(commands, arrived, out).await?..];
+                }
             } else if let Some(answer) =
                 self.other_command(&name, &words[1..], &mut out.bytes).await
             {
@@ -279,15 +291,14 @@ impl Session {
         self.run_group(&mut group, out).await
     }
 
-    /// Answers a command that may run scripts, and reads on meanwhile: only the end of its requests
-    /// shows that the client has left.
-    async fn script_command(
+    /// Answers the first of some commands that may run scripts, and returns how many. Reads on
+    /// meanwhile: only the end of its requests shows that the client has left.
+    async fn script_commands(
         &mut self,
-        name: &str,
-        args: &[Bytes],
+        commands: &[Vec<Bytes>],
         arrived: &mut BytesMut,
         out: &mut Output,
-    ) -> io::Result<()> {
+    ) -> io::Result<usize> {
         let departure = self.departure.clone();
         let read_ahead = async {
             while arrived.len() < READ_AHEAD_BYTES {
@@ -299,17 +310,28 @@ impl Session {
             }
             std::future::pending().await
         };
-        let answer = tokio::select! {
+        let run = async {
+            if let Some(answers) = self.scripts_together(commands).await {
+                return answers;
+            }
+            let (name, args) = (lower(&commands[0][0]), &commands[0][1..]);
+            self.other_command(&name, args, &mut out.bytes).await.into_iter().collect()
+        };
+        let answers: Vec<RedisAnswer> = tokio::select! {
             biased;
-            answer = self.other_command(name, args, &mut out.bytes) => answer,
+            answers = run => answers,
             never = read_ahead => never,
         };
-        if let Some(answer) = answer {
+        let count = answers.len().max(1);
+        for answer in answers {
             self.reply(out, answer).await?;
         }
         self.ends |= departure.has_stopped_script();
         // Behind so many requests, only a write that fails shows it.
-        if arrived.len() < READ_AHEAD_BYTES { Ok(()) } else { out.send().await }
+        if arrived.len() >= READ_AHEAD_BYTES {
+            out.send().await?;
+        }
+        Ok(count)
     }
 
     /// Answers a command that isn't one on single keys. `None`: the answer was already written.
@@ -334,9 +356,7 @@ impl Session {
                 Ok(tenant) => match name {
                     "exec" => self.exec(&tenant).await,
                     "watch" => self.watch(&tenant, args).await,
-                    "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => {
-                        self.script(&tenant, name, args).await
-                    }
+                    _ if EVAL.contains(&name) => self.script(&tenant, name, args).await,
                     "scan" | "keys" | "dbsize" | "randomkey" => {
                         self.scan(&tenant, name, args).await
                     }

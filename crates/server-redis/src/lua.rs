@@ -43,7 +43,7 @@ const NAME: &str = "@user_script";
 pub(crate) type Commands = Rc<dyn Fn(&[Bytes]) -> mlua::Result<RedisAnswer>>;
 
 /// One script with its arguments.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Script {
     pub(crate) digest: Arc<str>,
     pub(crate) text: Bytes,

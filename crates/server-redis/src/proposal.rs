@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep};
 use crate::errors::{by_state, error_of};
 use crate::session_subjects::SessionSubjects;
 
+/// The method whose permission all commands need.
+pub(crate) const METHOD: &str = "/redis";
 /// How long a command may take.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause before a command that was not proposed is tried again.

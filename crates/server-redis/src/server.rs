@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
 use jeton_raft::bootstrap::StartProgress;
@@ -14,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::errors::error_of;
 use crate::pinned_memory::PinnedMemory;
-use crate::scripts::Scripts;
+use crate::scripts::{Scripts, relay};
 use crate::session_subjects::SessionSubjects;
 
 /// A tenant's `KEYS` and `DBSIZE` that run at once on a node. They share its pace, so more of them
@@ -64,6 +65,16 @@ impl RedisServer {
     pub fn open(&self, services: Arc<Services>) {
         // Set only here.
         let _ = self.services.set(services);
+    }
+
+    /// Whether a call that another node has relayed contains scripts.
+    pub fn is_relayed(call: &[u8]) -> bool {
+        relay::is_call(call)
+    }
+
+    /// Runs the scripts that another node has relayed. `None`: none of them has run.
+    pub async fn run_relayed(&self, call: &[u8]) -> Option<Bytes> {
+        relay::answer(&self.scripts, self.services.get()?, call).await
     }
 
     /// The started node.

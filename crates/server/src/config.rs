@@ -268,6 +268,11 @@ settings! {
     /// election_min_ms.
     election_max_ms: Option<u64> = None;
 
+    /// How much this node should lead. Of the voters with the highest priority, the one that is
+    /// nearest to the others leads. Default 1, 0 to 100. With 0, this node stays the leader only if
+    /// no other voter is fit.
+    leader_priority: u32 = 1;
+
     /// How far this node's clock may differ from the median of all nodes, in milliseconds. Beyond
     /// that, the node stops serving. Default 2000, 100 to 60000.
     clock_skew_max_ms: u64 = 2_000;

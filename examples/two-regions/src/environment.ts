@@ -20,7 +20,7 @@ const client = await connect({
     certFile: `${tls}/client/cert.pem`,
     keyFile: `${tls}/client/key.pem`,
   },
-  // Longer than a change of leader, which takes up to 4 s with `timing = "regions"`.
+  // Longer than a change of leader, which takes about 2 s with `timing = "regions"`.
   timeoutMs: 5_000,
 });
 export const jeton = client.tenant("default").strict();

@@ -13,6 +13,7 @@ mod nodes;
 mod operations;
 mod order;
 mod plot;
+mod regions;
 mod report;
 mod revoke;
 mod sizes;
@@ -40,6 +41,7 @@ Examples:
   jeton bench revoke -o json                      revoke 100,000 families under this load
   jeton bench flood --set 'limits=[{identity=\"*\",in_flight=64}]'
                                                   how long others wait while one caller floods
+  jeton bench regions --round-trips 65,80,140     what a call costs in each of three regions
   jeton bench check -o json                       checks in a resource server's memory
   jeton bench status-list                         how soon a list shows a revocation
 
@@ -86,6 +88,9 @@ pub enum BenchCommand {
     /// Measure how much longer rotations take while another caller sends as many requests as it
     /// can.
     Flood(flood::FloodArgs),
+    /// Measure what each kind of call costs in each region, with round trips of your choice
+    /// between the nodes.
+    Regions(regions::RegionsArgs),
     /// Measure checks of access tokens in a resource server's local view of revocations, compared
     /// with a plain hash map.
     Check(check::CheckArgs),
@@ -109,6 +114,7 @@ pub async fn run(args: BenchArgs, format: Format) -> anyhow::Result<Exit> {
             BenchCommand::Sizes(sizes) => sizes::run(sizes, format).await,
             BenchCommand::Revoke(revoke) => revoke::run(revoke, format).await,
             BenchCommand::Flood(flood) => flood::run(flood, format).await,
+            BenchCommand::Regions(regions) => regions::run(regions, format).await,
             BenchCommand::Check(check) => check::run(check, format).await,
             BenchCommand::StatusList(list) => status_list::run(list, format).await,
         }

@@ -13,6 +13,7 @@ use anyhow::Context as _;
 use clap::Args;
 use jeton_core::ids::millis;
 use jeton_harness::chaos::{self, Count, Fault, Plan, Report};
+use jeton_harness::distances::RoundTrips;
 use parking_lot::Mutex;
 
 use crate::lab::demo::random_seed;
@@ -62,6 +63,9 @@ pub struct ChaosArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u8).range(3..=9))]
     pub nodes: u8,
+    /// Put the nodes into regions with these round trips, as `jeton bench regions` does.
+    #[arg(long, value_name = "MS,…")]
+    pub round_trips: Option<RoundTrips>,
     /// Number of concurrent callers.
     #[arg(long, value_name = "COUNT", default_value_t = 32)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -100,6 +104,7 @@ pub async fn run(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         binary: program(args.binary.map_or_else(std::env::current_exe, Ok)?)?,
         from: args.from.map(program).transpose()?,
         nodes: usize::from(args.nodes),
+        round_trips: args.round_trips,
         seed,
         duration: Duration::from_secs(args.seconds),
         callers: args.callers as usize,
@@ -193,6 +198,7 @@ mod tests {
             binary: "jeton".into(),
             from: None,
             nodes: 3,
+            round_trips: None,
             seed: 7,
             duration: Duration::from_secs(1),
             callers: 1,

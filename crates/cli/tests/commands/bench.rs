@@ -194,6 +194,21 @@ async fn the_benchmark_of_a_flood_compares_waits_with_and_without_it() {
 }
 
 #[tokio::test]
+async fn the_benchmark_of_regions_has_a_figure_for_each_call_in_each_region() {
+    let output = jeton("bench regions --round-trips 40,20,30 --seconds 1 -o json", "").await;
+    assert_eq!(code(&output), 0, "{}", errors(&output));
+    let report = parsed(&output);
+    assert_eq!(report["leader_region"], 3, "{report}");
+    let calls = report["calls"].as_array().unwrap();
+    assert_eq!(calls.len(), 13 * 3, "{report}");
+    // No call is faster than the nearest other region.
+    assert!(calls.iter().all(|call| call["p50_us"].as_u64() > Some(18_000)), "{report}");
+    for wrong in ["--nodes 2", "--leader 4", "--round-trips 65 --outages 1"] {
+        assert_eq!(code(&jeton(&format!("bench regions {wrong}"), "").await), 2, "{wrong}");
+    }
+}
+
+#[tokio::test]
 async fn the_benchmark_of_a_revocation_judges_every_answer() {
     let words = "bench revoke --in-flight 8 --families 1000 --seconds 1 --warmup 0 -o json";
     let output = jeton(words, "").await;

@@ -1,5 +1,6 @@
 //! The cluster's status, as one node sees it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jeton_core::ids::{ClusterId, DurationMs, Position, UnixMs};
@@ -124,6 +125,10 @@ pub struct Member {
     pub version: Option<String>,
     /// What the member reports about itself. Unset fields are unknown.
     pub report: MemberReport,
+    /// The member's setting `leader_priority`, if it is known.
+    pub leader_priority: Option<u32>,
+    /// The round trips that the member has measured, by the ids of the other members.
+    pub round_trips: BTreeMap<u64, Duration>,
 }
 
 /// A problem of the node or the cluster.
@@ -195,6 +200,7 @@ impl ClusterStatus {
 
 impl Member {
     fn decode(member: pb::Member) -> Self {
+        let trip = |it: pb::RoundTrip| (it.node_id, Duration::from_micros(it.micros.into()));
         Self {
             node_id: member.node_id,
             peer_address: member.peer_address,
@@ -210,6 +216,8 @@ impl Member {
             name: Some(member.name).filter(|name| !name.is_empty()),
             version: Some(member.version).filter(|version| !version.is_empty()),
             report: member.report.unwrap_or_default(),
+            leader_priority: member.leader_priority,
+            round_trips: member.round_trips.into_iter().map(trip).collect(),
         }
     }
 }

@@ -8,6 +8,7 @@
 //! * [`pipe`]: many operations on one stream, answered in any order.
 //! * [`node`]: the connection to one endpoint: its pipe, or unary calls.
 //! * [`router`]: which endpoint to use, and when to leave it.
+//! * [`distances`]: which endpoint is the nearest.
 //! * [`hints`]: which node leads, and whether to go there.
 //! * [`retry`]: what may be repeated, when, and with which error to give up.
 //! * [`trace`]: which span of the caller a call belongs to.
@@ -19,6 +20,7 @@
 //! stores it.
 
 pub(crate) mod call;
+mod distances;
 pub(crate) mod hints;
 pub(crate) mod node;
 pub(crate) mod pipe;

@@ -6,8 +6,8 @@
 //! a second which node leads and makes that node current. A failure that names the leader has the
 //! same effect.
 //!
-//! Without `prefer_leader`, only the operation that failed goes to the named leader, so that
-//! clients stay spread over all nodes.
+//! Without `prefer_leader`, the scout makes the nearest endpoint current, and only the operation
+//! that failed goes to the named leader. So clients in one data centre stay spread over all nodes.
 //!
 //! The scout also learns the members' addresses, which are endpoints as long as the newest status
 //! lists them. Operators' calls don't start it: some of them concern the one node that was named.
@@ -22,15 +22,16 @@ use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::distances::Distances;
 use super::hints::{HintDecision, Hints};
 use super::node::Node;
 use crate::config::{Config, Reach, uri};
 use crate::entropy;
 use crate::error::Error;
 
-/// How often the scout asks which node leads.
+/// How often the scout chooses the current node.
 const SCOUT_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest pause of a scout that only learns the members.
+/// The longest pause between two requests for the members, unless the leader is preferred.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(30);
 /// How often it may be logged that the client leaves one node.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,6 +49,7 @@ pub(crate) enum Toward {
 pub(crate) struct Router {
     config: Config,
     pub hints: Hints,
+    distances: Distances,
     current: RwLock<Option<Arc<Node>>>,
     /// Locked while a connection is made, so that one task connects for all that wait.
     pool: Mutex<Pool>,
@@ -71,6 +73,7 @@ impl Router {
         let next = entropy::below(&*config.entropy, config.endpoints.len() as u64) as usize;
         let router = Arc::new(Self {
             hints: Hints::new(&config),
+            distances: Distances::default(),
             config,
             current: RwLock::default(),
             pool: Mutex::new(Pool { nodes: BTreeMap::new(), next }),
@@ -86,7 +89,8 @@ impl Router {
 
     /// Starts the scout, unless it runs already or has nothing to find.
     pub fn start_scout(self: &Arc<Self>) {
-        if self.config.prefer_leader || self.config.reach == Reach::Members {
+        let config = &self.config;
+        if config.prefer_leader || config.reach == Reach::Members || config.endpoints.len() > 1 {
             self.scout.call_once(|| drop(tokio::spawn(scout(Arc::downgrade(self)))));
         }
     }
@@ -167,6 +171,7 @@ impl Router {
     /// Switches to another node, if `node` is still the current one.
     pub fn leave(&self, node: &Arc<Node>, why: &str) {
         self.hints.forget(&node.uri);
+        self.distances.note(&node.uri, None);
         if self.current.write().take_if(|current| Arc::ptr_eq(current, node)).is_some() {
             self.log_leaving(&node.uri, why);
         }
@@ -195,6 +200,7 @@ impl Router {
             return Ok(node);
         }
         if let Some(broken) = self.current.write().take() {
+            self.distances.note(&broken.uri, None);
             self.log_leaving(&broken.uri, &broken.why_closed().unwrap_or_default());
         }
         if self.config.prefer_leader
@@ -264,6 +270,23 @@ impl Router {
         Some(status)
     }
 
+    /// Makes the nearest endpoint the current one, if it is clearly nearer.
+    async fn approach(&self) {
+        let is_only = |node: &Arc<Node>| self.config.endpoints == [&*node.uri];
+        if self.open_current().is_none_or(|node| is_only(&node)) {
+            return;
+        }
+        self.distances.update(&self.config).await;
+        let Some(from) = self.open_current() else { return };
+        let Some(uri) = self.distances.nearer_than(&from.uri) else { return };
+        // Operations that are under way at the other node still get their answers.
+        let mut pool = self.pool.lock().await;
+        match pool.open(&uri, &self.config).await {
+            Ok(node) if !node.waits() => *self.current.write() = Some(node),
+            _ => self.distances.note(&uri, None),
+        }
+    }
+
     /// Asks the current node for the members. Switches to the leader if the client prefers it.
     async fn explore(&self) {
         let soon = || Instant::now() + self.config.connect_timeout;
@@ -297,15 +320,19 @@ impl Pool {
     }
 }
 
-/// Follows the members and the leader until the client is dropped.
+/// Follows the members, and the leader or the nearest endpoint, until the client is dropped.
 async fn scout(router: Weak<Router>) {
-    let mut pause = SCOUT_INTERVAL;
-    loop {
-        let Some(router) = router.upgrade() else { return };
-        router.explore().await;
-        let longest = if router.config.prefer_leader { SCOUT_INTERVAL } else { MEMBERS_INTERVAL };
+    let (mut pause, mut explore_at) = (SCOUT_INTERVAL, Instant::now());
+    while let Some(router) = router.upgrade() {
+        let Config { prefer_leader, reach, .. } = router.config;
+        if prefer_leader || reach == Reach::Members && explore_at <= Instant::now() {
+            router.explore().await;
+            (explore_at, pause) = (Instant::now() + pause, MEMBERS_INTERVAL.min(pause * 2));
+        }
+        if !prefer_leader {
+            router.approach().await;
+        }
         drop(router);
-        tokio::time::sleep(pause).await;
-        pause = longest.min(pause * 2);
+        tokio::time::sleep(SCOUT_INTERVAL).await;
     }
 }

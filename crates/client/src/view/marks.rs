@@ -7,13 +7,13 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use jeton_core::access::{Claims, Lineage, Mark, RevocationFacts};
 use jeton_core::command::{Except, Suspendable};
 use jeton_core::feed::{Change, FeedEntry};
-use jeton_core::ids::{FamilyId, Position, UnixMs};
+use jeton_core::ids::{DurationMs, FamilyId, Position, UnixMs};
 use jeton_core::reply::RevocationCause;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
@@ -52,6 +52,8 @@ pub(super) struct Marks {
     kinds: AtomicU16,
     /// The exceptions of cutoffs, by the cutoffs' keys. Few cutoffs have any.
     spared: ArcSwap<HashMap<u128, CutoffExceptions>>,
+    /// Marks that have ended by this time don't count, even if they are not removed yet.
+    clock: AtomicU64,
 }
 
 /// The exceptions of the cutoff at a position.
@@ -69,7 +71,7 @@ impl Marks {
 
     fn with_table(seed: u64, table: Table) -> Self {
         let (masks, kinds) = (AtomicU16::new(0), AtomicU16::new(0));
-        Self { seed, table, masks, kinds, spared: ArcSwap::default() }
+        Self { seed, table, masks, kinds, spared: ArcSwap::default(), clock: AtomicU64::new(0) }
     }
 
     /// Builds the marks of a whole snapshot.
@@ -98,8 +100,12 @@ impl Marks {
     /// enough of them.
     #[must_use]
     pub(super) fn forget(&self, clock: UnixMs) -> Option<Self> {
-        if self.spared.load().values().any(|spared| spared.until <= clock) {
-            self.change_spared(|all| all.retain(|_, spared| clock < spared.until));
+        self.clock.store(clock.0, Ordering::Release);
+        // An exception must outlast its mark, whose end is rounded up to a second.
+        let is_over =
+            |spared: &CutoffExceptions| spared.until.plus(DurationMs::from_secs(1)) < clock;
+        if self.spared.load().values().any(is_over) {
+            self.change_spared(|all| all.retain(|_, spared| !is_over(spared)));
         }
         let over = self.table.rows().filter(|row| row.until <= clock).count();
         let all = usize::try_from(self.len()).unwrap_or(usize::MAX);
@@ -111,7 +117,8 @@ impl Marks {
         let copy = |bits: &AtomicU16| AtomicU16::new(bits.load(Ordering::Acquire));
         let (masks, kinds) = (copy(&self.masks), copy(&self.kinds));
         let spared = ArcSwap::new(self.spared.load_full());
-        Self { seed: self.seed, table, masks, kinds, spared }
+        let clock = AtomicU64::new(self.clock.load(Ordering::Acquire));
+        Self { seed: self.seed, table, masks, kinds, spared, clock }
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -177,8 +184,7 @@ impl Marks {
     }
 
     /// Records the exceptions of a cutoff. This happens before its mark is set, so that no
-    /// exception is denied for a moment. Exceptions count only together with the mark of the same
-    /// position.
+    /// exception is denied for a moment. Exceptions don't count for the mark of a later cutoff.
     fn spare(&self, key: u128, entry: &FeedEntry, except: &Except) {
         let (position, until) = (entry.position, entry.until);
         let spared = CutoffExceptions { position, until, except: Arc::new(except.clone()) };
@@ -198,7 +204,7 @@ impl Marks {
     /// Returns whether the cutoff under this key has an exception that the claims name.
     fn spares(&self, key: u128, mark: &Mark, claims: &Claims<'_>) -> bool {
         let all = self.spared.load();
-        let Some(spared) = all.get(&key).filter(|spared| spared.position == mark.position) else {
+        let Some(spared) = all.get(&key).filter(|spared| spared.position >= mark.position) else {
             return false;
         };
         let Except { families, sessions } = &*spared.except;
@@ -244,7 +250,7 @@ impl Marks {
     }
 
     fn find(&self, key: u128) -> Option<Mark> {
-        self.table.find(key)
+        self.table.find(key, UnixMs(self.clock.load(Ordering::Acquire)))
     }
 
     fn has(&self, kind: Kind) -> bool {
@@ -307,5 +313,27 @@ impl RevocationFacts for Marks {
 
     fn reauthentication(&self, subject: &str) -> Result<Option<Mark>, Infallible> {
         Ok(self.rare(Kind::Reauthentication, Some(subject)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_core::ids::SessionId;
+
+    use super::*;
+
+    #[test]
+    fn a_mark_that_has_ended_counts_no_more_although_it_is_not_removed_yet() {
+        let ended = |number: u64| FeedEntry {
+            position: Position(number),
+            at: UnixMs(0),
+            until: UnixMs(number * 10_000),
+            changes: vec![Change::SessionEnded {
+                session: SessionId::new(&number.to_string()).unwrap(),
+            }],
+        };
+        let marks = Marks::of(7, &(1..=100).map(ended).collect::<Vec<_>>());
+        assert!(marks.forget(UnixMs(15_000)).is_none());
+        assert_eq!(["1", "2"].map(|name| marks.session(name).unwrap().is_some()), [false, true]);
     }
 }

@@ -200,7 +200,8 @@ impl RevocationView {
             return Verdict::Denied(denied);
         }
         let names = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
-        if !names.into_iter().flatten().all(is_id) {
+        let lacks_client = claims.jti.is_some() && claims.client.is_none();
+        if lacks_client || !names.into_iter().flatten().all(is_id) {
             return Verdict::Stale(self.staleness());
         }
         if self.options.on_stale == OnStale::Allow {

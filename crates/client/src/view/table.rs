@@ -199,9 +199,9 @@ impl Table {
         group.store(u64::from_le_bytes(tags), Ordering::Release);
     }
 
-    /// Returns the mark in force for a key.
-    pub(super) fn find(&self, key: u128) -> Option<Mark> {
-        self.seek(key).and_then(|(_, row)| row.mark())
+    /// Returns the mark in force for a key at this time.
+    pub(super) fn find(&self, key: u128, clock: UnixMs) -> Option<Mark> {
+        self.seek(key).filter(|(_, row)| clock < row.until).and_then(|(_, row)| row.mark())
     }
 
     /// Returns the groups that may contain a key, in the order in which they are filled.
@@ -270,7 +270,7 @@ mod tests {
     fn row(key: u128, position: u64, in_force: bool) -> Row {
         let (position, at) = (Position(position), UnixMs(position));
         let cause = in_force.then_some(RevocationCause::Token);
-        Row { key, position, at, until: UnixMs(0), cause }
+        Row { key, position, at, until: UnixMs(4_000_000_000_000), cause }
     }
 
     #[test]
@@ -297,7 +297,7 @@ mod tests {
             assert_eq!(table.len(), map.len() as u64);
         }
         for key in keys {
-            let found = table.find(key).map(|mark| mark.position.0);
+            let found = table.find(key, UnixMs(0)).map(|mark| mark.position.0);
             assert_eq!(found, map.get(&key).copied());
         }
     }
@@ -324,10 +324,10 @@ mod tests {
         let key = 1 << 56;
         table.set(row(key, 9, false));
         table.set(row(key, 8, true));
-        assert!(table.find(key).is_none());
+        assert!(table.find(key, UnixMs(0)).is_none());
         table.set(row(key, 10, true));
         table.set(row(key, 9, false));
-        assert_eq!(table.find(key).map(|mark| mark.position), Some(Position(10)));
+        assert_eq!(table.find(key, UnixMs(0)).map(|mark| mark.position), Some(Position(10)));
         assert_eq!(table.len(), 1);
     }
 }

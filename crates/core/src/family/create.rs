@@ -122,7 +122,7 @@ fn check_id<T: Tables>(
     old: Option<&Bytes>,
 ) -> Result<(), Error> {
     let old = old.map(|old| super::read(tenant, *family, old)).transpose()?;
-    let ended_at = old.as_ref().map(|old| old.ends_at());
+    let ended_at = old.as_ref().map(|old| outliving::last_end(old.dead.as_ref(), old.ends_at()));
     if old.is_some_and(|old| ctx.now < old.forgotten_at())
         || outliving::is_taken(ctx, tenant, Root::Family(*family), ended_at)?
     {

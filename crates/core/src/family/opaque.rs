@@ -212,7 +212,7 @@ pub(crate) fn visit<T: Tables>(
     let (id, family, created) = keys::chain_of(key).expect("only chains of their kind are due");
     if let Some(row) = ctx.tables.get(&keys::family(&id, family))? {
         let row = FamilyRow::decode(&row)?;
-        let kept = outliving::kept_until(ctx, &id, row.dead.is_some(), row.ends_at())?;
+        let kept = outliving::kept_until(ctx, &id, row.dead.as_ref(), row.ends_at())?;
         let ends_at = kept.unwrap_or(row.ends_at().plus(limits::RETENTION));
         if row.created == created && ends_at > ctx.now {
             return Ok(VisitResult::Later(ends_at, None));

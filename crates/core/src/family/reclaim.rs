@@ -18,7 +18,7 @@ pub(crate) fn visit<T: Tables>(
 ) -> RowsResult<VisitResult> {
     let mut row = FamilyRow::decode(bytes)?;
     let (id, family) = keys::family_of(key).expect("only keys of families are of their kind");
-    if let Some(until) = outliving::kept_until(ctx, &id, row.dead.is_some(), row.ends_at())? {
+    if let Some(until) = outliving::kept_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {
         let changed = row.head.seal.take().map(|_| row.encode());
         return Ok(VisitResult::Later(until, changed));
     }

@@ -18,7 +18,17 @@ use crate::maintenance::dispatch;
 use crate::record::reclaim;
 use crate::reply::Done;
 use crate::rows::keys::{self, kind};
-use crate::tables::Tables;
+use crate::tables::{ReadTables, RowsResult, Tables};
+
+/// Returns when the next row is due for a visit of the sweep.
+///
+/// # Errors
+/// If the store below failed.
+pub fn next_expiry_due(tables: &impl ReadTables) -> RowsResult<Option<UnixMs>> {
+    let (from, to) = keys::all(kind::EXPIRY);
+    let first = tables.scan(&from, &to, 1)?;
+    Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| UnixMs(due)))
+}
 
 /// Visits rows that are due, at most `rows_max`, until the budget is spent.
 pub(crate) fn sweep<T: Tables>(ctx: &mut Context<'_, T>, command: Sweep) -> Outcome {

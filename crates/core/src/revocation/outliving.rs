@@ -5,7 +5,7 @@
 //!
 //! | while its access tokens last | see |
 //! |---|---|
-//! | the sweep keeps its indexes and attributes, unless it is marked as revoked | [`kept_until`] |
+//! | the sweep keeps its indexes and attributes, unless a mark has ended it | [`kept_until`] |
 //! | revocations still find it | [`revocable`] |
 //! | a denial takes the place of its row if it was revoked | [`leave_denial`] |
 //! | no new login gets its id | [`is_taken`] |
@@ -13,6 +13,7 @@
 use crate::context::level::Level;
 use crate::context::{Context, clock, expiry};
 use crate::ids::{Position, TenantId, UnixMs};
+use crate::reply::RevokedBy;
 use crate::revocation::denial::{self, Denial};
 use crate::rows::keys::{self, Root};
 use crate::tables::{ReadTables, RowsResult, Tables};
@@ -25,17 +26,28 @@ fn last_issue(ended_at: UnixMs) -> UnixMs {
     ended_at.plus(limits::REQUEST_TTL)
 }
 
-/// Until when the sweep must leave an unmarked login as it is, if its retention has passed.
+/// When a login has ended, or was marked as revoked if that was later.
+pub(crate) fn last_end(mark: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
+    mark.map_or(ended_at, |by| by.at.max(ended_at))
+}
+
+/// Until when the sweep must leave a login as it is, if its retention has passed. One that was
+/// marked after its end is kept while views have that mark, so that its id stays taken.
 pub(crate) fn kept_until<T: Tables>(
     ctx: &mut Context<'_, T>,
     id: &TenantId,
-    is_marked: bool,
+    mark: Option<&RevokedBy>,
     ended_at: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
-    if ctx.level < Level::OF_BUDGETS || is_marked || !ended_at.passed(limits::RETENTION, ctx.now) {
+    let has_ended_by_mark = mark.is_some_and(|by| by.at <= ended_at);
+    if ctx.level < Level::OF_BUDGETS
+        || has_ended_by_mark
+        || !ended_at.passed(limits::RETENTION, ctx.now)
+    {
         return Ok(None);
     }
-    let until = ctx.tenant(id)?.map(|tenant| tenant.tokens_end(last_issue(ended_at)));
+    let until =
+        ctx.tenant(id)?.map(|tenant| tenant.tokens_end(last_issue(last_end(mark, ended_at))));
     Ok(until.filter(|until| ctx.now < *until))
 }
 
@@ -58,7 +70,7 @@ pub(crate) fn revocable<'a, T: Tables>(
 }
 
 /// Whether access tokens of a forgotten login with this id may still be in use. They would count as
-/// those of a new login. `ended_at` is from its row, if that still exists.
+/// those of a new login. `ended_at` is the [`last_end`] of its row, if that still exists.
 pub(crate) fn is_taken<T: Tables>(
     ctx: &Context<'_, T>,
     tenant: &Tenant,

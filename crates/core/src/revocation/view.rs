@@ -114,6 +114,15 @@ pub fn next_revocation_sweep<T: ReadTables>(
     Ok(None)
 }
 
+/// Returns when a predicate that must be swept was made.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn sweep_due_since(tables: &impl ReadTables, due: &DueSweep) -> RowsResult<Option<UnixMs>> {
+    let predicate = read_row::<Predicate>(tables, &keys::predicate(&due.tenant, due.revocation))?;
+    Ok(predicate.map(|predicate| predicate.at))
+}
+
 /// What to count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MatchScope {

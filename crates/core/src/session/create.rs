@@ -35,7 +35,7 @@ pub(crate) fn create<T: Tables>(
     let key = keys::session(&tenant.id, &command.session);
     let bytes = ctx.tables.get(&key)?;
     let old = bytes.as_ref().map(|old| super::read(tenant, &command.session, old)).transpose()?;
-    let ended_at = old.as_ref().map(SessionRow::ends_at);
+    let ended_at = old.as_ref().map(|old| outliving::last_end(old.dead.as_ref(), old.ends_at()));
     if old.is_some_and(|old| ctx.now < old.forgotten_at())
         || outliving::is_taken(ctx, tenant, Root::Session(&command.session), ended_at)?
     {

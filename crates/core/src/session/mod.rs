@@ -123,7 +123,7 @@ pub(crate) fn visit<T: Tables>(
     let mut row: SessionRow = decode_row(bytes)?;
     let names = keys::tenant_of(key).zip(keys::session_of(key));
     let (id, session) = names.expect("only keys of sessions are of their kind");
-    if let Some(until) = outliving::kept_until(ctx, &id, row.dead.is_some(), row.ends_at())? {
+    if let Some(until) = outliving::kept_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {
         index::keep(ctx, index::of_subject(&id, &row.subject, &session), until)?;
         return Ok(VisitResult::Later(until, None));
     }

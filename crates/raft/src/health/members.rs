@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::HealthMonitor;
 use super::status::MemberStatus;
-use crate::peer::handler::{CallError, ClusterHealth, MemberHealth, ReportAnswer};
+use crate::peer::handler::{CallError, Candidacy, ClusterHealth, MemberHealth, ReportAnswer};
 use crate::types::leadership::{Leadership, NotLeader};
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
@@ -46,6 +46,7 @@ impl HealthMonitor {
                 disk_full: Some(self.space.short_of_own_space()),
                 release: release::name().to_owned(),
                 report: liveness.last_report(node, |it| it.report.clone()).unwrap_or_default(),
+                candidacy: Some(self.candidacy(true)),
             };
         }
         let said = liveness.last_report(node, |it| (it.release.clone(), it.report.clone()));
@@ -59,7 +60,14 @@ impl HealthMonitor {
             disk_full: liveness.disk_full(node),
             release,
             report,
+            candidacy: liveness.last_report(node, |it| it.candidacy.clone()).flatten(),
         }
+    }
+
+    /// How well this node is suited to lead.
+    pub(super) fn candidacy(&self, ready: bool) -> Candidacy {
+        let priority = self.replica.config().leader_priority;
+        Candidacy { priority, ready, round_trips: self.replica.distances().all() }
     }
 
     /// The node whose full disk makes the leader refuse writes, if this node knows of one.

@@ -119,7 +119,10 @@ impl HealthMonitor {
     pub(crate) fn own_report(&self) -> HealthReport {
         // Before the digests are locked: a caller that asks for the status must not wait for a
         // clock, nor hold one of these locks while it waits for the other.
-        let own = self.status().members.into_iter().find(|member| member.id == self.replica.id());
+        let status = self.status();
+        let candidacy = Some(self.candidacy(status.ready()));
+        let chosen = self.replica.chosen().term(self.replica.id(), &self.replica.leadership());
+        let own = status.members.into_iter().find(|member| member.id == self.replica.id());
         let report = own.map(|own| own.health.report).unwrap_or_default();
         let wall = self.replica.wall_clock();
         let troubles = self.own_troubles();
@@ -140,6 +143,8 @@ impl HealthMonitor {
             release: release::name().to_owned(),
             troubles,
             report,
+            candidacy,
+            chosen_term: chosen.unwrap_or(0),
         }
     }
 
@@ -155,6 +160,7 @@ impl HealthMonitor {
             self.names.note(node, names.clone());
         }
         let (agreed, dispute) = self.replica.note_digests(&report, &configs);
+        self.replica.chosen().note_report(self.replica.id(), &leadership, report.chosen_term);
         self.replica.liveness().note(report, now);
         let full = self.replica.liveness().recent_reports(now, |report| report.disk_full);
         self.space.note_reports(&full, &configs);

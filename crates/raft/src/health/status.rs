@@ -11,6 +11,7 @@ use jeton_storage::log::LogStats;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::HealthMonitor;
+use super::backlog::Backlog;
 use super::problem::{self, Problem};
 use crate::peer::handler::MemberHealth;
 use crate::types::durations::Stages;
@@ -97,6 +98,8 @@ pub struct Status {
     pub checkpoint: u64,
     /// The base file's index and length, if there is one.
     pub base: Option<(u64, u64)>,
+    /// How far the sweeps are behind; only if this node leads.
+    pub backlog: Option<Backlog>,
     /// Commands that wait on this node to be proposed or forwarded.
     pub waiting: usize,
     /// Since the start: batches proposed here as leader.
@@ -210,6 +213,7 @@ impl HealthMonitor {
             overlay_bytes: self.replica.state().overlay_bytes(),
             checkpoint: self.replica.state().checkpointed(),
             base,
+            backlog: self.backlog.latest(),
             waiting: self.writes.queued(),
             batches,
             commands,

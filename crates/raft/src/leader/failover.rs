@@ -1,17 +1,21 @@
 //! Replaces a killed leader at once. Its connections break, which needs no timer to notice.
 //!
 //! Every follower has an idle stream to its leader. When the stream breaks and the port at the
-//! leader's address is closed, the follower withdraws its promise to vote for no other node. Then
-//! the voters stand for election, one after the other. Pre-votes protect a healthy leader: they
-//! need a majority of voters that saw it go, or whose promises have expired. Nothing else depends
-//! on these promises, since a quorum confirms reads.
+//! leader's address is closed, the follower ends its lease, and may vote for another node. Then
+//! the voters stand for election, one after the other and the best first. Pre-votes protect a
+//! healthy leader: they need a majority of voters that saw it go, or whose leases have expired.
+//! Nothing else depends on these leases, since a quorum confirms reads.
 //!
-//! If the connections show nothing (a lost host, a cut network), openraft's timers decide.
+//! If the connections show nothing (a lost host, a cut network), openraft's timers decide. Across
+//! regions these take longer than callers wait, so there three missed heartbeats count as a closed
+//! port. After a false alarm, openraft grants that leader no lease again. So the follower itself
+//! refuses pre-votes for as long as it has contact with the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::reply::Reply;
+use openraft::async_runtime::instant::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use parking_lot::Mutex;
@@ -51,21 +55,36 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
     let mut leadership = replica.watch_leadership();
     loop {
         let now = leadership.borrow_and_update().clone();
+        replica.liveness().set_leader_is_back(false);
         let replacing = async {
             if let Role::Follower { leader, member } = &now.role
                 && now.is_voter(replica.id())
             {
-                leader_is_gone(replica, monitor, *leader, member).await;
-                tracing::info!(leader, "the leader does not answer: the nodes elect another one");
-                replace_leader(replica, &now, *leader).await;
+                loop {
+                    tokio::select! {
+                        biased;
+                        () = leader_is_gone(replica, monitor, *leader, member) => {}
+                        () = leader_is_silent(replica) => {}
+                    }
+                    tracing::info!(
+                        leader,
+                        "the leader does not answer: the nodes elect another one"
+                    );
+                    replica.liveness().set_leader_is_back(false);
+                    let began = Instant::now();
+                    replace_leader(replica, &now, *leader).await;
+                    // From here on the timers decide, unless the leader is heard again.
+                    while silence(replica).await.is_none_or(|it| it >= began.elapsed()) {
+                        sleep(replica.config().timers.heartbeat).await;
+                    }
+                    let notices_silence = replica.config().timers.silence_max().is_some();
+                    replica.liveness().set_leader_is_back(notices_silence);
+                }
             }
-            // From here on the timers decide.
             std::future::pending::<()>().await;
         };
         // Another node leads, or the same one in another term, or the voters have changed.
-        let differs = |new: &Leadership| {
-            (&new.role, new.term, &new.configs) != (&now.role, now.term, &now.configs)
-        };
+        let differs = |new: &Leadership| new.has_other_leader(&now) || new.configs != now.configs;
         let replaced = async { leadership.wait_for(differs).await.map(drop) };
         tokio::select! {
             biased;
@@ -96,18 +115,39 @@ async fn leader_is_gone(
     }
 }
 
+/// Returns when the leader has been silent for too long, if the timers have such a limit.
+async fn leader_is_silent(replica: &Replica) {
+    while let Some(limit) = replica.config().timers.silence_max()
+        && let Some(silence) = silence(replica).await
+    {
+        if silence >= limit {
+            return;
+        }
+        sleep(limit - silence).await;
+    }
+    std::future::pending().await
+}
+
+/// The time since the leader's last append or heartbeat.
+async fn silence(replica: &Replica) -> Option<Duration> {
+    let heard = replica.raft().with_raft_state(|state| state.vote_last_modified());
+    Some(heard.await.ok()??.elapsed())
+}
+
 async fn replace_leader(replica: &Replica, now: &Leadership, gone: NodeId) {
     // This request names the lost leader as its own successor. That transfers nothing, but
-    // releases this node from its promise.
+    // ends the lease that this node has granted.
     let vote = replica.raft().metrics().borrow_watched().vote;
     let release = TransferLeaderRequest::new(vote, gone, None);
     if replica.raft().handle_transfer_leader(release).await.is_err() {
         return;
     }
     let others = || now.voters().into_iter().filter(|voter| *voter != gone);
+    let candidates = replica.candidates().without(gone);
+    let order = |voter: NodeId| (candidates.rank(voter), voter);
     let turn = replica.config().timers.round_trip_max();
     let count = |voters: usize| u32::try_from(voters).unwrap_or(u32::MAX);
-    let rank = count(others().filter(|voter| *voter < replica.id()).count());
+    let rank = count(others().filter(|voter| order(*voter) < order(replica.id())).count());
     let round = turn.saturating_mul(count(others().count()));
     let until = Instant::now() + replica.config().timers.election_max;
     sleep(OTHERS_NOTICE_WITHIN + turn * rank).await;

@@ -18,6 +18,8 @@ use crate::write::disk_space::DiskSpace;
 
 /// Timeout of a transfer of leadership.
 const TRANSFER_WAIT: Duration = Duration::from_secs(2);
+/// A voter that lacks more entries might not take over in time.
+pub(super) const LAG_MAX: u64 = 256;
 
 /// Hands leadership to another voter: on request, at a shutdown, or when this node is unfit.
 pub(crate) struct LeaderTransfer {
@@ -31,12 +33,18 @@ impl LeaderTransfer {
         Self { replica: Arc::clone(replica), reads: Arc::clone(reads), space: Arc::clone(space) }
     }
 
+    /// Transfers leadership to the node that an operator has chosen, and waits until it leads.
+    pub(crate) async fn choose_leader(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
+        let now = self.replica.require_leader()?;
+        if now.is_voter(node) {
+            // Before the transfer, so that the first report to the new leader contains it.
+            self.replica.chosen().note(node, now.term + u64::from(node != self.replica.id()));
+        }
+        self.transfer_leader(node, deadline).await
+    }
+
     /// Transfers leadership to `node`, and waits until it leads.
-    pub(crate) async fn transfer_leader(
-        &self,
-        node: NodeId,
-        deadline: Instant,
-    ) -> MembersResult<()> {
+    async fn transfer_leader(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
         let mut leadership = self.replica.watch_leadership();
         let now = self.replica.require_leader()?;
         if node == self.replica.id() {
@@ -65,10 +73,10 @@ impl LeaderTransfer {
     }
 
     /// Returns the best successor: of the voters that answer within two heartbeats, one with free
-    /// space if possible, and then the one that lacks the fewest entries. Its clock must be
-    /// correct, and its disk must have room unless this node's is full as well. A stopping node
-    /// ignores both: a leader with a broken clock is better than none, since its stamps come from a
-    /// majority.
+    /// space if possible, then the one with the best rank, and then the one that lacks the fewest
+    /// entries. Its clock must be correct, and its disk must have room unless this node's is full
+    /// as well. A stopping node ignores both: a leader with a broken clock is better than none,
+    /// since its stamps come from a majority.
     pub(crate) async fn transfer_target(&self) -> MembersResult<NodeId> {
         let voters = self.replica.require_leader()?.voters();
         let patience = self.replica.config().timers.heartbeat * 2;
@@ -82,13 +90,23 @@ impl LeaderTransfer {
                 && (has_room(node) || !self.space.is_full())
         };
         let others = voters.intersection(&answering).copied().filter(|node| *node != own);
-        let lacks = |node: &NodeId| (!has_room(*node), self.replica.lag(*node).unwrap_or(u64::MAX));
+        let candidates = self.replica.candidates().without(own);
+        let lacks = |node: &NodeId| {
+            let lag = self.replica.lag(*node).unwrap_or(u64::MAX);
+            (!has_room(*node), lag > LAG_MAX, candidates.rank(*node), lag)
+        };
         others.filter(|node| stopping || fit(*node)).min_by_key(lacks).ok_or(MembersError::NoHeir)
     }
 
     /// Transfers leadership to a successor, if there is one.
     pub(crate) async fn hand_over(&self) {
-        let Ok(target) = self.transfer_target().await else { return };
+        if let Ok(target) = self.transfer_target().await {
+            self.hand_over_to(target).await;
+        }
+    }
+
+    /// Transfers leadership to a successor that the cluster has chosen.
+    pub(super) async fn hand_over_to(&self, target: NodeId) {
         if let Err(error) = self.transfer_leader(target, Instant::now() + TRANSFER_WAIT).await {
             tracing::warn!(%error, heir = target, "leadership was not taken over");
         }

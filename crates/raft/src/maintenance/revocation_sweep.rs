@@ -1,7 +1,7 @@
 //! Marks the families that a revocation by predicate matches, which takes longer than its log
 //! entry.
 //!
-//! The leader proposes small steps, one after the other, as long as there is something to mark.
+//! The leader proposes small [steps](super::steps) as long as there is something to mark.
 //! Unlike other sweeps, these never wait for a quiet moment, since watchers learn of a revoked
 //! family by its mark. While clients write, a step is followed by a pause several times as long, so
 //! that the clients keep their speed. With many predicates at once the pause is only as long as the
@@ -12,14 +12,14 @@ use std::time::Duration;
 use jeton_core::command::{Operation, SweepRevocation};
 use jeton_core::ids::TenantId;
 use jeton_core::read::{self, DueSweep};
-use tokio::time::Instant;
 
+use super::steps::{self, Next};
 use super::sweeps::has_spent_budget;
 use crate::replica::Replica;
 use crate::write::Writes;
 
 /// While clients write, and among large rows, the pause after a step is this many times as long as
-/// the step.
+/// its work.
 const BUSY_REST_FACTOR: u32 = 4;
 /// How often a leader checks for a new predicate.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -36,39 +36,48 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             tokio::time::sleep(CHECK_EVERY).await;
             continue;
         }
-        let pause = sweep_step(replica, writes, &mut last).await;
-        if pause.is_none() {
-            checked_at = Some(applied);
+        checked_at = Some(applied);
+        let step = || sweep_step(replica, writes, next_due(replica, &mut last));
+        let pause = steps::repeat(replica, step).await;
+        if pause != CHECK_EVERY {
+            checked_at = None;
         }
-        tokio::time::sleep(pause.unwrap_or(CHECK_EVERY)).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
-/// Runs one step, and returns how long to pause after it. `None`: there is nothing to sweep.
+/// The predicate of the tenant after `last`, which becomes that tenant. An error contains the pause
+/// before the next check.
+fn next_due(replica: &Replica, last: &mut Option<TenantId>) -> Result<DueSweep, Duration> {
+    let next = replica.with_view(|rows, _| read::next_revocation_sweep(rows, last.as_ref()));
+    let next = next.flatten().map_err(|error| {
+        tracing::error!(%error, "the state could not be read");
+        RETRY_AFTER
+    })?;
+    let due = next.filter(|_| replica.leads_and_serves()).ok_or(CHECK_EVERY)?;
+    *last = Some(due.tenant.clone());
+    Ok(due)
+}
+
+/// Runs one step. The last one returns the pause before the next check.
 async fn sweep_step(
     replica: &Replica,
     writes: &Writes,
-    last: &mut Option<TenantId>,
-) -> Option<Duration> {
-    let next = replica.with_view(|rows, _| read::next_revocation_sweep(rows, last.as_ref()));
-    let DueSweep { tenant, revocation, crowded } = match next.and_then(|next| next) {
-        Ok(next) => next?,
-        Err(error) => {
-            tracing::error!(%error, "the state could not be read");
-            return Some(RETRY_AFTER);
-        }
+    due: Result<DueSweep, Duration>,
+) -> Next<Duration> {
+    let DueSweep { tenant, revocation, crowded } = match due {
+        Ok(due) => due,
+        Err(pause) => return Next::Done(pause),
     };
-    *last = Some(tenant.clone());
-    let began = Instant::now();
     let rows_max = replica.config().revocation_step_rows;
     let sweep = SweepRevocation { tenant, revocation, rows_max };
     match writes.propose_own(Operation::SweepRevocation(sweep)).await {
-        Ok(reply) if has_spent_budget(&reply, rows_max) => Some(began.elapsed() * BUSY_REST_FACTOR),
-        Ok(_) if writes.clients_write() && !crowded => Some(began.elapsed() * BUSY_REST_FACTOR),
-        Ok(_) => Some(began.elapsed()),
+        Ok(reply) if has_spent_budget(&reply, rows_max) => Next::Rest(BUSY_REST_FACTOR),
+        Ok(_) if writes.is_busy() && !crowded => Next::Rest(BUSY_REST_FACTOR),
+        Ok(_) => Next::Rest(1),
         Err(error) => {
             tracing::debug!(%error, "a step of a sweep failed");
-            Some(RETRY_AFTER)
+            Next::Done(RETRY_AFTER)
         }
     }
 }

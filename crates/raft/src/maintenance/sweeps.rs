@@ -5,8 +5,9 @@ use std::time::Duration;
 use jeton_core::command::{Operation, Sweep};
 use jeton_core::limits;
 use jeton_core::reply::{Done, Reply};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until};
 
+use super::steps::{self, Next};
 use crate::replica::Replica;
 use crate::write::Writes;
 
@@ -15,61 +16,58 @@ const SWEEP_IDLE_FACTOR: u32 = 10;
 /// For this many periods, a sweep waits for a moment without clients. Then it runs anyway: space
 /// must come back even if the load never ends.
 const SWEEP_PUT_OFF_MAX: u32 = 5;
-/// Under load, a sweep is followed by a pause of this many times its duration.
+/// Under load, a step is followed by a pause of this many times its work.
 const SWEEP_REST_FACTOR: u32 = 3;
 
-/// As leader, proposes digests and sweeps.
-pub(crate) async fn run(replica: &Replica, writes: &Writes) {
-    let (digest_every, sweep_every) = (replica.config().digest_every, replica.config().sweep_every);
+/// As leader, proposes a digest whenever something has changed.
+pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
+    let every = replica.config().digest_every;
+    let (mut due, mut digested) = (Instant::now() + every, 0);
     // Zero turns it off.
-    let after = |every: Duration| (!every.is_zero()).then(|| Instant::now() + every);
-    let (mut digest_due, mut sweep_due) = (after(digest_every), after(sweep_every));
-    let (mut digested, mut put_off) = (0, 0);
-    while let Some(due) = digest_due.into_iter().chain(sweep_due).min() {
-        tokio::time::sleep_until(due).await;
-        let now = Instant::now();
-        let leads = replica.leads_and_serves();
-        if digest_due.is_some_and(|due| now >= due) {
-            digest_due = after(digest_every);
-            let applied = replica.applied_now();
-            // An idle cluster needs no new digest.
-            if leads && applied > digested {
-                let done = writes.propose_own(Operation::DigestAt).await;
-                digested = applied + u64::from(done.is_ok());
-            }
-        }
-        if sweep_due.is_some_and(|due| now >= due) {
-            let pause =
-                if leads { sweep(replica, writes, &mut put_off).await } else { sweep_every };
-            sweep_due = Some(Instant::now() + pause);
+    while !every.is_zero() {
+        sleep_until(due).await;
+        due = Instant::now() + every;
+        let applied = replica.applied_now();
+        if replica.leads_and_serves() && applied > digested {
+            let done = writes.propose_own(Operation::DigestAt).await;
+            digested = applied + u64::from(done.is_ok());
         }
     }
 }
 
-/// Runs one sweep, unless clients need the log. Returns how long the next one may wait.
-/// `put_off` counts how often clients had priority.
-async fn sweep(replica: &Replica, writes: &Writes, put_off: &mut u32) -> Duration {
+/// As leader, sweeps expired rows.
+pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let period = replica.config().sweep_every;
-    let busy = writes.clients_write();
-    if busy && *put_off < SWEEP_PUT_OFF_MAX {
-        *put_off += 1;
-        return period;
+    let (mut pause, mut put_off) = (period, 0);
+    // Zero turns it off.
+    while !pause.is_zero() {
+        sleep(std::mem::replace(&mut pause, period)).await;
+        if writes.is_busy() && put_off < SWEEP_PUT_OFF_MAX {
+            put_off += 1;
+        } else {
+            put_off = 0;
+            pause = steps::repeat(replica, || step(replica, writes)).await;
+        }
     }
-    let began = Instant::now();
+}
+
+/// Runs one step. The last one returns how long the next sweep may wait.
+async fn step(replica: &Replica, writes: &Writes) -> Next<Duration> {
+    let period = replica.config().sweep_every;
+    if !replica.leads_and_serves() {
+        return Next::Done(period);
+    }
     let sweep = Sweep { rows_max: limits::SWEEP_ROWS_MAX };
     let swept = writes.propose_own(Operation::Sweep(sweep)).await;
     let is_costly = swept.as_ref().is_ok_and(|it| has_spent_budget(it, limits::SWEEP_ROWS_MAX));
-    let pause = match swept.map(|reply| reply.outcome) {
-        // A sweep that was put off has to finish before the next one can be put off.
-        Ok(Ok(Done::Swept { more: true, .. })) if busy || is_costly => {
-            return began.elapsed() * SWEEP_REST_FACTOR;
+    match swept.map(|reply| reply.outcome) {
+        Ok(Ok(Done::Swept { more: true, .. })) if is_costly || writes.is_busy() => {
+            Next::Rest(SWEEP_REST_FACTOR)
         }
-        Ok(Ok(Done::Swept { more: true, .. })) => return Duration::ZERO,
-        Ok(Ok(Done::Swept { reclaimed: 0, .. })) => period * SWEEP_IDLE_FACTOR,
-        _ => period,
-    };
-    *put_off = 0;
-    pause
+        Ok(Ok(Done::Swept { more: true, .. })) => Next::Rest(0),
+        Ok(Ok(Done::Swept { reclaimed: 0, .. })) => Next::Done(period * SWEEP_IDLE_FACTOR),
+        _ => Next::Done(period),
+    }
 }
 
 /// Whether a step of a sweep has ended before its `rows_max`, because its rows were large.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use jeton_core::ids::{ClusterId, Position};
 use jeton_core::read;
 use jeton_storage::disk::Disk;
@@ -23,10 +24,10 @@ use crate::peer::handler::{
 use crate::store::state_machine::MarkerForm;
 use crate::store::{Raft, Snapshot, stores};
 use crate::types::errors::ReadError;
-use crate::types::leadership::{ConfirmedIndex, NotLeader};
+use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
 use crate::types::node_health::Health;
 use crate::types::reply_sink::ReplySink;
-use crate::types::{NodeId, Vote};
+use crate::types::{LogId, NodeId, Vote};
 
 /// Answers reads that other nodes forward, and describes this node to them.
 pub trait RelayHandler: Send + Sync {
@@ -54,23 +55,35 @@ impl PeerHandler for Parts {
         }
     }
 
+    fn protected_vote(&self) -> Option<Vote> {
+        self.replica.held_vote().filter(|_| self.replica.liveness().leader_is_back())
+    }
+
     fn forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>) {
         self.writes.take_forwarded(from, commands, replies);
     }
 
-    async fn read_index(&self, deadline: Instant) -> Result<ConfirmedIndex, ReadIndexError> {
+    async fn read_index(
+        &self,
+        counted: Option<LeadershipId>,
+        deadline: Instant,
+    ) -> Result<ConfirmedIndex, ReadIndexError> {
         let leadership = self.replica.leadership();
         if !leadership.leads() {
             return Err(leadership.role.not_leader().into());
         }
-        match self.reads.round(deadline).await {
-            Ok(confirmed) => {
+        match self.reads.index_for_follower(counted, deadline).await {
+            Ok(index) => {
                 self.replica.progress().waited.begin();
-                Ok(confirmed.index)
+                Ok(index)
             }
             Err(ReadError::Shutdown) => Err(ReadIndexError::Stopping),
             Err(_) => Err(ReadIndexError::NoQuorum),
         }
+    }
+
+    fn promises(&self, to: NodeId) -> BoxStream<'static, LogId> {
+        self.replica.promises_to(to)
     }
 
     async fn read_for_another(&self, operation: Bytes, deadline: Instant) -> Option<Bytes> {

@@ -7,13 +7,13 @@ use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use super::Parts;
-use crate::leader::{failover, heartbeats};
+use crate::leader::{failover, heartbeats, placement};
 use crate::maintenance::{clock_jumps, level_upgrade, lock_expiry, revocation_sweep, sweeps};
 use crate::membership::certificate_names;
 use crate::peer::join_handler::JoinHandler;
 
 /// The tasks, in the order in which they start. Boxed, they are one kind of task.
-const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 21] = [
+const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 26] = [
     |it| heartbeats::run(&it.replica).boxed(),
     |it| failover::run(&it.replica, &it.monitor).boxed(),
     |it| it.writes.run_batcher().boxed(),
@@ -22,6 +22,7 @@ const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 21] = [
     |it| it.writes.run_settling().boxed(),
     |it| it.monitor.run_reports().boxed(),
     |it| it.transfer.run_stepping_down().boxed(),
+    |it| sweeps::run_digests(&it.replica, &it.writes).boxed(),
     |it| sweeps::run(&it.replica, &it.writes).boxed(),
     |it| revocation_sweep::run(&it.replica, &it.writes).boxed(),
     |it| lock_expiry::run(&it.replica, &it.writes).boxed(),
@@ -35,6 +36,10 @@ const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 21] = [
     |it| it.monitor.run_cluster_search().boxed(),
     |it| it.reads.run_proofs().boxed(),
     |it| it.monitor.run_liveness().boxed(),
+    |it| it.monitor.run_backlog().boxed(),
+    |it| it.replica.run_measuring().boxed(),
+    |it| it.replica.run_promised().boxed(),
+    |it| placement::run(&it.replica, &it.transfer).boxed(),
 ];
 
 /// Starts the task that follows consensus, and then all others.

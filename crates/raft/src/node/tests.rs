@@ -121,7 +121,7 @@ async fn catching_up_with_a_confirmed_read_makes_no_grace_longer() {
     let mut waiting = PendingCommand::new(shown, until, 0, Arc::new(ReplyChannel(sender)), None);
     waiting.since = sent;
     let index = ConfirmedIndex { index: 0, term: 0, stamp: confirmed };
-    node.inner.parts.writes.settle_one(waiting, ConfirmedRound { index, sent });
+    node.inner.parts.writes.settle_one(waiting, ConfirmedRound { index, sent, is_proof: false });
     let reply = replies.recv().await.unwrap().unwrap();
     assert!(matches!(reply.outcome, Err(Refusal::Reused(_))), "{reply:?}");
     node.shutdown().await;

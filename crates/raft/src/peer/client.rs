@@ -4,6 +4,7 @@
 pub(crate) mod commit_notice;
 pub(crate) mod connect;
 pub(crate) mod forward;
+mod known_log;
 pub(crate) mod log_recipients;
 pub(crate) mod network;
 pub(crate) mod replicate;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{Stream, StreamExt as _};
 use jeton_core::ids::{Position, UnixMs, millis};
 use jeton_storage::disk::Disk;
 use openraft::RaftNetworkFactory;
@@ -28,7 +30,8 @@ use super::addresses::Addresses;
 use super::convert::health::{health_from_pb, trouble_to_pb};
 use super::convert::{
     append_result_from_pb, digests_from_pb, digests_to_pb, introduced_from_pb, introduction_to_pb,
-    not_leader_from_pb, offer_to_pb, probe_answer_from_pb, required, vote_to_pb,
+    leadership_to_pb, log_id_from_pb, not_leader_from_pb, offer_to_pb, probe_answer_from_pb,
+    required, vote_to_pb,
 };
 use super::handler::{
     CallError, ForwardAnswers, HealthReport, Identity, Introduction, IntroductionAnswer,
@@ -41,8 +44,9 @@ use super::pb::leader_service_client::LeaderServiceClient;
 use super::pb::raft_service_client::RaftServiceClient;
 use super::{MESSAGE_BYTES_MAX, pb};
 use crate::store::follower_waiters::FollowerWaiters;
-use crate::types::leadership::ConfirmedIndex;
-use crate::types::{Member, NodeId, TypeConfig, Vote};
+use crate::store::log_store::LogStore;
+use crate::types::leadership::{ConfirmedIndex, LeadershipId};
+use crate::types::{LogId, Member, NodeId, TypeConfig, Vote};
 use connect::{Connections, Connector, Lane, PeerCallError};
 use forward::ForwardLink;
 use log_recipients::LogRecipients;
@@ -51,6 +55,8 @@ use vote_stream::{HeldVote, VoteStreams};
 
 /// A report that takes longer is useless for comparing clocks.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a leader may take to accept the stream of its promises.
+const PROMISES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a call to a member, whose error names the member.
 type CallResult<T> = Result<T, CallError>;
@@ -70,6 +76,8 @@ pub struct Peers {
     waited: Arc<FollowerWaiters>,
     /// Why each peer did not answer the last request for its vote.
     unasked: Arc<Mutex<BTreeMap<NodeId, String>>>,
+    /// The log that this node sends, if it has one.
+    log: Option<LogStore>,
 }
 
 impl Peers {
@@ -79,12 +87,13 @@ impl Peers {
         let connections = Arc::new(Connections::new(connector));
         let (addresses, admitted) = (Arc::default(), Arc::default());
         let (votes, waited, unasked) = (Arc::default(), Arc::default(), Arc::default());
-        Self { connections, addresses, admitted, votes, identity, disk, waited, unasked }
+        Self { connections, addresses, admitted, votes, identity, disk, waited, unasked, log: None }
     }
 
-    /// As [`Self::new`], with `waited` shared with those that wait for followers to apply.
-    pub(crate) fn waited_by(self, waited: Arc<FollowerWaiters>) -> Self {
-        Self { waited, ..self }
+    /// As [`Self::new`], for a node with this log. `waited` is shared with those that wait for
+    /// followers to apply.
+    pub(crate) fn sending(self, log: LogStore, waited: Arc<FollowerWaiters>) -> Self {
+        Self { waited, log: Some(log), ..self }
     }
 
     /// Drops the connections to a peer that was removed or has a new address.
@@ -200,18 +209,21 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 /// A node's calls to its peers, beside openraft's own. `to` is the peer's number, and `at` has its
 /// addresses. Connections are made when first used.
 impl Peers {
-    /// Requests a confirmed read index from the leader.
+    /// Requests a read index from the leader. The leader confirms it with a quorum, unless its
+    /// leadership is the one whose votes the caller has `counted`.
     pub async fn read_index(
         &self,
         to: NodeId,
         at: &Member,
+        counted: Option<LeadershipId>,
         until: Instant,
     ) -> CallResult<ConfirmedIndex> {
         use pb::read_index_response::Result as Case;
         let address = &self.address(to, &at.peer_addr);
         let left = until.saturating_duration_since(Instant::now());
         let mut client = self.leader_client(to, address, Lane::Log).map_err(named(to))?;
-        let message = pb::ReadIndexRequest { timeout_ms: millis(left) };
+        let counted = counted.map(leadership_to_pb);
+        let message = pb::ReadIndexRequest { timeout_ms: millis(left), counted };
         let call = client.read_index(self.addressed(message, to));
         let response = within(left, address, call).await.map_err(named(to))?;
         match response.result {
@@ -225,6 +237,27 @@ impl Peers {
             Some(Case::Stopping(_)) => Err(refused(to, "it is stopping")),
             None => Err(refused(to, "a read index answer without a result")),
         }
+    }
+
+    /// Listens to the leader's promises. The stream ends when it breaks.
+    pub async fn promises(
+        &self,
+        to: NodeId,
+        at: &Member,
+    ) -> CallResult<impl Stream<Item = LogId> + use<>> {
+        let address = &self.address(to, &at.peer_addr);
+        let mut client = self.leader_client(to, address, Lane::Log).map_err(named(to))?;
+        let call = client.promises(self.addressed(pb::PromisesRequest {}, to));
+        let promises = within(PROMISES_TIMEOUT, address, call).await.map_err(named(to))?;
+        let entry = |promise: Result<pb::PromisesResponse, _>| promise.ok()?.entry;
+        Ok(promises.scan((), move |(), it| std::future::ready(entry(it).map(log_id_from_pb))))
+    }
+
+    /// Measures a round trip to a member. `None`: it gives no answer.
+    pub async fn round_trip(&self, to: NodeId, at: &Member, until: Instant) -> Option<Duration> {
+        let (address, sent) = (&self.address(to, &at.peer_addr), Instant::now());
+        let answer = self.votes.ask(self, to, address, until).await;
+        matches!(answer, Ok(HeldVote::Vote(_))).then(|| sent.elapsed())
     }
 
     /// Sends a client's read to the leader. An empty answer: the leader can't answer it.
@@ -301,6 +334,8 @@ impl Peers {
                 .collect(),
             release: report.release,
             report: report.report,
+            candidacy: report.candidacy,
+            chosen_term: report.chosen_term,
         };
         let call = client.report(self.addressed(message, to));
         let response = within(REPORT_TIMEOUT, address, call).await.map_err(named(to))?;

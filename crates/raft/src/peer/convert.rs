@@ -18,7 +18,7 @@ use super::pb;
 use crate::types::encoding::{
     decode_membership, decode_payload, encode_membership, encode_payload,
 };
-use crate::types::leadership::NotLeader;
+use crate::types::leadership::{LeadershipId, NotLeader};
 use crate::types::{
     self, AppendRequest, AppendResult, Entry, LogId, Member, NodeId, SnapshotMeta,
     StoredMembership, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse, log_id,
@@ -68,6 +68,15 @@ pub(crate) fn log_id_to_pb(id: &LogId) -> pb::LogId {
 
 pub(crate) fn log_id_from_pb(id: pb::LogId) -> LogId {
     log_id(id.term, id.node_id, id.index)
+}
+
+pub(crate) fn leadership_to_pb(id: LeadershipId) -> pb::Leadership {
+    let membership = id.membership.as_ref().map(log_id_to_pb);
+    pb::Leadership { vote: Some(vote_to_pb(&id.vote)), membership }
+}
+
+pub(crate) fn leadership_from_pb(id: pb::Leadership) -> Decoded<LeadershipId> {
+    Ok(LeadershipId { vote: vote_from_pb(id.vote)?, membership: id.membership.map(log_id_from_pb) })
 }
 
 fn entry_to_pb(entry: &Entry) -> pb::LogEntry {

@@ -43,7 +43,7 @@ pub fn peer_messages(entry: &[u8]) -> Vec<Vec<u8>> {
     let member = |id| (id, Member { peer_addr: format!("node{id}:7402"), ..Member::default() });
     let members = BTreeMap::from([1, 2, 3].map(member));
     let membership = RaftMembership::new(vec![BTreeSet::from([1, 2])], members).unwrap_or_default();
-    let proposal = Proposal { bytes: Bytes::copy_from_slice(entry), entry: None };
+    let proposal = Proposal::from(Bytes::copy_from_slice(entry));
     let meta = SnapshotMeta {
         last_log_id: Some(at(6)),
         last_membership: StoredMembership::new(Some(at(2)), membership.clone()),

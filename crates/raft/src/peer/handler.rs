@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::stream::BoxStream;
 use jeton_core::ids::{ClusterId, Position, UnixMs};
 use jeton_core::level::Level;
 use jeton_core::reply::{Reply, StateDigest};
@@ -15,16 +16,20 @@ use jeton_storage::data_dir::Incarnation;
 use jeton_tls::Names;
 use tokio::time::Instant;
 
+/// How well a member is suited to lead. `peer.proto` describes the fields.
+pub use super::pb::Candidacy;
 /// One forwarded command. `peer.proto` describes the fields.
 pub use super::pb::ForwardedCommand as Forwarded;
 /// The leader's information about one member. `peer.proto` describes the fields.
 pub use super::pb::MemberHealth;
+/// The round trip to a member. `peer.proto` describes the fields.
+pub use super::pb::RoundTrip;
 use crate::store::{Raft, Snapshot};
 use crate::types::errors::ProposeError;
-use crate::types::leadership::{ConfirmedIndex, NotLeader};
-use crate::types::reply_sink::ReplySink;
+use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
+use crate::types::reply_sink::{CommandPlace, ReplySink};
 use crate::types::trouble::Trouble;
-use crate::types::{Member, NodeId, Vote};
+use crate::types::{LogId, Member, NodeId, Vote};
 
 /// The calls of the peer server. Implemented by the node.
 #[tonic::async_trait]
@@ -39,13 +44,26 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// anywhere. A stopping node returns an error.
     fn held_vote(&self) -> Result<Option<Vote>, ReadIndexError>;
 
+    /// The vote of a healthy leader that openraft no longer protects from pre-votes.
+    fn protected_vote(&self) -> Option<Vote> {
+        None
+    }
+
     /// Takes commands that a follower forwards, in its order. Each is answered exactly once through
     /// `replies`, in any order: [`ProposeError::NotProposed`] if this node does not lead.
     fn forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>);
 
     /// Waits for a read index that a quorum confirmed after this call began. Many calls share one
-    /// round.
-    async fn read_index(&self, deadline: Instant) -> Result<ConfirmedIndex, ReadIndexError>;
+    /// round. If the caller has `counted` the votes for this node's leadership, there is no round.
+    async fn read_index(
+        &self,
+        counted: Option<LeadershipId>,
+        deadline: Instant,
+    ) -> Result<ConfirmedIndex, ReadIndexError>;
+
+    /// The entries that are committed as soon as the member `to` has synced them, for as long as
+    /// this node leads.
+    fn promises(&self, to: NodeId) -> BoxStream<'static, LogId>;
 
     /// Answers a client's read for a member that lags, see [`crate::read::relay`]. `None`: this
     /// node can't.
@@ -185,6 +203,10 @@ pub struct HealthReport {
     pub troubles: Vec<Trouble>,
     /// What it reports about itself to operators: see [`crate::RelayHandler::report`].
     pub report: Bytes,
+    /// How well it is suited to lead. `None` from an older release.
+    pub candidacy: Option<Candidacy>,
+    /// The term whose leader an operator has chosen, as far as the member knows. 0: none.
+    pub chosen_term: u64,
 }
 
 /// The leader's answer to a report.
@@ -203,7 +225,7 @@ pub struct ReportAnswer {
 }
 
 /// The leader's information about the cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct ClusterHealth {
     /// The node whose full disk makes the leader refuse all writes but revocations.
     pub writes_refused: Option<NodeId>,
@@ -223,6 +245,9 @@ pub trait ForwardAnswers: Send + Sync {
     /// Delivers the answer to the command under `tag`. An error says whether the command may have
     /// entered a log.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
+
+    /// Reports where the command under `tag` is in the leader's log.
+    fn placed(self: Arc<Self>, _tag: u64, _place: CommandPlace) {}
 
     /// The stream has ended. Called exactly once, and no answer follows: the outcome of all
     /// commands without an answer is unknown. `sent_anything` is `false` if no byte of any command

@@ -33,8 +33,9 @@ use super::client::connect::{PING_INTERVAL, PING_TIMEOUT};
 use super::convert::health::{health_to_pb, trouble_from_pb};
 use super::convert::{
     append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb, introduced_to_pb,
-    introduction_from_pb, not_leader_to_pb, offer_from_pb, probe_answer_to_pb, required,
-    transfer_from_pb, transfer_result_to_pb, vote_request_from_pb, vote_response_to_pb, vote_to_pb,
+    introduction_from_pb, leadership_from_pb, log_id_to_pb, not_leader_to_pb, offer_from_pb,
+    probe_answer_to_pb, required, transfer_from_pb, transfer_result_to_pb, vote_request_from_pb,
+    vote_response_to_pb, vote_to_pb,
 };
 use super::handler::{HealthReport, PeerHandler, ReadIndexError};
 use super::join_handler::JoinHandler;
@@ -43,7 +44,7 @@ use super::pb::door_service_server::DoorService;
 use super::pb::leader_service_server::LeaderService;
 use super::pb::raft_service_server::RaftService;
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, headers, pb};
-use crate::types::NodeId;
+use crate::types::{NodeId, VoteResponse};
 use forwarded::ForwardedStream;
 use receive_snapshot::receive;
 use routes::Routes;
@@ -263,7 +264,10 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let (node, _) = self.admit(&request)?;
         let vote = required(request.into_inner().vote, "a pre-vote without its vote")?;
         let request = vote_request_from_pb(vote)?;
-        let response = node.raft.pre_vote(request).await.map_err(unavailable)?;
+        let response = match node.handler.protected_vote() {
+            Some(vote) => VoteResponse::new(vote, None, false),
+            None => node.raft.pre_vote(request).await.map_err(unavailable)?,
+        };
         let vote = Some(vote_response_to_pb(&response));
         Ok(Response::new(pb::PreVoteResponse { vote }))
     }
@@ -311,6 +315,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
 #[tonic::async_trait]
 impl<H: PeerHandler> LeaderService for PeerServer<H> {
     type ForwardStream = BoxStream<'static, Result<pb::ForwardResponse, Status>>;
+    type PromisesStream = BoxStream<'static, Result<pb::PromisesResponse, Status>>;
 
     async fn forward(
         &self,
@@ -332,7 +337,8 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         let (node, _) = self.admit(&request)?;
         let timeout = Duration::from_millis(request.get_ref().timeout_ms).min(TIMEOUT_MAX);
         let deadline = Instant::now() + timeout;
-        let result = match node.handler.read_index(deadline).await {
+        let counted = request.into_inner().counted.map(leadership_from_pb).transpose()?;
+        let result = match node.handler.read_index(counted, deadline).await {
             Ok(confirmed) => Case::Confirmed(pb::ReadIndexConfirmed {
                 index: confirmed.index,
                 stamp_unix_ms: confirmed.stamp.0,
@@ -343,6 +349,17 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
             Err(ReadIndexError::Stopping) => Case::Stopping(true),
         };
         Ok(Response::new(pb::ReadIndexResponse { result: Some(result) }))
+    }
+
+    async fn promises(
+        &self,
+        request: Request<pb::PromisesRequest>,
+    ) -> RpcReply<Self::PromisesStream> {
+        let (node, from) = self.admit(&request)?;
+        let promises = node.handler.promises(from);
+        let promises =
+            promises.map(|id| Ok(pb::PromisesResponse { entry: Some(log_id_to_pb(&id)) }));
+        Ok(Response::new(promises.take_until(self.stopped()).boxed()))
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> RpcReply<pb::ReadResponse> {
@@ -381,6 +398,8 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
             release: report.release,
             troubles: report.troubles.into_iter().filter_map(trouble_from_pb).collect(),
             report: report.report,
+            candidacy: report.candidacy,
+            chosen_term: report.chosen_term,
         };
         let result = match node.handler.health_report(report) {
             Ok(answer) => Case::Accepted(pb::ReportAccepted {

@@ -5,15 +5,18 @@
 //! everything acknowledged before the read began was acknowledged by this leader or an earlier one,
 //! and is in its log. This needs no promises and no clocks.
 //!
-//! The leader asks only as many members as it needs, the quickest first. It asks the others only if
+//! It doesn't matter who asks, or in which order. So a follower counts the votes itself, while it
+//! asks the leader for the index. With three voters, its own vote and the leader's are enough.
+//!
+//! A node asks only as many members as it needs, the quickest first. It asks the others only if
 //! those keep the reader waiting.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use parking_lot::Mutex;
+use jeton_core::planted::Fault;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Reads;
@@ -25,44 +28,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// The others are asked after twice the time that the slowest of the asked members took last, plus
 /// this.
 const GRACE: Duration = Duration::from_millis(1);
-/// Upper limit of a member's recorded time. So a member that was away is tried again when the
-/// others are slow.
-const SLOWEST: Duration = Duration::from_secs(1);
-
-/// Recent answer times of the members.
-#[derive(Default)]
-pub(crate) struct AnswerTimes(Mutex<BTreeMap<NodeId, Duration>>);
-
-impl AnswerTimes {
-    /// A member that was never asked counts as the quickest, so that its time becomes known.
-    fn of(&self, node: NodeId) -> Duration {
-        self.0.lock().get(&node).copied().unwrap_or_default()
-    }
-
-    /// Records an answer time. A single one changes little, since the member may just have been
-    /// busy.
-    fn answered(&self, node: NodeId, took: Duration) {
-        let mut known = self.0.lock();
-        let old = known.entry(node).or_insert(took);
-        *old = (*old * 3 + took) / 4;
-    }
-
-    /// Records that a member has not answered within this time.
-    fn silent(&self, node: NodeId, since: Duration) {
-        let mut known = self.0.lock();
-        let old = known.entry(node).or_default();
-        *old = (*old).max(since).saturating_mul(2).min(SLOWEST);
-    }
-}
 
 impl Reads {
+    /// The state of this leadership; `None` if this node does not lead.
+    pub(super) async fn leading(&self) -> Option<LeaderState> {
+        match self.replica.leading_at_rest() {
+            Some(leading) => Some(leading),
+            None => self.replica.leading().await,
+        }
+    }
+
     /// Returns the index at which to read, and the term. `None` if this node doesn't lead, or no
     /// majority confirms it before the deadline.
     pub(super) async fn confirm_leader(&self, until: Instant) -> Option<LeaderState> {
-        let leading = match self.replica.leading_at_rest() {
-            Some(leading) => leading,
-            None => self.replica.leading().await?,
-        };
+        let leading = self.leading().await?;
         if self.is_upheld(&leading, until).await? {
             return Some(leading);
         }
@@ -79,14 +58,18 @@ impl Reads {
 
     /// Whether a majority has no newer vote. `None`: no majority has confirmed that. `Some(false)`:
     /// a member's release can't answer the question.
-    async fn is_upheld(&self, leading: &LeaderState, until: Instant) -> Option<bool> {
-        let mut upholding = BTreeSet::from([self.replica.id()]);
-        if leading.is_quorum(&upholding) {
+    ///
+    /// The caller checks the votes of this node and of the leader.
+    pub(super) async fn is_upheld(&self, leading: &LeaderState, until: Instant) -> Option<bool> {
+        let mut upholding = BTreeSet::from([self.replica.id(), leading.vote.leader_id().node_id]);
+        if leading.is_quorum(&upholding)
+            || upholding.len() > 1 && Fault::UncountedVotes.is_planted()
+        {
             return Some(true);
         }
-        let (first, mut later) = self.whom_to_ask(leading);
+        let (first, mut later) = self.whom_to_ask(leading, upholding.clone());
         let asked = Instant::now();
-        let slowest = first.iter().map(|(node, _)| self.answer_times.of(*node)).max();
+        let slowest = first.iter().map(|(node, _)| self.replica.answer_times().of(*node)).max();
         let patience = sleep_until(asked + slowest.unwrap_or_default() * 2 + GRACE);
         tokio::pin!(patience);
         let mut silent: BTreeSet<NodeId> = first.iter().map(|(node, _)| *node).collect();
@@ -99,7 +82,8 @@ impl Reads {
                 biased;
                 said = answers.next() => said,
                 () = &mut patience, if !later.is_empty() => {
-                    silent.iter().for_each(|node| self.answer_times.silent(*node, asked.elapsed()));
+                    let times = self.replica.answer_times();
+                    silent.iter().for_each(|node| times.silent(*node, asked.elapsed()));
                     answers.extend(later.drain(..).map(ask));
                     continue;
                 }
@@ -123,16 +107,19 @@ impl Reads {
         }
     }
 
-    /// The other voters in two groups: as few of the quickest as make a majority with this node,
-    /// and the rest.
+    /// The other voters in two groups: as few of the quickest as make a majority with those that
+    /// `would` uphold the leader, and the rest.
     #[allow(clippy::type_complexity)]
-    fn whom_to_ask(&self, leading: &LeaderState) -> (Vec<(NodeId, Member)>, Vec<(NodeId, Member)>) {
+    fn whom_to_ask(
+        &self,
+        leading: &LeaderState,
+        mut would: BTreeSet<NodeId>,
+    ) -> (Vec<(NodeId, Member)>, Vec<(NodeId, Member)>) {
         let members = leading.membership.membership().nodes();
-        let voters =
-            members.filter(|(node, _)| **node != self.replica.id() && leading.is_voter(**node));
+        let voters = members.filter(|(node, _)| !would.contains(node) && leading.is_voter(**node));
         let mut others: Vec<_> = voters.map(|(node, member)| (*node, member.clone())).collect();
-        others.sort_by_key(|(node, _)| self.answer_times.of(*node));
-        let mut would = BTreeSet::from([self.replica.id()]);
+        others.sort_by_key(|(node, _)| self.replica.answer_times().of(*node));
+
         let needed = others.iter().take_while(|(node, _)| {
             let lacking = !leading.is_quorum(&would);
             would.insert(*node);
@@ -150,7 +137,7 @@ impl Reads {
             let sent = Instant::now();
             match self.replica.peers().upholds(node, &member, vote, until).await {
                 Ok(upholds) => {
-                    self.answer_times.answered(node, sent.elapsed());
+                    self.replica.answer_times().answered(node, sent.elapsed());
                     return upholds;
                 }
                 Err(error) => {

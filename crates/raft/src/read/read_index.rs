@@ -1,5 +1,5 @@
-//! Confirms reads in rounds. A follower asks its leader for a read index, and a leader asks the
-//! voters whether it still leads ([`super::confirm_leader`]).
+//! Confirms reads in rounds. A round asks the leader for a read index, and the voters whether it
+//! still leads ([`super::confirm_leader`]).
 //!
 //! One round serves all reads that arrived before it was sent. A round that fails is repeated as
 //! long as a reader waits for it.
@@ -14,12 +14,15 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{ConfirmedRound, Reads};
+use crate::replica::quorum::LeaderState;
 use crate::types::errors::ReadError;
-use crate::types::leadership::{ConfirmedIndex, Role};
+use crate::types::leadership::{ConfirmedIndex, Leadership, LeadershipId, Role};
 use crate::types::node_health::Health;
+use crate::types::{Member, NodeId};
 
-/// Rounds under way at once: the second is sent while the first is being answered.
-const ROUNDS_MAX: usize = 2;
+/// Rounds under way at once in one data centre: the second is sent while the first is being
+/// answered.
+const ROUNDS_MIN: usize = 2;
 /// A round without an answer is abandoned after this long, or after `election_max` if that is
 /// longer. Then another one is tried.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
@@ -27,14 +30,52 @@ const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// The pause once rounds have failed for a second: this is no election.
 const LONG_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A follower that has reached no majority lets the leader count for this long.
+const UNCOUNTED_FOR: Duration = Duration::from_secs(5);
+
+/// Who counts the votes of a follower's round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Counter {
+    /// The follower, which saves a round trip.
+    Reader,
+    /// The leader. Only this shows that it reaches a majority, and so can commit.
+    Leader,
+}
 
 impl Reads {
     /// Waits for a round that was confirmed after this call.
-    pub(super) async fn new_round(&self, deadline: Instant) -> Result<ConfirmedRound, ReadError> {
+    pub(super) async fn new_round(
+        &self,
+        counter: Counter,
+        deadline: Instant,
+    ) -> Result<ConfirmedRound, ReadError> {
         match self.confirmed_alone() {
             Some(confirmed) => Ok(confirmed),
-            None => self.round(deadline).await,
+            None => self.round(counter, deadline).await,
         }
+    }
+
+    /// Returns a read index for a follower. If that follower has `counted` the votes for this very
+    /// leadership, nobody is asked again.
+    pub(crate) async fn index_for_follower(
+        &self,
+        counted: Option<LeadershipId>,
+        deadline: Instant,
+    ) -> Result<ConfirmedIndex, ReadError> {
+        if let Some(counted) = counted.filter(|_| self.replica.health() != Health::Stopping)
+            && let Some(leading) = self.leading().await.filter(|it| it.id() == counted)
+            && let Some(index) = self.index_of(&leading)
+        {
+            return Ok(index);
+        }
+        Ok(self.round(Counter::Leader, deadline).await?.index)
+    }
+
+    /// The read index of this leader; `None` while it doesn't know the time. Otherwise tokens that
+    /// expired while there was no leader would look active.
+    fn index_of(&self, leading: &LeaderState) -> Option<ConfirmedIndex> {
+        let stamp = self.replica.stamp(Instant::now())?;
+        Some(ConfirmedIndex { index: leading.index, term: leading.term(), stamp })
     }
 
     /// The only voter needs no round, unless its log holds entries that it has not applied.
@@ -44,16 +85,21 @@ impl Reads {
         if !leading.is_quorum(&BTreeSet::from([self.replica.id()])) {
             return None;
         }
-        let (index, term) = (leading.index, leading.term());
-        let index = ConfirmedIndex { index, term, stamp: self.replica.stamp(sent)? };
+        let index = self.index_of(&leading)?;
         self.confirm(sent);
-        Some(ConfirmedRound { index, sent })
+        Some(ConfirmedRound { index, sent, is_proof: true })
     }
 
     /// Waits for a read index confirmed after this call.
-    pub(crate) async fn round(&self, deadline: Instant) -> Result<ConfirmedRound, ReadError> {
+    async fn round(
+        &self,
+        counter: Counter,
+        deadline: Instant,
+    ) -> Result<ConfirmedRound, ReadError> {
+        // A leader's readers all share their rounds.
+        let counter = if self.replica.leads() { Counter::Reader } else { counter };
         let (sender, receiver) = oneshot::channel();
-        self.waiting.lock().push(sender);
+        self.waiting.lock()[counter as usize].push(sender);
         self.more.notify_one();
         match tokio::time::timeout_at(deadline, receiver).await {
             Ok(Ok(confirmed)) => Ok(confirmed),
@@ -66,12 +112,16 @@ impl Reads {
     pub(crate) async fn run_rounds(&self) {
         // Not as separate tasks: each might have to wake another thread.
         let mut rounds = FuturesUnordered::new();
+        let mut last = Instant::now();
         loop {
+            let room = self.replica.distances().window(ROUNDS_MIN).room(rounds.len(), last);
             tokio::select! {
-                () = self.more.notified(), if rounds.len() < ROUNDS_MAX => {
+                () = async { room.await; self.more.notified().await } => {
                     let waiting = std::mem::take(&mut *self.waiting.lock());
-                    if !waiting.is_empty() {
-                        rounds.push(self.run_round(waiting));
+                    let groups = [Counter::Reader, Counter::Leader].into_iter().zip(waiting);
+                    for (counter, waiting) in groups.filter(|(_, waiting)| !waiting.is_empty()) {
+                        rounds.push(self.run_round(counter, waiting));
+                        last = Instant::now();
                     }
                 }
                 Some(()) = rounds.next() => {}
@@ -79,49 +129,97 @@ impl Reads {
         }
     }
 
-    async fn run_round(&self, mut waiting: Vec<oneshot::Sender<ConfirmedRound>>) {
+    async fn run_round(
+        &self,
+        mut counter: Counter,
+        mut waiting: Vec<oneshot::Sender<ConfirmedRound>>,
+    ) {
         let began = Instant::now();
+        let mut leadership = self.replica.watch_leadership();
         loop {
-            let sent = Instant::now();
+            let (sent, now) = (Instant::now(), leadership.borrow_and_update().clone());
             let until = sent + ROUND_TIMEOUT.max(self.replica.config().timers.election_max);
-            let asked = tokio::time::timeout_at(until, self.ask_once(sent, until)).await;
+            let asking = tokio::time::timeout_at(until, self.ask_once(&now, counter, until));
+            let asked = tokio::select! {
+                biased;
+                asked = asking => asked,
+                // The former leader may never answer.
+                Ok(_) = leadership.wait_for(|new| new.has_other_leader(&now)) => continue,
+            };
             if let Ok(Some(index)) = asked {
-                let confirmed = ConfirmedRound { index, sent };
+                let is_proof = now.leads() || counter == Counter::Leader;
                 self.rounds.fetch_add(1, Ordering::Relaxed);
                 self.replica.stages().read.add(began.elapsed());
-                self.confirm(sent);
+                if is_proof {
+                    self.confirm(sent);
+                }
                 for reader in waiting {
                     // The reader's deadline may have passed meanwhile.
-                    let _ = reader.send(confirmed);
+                    let _ = reader.send(ConfirmedRound { index, sent, is_proof });
                 }
                 return;
             }
+            // The leader may reach voters that this node doesn't.
+            counter = Counter::Leader;
             waiting.retain(|reader| !reader.is_closed());
             if waiting.is_empty() || self.replica.health() == Health::Stopping {
                 return;
             }
             let soon = began.elapsed() < Duration::from_secs(1);
-            tokio::time::sleep(if soon { RETRY_PAUSE } else { LONG_RETRY_PAUSE }).await;
+            let pause = if soon { RETRY_PAUSE } else { LONG_RETRY_PAUSE };
+            let _ = tokio::time::timeout(pause, leadership.changed()).await;
         }
     }
 
     /// Tries once to get a confirmed index: as leader from the voters, else from the leader.
-    async fn ask_once(&self, sent: Instant, until: Instant) -> Option<ConfirmedIndex> {
-        match self.replica.leadership().role {
+    async fn ask_once(
+        &self,
+        now: &Leadership,
+        counter: Counter,
+        until: Instant,
+    ) -> Option<ConfirmedIndex> {
+        match &now.role {
             Role::Leader => {
-                // A new leader must know the time first. Otherwise tokens that expired while there
-                // was no leader would look active.
-                self.replica.stamp(sent)?;
-                let leading = self.confirm_leader(until).await?;
-                let (index, term) = (leading.index, leading.term());
-                Some(ConfirmedIndex { index, term, stamp: self.replica.stamp(Instant::now())? })
+                // No votes are needed before the time is known.
+                self.replica.stamp(Instant::now())?;
+                self.index_of(&self.confirm_leader(until).await?)
             }
             Role::Follower { leader, member } => {
-                let asked = self.replica.peers().read_index(leader, &member, until).await;
-                asked.inspect_err(|error| tracing::debug!(%error, "no read index")).ok()
+                // This reads the own vote, anew for each attempt.
+                let following = self.replica.following(*leader);
+                let can_count = self.uncounted.lock().is_none_or(|at| at.elapsed() > UNCOUNTED_FOR);
+                let counted = following.filter(|_| counter == Counter::Reader && can_count);
+                self.ask_leader(*leader, member, counted, until).await
             }
             Role::Nobody => None,
         }
+    }
+
+    /// Asks the leader for its index, and meanwhile counts the votes for this leadership, if any.
+    async fn ask_leader(
+        &self,
+        leader: NodeId,
+        member: &Member,
+        counted: Option<LeaderState>,
+        until: Instant,
+    ) -> Option<ConfirmedIndex> {
+        let id = counted.as_ref().map(LeaderState::id);
+        let index = async {
+            let asked = self.replica.peers().read_index(leader, member, id, until).await;
+            asked.map_err(|error| tracing::debug!(%error, "no read index"))
+        };
+        let votes = async {
+            let Some(leading) = &counted else { return Ok(()) };
+            // In time for a round of the leader's.
+            let until = until.min(Instant::now() + self.replica.config().timers.heartbeat * 2);
+            let upheld = tokio::time::timeout_at(until, self.is_upheld(leading, until)).await;
+            if upheld != Ok(Some(true)) {
+                *self.uncounted.lock() = Some(Instant::now());
+                return Err(());
+            }
+            Ok(())
+        };
+        tokio::try_join!(index, votes).ok().map(|(index, ())| index)
     }
 
     /// Notes that the round sent at `sent` was confirmed.

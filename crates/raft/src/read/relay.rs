@@ -12,8 +12,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
+use crate::peer::handler::CallError;
 use crate::replica::Replica;
 use crate::types::NodeId;
+use crate::types::errors::ProposeError;
 use crate::types::leadership::Role;
 
 /// Sends a read to the leader and returns its answer. `None`: the leader can't answer, or there
@@ -23,6 +25,20 @@ pub(crate) async fn ask_leader(replica: &Replica, read: Bytes, deadline: Instant
     let answered = replica.peers().read(leader, &member, read, deadline).await;
     let answered = answered.inspect_err(|error| tracing::debug!(%error, "not read there"));
     answered.ok().filter(|result| !result.is_empty())
+}
+
+/// Lets the leader run a call that may write. `None`: it has certainly not run it.
+pub(crate) async fn run_at_leader(
+    replica: &Replica,
+    call: Bytes,
+    deadline: Instant,
+) -> Result<Option<Bytes>, ProposeError> {
+    let Role::Follower { leader, member } = replica.leadership().role else { return Ok(None) };
+    match replica.peers().read(leader, &member, call, deadline).await {
+        Ok(answer) => Ok(Some(answer).filter(|answer| !answer.is_empty())),
+        Err(CallError::Closed { .. } | CallError::Refused { .. }) => Ok(None),
+        Err(_) => Err(ProposeError::Unknown { why: "the leader did not answer" }),
+    }
 }
 
 /// Sends a read to all other members at once, and returns their answers. `None`: that member

@@ -3,7 +3,7 @@
 //! This is a table of what the members and the leader have reported, and when. [`crate::health`]
 //! fills it. A removed node finds out by introducing itself ([`crate::membership::introductions`]).
 //!
-//! Nothing here is durable, and no decision depends on it.
+//! Nothing here is durable, and safety never depends on it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,6 +38,8 @@ struct Inner {
     answered: Option<Instant>,
     /// The last information from a leader, and its time.
     leader_report: Option<(Instant, ClusterHealth)>,
+    /// This node has taken its leader for gone, and has contact with it again.
+    leader_is_back: bool,
 }
 
 impl Default for Liveness {
@@ -109,6 +111,15 @@ impl Liveness {
             inner.last_seen.insert(seen.node_id, seen_at.unwrap_or(self.began));
         }
         inner.leader_report = Some((now, cluster));
+    }
+
+    /// Whether this node has taken its leader for gone, and has contact with it again.
+    pub(crate) fn leader_is_back(&self) -> bool {
+        self.inner.lock().leader_is_back
+    }
+
+    pub(crate) fn set_leader_is_back(&self, is_back: bool) {
+        self.inner.lock().leader_is_back = is_back;
     }
 
     /// Time since a leader answered.

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Replica;
 use crate::peer::Peers;
 use crate::types::errors::{MembersError, MembersResult};
-use crate::types::leadership::{Leadership, is_majority};
+use crate::types::leadership::{Leadership, LeadershipId, is_majority};
 use crate::types::{Member, NodeId, StoredMembership, TypeConfig, Vote};
 
 /// Requests under way to one member at once: the second is sent while the first is being answered.
@@ -43,7 +43,7 @@ impl Questions {
     }
 }
 
-/// The leadership of this node when it begins to ask.
+/// A leadership, when a node begins to ask whether it lasts.
 pub(crate) struct LeaderState {
     pub(crate) vote: Vote,
     pub(crate) membership: Arc<StoredMembership>,
@@ -67,6 +67,10 @@ impl LeaderState {
         let membership = Arc::clone(state.membership_state.effective());
         let elected = state.vote_last_modified().map(|at| at.elapsed());
         Some(Self { vote, membership, index, elected })
+    }
+
+    pub(crate) fn id(&self) -> LeadershipId {
+        LeadershipId { vote: self.vote, membership: *self.membership.log_id() }
     }
 
     pub(crate) fn term(&self) -> u64 {
@@ -110,7 +114,18 @@ impl Replica {
 
     /// The state of this leadership; `None` if this node does not lead.
     pub(crate) async fn leading(&self) -> Option<LeaderState> {
-        self.raft.with_raft_state(LeaderState::of).await.ok()?
+        let mut leading = self.raft.with_raft_state(LeaderState::of).await.ok()??;
+        // A follower may have acknowledged what it was promised.
+        leading.index = leading.index.max(self.promises.index(&leading.vote).unwrap_or(0));
+        Some(leading)
+    }
+
+    /// The leadership of another node, as this one has it on disk. `None` if it has voted since.
+    pub(crate) fn following(&self, leader: NodeId) -> Option<LeaderState> {
+        let vote = self.log_store.held_vote()?;
+        let membership = Arc::clone(&self.progress.membership.lock());
+        let follows = vote.is_committed() && vote.leader_id().node_id == leader;
+        follows.then_some(LeaderState { vote, membership, index: 0, elected: None })
     }
 
     /// Whether a majority of these voters has acknowledged this leader within that time.

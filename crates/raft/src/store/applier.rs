@@ -245,6 +245,9 @@ impl Applier {
                 if Fault::DivergentReplica.is_planted() && out.wanted {
                     Arc::make_mut(&mut core).stamp.0 += 1;
                 }
+                if self.progress.awaited.has(id) {
+                    (out.wanted, out.awaited) = (true, Some(Arc::clone(&core)));
+                }
                 let apply = || self.machine.apply(changes, LogIndex(id.index()), &core, out);
                 match catch_unwind(AssertUnwindSafe(apply)) {
                     Ok(Ok(())) => {}
@@ -304,6 +307,9 @@ impl Applier {
             for (tenant, subject, event) in out.logins {
                 sink.login(&tenant, &subject, event);
             }
+        }
+        if let Some(entry) = &out.awaited {
+            self.progress.awaited.deliver(id, entry, &replies);
         }
         let took = out.first_began.map(|began| began.elapsed()).unwrap_or_default();
         Applied { replies, costly, took }
@@ -377,6 +383,8 @@ fn is_short(entry: &mut Entry) -> io::Result<bool> {
 #[derive(Default)]
 struct EntryOutput {
     wanted: bool,
+    /// The entry, if callers of this follower wait for its replies.
+    awaited: Option<Arc<CoreEntry>>,
     replies: Vec<Reply>,
     costly: Vec<(usize, Work)>,
     /// When the first and the latest command began, if replies are wanted.

@@ -112,6 +112,15 @@ impl LogStore {
         self.shared.lock().vote
     }
 
+    /// The id of the entry that is so many before the newest one, if it can be read.
+    pub(crate) fn id_before_last(&self, entries: u64) -> Option<LogId> {
+        let state = self.log.state();
+        let index = state.last?.checked_sub(entries).filter(|index| Some(*index) >= state.first)?;
+        let records = self.log.read(index, index + 1, READ_BYTES_MAX).ok()?;
+        let (index, record) = records.first()?;
+        decode_record_header(*index, record).ok().map(|(_, id)| id)
+    }
+
     /// The id of the newest entry, or of the last purged one.
     pub(crate) fn last_log_id(&self) -> io::Result<Option<LogId>> {
         let state = self.log.state();
@@ -243,19 +252,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let mut first = None;
         let mut records = Vec::new();
-        {
-            let mut shared = self.shared.lock();
-            for mut entry in entries {
-                first.get_or_insert(entry.log_id.index());
-                records.push(encode_record(&entry));
-                if let Payload::Normal(proposal) = &mut entry.payload
-                    && let Some(decoded) = proposal.entry.take()
-                {
-                    if shared.decoded.len() >= DECODED_MAX {
-                        shared.decoded.pop_front();
-                    }
-                    shared.decoded.push_back((entry.log_id, decoded));
+        for entry in entries {
+            first.get_or_insert(entry.log_id.index());
+            records.push(encode_record(&entry));
+            let Payload::Normal(proposal) = entry.payload else { continue };
+            if let Some(appended) = proposal.appended {
+                appended(entry.log_id);
+            }
+            if let Some(decoded) = proposal.entry {
+                let mut shared = self.shared.lock();
+                if shared.decoded.len() >= DECODED_MAX {
+                    shared.decoded.pop_front();
                 }
+                shared.decoded.push_back((entry.log_id, decoded));
             }
         }
         let Some(first) = first else {

@@ -9,6 +9,7 @@ use jeton_core::reply::StateDigest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::awaited_replies::AwaitedReplies;
 use super::follower_waiters::FollowerWaiters;
 use super::levels::Levels;
 use super::timeline::Timeline;
@@ -47,6 +48,8 @@ pub(crate) struct Progress {
     pub(crate) membership: Mutex<Arc<StoredMembership>>,
     /// Whether anything waits for followers of this node to apply.
     pub(crate) waited: Arc<FollowerWaiters>,
+    /// The replies that callers of this node wait for, while another node leads.
+    pub(crate) awaited: AwaitedReplies,
     /// When entries were written and applied, if the node keeps that.
     pub(crate) timeline: Option<Arc<Timeline>>,
 }

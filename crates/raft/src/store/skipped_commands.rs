@@ -131,7 +131,7 @@ impl SkippedCommands {
                 *command = Arc::new(PLACEHOLDER);
             }
         }
-        *proposal = Proposal { bytes: codec::encode_entry(&core), entry: Some(Arc::new(core)) };
+        *proposal = Proposal::from(Arc::new(core));
         Ok(())
     }
 }

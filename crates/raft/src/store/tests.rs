@@ -68,7 +68,7 @@ fn counted(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
             operation: Operation::DigestAt,
         })],
     };
-    let proposal = Proposal { bytes: codec::encode_entry(&entry), entry: None };
+    let proposal = Proposal::from(codec::encode_entry(&entry));
     (Entry { log_id: log_id(term, term, index), payload: Payload::Normal(proposal) }, None)
 }
 
@@ -108,7 +108,7 @@ fn entry(index: u64, operations: Vec<Operation>) -> EntryResponder<TypeConfig> {
     };
     let commands = (0..).zip(operations).map(command).collect();
     let core = CoreEntry { stamp: UnixMs(index), lease_advance: DurationMs(0), commands };
-    let proposal = Proposal { bytes: codec::encode_entry(&core), entry: None };
+    let proposal = Proposal::from(codec::encode_entry(&core));
     (Entry { log_id: log_id(1, 1, index), payload: Payload::Normal(proposal) }, None)
 }
 

@@ -133,7 +133,7 @@ pub fn encode_payload(payload: &Payload) -> (u8, Bytes) {
 pub fn decode_payload(kind: u8, bytes: Bytes) -> Result<Payload, FormError> {
     match kind {
         KIND_BLANK => Ok(Payload::Blank),
-        KIND_NORMAL => Ok(Payload::Normal(Proposal { bytes, entry: None })),
+        KIND_NORMAL => Ok(Payload::Normal(Proposal::from(bytes))),
         KIND_MEMBERSHIP => decode_membership(&bytes).map(Payload::Membership),
         found => Err(FormError::Unknown { what: "a log entry's kind", found }),
     }

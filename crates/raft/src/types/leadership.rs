@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jeton_core::ids::UnixMs;
 
-use super::{Member, NodeId};
+use super::{LogId, Member, NodeId, Vote};
 
 /// This node's current role.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -83,6 +83,11 @@ impl Leadership {
         self.role == Role::Leader
     }
 
+    /// Whether another node leads than `before`, or the same one in another term.
+    pub(crate) fn has_other_leader(&self, before: &Self) -> bool {
+        (&self.role, self.term) != (&before.role, before.term)
+    }
+
     pub(crate) fn follows(&self, node: NodeId) -> bool {
         matches!(self.role, Role::Follower { leader, .. } if leader == node)
     }
@@ -106,6 +111,15 @@ pub struct ConfirmedIndex {
     pub term: u64,
     /// The leader's stamp at the confirmation.
     pub stamp: UnixMs,
+}
+
+/// Identifies a leader and its voters. A term alone doesn't: openraft allows it two leaders.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeadershipId {
+    /// The leader's vote.
+    pub vote: Vote,
+    /// The entry that has set the voters.
+    pub membership: Option<LogId>,
 }
 
 /// Whether the `counted` nodes are a majority of these voters.

@@ -6,7 +6,16 @@ use jeton_core::reply::Reply;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::LogId;
 use super::errors::ProposeError;
+
+/// Where a command is in a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CommandPlace {
+    pub(crate) entry: LogId,
+    /// The number of commands before it in that entry.
+    pub(crate) place: usize,
+}
 
 /// Receives the answers to submitted commands. One shared sink per connection, so that an answer
 /// costs no allocation.
@@ -14,6 +23,10 @@ pub trait ReplySink: Send + Sync {
     /// Delivers the answer to the command submitted under `tag`. Called exactly once; must not
     /// block.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
+
+    /// Reports that the leader has appended the command of another node, which may then apply it
+    /// before the leader does. Must not block.
+    fn placed(&self, _tag: u64, _place: CommandPlace) {}
 
     /// Identifies the caller, the same on all its connections: callers take turns. 0: unknown.
     fn caller(&self) -> u64 {

@@ -27,11 +27,13 @@ pub enum TroubleKind {
     HostStalls,
     /// A receiver of revocation events does not accept them.
     ReceiverFails,
+    /// The leader can't sweep rows as fast as they expire or are revoked.
+    SweepBacklog,
 }
 
 impl TroubleKind {
     /// All kinds that this release knows.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::CertificateEnded,
         Self::CertificateEnds,
         Self::CertificateAddress,
@@ -41,6 +43,7 @@ impl TroubleKind {
         Self::BackupFailed,
         Self::HostStalls,
         Self::ReceiverFails,
+        Self::SweepBacklog,
     ];
 
     /// The name for programs; it never changes.
@@ -56,6 +59,7 @@ impl TroubleKind {
             Self::BackupFailed => "backup_failed",
             Self::HostStalls => "host_stalls",
             Self::ReceiverFails => "receiver_fails",
+            Self::SweepBacklog => "sweep_backlog",
         }
     }
 

@@ -1,11 +1,11 @@
 //! The batcher takes waiting commands from the queue. As leader it proposes them in batches, as
 //! follower it forwards them.
 //!
-//! Only the leader forms batches. A batch starts when fewer than two are in flight, or when a full
-//! one waits and applying keeps up (up to 32, for distant quorums). Commands that arrive meanwhile
-//! fill the next one. So the sync and the round trip in progress set the pace, and a revocation
-//! finds little work ahead of it. Replies go from the applying thread directly into the callers'
-//! sinks.
+//! Only the leader forms batches. A batch starts when fewer than two are in flight. Commands that
+//! arrive meanwhile fill the next one. So the sync and the round trip in progress set the pace, and
+//! a revocation finds little work ahead of it. While applying keeps up, further batches start: up
+//! to 32 full ones, or as many short ones as fill the round trip to a distant majority. Replies go
+//! from the applying thread directly into the callers' sinks.
 //!
 //! What can go wrong with a batch, and the result for its callers:
 //!
@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jeton_core::budget::Work;
-use jeton_core::codec;
+
 use jeton_core::command::Entry as CoreEntry;
 use jeton_core::ids::UnixMs;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -39,13 +39,11 @@ use super::pacing::WorkTicket;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
-use crate::types::{Applied, Callback, Proposal, TypeConfig};
+use crate::types::reply_sink::CommandPlace;
+use crate::types::{Applied, Callback, LogId, Proposal, TypeConfig};
 
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
-/// Shortest time between two further batches: enough to notice that applying falls behind. They are
-/// also as far apart as applying one takes.
-const BATCHES_APART: Duration = Duration::from_millis(2);
 /// How often deadlines and debts are checked while commands wait.
 const TICK: Duration = Duration::from_millis(20);
 /// How long a caller waits before it repeats a costly command that has waited too long.
@@ -64,6 +62,17 @@ struct Batch {
     waiting: Mutex<Vec<Option<PendingCommand>>>,
     tickets: Vec<WorkTicket>,
     earliest: Instant,
+}
+
+impl Batch {
+    /// Tells the followers where their commands are in the log.
+    fn name_places(&self, entry: LogId) {
+        for (place, waiting) in self.waiting.lock().iter().enumerate() {
+            if let Some(waiting) = waiting.as_ref().filter(|waiting| waiting.origin.is_some()) {
+                waiting.sink.placed(waiting.tag, CommandPlace { entry, place });
+            }
+        }
+    }
 }
 
 impl OpenBatches {
@@ -267,10 +276,12 @@ impl Writes {
         !self.clients_write() && batcher.links().all(Link::is_idle)
     }
 
-    /// When to look again if nothing happens: as soon as a full batch may start, or after a tick.
+    /// When to look again if nothing happens: as soon as a batch may start, or after a tick.
     fn next_check(&self, batcher: &BatcherState) -> Instant {
         let now = Instant::now();
-        let further = batcher.further_at.filter(|at| *at > now && self.queue.waiting().1);
+        let (waiting, full) = self.queue.waiting();
+        let may_start = full || waiting > 0 && self.queue.is_far.load(Ordering::Relaxed);
+        let further = batcher.further_at.filter(|at| *at > now && may_start);
         further.map_or(now + TICK, |at| at.min(now + TICK))
     }
 
@@ -282,7 +293,7 @@ impl Writes {
         self.answer_all(sent, ProposeError::DeadlineExceeded { sent: true });
     }
 
-    /// Whether one more full batch may start. It only helps while entries wait for the network. If
+    /// Whether one more batch may start. It only helps while entries wait for the network. If
     /// they wait to be applied, it would just be in the way of later revocations.
     fn has_room_for_further_batch(&self, batcher: &BatcherState) -> bool {
         let committed =
@@ -292,11 +303,14 @@ impl Writes {
     }
 
     async fn propose_waiting(self: &Arc<Self>, batcher: &mut BatcherState) {
+        let window = self.replica.distances().window(BATCHES_MIN);
+        self.queue.is_far.store(window.most > BATCHES_MIN, Ordering::Relaxed);
         loop {
             let (waiting, full) = self.queue.waiting();
             let in_flight = self.queue.in_flight.load(Ordering::Acquire);
+            let most = if full { BATCHES_MAX.max(window.most) } else { window.most };
             let starts = in_flight < BATCHES_MIN
-                || (full && in_flight < BATCHES_MAX && self.has_room_for_further_batch(batcher));
+                || (in_flight < most && self.has_room_for_further_batch(batcher));
             if waiting == 0 || !starts || self.turned_away.load(Ordering::Acquire) {
                 return;
             }
@@ -310,8 +324,9 @@ impl Writes {
             }
             let batch = self.with_room(batch);
             if !batch.is_empty() {
+                // Far enough apart to notice that applying falls behind.
                 let applying = self.queue.speed.time_for(batch.len());
-                batcher.further_at = Some(now + applying.max(BATCHES_APART));
+                batcher.further_at = Some(now + applying.max(window.apart));
                 self.launch(batch, stamp).await;
             }
         }
@@ -334,9 +349,13 @@ impl Writes {
         self.commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
         self.queue.in_flight.fetch_add(1, Ordering::AcqRel);
         let (number, batch) = self.open_batches.start(batch);
+        let mut proposal = Proposal::from(entry);
+        if self.replica.promises().have_listeners() {
+            let batch = Arc::clone(&batch);
+            proposal.appended = Some(Arc::new(move |entry| batch.name_places(entry)));
+        }
         let completion =
             Completion { writes: Arc::clone(self), proposed: now, number, batch, answered: false };
-        let proposal = Proposal { bytes: codec::encode_entry(&entry), entry: Some(entry) };
         let callback = Callback(Box::new(move |result| completion.complete(result)));
         // An error means that openraft has stopped. It has dropped the callback, which has
         // answered.

@@ -12,7 +12,7 @@ mod lanes;
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jeton_core::budget::Work;
@@ -209,6 +209,8 @@ pub(crate) struct CommandQueue {
     pub(crate) more: Notify,
     /// Batches proposed and not yet answered.
     pub(crate) in_flight: AtomicUsize,
+    /// Whether more than [`BATCHES_MIN`] of them may be short, because the majority is far away.
+    pub(crate) is_far: AtomicBool,
     pub(crate) speed: ApplySpeed,
 }
 
@@ -243,7 +245,9 @@ impl CommandQueue {
         }
         queue.put_back(waiting);
         // Read under the lock: a batch that completes meanwhile wakes the batcher itself.
-        let wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN || queue.is_full();
+        let wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN
+            || queue.is_full()
+            || self.is_far.load(Ordering::Relaxed);
         drop(queue);
         if wake {
             self.more.notify_one();

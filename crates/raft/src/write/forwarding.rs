@@ -4,6 +4,7 @@
 //! they are answered. When the stream breaks or another node leads, it sends the unanswered ones
 //! again under their request ids, from which the new leader knows whether they took effect. The
 //! leader queues forwarded commands like those of its own clients, and answers on the same stream.
+//! A distant follower may [compute a reply itself](crate::store::awaited_replies) before that.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,7 +23,7 @@ use super::command_queue::PendingCommand;
 use crate::peer::ForwardLink;
 use crate::peer::handler::{ForwardAnswers, Forwarded};
 use crate::types::errors::ProposeError;
-use crate::types::reply_sink::ReplySink;
+use crate::types::reply_sink::{CommandPlace, ReplySink};
 use crate::types::{Member, NodeId};
 
 /// A stream that accepts no data for this long is abandoned.
@@ -43,6 +44,21 @@ struct PendingForwards {
     waiting: Mutex<HashMap<u64, PendingCommand>>,
     next: AtomicU64,
     is_broken: AtomicBool,
+    /// Only in debug builds: the replies that this node has computed, until the leader's arrive.
+    computed: Mutex<HashMap<u64, Reply>>,
+}
+
+impl PendingForwards {
+    /// Answers a command with the reply that this node has computed.
+    fn reply_early(&self, tag: u64, reply: Reply) {
+        let Some(waiting) = self.waiting.lock().remove(&tag) else { return };
+        if cfg!(debug_assertions) {
+            self.computed.lock().insert(tag, reply.clone());
+        }
+        if let Some(writes) = self.writes.upgrade() {
+            writes.answer(waiting, Ok(reply));
+        }
+    }
 }
 
 impl Link {
@@ -109,7 +125,12 @@ impl Drop for Link {
 
 impl ForwardAnswers for PendingForwards {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
-        // Already answered if its deadline has passed.
+        if cfg!(debug_assertions)
+            && let (Some(computed), Ok(reply)) = (self.computed.lock().remove(&tag), &result)
+        {
+            assert_eq!(computed, *reply, "the leader's reply differs from this node's");
+        }
+        // Already answered if its deadline has passed, or if this node has applied it first.
         let Some(waiting) = self.waiting.lock().remove(&tag) else { return };
         let Some(writes) = self.writes.upgrade() else { return };
         match result {
@@ -125,6 +146,15 @@ impl ForwardAnswers for PendingForwards {
                 }
                 writes.answer(waiting, result);
             }
+        }
+    }
+
+    fn placed(self: Arc<Self>, tag: u64, place: CommandPlace) {
+        let request =
+            self.waiting.lock().get(&tag).and_then(|it| Some(it.command.request.as_ref()?.id));
+        if let (Some(request), Some(writes)) = (request, self.writes.upgrade()) {
+            let deliver = Box::new(move |reply| self.reply_early(tag, reply));
+            writes.replica.progress().awaited.expect(place, request, deliver);
         }
     }
 
@@ -187,6 +217,7 @@ impl Writes {
             waiting: Mutex::default(),
             next: AtomicU64::new(0),
             is_broken: AtomicBool::new(false),
+            computed: Mutex::default(),
         });
         let answers: Arc<dyn ForwardAnswers> = sent.clone();
         Link { leader, stream: self.replica.peers().forward(leader, member, answers), sent }

@@ -8,6 +8,8 @@
 
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use jeton_core::command::{Command, Operation};
 use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_core::read::{self, RotationRead};
@@ -31,31 +33,40 @@ impl Writes {
     }
 
     /// Decides waiting rotations: one confirmed read serves all that came before it was requested.
-    /// Until it is confirmed, each rotation is still answered at its own deadline.
     pub(crate) async fn run_settling(&self) {
+        let (mut groups, mut last) = (FuturesUnordered::new(), Instant::now());
         loop {
-            self.to_settle.notified().await;
-            let mut rotations = std::mem::take(&mut *self.settling.lock());
-            let Some(latest) = rotations.iter().map(|waiting| waiting.deadline).max() else {
-                continue;
-            };
-            let mut confirmed = std::pin::pin!(self.reads.confirmed_round(latest));
-            let confirmed = loop {
-                tokio::select! {
-                    biased;
-                    confirmed = &mut confirmed => break confirmed,
-                    () = tokio::time::sleep(SETTLE_TICK) => {
-                        self.answer_late(&mut rotations);
-                        let mut behind = std::mem::take(&mut *self.settling.lock());
-                        self.answer_late(&mut behind);
-                        self.settling.lock().extend(behind);
-                    }
+            let room = self.replica.distances().window(1).room(groups.len(), last);
+            tokio::select! {
+                biased;
+                Some(()) = groups.next() => {}
+                () = async { room.await; self.to_settle.notified().await } => {
+                    groups.push(self.settle_group(std::mem::take(&mut *self.settling.lock())));
+                    last = Instant::now();
                 }
-            };
-            match confirmed {
-                Ok(round) => rotations.into_iter().for_each(|it| self.settle_one(it, round)),
-                Err(error) => self.answer_all(rotations, (&error).into()),
             }
+        }
+    }
+
+    /// Until their read is confirmed, each rotation is still answered at its own deadline.
+    async fn settle_group(&self, mut rotations: Vec<PendingCommand>) {
+        let Some(latest) = rotations.iter().map(|waiting| waiting.deadline).max() else { return };
+        let mut confirmed = std::pin::pin!(self.reads.confirmed_round(latest));
+        let confirmed = loop {
+            tokio::select! {
+                biased;
+                confirmed = &mut confirmed => break confirmed,
+                () = tokio::time::sleep(SETTLE_TICK) => {
+                    self.answer_late(&mut rotations);
+                    let mut behind = std::mem::take(&mut *self.settling.lock());
+                    self.answer_late(&mut behind);
+                    self.settling.lock().extend(behind);
+                }
+            }
+        };
+        match confirmed {
+            Ok(round) => rotations.into_iter().for_each(|it| self.settle_one(it, round)),
+            Err(error) => self.answer_all(rotations, (&error).into()),
         }
     }
 

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use jeton_core::reply::Done;
+use jeton_raft::{Consistency, Timers};
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{
-    Cluster, Family, create_tenant, deadline, done, family, insist, new_family, pause,
+    Cluster, Family, create_tenant, deadline, done, family, insist, new_family, pause, read,
 };
 use crate::network::Network;
 
@@ -99,4 +100,48 @@ async fn a_leader_without_a_quorum_lets_go_of_its_followers() {
         network.heal();
         cluster.stop().await;
     }
+}
+
+/// It can't count a majority by itself, so the leader counts for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_reaches_only_the_leader_serves_reads() {
+    let network = Network::new(Duration::from_millis(20));
+    let cluster = cluster_over(&network, 5).await;
+    let mut family = family(&cluster.nodes[0]).await;
+    let leader = cluster.leader().await;
+    let address = |n: usize| cluster.places[(leader + n) % 5].addr.as_str();
+    network.cut((2..5).map(|other| (address(1), address(other))));
+    for turn in 1..=3 {
+        let (rotate, next) = family.rotate();
+        insist(&cluster.nodes[leader], rotate).await;
+        family.head = next;
+        let found = read(&cluster.nodes[(leader + 1) % 5], &family, Consistency::Linearizable);
+        assert_eq!(found.await.unwrap().generation.0, turn);
+    }
+    network.heal();
+    cluster.stop().await;
+}
+
+/// The first follower has ended the leader's lease, and must protect that leader all the same.
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_that_miss_their_leader_one_after_the_other_do_not_replace_it() {
+    let network = Network::new(Duration::ZERO);
+    let cluster = Cluster::start_adjusted(3, |_, config, seams| {
+        config.timers = Timers::REGIONS;
+        network.take_in(&config.peer_addr, seams);
+    })
+    .await;
+    done(&cluster.nodes[0], create_tenant(0)).await;
+    let leader = cluster.leader().await;
+    let term = cluster.nodes[leader].status().term;
+    let address = |n: usize| cluster.places[(leader + n) % 3].addr.as_str();
+    for follower in [1, 2] {
+        network.cut([(address(0), address(follower))]);
+        sleep(Timers::REGIONS.election_max).await;
+        network.heal();
+        new_family(&cluster.nodes[(leader + follower) % 3]).await;
+        sleep(Timers::REGIONS.election_max).await;
+    }
+    assert!(cluster.nodes.iter().all(|node| node.status().term == term), "it led all the time");
+    cluster.stop().await;
 }

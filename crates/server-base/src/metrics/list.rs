@@ -238,6 +238,10 @@ metrics! {
     /// `commit`: from the proposal of a batch by this node as leader until this node has applied
     /// it. `read`: rounds that confirm a read index.
     Histogram STAGE_TIME = "jeton_stage_seconds", ["stage"], "seconds";
+    /// For how long the oldest work of a sweep has been waiting. `expiry`: an expired row that is
+    /// not removed yet. `revocations`: a revocation by criteria whose logins are not marked yet.
+    /// Only on the leader.
+    Gauge SWEEP_BACKLOG = "jeton_sweep_backlog_seconds", ["sweep"], "seconds";
     /// Rounds that confirmed a read index, each for all waiting reads.
     Counter READ_ROUNDS = "jeton_read_rounds_total", [], "rounds", |s| s.read_rounds;
 

@@ -21,6 +21,14 @@ pub(super) fn show(page: &mut Page, status: &Status) {
     let seconds = |ms: i64| ms as f64 / 1_000.0;
     page.optional(&list::CLOCK_SKEW, status.clock_skew_ms.map(seconds));
     page.optional(&list::CLUSTER_CLOCK_AHEAD, status.cluster_clock_ahead_ms.map(seconds));
+    let backlogs = status
+        .backlog
+        .iter()
+        .flat_map(|it| [("expiry", it.expiry), ("revocations", it.revocations)]);
+    page.by(
+        &list::SWEEP_BACKLOG,
+        backlogs.map(|(sweep, age)| (sweep.to_owned(), age.as_secs_f64())),
+    );
     page.begin(&list::STAGE_TIME);
     let Stages { log, commit, read } = &status.stages;
     for (stage, durations) in [("log", log), ("commit", commit), ("read", read)] {

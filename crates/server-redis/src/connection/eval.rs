@@ -4,16 +4,83 @@ use bytes::Bytes;
 use jeton_core::command::{RedisError, RedisKeyGuard};
 use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisAnswer;
-use jeton_server_base::admission::Permit;
+use jeton_server_base::admission::{Counting, Permit};
+use jeton_wire::resp::Request;
+use tokio::time::Instant;
 
 use super::{CommandResult, NOT_LOGGED_IN, Session};
-use crate::command_table::lower;
+use crate::command_table::{self, lower};
 use crate::lua::{Script, sha1};
 use crate::pinned_memory::{bytes_of, copies};
 use crate::proposal::GuardedResult;
 use crate::scripts::{Item, Job, shebang};
 
+/// The commands that run a script.
+pub(super) const EVAL: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
+/// The scripts of a pipeline that may share an entry.
+const TOGETHER_MAX: usize = 64;
+
+/// Whether a request runs a script.
+pub(super) fn is_script(request: &Request) -> bool {
+    matches!(request, Request::Words(words) if is_eval(words))
+}
+
+fn is_eval(words: &[Bytes]) -> bool {
+    EVAL.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes()))
+}
+
 impl Session {
+    /// Whether one more script may run together with these commands. That only pays where each
+    /// entry takes a long round trip.
+    pub(super) fn may_run_together(&self, commands: &[Vec<Bytes>]) -> bool {
+        let is_plain = self.queue.is_none() && self.watched.absent(self.db).is_empty();
+        let is_far = self.server.services.get().is_some_and(|services| services.node.is_far());
+        is_far && is_plain && is_eval(&commands[0]) && commands.len() < TOGETHER_MAX
+    }
+
+    /// Runs the first scripts of a pipeline as one entry, and returns their answers. `None`: the
+    /// first one must run alone, which also reports what is wrong with it.
+    pub(super) async fn scripts_together(
+        &mut self,
+        commands: &[Vec<Bytes>],
+    ) -> Option<Vec<RedisAnswer>> {
+        let mut permits = std::mem::take(&mut self.admitted);
+        let commands = match permits.len() {
+            0 if commands.len() < 2 => return None,
+            0 => commands,
+            admitted => commands.get(..admitted)?,
+        };
+        let (begun, tenant) = (Instant::now(), self.authorize().await.ok()?);
+        let (mut memory, mut jobs) = (self.server.pinned.claim(Some(&tenant)), Vec::new());
+        for (place, words) in commands.iter().enumerate() {
+            let Ok(script) = self.parse_script(&tenant, &lower(&words[0]), &words[1..]) else {
+                break;
+            };
+            if memory.add(script.text.len() + bytes_of(&words[2..])).is_err() {
+                break;
+            }
+            if place == permits.len() {
+                permits.extend(self.admit(&tenant, Counting::Always, false).ok());
+            }
+            let Some(permit) = permits.get(place).cloned() else { break };
+            let items = vec![Item::Script(script)];
+            jobs.push(Job::new(items, Vec::new(), self.departure.clone(), permit));
+        }
+        let ran =
+            self.server.scripts.run(self.server.services().ok()?, &tenant, self.db, jobs).await;
+        if !ran.is_empty() {
+            self.admitted = permits.split_off(ran.len());
+        }
+        let answer = |(ran, words): (GuardedResult, &Vec<Bytes>)| match ran {
+            Ok(answers) => {
+                self.count(command_table::known(&lower(&words[0])), begun);
+                answers.into_iter().flatten().next().unwrap_or(RedisAnswer::Nil)
+            }
+            Err(error) => error.into(),
+        };
+        (!ran.is_empty()).then(|| ran.into_iter().zip(commands).map(answer).collect())
+    }
+
     pub(crate) async fn script(
         &mut self,
         tenant: &TenantId,
@@ -109,6 +176,8 @@ impl Session {
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
         let job = Job::new(items, guards, self.departure.clone(), permit.clone());
-        self.server.scripts.run(self.server.services()?, tenant, self.db, job).await
+        let mut ran =
+            self.server.scripts.run(self.server.services()?, tenant, self.db, vec![job]).await;
+        ran.pop().expect("the first job always has a result")
     }
 }

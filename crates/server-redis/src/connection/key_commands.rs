@@ -16,9 +16,9 @@ use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
 use tokio::time::{Instant, sleep_until};
 
-use super::{METHOD, Output, Session};
+use super::{Output, Session};
 use crate::errors::{by_state, count_refusal, error_of};
-use crate::proposal::{GuardedResult, PATIENCE, propose, random};
+use crate::proposal::{GuardedResult, METHOD, PATIENCE, propose, random};
 
 /// Commands that run together.
 const STEPS_MAX: usize = 1_000;
@@ -103,7 +103,7 @@ impl Session {
 
     /// Admits a command of an authorized client. A refusal may name a time before which it is not
     /// sent.
-    fn admit(
+    pub(super) fn admit(
         &self,
         tenant: &TenantId,
         counting: Counting,

@@ -311,6 +311,7 @@ mod tests {
                 departure,
                 permit: jeton_server_base::admission::Permit::of_node(),
                 until: Instant::now(),
+                relayed_in: None,
             })
         };
         let jobs: Vec<_> = texts.iter().map(job).collect();

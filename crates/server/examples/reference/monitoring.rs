@@ -83,7 +83,7 @@ const ROWS: [(&str, &[&str]); 5] = [
         &["ready", "problems", "raft", "level", "member", "clock", "cluster", "start", "build"],
     ),
     ("Commands", &["batches", "commands", "stage", "read"]),
-    ("Storage", &["log", "disk", "overlay", "checkpoint", "base", "backup"]),
+    ("Storage", &["log", "disk", "sweep", "overlay", "checkpoint", "base", "backup"]),
 ];
 
 /// An alert: its name, when it fires, for how long that must hold, how bad it is, and what it says.

@@ -115,7 +115,7 @@ impl App {
         let mut tasks = JoinSet::new();
         // Before the first call that the audit log must contain.
         tasks.spawn(Arc::clone(&access.audit).follow(services.node.clone()));
-        let transmitter = parts.open_port(&services, &open, health_service);
+        let transmitter = parts.open_port(&services, &open, &redis, health_service);
         redis.open(Arc::clone(&services));
         let mut healthy = services.node.health();
         tasks.spawn(health::follow(
@@ -191,6 +191,7 @@ impl Parts {
         &self,
         services: &Arc<Services>,
         port: &Arc<OnceLock<Port>>,
+        redis: &Arc<RedisServer>,
         health: HealthServer<HealthChecks>,
     ) -> Arc<Transmitter> {
         let (config, lock_waiters) = (&self.config, Arc::clone(&self.events.lock_waiters));
@@ -204,6 +205,7 @@ impl Parts {
             dispatcher: Arc::downgrade(&dispatcher),
             transmitter: Arc::downgrade(&transmitter),
             port: Arc::downgrade(port),
+            redis: Arc::downgrade(redis),
         }));
         let (configured, keys) = (config.gateway_clients.clone(), self.client_keys.clone());
         let clients = Clients::new(configured, keys, Arc::clone(&self.clock));

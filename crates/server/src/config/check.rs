@@ -135,6 +135,7 @@ impl Config {
 
     fn check_times(&self, faults: &mut Faults) {
         self.check_timers(faults);
+        faults.range("leader_priority", self.leader_priority.into(), 0, 100);
         faults.range("clock_skew_max_ms", self.clock_skew_max_ms, 100, 60_000);
         faults.range("digest_every_ms", self.digest_every_ms, 0, 86_400_000);
         faults.range("sweep_every_ms", self.sweep_every_ms, 0, 86_400_000);

@@ -59,6 +59,7 @@ impl Config {
         node.other_clusters = others.filter_map(|id| cluster_id(id)).collect();
         node.skip_commands = self.skip_commands.iter().filter_map(|id| id.parse().ok()).collect();
         node.timers = self.timers();
+        node.leader_priority = self.leader_priority;
         node.clock_skew_max = Duration::from_millis(self.clock_skew_max_ms);
         node.state_memory_bytes = match self.state_memory_bytes {
             0 => memory::for_state(),

@@ -1,5 +1,6 @@
-//! Answers reads of other nodes that can't keep up with this one. Those nodes check their callers'
-//! permissions; this one only returns the callers' identities.
+//! Answers reads of other nodes that can't keep up with this one, and runs the scripts that they
+//! relay. Those nodes check their callers' permissions; this one only returns the callers'
+//! identities.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -14,6 +15,7 @@ use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::operations::reads::relayed;
 use jeton_server_base::operations::unary;
 use jeton_server_oauth::signals::Transmitter;
+use jeton_server_redis::RedisServer;
 use jeton_wire::pb::admin_v1::WhoAmIRequest;
 use jeton_wire::pb::v1::GetLoginHistoryRequest;
 use jeton_wire::rpc::client::Asks as _;
@@ -30,6 +32,7 @@ pub(crate) struct RelayedCalls {
     pub(crate) dispatcher: Weak<Dispatcher>,
     pub(crate) transmitter: Weak<Transmitter>,
     pub(crate) port: Weak<OnceLock<Port>>,
+    pub(crate) redis: Weak<RedisServer>,
 }
 
 impl RelayHandler for RelayedCalls {
@@ -45,6 +48,10 @@ impl RelayHandler for RelayedCalls {
     }
 
     fn answer(&self, read: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>> {
+        if RedisServer::is_relayed(&read) {
+            let redis = self.redis.upgrade();
+            return Box::pin(async move { redis?.run_relayed(&read).await });
+        }
         let (dispatcher, port) = (self.dispatcher.upgrade(), self.port.upgrade());
         Box::pin(async move {
             let dispatcher = dispatcher?;

@@ -19,7 +19,7 @@ pub fn page(kind: &str) -> &'static str {
         "behind" | "writes_refused" | "disk_full" | "disk_low" => {
             "docs/operate/resources.md#full-disks"
         }
-        "member_behind" => "docs/operate/resources.md#slow-disks",
+        "member_behind" | "sweep_backlog" => "docs/operate/resources.md#slow-disks",
         "certificate_ended" | "certificate_ends" | "certificate_address" => {
             "docs/operate/tls.md#renew-certificates"
         }

@@ -1,5 +1,6 @@
 //! `jeton cluster status`: shows the cluster as one node sees it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jeton_client::admin::{ClusterStatus, Member, MemberReport, NodeState, Problem};
@@ -65,6 +66,9 @@ pub fn printout(status: ClusterStatus) -> Printout {
     };
     let problems = status.problems.into_iter().map(|it| ProblemReport::from(it).printout());
     let members = status.members.iter().map(|member| {
+        let round_trips = member.round_trips.iter().map(|(node, took)| {
+            Printout::default().json("node_id", *node).json("micros", took.as_micros() as u64)
+        });
         Printout::default()
             .json("node_id", member.node_id)
             .json("role", role(member))
@@ -84,6 +88,8 @@ pub fn printout(status: ClusterStatus) -> Printout {
             .json("files_to_replace", member.report.files_to_replace)
             .json("disk_free_bytes", member.report.disk_free_bytes)
             .json("backup_at_unix_ms", member.report.backup_at_unix_ms)
+            .json("leader_priority", member.leader_priority)
+            .json("round_trips", round_trips.collect::<Json>())
     });
     let digests = status.digests.into_iter().map(|(position, digest)| {
         Printout::default().json("position", position.to_string()).json("digest", digest)
@@ -123,6 +129,30 @@ fn role(member: &Member) -> &'static str {
         (false, true) => "voter",
         (false, false) => "learner",
     }
+}
+
+/// Returns the round trip between each two members, if any is known.
+fn round_trips(members: &[Member]) -> Option<String> {
+    let mut pairs: BTreeMap<(u64, u64), Duration> = BTreeMap::new();
+    for member in members {
+        for (other, took) in &member.round_trips {
+            let pair = (member.node_id.min(*other), member.node_id.max(*other));
+            pairs.entry(pair).and_modify(|known| *known = (*known).min(*took)).or_insert(*took);
+        }
+    }
+    let show = |((a, b), took): (&(u64, u64), &Duration)| {
+        format!("{a}–{b} {:.1} ms", took.as_secs_f64() * 1_000.0)
+    };
+    let pairs: Vec<String> = pairs.iter().map(show).collect();
+    (!pairs.is_empty()).then(|| format!("Round trips: {}", pairs.join(", ")))
+}
+
+/// Returns the members' priorities, if they differ.
+fn priorities(members: &[Member]) -> Option<String> {
+    let known = || members.iter().filter_map(|it| Some((it.node_id, it.leader_priority?)));
+    let (_, first) = known().next()?;
+    let all: Vec<String> = known().map(|(node, it)| format!("node {node} has {it}")).collect();
+    known().any(|(_, it)| it != first).then(|| format!("Leader priorities: {}", all.join(", ")))
 }
 
 /// Returns the names in the members' certificates, if any member has presented one.
@@ -232,6 +262,8 @@ fn member_table(status: &ClusterStatus) -> Printout {
             status.version,
             status.level,
         ))
+        .notes(round_trips(&status.members))
+        .notes(priorities(&status.members))
         .notes(level_waits(status))
         .notes(not_ready.map(|why| format!("Not ready: {why}")))
         .notes(others.into_iter().map(|it| capitalized(&sentence(it))))

@@ -8,6 +8,7 @@ use clap::Args;
 use jeton_client::admin::SettingsChange;
 use jeton_client::{Client, Config, Tenant};
 use jeton_harness::cluster::{Cluster, ClusterSpec};
+use jeton_harness::distances::RoundTrips;
 
 use crate::input::parse::setting;
 use crate::output::say;
@@ -45,6 +46,11 @@ pub struct NodesArgs {
 impl NodesArgs {
     /// Starts the nodes, and waits until one of them leads.
     pub async fn start(&self) -> Result<Cluster> {
+        self.start_apart(None).await
+    }
+
+    /// The same with distances between them.
+    pub async fn start_apart(&self, round_trips: Option<RoundTrips>) -> Result<Cluster> {
         let binary = match &self.server {
             Some(server) => server.clone(),
             None => this_program()?,
@@ -52,6 +58,7 @@ impl NodesArgs {
         let mut spec = ClusterSpec::new(binary, usize::from(self.nodes));
         spec.dir = self.dir.clone();
         spec.tls = self.tls;
+        spec.round_trips = round_trips;
         spec.flags = vec!["--log-filter".into(), "warn".into()];
         for (key, value) in &self.settings {
             spec.flags.push(format!("--{}={value}", key.replace('_', "-")).into());

@@ -34,7 +34,7 @@ use crate::peer::join_handler::JoinHandler;
 use crate::peer::resolver::Resolver;
 use crate::peer::{PeerServer, TcpConnector};
 use crate::store::{Raft, Snapshot};
-use crate::types::leadership::{ConfirmedIndex, NotLeader};
+use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
 use crate::types::reply_sink::ReplySink;
 use crate::types::{Member, NodeId, Vote};
 
@@ -56,7 +56,15 @@ impl PeerHandler for Nobody {
         Ok(None)
     }
     fn forwarded(&self, _: NodeId, _: Vec<Forwarded>, _: Arc<dyn ReplySink>) {}
-    async fn read_index(&self, _: Instant) -> Result<ConfirmedIndex, ReadIndexError> {
+    fn promises(&self, _: NodeId) -> futures::stream::BoxStream<'static, crate::types::LogId> {
+        Box::pin(futures::stream::empty())
+    }
+
+    async fn read_index(
+        &self,
+        _: Option<LeadershipId>,
+        _: Instant,
+    ) -> Result<ConfirmedIndex, ReadIndexError> {
         Err(ReadIndexError::Stopping)
     }
     async fn read_for_another(&self, _: Bytes, _: Instant) -> Option<Bytes> {

@@ -27,10 +27,12 @@ use tonic::Streaming;
 
 use super::connect::{Lane, PeerCallError};
 use super::{Peers, within};
+use crate::peer::convert::log_id_from_pb;
 use crate::peer::handler::{ForwardAnswers, Forwarded};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
 use crate::types::NodeId;
 use crate::types::errors::ProposeError;
+use crate::types::reply_sink::CommandPlace;
 
 /// How long the leader may take to accept the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -138,7 +140,7 @@ pub(crate) fn open(
     let outgoing = OutgoingMessages { queue, gate: gate.clone() };
     let task_gate = gate.clone();
     tokio::spawn(async move {
-        if let Err(error) = converse(&peers, leader, &address, outgoing, answers.as_ref()).await {
+        if let Err(error) = converse(&peers, leader, &address, outgoing, &answers).await {
             tracing::debug!(leader, %error, "the stream of forwarded commands broke");
         }
         answers.broken(task_gate.close());
@@ -152,7 +154,7 @@ async fn converse(
     leader: NodeId,
     address: &str,
     outgoing: OutgoingMessages,
-    answers: &dyn ForwardAnswers,
+    answers: &Arc<dyn ForwardAnswers>,
 ) -> Result<(), PeerCallError> {
     let mut client = peers.leader_client(leader, address, Lane::Log)?;
     let call = client.forward(peers.addressed(outgoing, leader));
@@ -161,6 +163,12 @@ async fn converse(
         let message = incoming.message().await;
         let message = message.map_err(|status| PeerCallError::from_status(address, &status))?;
         let Some(message) = message else { return Ok(()) };
+        for pb::ForwardedPlace { tag, entry, place } in message.places {
+            let entry =
+                entry.ok_or_else(|| PeerCallError::broken(address, "a place without its entry"))?;
+            let place = CommandPlace { entry: log_id_from_pb(entry), place: place as usize };
+            Arc::clone(answers).placed(tag, place);
+        }
         for reply in message.replies {
             let tag = reply.tag;
             let result =

@@ -18,6 +18,7 @@ use openraft::raft::{AppendEntriesResponse, SnapshotResponse, StreamAppendError}
 use openraft::{OptionalSend, RaftNetworkV2};
 
 use super::connect::{Lane, PeerCallError};
+use super::known_log::KnownLog;
 use super::replicate::{PIPELINE_REQUESTS, Pipeline, check_size};
 use super::{Peers, send_snapshot, within};
 use crate::peer::convert::{
@@ -28,8 +29,8 @@ use crate::peer::pb;
 use crate::store::Snapshot;
 use crate::store::snapshot::SnapshotFile;
 use crate::types::{
-    AppendRequest, AppendResult, NodeId, TransferRequest, TransferResponse, TypeConfig, Vote,
-    VoteRequest, VoteResponse,
+    AppendRequest, AppendResult, LogId, NodeId, TransferRequest, TransferResponse, TypeConfig,
+    Vote, VoteRequest, VoteResponse,
 };
 
 /// Opening a pipeline may need a new connection. openraft's timeout is meant for one request, and
@@ -53,11 +54,13 @@ pub struct PeerNetwork {
     complained: bool,
     /// Whether the connection was replaced, and has opened no pipeline since.
     replaced: bool,
+    /// `None` until the peer was asked.
+    known: Option<KnownLog>,
 }
 
 impl PeerNetwork {
     pub(crate) fn new(peers: Peers, target: NodeId, logged: String, lane: Lane) -> Self {
-        Self { peers, target, logged, lane, complained: false, replaced: false }
+        Self { peers, target, logged, lane, complained: false, replaced: false, known: None }
     }
 
     /// The peer's current address: it may have moved since.
@@ -97,11 +100,35 @@ impl PeerNetwork {
         vote.and_then(vote_response_from_pb).map_err(|why| PeerCallError::broken(address, why))
     }
 
-    async fn open_pipeline<S>(&mut self, input: S, answer: Duration) -> RpcResult<Pipeline<S>> {
+    /// The last entry of the first request of a stream, if the peer is known to have it.
+    async fn answer_probe(&mut self, first: &AppendRequest, wait: Duration) -> Option<LogId> {
+        if self.known.is_none() {
+            let log = self.peers.log.as_ref()?;
+            // Only a search begins so far back.
+            if first.entries.last()?.log_id > log.id_before_last(1)? {
+                return None;
+            }
+            let address = self.address();
+            let peer = (self.target, address.as_str());
+            self.known = Some(KnownLog::ask(&self.peers, log, peer, first.vote, wait).await);
+        }
+        self.known?.answer(first)
+    }
+
+    async fn open_pipeline<S>(
+        &mut self,
+        first: &AppendRequest,
+        input: S,
+        answer: Duration,
+    ) -> RpcResult<Pipeline<S>> {
         let address = &self.address();
         self.peers.admitted().wait(self.target, address, OPEN_TIMEOUT).await?;
         let mut client = self.peers.raft_client(self.target, address, self.lane)?;
-        let (requests, body) = mpsc::channel(PIPELINE_REQUESTS);
+        let (mut requests, body) = mpsc::channel(PIPELINE_REQUESTS);
+        // It leaves with the call, which saves a round trip. A new channel has room for it.
+        let first = append_to_pb(first);
+        check_size(address, &first)?;
+        let _ = requests.try_send(first);
         let call = client.append(self.peers.addressed(body, self.target));
         let wait = match self.replaced {
             true => OPEN_TIMEOUT,
@@ -111,6 +138,10 @@ impl PeerNetwork {
         self.replaced = matches!(answers, Err(PeerCallError::Unreachable { .. }));
         if self.replaced {
             self.peers.reconnect(self.target, address, self.lane);
+        }
+        if answers.is_err() {
+            // A peer that is away is asked when it is back.
+            self.known = self.known.filter(KnownLog::is_some);
         }
         let answers = answers?;
         let waited = Arc::clone(&self.peers.waited);
@@ -163,8 +194,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(stream::empty()) as AppendAnswers<'s>);
             };
-            let input = stream::iter([first]).chain(input);
-            let pipeline = self.open_pipeline(input, option.hard_ttl()).await?;
+            if let Some(last) = self.answer_probe(&first, option.hard_ttl()).await {
+                return Ok(Box::pin(stream::iter([Ok(Ok(Some(last)))])) as _);
+            }
+            let pipeline = self.open_pipeline(&first, input, option.hard_ttl()).await?;
             Ok(Box::pin(pipeline) as _)
         })
     }

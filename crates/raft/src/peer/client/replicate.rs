@@ -44,14 +44,13 @@ pub(crate) struct Pipeline<S> {
     answers: Streaming<pb::AppendResponse>,
     /// An error or a refusal was returned: nothing follows.
     over: bool,
-    /// Whether a request was sent. The first one is never delayed, since openraft waits for its
-    /// answer.
-    begun: bool,
+
     notice: HeldNotice,
     waited: Arc<FollowerWaiters>,
 }
 
 impl<S> Pipeline<S> {
+    /// Continues a stream whose first request was sent.
     pub(crate) fn new(
         address: String,
         input: S,
@@ -60,8 +59,8 @@ impl<S> Pipeline<S> {
         waited: Arc<FollowerWaiters>,
     ) -> Self {
         let (input, requests) = (Some(input), Some(requests));
-        let (over, begun, notice) = (false, false, HeldNotice::default());
-        Self { address, input, requests, answers, over, begun, notice, waited }
+        let (over, notice) = (false, HeldNotice::default());
+        Self { address, input, requests, answers, over, notice, waited }
     }
 }
 
@@ -79,13 +78,13 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                 }
             }
             let request = match Pin::new(input).poll_next(cx) {
-                Poll::Ready(Some(request)) if self.begun && request.entries.is_empty() => {
+                Poll::Ready(Some(request)) if request.entries.is_empty() => {
                     self.notice.hold(append_to_pb(&request));
                     continue;
                 }
                 Poll::Ready(Some(request)) => {
                     self.notice.take();
-                    self.begun = true;
+
                     append_to_pb(&request)
                 }
                 Poll::Ready(None) => {

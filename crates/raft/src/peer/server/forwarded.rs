@@ -18,10 +18,11 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::{Status, Streaming};
 
+use crate::peer::convert::log_id_to_pb;
 use crate::peer::handler::Forwarded;
 use crate::peer::pb;
 use crate::types::errors::{DISK_FULL_PAUSE, ProposeError};
-use crate::types::reply_sink::ReplySink;
+use crate::types::reply_sink::{CommandPlace, ReplySink};
 
 /// Largest number of answers in one message.
 const REPLIES_PER_MESSAGE_MAX: usize = 4096;
@@ -39,11 +40,18 @@ struct State {
     /// The tags of the commands without an answer.
     waiting: BTreeSet<u64>,
     ready: Vec<pb::ForwardedReply>,
+    places: Vec<pb::ForwardedPlace>,
     /// Wakes the transport's task when an answer is ready.
     waker: Option<Waker>,
 }
 
 impl State {
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
     /// Takes as many answers as fit into one message, at least one.
     fn ready_for_one_message(&mut self) -> Vec<pb::ForwardedReply> {
         let mut bytes = 0;
@@ -65,8 +73,16 @@ impl ReplySink for Replies {
             return;
         }
         state.ready.push(reply);
-        if let Some(waker) = state.waker.take() {
-            waker.wake();
+        state.wake();
+    }
+
+    fn placed(&self, tag: u64, CommandPlace { entry, place }: CommandPlace) {
+        let (entry, place) = (Some(log_id_to_pb(&entry)), place as u32);
+        let mut state = self.state.lock();
+        // Without its place, a command only waits for its reply.
+        if state.places.len() < REPLIES_PER_MESSAGE_MAX {
+            state.places.push(pb::ForwardedPlace { tag, entry, place });
+            state.wake();
         }
     }
 }
@@ -172,9 +188,10 @@ impl Stream for ForwardedStream {
         this.replies.state.lock().waker = Some(cx.waker().clone());
         this.read(cx);
         let mut state = this.replies.state.lock();
-        if !state.ready.is_empty() {
-            let replies = state.ready_for_one_message();
-            return Poll::Ready(Some(Ok(pb::ForwardResponse { replies })));
+        if !state.ready.is_empty() || !state.places.is_empty() {
+            let (replies, places) =
+                (state.ready_for_one_message(), std::mem::take(&mut state.places));
+            return Poll::Ready(Some(Ok(pb::ForwardResponse { replies, places })));
         }
         if this.fault.is_some() || (this.requests.is_none() && state.waiting.is_empty()) {
             this.over = true;

@@ -25,7 +25,7 @@ async fn call_everything(peers: &Peers, target: NodeId, member: &Member) -> Vec<
     let transfer = TransferLeaderRequest::new(leader_vote(), target, None);
     note("transfer", network.transfer_leader(transfer, option()).await.unwrap_err().to_string());
     let deadline = Instant::now() + PATIENCE;
-    let index = peers.read_index(target, member, deadline).await;
+    let index = peers.read_index(target, member, None, deadline).await;
     note("read index", index.unwrap_err().to_string());
     let report = peers.report(target, member, report(5)).await;
     note("report", report.unwrap_err().to_string());
@@ -48,6 +48,8 @@ fn report(wall: u64) -> HealthReport {
         release: "0.2.0".to_owned(),
         troubles: Vec::new(),
         report: "up".into(),
+        candidacy: None,
+        chosen_term: 0,
     }
 }
 
@@ -95,7 +97,7 @@ async fn a_node_that_does_not_run_yet_says_so_and_answers_later() {
     }
     served.server.run(RunningNode::with_raft(served.handler.clone(), served.raft.clone()));
     let deadline = Instant::now() + PATIENCE;
-    peers().read_index(SERVER, &served.member(), deadline).await.unwrap();
+    peers().read_index(SERVER, &served.member(), None, deadline).await.unwrap();
 }
 
 #[tokio::test]
@@ -103,7 +105,7 @@ async fn read_index_and_reports_come_back_as_they_were_answered() {
     let served = Served::running(0).await;
     let (peers, member) = (peers(), served.member());
     let deadline = Instant::now() + PATIENCE;
-    let confirmed = peers.read_index(SERVER, &member, deadline).await.unwrap();
+    let confirmed = peers.read_index(SERVER, &member, None, deadline).await.unwrap();
     assert_eq!((confirmed.index, confirmed.term, confirmed.stamp), (77, 5, UnixMs(1234)));
 
     for (read, answer) in [("a question", "a question"), ("nobody knows", "")] {

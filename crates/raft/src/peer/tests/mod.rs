@@ -32,16 +32,16 @@ use tokio_stream::wrappers::TcpListenerStream;
 
 use super::client::connect::TcpConnector;
 use super::handler::{
-    ClusterHealth, ClusterView, Forwarded, HealthReport, Identity, Introduction,
+    Candidacy, ClusterHealth, ClusterView, Forwarded, HealthReport, Identity, Introduction,
     IntroductionAnswer, IntroductionResult, MemberHealth, PeerHandler, ReadIndexError,
-    ReportAnswer,
+    ReportAnswer, RoundTrip,
 };
 use super::server::openraft_calls::{AppendRequests, AppendResults, ConsensusStopped, RaftRpc};
 use super::{PeerServer, Peers, RunningNode};
 use crate::peer::join_handler::JoinHandler;
 use crate::store::snapshot::SnapshotFile;
 use crate::store::{Raft, Snapshot};
-use crate::types::leadership::{ConfirmedIndex, NotLeader};
+use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
 use crate::types::reply_sink::ReplySink;
 use crate::types::trouble::{Trouble, TroubleKind};
 use crate::types::{
@@ -59,6 +59,11 @@ fn everything(node: NodeId) -> ClusterHealth {
         disk_full: Some(true),
         release: "0.2.0+12ab".to_owned(),
         report: Bytes::from_static(b"up"),
+        candidacy: Some(Candidacy {
+            priority: 2,
+            ready: true,
+            round_trips: vec![RoundTrip { node_id: 99, micros: 65_000 }],
+        }),
     };
     let unknown = MemberHealth { node_id: 99, ..MemberHealth::default() };
     let trouble =
@@ -118,7 +123,15 @@ impl PeerHandler for Fake {
         let _ = self.batches.send((from, commands, replies));
     }
 
-    async fn read_index(&self, deadline: Instant) -> Result<ConfirmedIndex, ReadIndexError> {
+    fn promises(&self, _: NodeId) -> futures::stream::BoxStream<'static, crate::types::LogId> {
+        Box::pin(futures::stream::empty())
+    }
+
+    async fn read_index(
+        &self,
+        _: Option<LeadershipId>,
+        deadline: Instant,
+    ) -> Result<ConfirmedIndex, ReadIndexError> {
         if deadline <= Instant::now() {
             return Err(ReadIndexError::NoQuorum);
         }
@@ -340,7 +353,7 @@ fn leader_vote() -> Vote {
 }
 
 fn entry(index: u64, bytes: usize) -> Entry {
-    let payload = Proposal { bytes: Bytes::from(vec![index as u8; bytes]), entry: None };
+    let payload = Proposal::from(Bytes::from(vec![index as u8; bytes]));
     Entry { log_id: log_id(3, CLIENT, index), payload: Payload::Normal(payload) }
 }
 

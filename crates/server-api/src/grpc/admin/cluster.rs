@@ -254,7 +254,12 @@ pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
 
 fn member(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
     let health = status.health.clone();
+    let round_trips = health.candidacy.iter().flat_map(|it| &it.round_trips);
     pb::Member {
+        leader_priority: health.candidacy.as_ref().map(|it| it.priority),
+        round_trips: round_trips
+            .map(|it| pb::RoundTrip { node_id: it.node_id, micros: it.micros })
+            .collect(),
         node_id: status.id,
         peer_address: status.member.peer_addr.clone(),
         client_address: status.member.client_addr.clone(),

@@ -223,7 +223,23 @@ export interface Member {
   /** Version of its jeton binary, as reported by the leader. Empty: unknown. */
   version: string;
   /** What it reports about itself. Unset: unknown, or its release sends no report. */
-  report: MemberReport | undefined;
+  report:
+    | MemberReport
+    | undefined;
+  /** Its setting `leader_priority`. Unset: unknown, or its release has none. */
+  leaderPriority?:
+    | number
+    | undefined;
+  /** Its round trips to the other members, as far as it has measured them. */
+  roundTrips: RoundTrip[];
+}
+
+/** The shortest round trip from one member to another one within the last 30 seconds. */
+export interface RoundTrip {
+  /** Number of the other member. */
+  nodeId: bigint;
+  /** The round trip, in microseconds. */
+  micros: number;
 }
 
 /** What a member reports about itself, once a second. Every node knows the reports of all members. */
@@ -1514,6 +1530,8 @@ function createBaseMember(): Member {
     name: "",
     version: "",
     report: undefined,
+    leaderPriority: undefined,
+    roundTrips: [],
   };
 }
 
@@ -1572,6 +1590,12 @@ export const Member: MessageFns<Member> = {
     }
     if (message.report !== undefined) {
       MemberReport.encode(message.report, writer.uint32(114).fork()).join();
+    }
+    if (message.leaderPriority !== undefined) {
+      writer.uint32(120).uint32(message.leaderPriority);
+    }
+    for (const v of message.roundTrips) {
+      RoundTrip.encode(v!, writer.uint32(130).fork()).join();
     }
     return writer;
   },
@@ -1699,6 +1723,82 @@ export const Member: MessageFns<Member> = {
             }
 
             message.report = MemberReport.decode(reader, reader.uint32());
+            continue;
+          }
+          case 15: {
+            if (tag !== 120) {
+              break;
+            }
+
+            message.leaderPriority = reader.uint32();
+            continue;
+          }
+          case 16: {
+            if (tag !== 130) {
+              break;
+            }
+
+            message.roundTrips.push(RoundTrip.decode(reader, reader.uint32()));
+            continue;
+          }
+        }
+        if ((tag & 7) === 4 || tag === 0) {
+          break;
+        }
+        reader.skip(tag & 7);
+      }
+      return message;
+    } finally {
+      (reader as any).__tsProtoDecodeDepth = previousRecursionDepth;
+    }
+  },
+};
+
+function createBaseRoundTrip(): RoundTrip {
+  return { nodeId: 0n, micros: 0 };
+}
+
+export const RoundTrip: MessageFns<RoundTrip> = {
+  encode(message: RoundTrip, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    if (message.nodeId !== 0n) {
+      if (BigInt.asUintN(64, message.nodeId) !== message.nodeId) {
+        throw new globalThis.Error("value provided for field message.nodeId of type uint64 too large");
+      }
+      writer.uint32(8).uint64(message.nodeId);
+    }
+    if (message.micros !== 0) {
+      writer.uint32(16).uint32(message.micros);
+    }
+    return writer;
+  },
+
+  decode(input: BinaryReader | Uint8Array, length?: number): RoundTrip {
+    const reader = input instanceof BinaryReader ? input : new BinaryReader(input);
+    const previousRecursionDepth = (reader as any).__tsProtoDecodeDepth ?? 0;
+    if (previousRecursionDepth >= 100) {
+      throw new globalThis.Error("protobuf decode recursion limit exceeded");
+    }
+    (reader as any).__tsProtoDecodeDepth = previousRecursionDepth + 1;
+    try {
+      const end = length === undefined ? reader.len : reader.pos + length;
+      const message = createBaseRoundTrip();
+      while (reader.pos < end) {
+        const tag = reader.uint32();
+        switch (tag >>> 3) {
+          case 1: {
+            if (tag !== 8) {
+              break;
+            }
+
+            message.nodeId = reader.uint64() as bigint;
+            continue;
+          }
+          case 2: {
+            if (tag !== 16) {
+              break;
+            }
+
+            message.micros = reader.uint32();
             continue;
           }
         }

@@ -1,0 +1,222 @@
+//! Puts distances between the nodes of a cluster that runs on one machine.
+//!
+//! ```text
+//!   node ──► relay of the other node: waits for half a round trip, each way ──► other node
+//! ```
+//!
+//! Each node advertises a relay as its peer address. The relay runs in that node's network, so cut
+//! links stay cut. Callers reach every node without a delay, as if each had one in its own region.
+//! Unlike a stopped node's own port, its relay still accepts connections.
+
+#![allow(clippy::disallowed_methods)] // relays are no part of a node
+
+use std::fs::File;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
+use rustix::thread::move_into_link_name_space;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The longest round trip that `timing = "regions"` allows for.
+const ROUND_TRIP_MAX_MS: u64 = 200;
+/// Bytes that a relay reads at once, and how many such pieces may be on their way.
+const PIECE_BYTES: usize = 64 * 1024;
+const PIECES_MAX: usize = 1_024;
+/// Timers round up to a millisecond, so they are late by half of one on average.
+const TIMERS_LATE: Duration = Duration::from_micros(500);
+
+/// The round trips between some regions. Nodes take the regions in turn.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RoundTrips {
+    /// For the regions 1–2, 1–3, 2–3, 1–4 and so on.
+    pairs: Vec<Duration>,
+    regions: usize,
+}
+
+impl FromStr for RoundTrips {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let pair = |ms: &str| match ms.trim().parse() {
+            Ok(ms @ 0..=ROUND_TRIP_MAX_MS) => Ok(Duration::from_millis(ms)),
+            _ => {
+                Err(format!("{ms:?} is not a number of milliseconds from 0 to {ROUND_TRIP_MAX_MS}"))
+            }
+        };
+        let pairs = text.split(',').map(pair).collect::<Result<Vec<_>, _>>()?;
+        let regions = (2..=5).find(|regions| regions * (regions - 1) / 2 == pairs.len());
+        let wanted =
+            "name a round trip for each pair of regions: 1, 3, 6 or 10 numbers, such as 65,80,140";
+        Ok(Self { pairs, regions: regions.ok_or(wanted)? })
+    }
+}
+
+impl RoundTrips {
+    /// The number of regions.
+    pub fn regions(&self) -> usize {
+        self.regions
+    }
+
+    /// The round trip between two nodes, which count from 0.
+    pub fn between(&self, a: usize, b: usize) -> Duration {
+        let (a, b) = (a % self.regions, b % self.regions);
+        let (low, high) = (a.min(b), a.max(b));
+        if low == high { Duration::ZERO } else { self.pairs[high * (high - 1) / 2 + low] }
+    }
+}
+
+/// The relays of a cluster. They end when this is dropped.
+pub(crate) struct Relays {
+    round_trips: RoundTrips,
+    /// The process id of each node.
+    pids: Arc<Mutex<Vec<Arc<AtomicU32>>>>,
+    running: Vec<oneshot::Sender<()>>,
+}
+
+impl Relays {
+    pub fn new(round_trips: RoundTrips) -> Self {
+        Self { round_trips, pids: Arc::default(), running: Vec::new() }
+    }
+
+    /// Starts the relay of the next node, which listens at `inner` in this network.
+    pub fn add(
+        &mut self,
+        outer: SocketAddr,
+        inner: SocketAddr,
+        network: Option<&Path>,
+        pid: Arc<AtomicU32>,
+    ) -> Result<()> {
+        let network = network.map(File::open).transpose().context("can't open a node's network")?;
+        let (round_trips, pids) = (self.round_trips.clone(), Arc::clone(&self.pids));
+        let relay = Relay { node: self.running.len(), inner, round_trips, pids };
+        self.pids.lock().push(pid);
+        let ((running, dropped), (bound, listens)) =
+            (oneshot::channel(), std::sync::mpsc::channel());
+        self.running.push(running);
+        // A thread of its own can enter the network, and busy callers don't delay it.
+        std::thread::Builder::new().name("relay".to_owned()).spawn(move || {
+            let listen = || {
+                network.map(|it| move_into_link_name_space(it.as_fd(), None)).transpose()?;
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                io::Result::Ok((runtime.block_on(TcpListener::bind(outer))?, runtime))
+            };
+            match listen() {
+                Err(error) => drop(bound.send(Err(error))),
+                Ok((listener, runtime)) => {
+                    drop(bound.send(Ok(())));
+                    runtime.spawn(relay.serve(listener));
+                    // Nothing is ever sent: the sender is dropped.
+                    let _ = runtime.block_on(dropped);
+                }
+            }
+        })?;
+        listens.recv()?.with_context(|| format!("can't start a relay at {outer}"))
+    }
+}
+
+/// The relay before one node.
+#[derive(Clone)]
+struct Relay {
+    node: usize,
+    inner: SocketAddr,
+    round_trips: RoundTrips,
+    pids: Arc<Mutex<Vec<Arc<AtomicU32>>>>,
+}
+
+impl Relay {
+    async fn serve(self, listener: TcpListener) {
+        loop {
+            if let Ok((caller, _)) = listener.accept().await {
+                tokio::spawn(self.clone().connect(caller));
+            }
+        }
+    }
+
+    async fn connect(self, caller: TcpStream) -> io::Result<()> {
+        let ports = (caller.peer_addr()?.port(), caller.local_addr()?.port());
+        let pids: Vec<u32> =
+            self.pids.lock().iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
+        let find =
+            move || pids.into_iter().position(|pid| has_connection(pid, ports) == Some(true));
+        // If no node has it, it is closed already.
+        let Some(from) = tokio::task::spawn_blocking(find).await? else { return Ok(()) };
+        let round_trip = self.round_trips.between(from, self.node);
+        // TCP's handshake.
+        sleep(round_trip).await;
+        let node = TcpStream::connect(self.inner).await?;
+        caller.set_nodelay(true).and(node.set_nodelay(true))?;
+        let ((calls, to_caller), (answers, to_node)) = (caller.into_split(), node.into_split());
+        let delay = (round_trip / 2).saturating_sub(TIMERS_LATE);
+        tokio::try_join!(carry(calls, to_node, delay), carry(answers, to_caller, delay)).map(drop)
+    }
+}
+
+/// Whether a process has the connection from one port to another.
+fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
+    let table = std::fs::read_to_string(format!("/proc/{pid}/net/tcp")).ok()?;
+    let (from, to) = (format!(":{from:04X}"), format!(":{to:04X}"));
+    let sockets: Vec<String> = table
+        .lines()
+        .filter_map(|line| {
+            let cells: Vec<&str> = line.split_whitespace().collect();
+            let [_, local, remote, _, _, _, _, _, _, inode, ..] = cells[..] else { return None };
+            (local.ends_with(&from) && remote.ends_with(&to)).then(|| format!("socket:[{inode}]"))
+        })
+        .collect();
+    let files = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
+    let mut targets = files.filter_map(|file| std::fs::read_link(file.path()).ok());
+    Some(targets.any(|target| sockets.iter().any(|socket| target == Path::new(socket))))
+}
+
+/// Passes bytes on after a delay, until their sender ends.
+async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) -> io::Result<()> {
+    let (sent, mut arriving) = mpsc::channel(PIECES_MAX);
+    let read = async move {
+        let mut buffer = vec![0; PIECE_BYTES];
+        while let Ok(count @ 1..) = from.read(&mut buffer).await
+            && sent.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_ok()
+        {}
+        Ok(())
+    };
+    let write = async move {
+        while let Some((due, bytes)) = arriving.recv().await {
+            if due > Instant::now() {
+                sleep_until(due).await;
+            }
+            to.write_all(&bytes).await?;
+        }
+        to.shutdown().await
+    };
+    tokio::try_join!(read, write).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn five_nodes_in_three_regions_are_two_and_two_and_one() {
+        let trips: RoundTrips = "65, 80,140".parse().unwrap();
+        let from = |a| [0, 1, 2, 3, 4].map(|b| trips.between(a, b).as_millis());
+        assert_eq!([from(0), from(2)], [[0, 65, 80, 0, 65], [80, 140, 0, 80, 140]]);
+    }
+
+    #[test]
+    fn round_trips_that_make_no_regions_are_refused() {
+        for (text, why) in [("65,80", "each pair"), ("", "not a number"), ("201", "0 to 200")] {
+            assert!(text.parse::<RoundTrips>().unwrap_err().contains(why), "{text}");
+        }
+    }
+}

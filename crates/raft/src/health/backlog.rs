@@ -1,0 +1,113 @@
+//! Measures how far the leader's sweeps are behind.
+//!
+//! Expired rows that are not swept fill the disks. A predicate that is not swept refuses its tokens
+//! all the same, but watchers and local views don't know yet whom it has hit.
+
+use std::time::Duration;
+
+use jeton_core::ids::UnixMs;
+use jeton_core::read;
+use jeton_core::tables::{ReadTables, TablesError};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::HealthMonitor;
+use crate::types::trouble::{Trouble, TroubleKind};
+
+/// How often the leader looks.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// A backlog is a problem if it has been longer than this for as long. After a long stop of the
+/// cluster, it is old at first, but soon gone.
+const BACKLOG_MAX: Duration = Duration::from_secs(300);
+/// Tenants whose predicates are looked at.
+const TENANTS_MAX: usize = 32;
+
+/// For how long the oldest work of each sweep has been waiting.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// The oldest expired row.
+    pub expiry: Duration,
+    /// The oldest revocation by predicate.
+    pub revocations: Duration,
+}
+
+impl Backlog {
+    fn of(rows: &impl ReadTables, now: UnixMs) -> Result<Self, TablesError> {
+        let age = |since: Option<UnixMs>| Duration::from_millis(now.since(since.unwrap_or(now)).0);
+        let (mut revocations, mut last) = (Duration::ZERO, None);
+        for _ in 0..TENANTS_MAX {
+            // After the last tenant comes the first again.
+            let next = read::next_revocation_sweep(rows, last.as_ref())?;
+            let Some(due) = next.filter(|due| Some(&due.tenant) != last.as_ref()) else { break };
+            revocations = revocations.max(age(read::sweep_due_since(rows, &due)?));
+            last = Some(due.tenant);
+        }
+        Ok(Self { expiry: age(read::next_expiry_due(rows)?), revocations })
+    }
+}
+
+/// The latest backlog, if this node leads, and since when it has been too long.
+#[derive(Default)]
+pub(crate) struct BacklogWatch(Mutex<(Option<Backlog>, Option<Instant>)>);
+
+impl BacklogWatch {
+    pub(crate) fn latest(&self) -> Option<Backlog> {
+        self.0.lock().0
+    }
+
+    fn note(&self, backlog: Option<Backlog>) {
+        let is_long = backlog.is_some_and(|it| it.expiry.max(it.revocations) > BACKLOG_MAX);
+        let mut seen = self.0.lock();
+        *seen = (backlog, is_long.then(|| seen.1.unwrap_or_else(Instant::now)));
+    }
+
+    pub(crate) fn trouble(&self) -> Option<Trouble> {
+        let (backlog, since) = *self.0.lock();
+        let backlog = backlog.filter(|_| since.is_some_and(|at| at.elapsed() > BACKLOG_MAX))?;
+        let what = match backlog.revocations > BACKLOG_MAX {
+            true => format!(
+                "a revocation by criteria has not been swept for {} minutes, so local views still \
+                 accept some of its tokens",
+                backlog.revocations.as_secs() / 60
+            ),
+            false => format!(
+                "rows that expired {} minutes ago have not been removed, so the state grows",
+                backlog.expiry.as_secs() / 60
+            ),
+        };
+        let advice = "check the load and the disks of the leader, or send fewer writes";
+        Some(Trouble::new(TroubleKind::SweepBacklog, what, advice))
+    }
+}
+
+impl HealthMonitor {
+    /// Looks at the backlog while this node leads.
+    pub(crate) async fn run_backlog(&self) {
+        loop {
+            // Other parts report a state that can't be read.
+            let look = || self.replica.with_view(|rows, meta| Backlog::of(rows, meta.clock));
+            // After a jump of the clock, nothing is swept for a while on purpose.
+            let sweeps = self.replica.leads() && self.replica.clock_jump().is_none();
+            self.backlog.note(sweeps.then(look).and_then(|it| it.flatten().ok()));
+            sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backlog_is_a_problem_only_while_it_lasts() {
+        let watch = BacklogWatch::default();
+        let long = Some(Backlog { expiry: BACKLOG_MAX * 4, ..Backlog::default() });
+        watch.note(long);
+        assert_eq!(watch.trouble(), None);
+        sleep(BACKLOG_MAX * 2).await;
+        watch.note(long);
+        assert!(watch.trouble().unwrap().what.contains("expired 20 minutes ago"));
+        watch.note(Some(Backlog::default()));
+        assert_eq!(watch.trouble(), None);
+    }
+}

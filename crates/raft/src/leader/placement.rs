@@ -1,0 +1,59 @@
+//! Moves the leadership to the [best voter](crate::replica::candidates).
+//!
+//! Each transfer delays calls for a moment. So the leader moves only for a clear gain, to a voter
+//! that has been fit for a while. It never undoes an operator's choice, and waits while the voters
+//! run different releases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::transfer::{LAG_MAX, LeaderTransfer};
+use crate::health::reports::REPORT_EVERY;
+use crate::replica::Replica;
+use crate::types::NodeId;
+
+/// For how long a voter must have been the better leader.
+const BETTER_FOR: Duration = Duration::from_secs(30);
+
+/// As leader, hands over to a better one.
+pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
+    let mut better_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    loop {
+        sleep(REPORT_EVERY).await;
+        if !may_move(replica) {
+            better_since.clear();
+            continue;
+        }
+        let candidates = replica.candidates();
+        let better = candidates.better_than(replica.id()).filter(|node| is_fit(replica, *node));
+        let since = |node| better_since.get(&node).copied().unwrap_or_else(Instant::now);
+        better_since = better.map(|node| (node, since(node))).collect();
+        let best =
+            better_since.iter().min_by_key(|(node, since)| (candidates.rank(**node), **since));
+        if let Some((&heir, _)) = best.filter(|(_, since)| since.elapsed() >= BETTER_FOR) {
+            tracing::info!(
+                heir,
+                "the leader hands over to a voter with a better place or priority"
+            );
+            transfer.hand_over_to(heir).await;
+            better_since.clear();
+            sleep(BETTER_FOR).await;
+        }
+    }
+}
+
+fn may_move(replica: &Replica) -> bool {
+    let now = replica.leadership();
+    if !now.leads() || now.is_changing() || replica.chosen().term(replica.id(), &now).is_some() {
+        return false;
+    }
+    let release = |node| replica.liveness().last_report(node, |report| report.release.clone());
+    now.voters().into_iter().filter_map(release).collect::<BTreeSet<_>>().len() == 1
+}
+
+fn is_fit(replica: &Replica, node: NodeId) -> bool {
+    replica.liveness().disk_full(node) == Some(false)
+        && replica.lag(node).is_some_and(|lag| lag <= LAG_MAX)
+}

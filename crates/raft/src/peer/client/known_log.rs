@@ -1,0 +1,56 @@
+//! Finds out in one round trip how much of its log a new leader shares with a follower.
+//!
+//! openraft finds that by a binary search over the whole log, with a round trip for each probe, and
+//! nothing is committed meanwhile. A follower rarely lacks more than a few entries. So the leader
+//! first asks about several of its last ones at once. Probes up to the newest entry that the
+//! follower has confirmed are then answered without the network, since logs that share an entry
+//! share all before it.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::Peers;
+use crate::peer::convert::append_to_pb;
+use crate::store::log_store::LogStore;
+use crate::types::{AppendRequest, LogId, NodeId, Vote};
+
+/// The leader asks about the entries that are 1, 2, 4 and so on before its last one, so many.
+const QUESTIONS: u32 = 11;
+
+/// What a follower has confirmed to be on its disk, to the leader of a vote.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KnownLog {
+    vote: Vote,
+    last: Option<LogId>,
+}
+
+impl KnownLog {
+    /// Asks a follower, by appends without entries. What it doesn't answer is left to the search.
+    pub(super) async fn ask(
+        peers: &Peers,
+        log: &LogStore,
+        (node, address): (NodeId, &str),
+        vote: Vote,
+        wait: Duration,
+    ) -> Self {
+        let entries = (0..QUESTIONS).filter_map(|power| log.id_before_last(1 << power));
+        let confirmed = entries.map(async |entry| {
+            let (prev_log_id, entries) = (Some(entry), Vec::new());
+            let append = AppendRequest { vote, prev_log_id, entries, leader_commit: None };
+            peers.heartbeat(node, address, append_to_pb(&append), wait).await.ok()?.ok()?
+        });
+        Self { vote, last: join_all(confirmed).await.into_iter().flatten().max() }
+    }
+
+    /// Whether the follower has confirmed anything.
+    pub(super) fn is_some(&self) -> bool {
+        self.last.is_some()
+    }
+
+    /// The last entry of a probe, if the follower has it already.
+    pub(super) fn answer(&self, probe: &AppendRequest) -> Option<LogId> {
+        let last = probe.entries.last()?.log_id;
+        (probe.vote == self.vote && Some(last) <= self.last).then_some(last)
+    }
+}

@@ -1,0 +1,150 @@
+//! Which voters should lead: those with the highest priority, and of these the one at the centre.
+//!
+//! The *centre* is the leader under which calls at all voters take the least time. It doesn't
+//! depend on where the callers are, so the leadership has no reason to swing.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Replica;
+use crate::config::PRIORITY_DEFAULT;
+use crate::peer::handler::Candidacy;
+use crate::types::NodeId;
+
+/// Smaller differences between the times of calls don't count.
+const GAIN_MIN: Duration = Duration::from_millis(5);
+
+/// The voters that answer, and what they have reported of themselves.
+pub(crate) struct Candidates {
+    /// `None`: the voter runs an older release.
+    reports: BTreeMap<NodeId, Option<Candidacy>>,
+    /// The number of all voters, also of those that don't answer.
+    voters: usize,
+}
+
+impl Candidates {
+    /// The same without a voter that is gone, or is about to go.
+    pub(crate) fn without(mut self, node: NodeId) -> Self {
+        self.reports.remove(&node);
+        self
+    }
+
+    /// Sorts voters, the best leader first. Voters in one data centre are equal.
+    pub(crate) fn rank(&self, node: NodeId) -> impl Ord + use<> {
+        let call = self.call_under(node).map(|call| call.as_micros() / GAIN_MIN.as_micros());
+        (Reverse(self.priority(node)), call.unwrap_or(u128::MAX))
+    }
+
+    /// The voters that serve, and would be clearly better leaders than this one.
+    pub(crate) fn better_than(&self, leader: NodeId) -> impl Iterator<Item = NodeId> {
+        let ready = self.reports.iter().filter(|(_, it)| it.as_ref().is_some_and(|it| it.ready));
+        ready.map(|(node, _)| *node).filter(move |node| {
+            let calls = self.call_under(*node).zip(self.call_under(leader));
+            let is_nearer = calls.is_some_and(|(then, now)| then + GAIN_MIN < now);
+            (self.priority(*node), is_nearer) > (self.priority(leader), false)
+        })
+    }
+
+    fn priority(&self, node: NodeId) -> u32 {
+        let report = self.reports.get(&node).and_then(Option::as_ref);
+        report.map_or(PRIORITY_DEFAULT, |report| report.priority)
+    }
+
+    /// What the network adds to a call, on average over all voters, if this one leads.
+    fn call_under(&self, leader: NodeId) -> Option<Duration> {
+        let trips = self.reports.keys().map(|node| self.between(leader, *node));
+        let mut trips = trips.collect::<Option<Vec<Duration>>>()?;
+        trips.sort_unstable();
+        let majority = *trips.get(self.voters / 2)?;
+        let sum: Duration = trips.iter().map(|trip| majority.max(*trip)).sum();
+        Some(sum / trips.len() as u32)
+    }
+
+    /// The round trip between two voters, as either of them has measured it.
+    fn between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
+        let measured = |from: NodeId, to: NodeId| {
+            let trips = &self.reports.get(&from)?.as_ref()?.round_trips;
+            trips.iter().find(|trip| trip.node_id == to).map(|trip| trip.micros)
+        };
+        let micros = [measured(a, b), measured(b, a), (a == b).then_some(0)];
+        micros.into_iter().flatten().min().map(|micros| Duration::from_micros(micros.into()))
+    }
+}
+
+impl Replica {
+    /// The voters as the leader knows them. All followers have this from its last answer, so they
+    /// agree on a successor.
+    pub(crate) fn candidates(&self) -> Candidates {
+        let leadership = self.leadership();
+        let mut reports = match leadership.leads() {
+            true => self.liveness.recent_reports(Instant::now(), |it| it.candidacy.clone()),
+            false => {
+                let members = self.liveness.leader_report().into_iter().flat_map(|it| it.1.members);
+                let answering = members.filter(|member| member.silent_ms.is_none());
+                answering.map(|member| (member.node_id, member.candidacy)).collect()
+            }
+        };
+        reports.retain(|node, _| leadership.is_voter(*node));
+        Candidates { reports, voters: leadership.voters().len() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::handler::RoundTrip;
+
+    /// Voters in three regions with these round trips, in microseconds. Region 0 is the first.
+    fn candidates(regions: &[usize], [a, b, c]: [u32; 3], priorities: &[u32]) -> Candidates {
+        let between = [[300, a, b], [a, 300, c], [b, c, 300]];
+        let report = |(region, priority): (&usize, &u32)| {
+            let trip = |(node_id, other): (NodeId, &usize)| RoundTrip {
+                node_id,
+                micros: between[*region][*other],
+            };
+            let round_trips = (1..).zip(regions).map(trip).collect();
+            Some(Candidacy { priority: *priority, ready: true, round_trips })
+        };
+        let reports = (1..).zip(regions.iter().zip(priorities).map(report)).collect();
+        Candidates { reports, voters: regions.len() }
+    }
+
+    const WORLD: [u32; 3] = [65_000, 80_000, 140_000];
+
+    fn better(candidates: &Candidates, leader: NodeId) -> Vec<NodeId> {
+        candidates.better_than(leader).collect()
+    }
+
+    #[test]
+    fn the_centre_is_better_than_all_others_and_its_neighbour_is_not() {
+        let three = candidates(&[0, 1, 2], WORLD, &[1; 3]);
+        assert_eq!([1, 2, 3].map(|it| better(&three, it)), [vec![], vec![1], vec![1, 2]]);
+        let five = candidates(&[0, 0, 1, 1, 2], WORLD, &[1; 5]);
+        assert_eq!([1, 2, 3].map(|it| better(&five, it)), [vec![], vec![], vec![1, 2]]);
+    }
+
+    #[test]
+    fn in_one_data_centre_only_priorities_count() {
+        let equal = candidates(&[0, 1, 2], [200, 900, 3_000], &[1; 3]);
+        assert!(better(&equal, 3).is_empty() && equal.rank(1) == equal.rank(3));
+        let chosen = candidates(&[0, 1, 2], WORLD, &[0, 1, 2]);
+        assert_eq!([1, 2, 3].map(|it| better(&chosen, it)), [vec![2, 3], vec![3], vec![]]);
+    }
+
+    #[test]
+    fn without_the_centre_the_other_two_are_equal() {
+        let two = candidates(&[0, 1, 2], WORLD, &[1; 3]).without(1);
+        assert!(better(&two, 3).is_empty() && two.rank(2) == two.rank(3));
+    }
+
+    #[test]
+    fn a_voter_that_does_not_serve_or_runs_an_older_release_is_not_better() {
+        let mut all = candidates(&[0, 1, 2], WORLD, &[1; 3]);
+        all.reports.insert(1, None);
+        all.reports.get_mut(&2).unwrap().as_mut().unwrap().ready = false;
+        assert!(better(&all, 3).is_empty());
+    }
+}

@@ -1,0 +1,226 @@
+//! Lets a distant follower commit an entry one round trip before its leader can.
+//!
+//! ```text
+//!  follower ── command ──► leader ── entry, then promise ──► follower: syncs, applies, replies
+//! ```
+//!
+//! The leader *promises* an entry to a voter when those that have synced it would be a quorum with
+//! that voter. Once the voter has synced it, too, the entry is committed by Raft's own rule. The
+//! follower then tells its own openraft so, in an append that it makes up. Three rules keep that
+//! safe:
+//!
+//! 1. The leader promises only entries that it has made, and nothing while the members change.
+//! 2. It notes a promise before it sends it, and reads wait for everything that was promised.
+//! 3. The follower counts only what it has synced under that leader's vote. openraft obeys the
+//!    commit index of any append, so it would not notice a mistake.
+//!
+//! Promises exist only in memory. A later leader has every entry that a follower has committed.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream, FuturesUnordered};
+use futures::{Stream, StreamExt as _};
+use jeton_core::planted::Fault;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{RaftMetrics, ServerState};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::Replica;
+use super::distances::FAR;
+use crate::types::leadership::{Role, is_majority};
+use crate::types::{AppendRequest, LogId, Member, NodeId, TypeConfig, Vote};
+
+/// A voter that lacks more entries gets no promise: reads might have to wait until it catches up.
+const LAG_MAX: u64 = 256;
+/// Pause before a follower asks again for promises, or checks again whether it needs them.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+
+/// What this node has promised as leader.
+#[derive(Default)]
+pub(crate) struct Promises {
+    newest: Mutex<Option<LogId>>,
+    /// Each follower that listens holds a clone.
+    listeners: Arc<()>,
+}
+
+impl Promises {
+    /// The index of the newest entry that the leader of this vote has promised.
+    pub(super) fn index(&self, vote: &Vote) -> Option<u64> {
+        let newest = self.newest.lock().filter(|_| !Fault::IgnoredPromise.is_planted());
+        newest.filter(|id| is_made_by(id, vote)).map(|id| id.index())
+    }
+
+    /// Whether a follower may apply entries before this node does.
+    pub(crate) fn have_listeners(&self) -> bool {
+        Arc::strong_count(&self.listeners) > 1
+    }
+
+    fn note(&self, promised: LogId) {
+        let mut newest = self.newest.lock();
+        *newest = (*newest).max(Some(promised));
+    }
+}
+
+fn is_made_by(entry: &LogId, leader: &Vote) -> bool {
+    entry.committed_leader_id() == leader.leader_id()
+}
+
+/// The newest entry that a leader with these metrics can promise to a node.
+fn promisable(now: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<LogId> {
+    let [voters] = &now.membership_config.membership().get_joint_config()[..] else { return None };
+    if *now.membership_config.log_id() > now.local_committed || !voters.contains(&node) {
+        return None;
+    }
+    // The leader's own entry here is the one that it has synced.
+    let synced = now.replication.as_ref()?;
+    let makes_quorum = |entry: &LogId| {
+        let has = synced.iter().filter(|(_, last)| **last >= Some(*entry)).map(|(node, _)| *node);
+        let has: BTreeSet<NodeId> = has.chain([node]).collect();
+        is_majority(voters, |voter| has.contains(voter))
+    };
+    let own = synced.values().flatten().filter(|entry| is_made_by(entry, &now.vote));
+    let newest = own.copied().filter(makes_quorum).max()?;
+    let keeps_up = newest.index() <= synced.get(&node)?.as_ref()?.index() + LAG_MAX;
+    (keeps_up && Some(newest) > now.local_committed).then_some(newest)
+}
+
+impl Replica {
+    /// The promises to a follower, for as long as this node leads.
+    pub(crate) fn promises_to(self: &Arc<Self>, node: NodeId) -> BoxStream<'static, LogId> {
+        let listening = Arc::clone(&self.promises.listeners);
+        let begin = (Arc::clone(self), self.raft.metrics(), None, listening);
+        let promises =
+            stream::unfold(begin, move |(replica, mut metrics, last, listening)| async move {
+                loop {
+                    let next = {
+                        let now = metrics.borrow_watched();
+                        if now.state != ServerState::Leader {
+                            return None;
+                        }
+                        promisable(&now, node).filter(|next| Some(*next) > last)
+                    };
+                    // Reads would wait for a voter that is silent, or has no room for the entry.
+                    if let Some(next) =
+                        next.filter(|_| replica.liveness.disk_full(node) == Some(false))
+                    {
+                        replica.promises.note(next);
+                        return Some((next, (replica, metrics, Some(next), listening)));
+                    }
+                    metrics.changed().await.ok()?;
+                }
+            });
+        promises.boxed()
+    }
+
+    /// While this node follows a distant leader, commits what that leader promises.
+    pub(crate) async fn run_promised(&self) {
+        let mut leadership = self.watch_leadership();
+        loop {
+            let now = leadership.borrow_and_update().clone();
+            let listening = async {
+                match &now.role {
+                    Role::Follower { leader, member } => self.listen(*leader, member).await,
+                    Role::Leader | Role::Nobody => std::future::pending().await,
+                }
+            };
+            let replaced = leadership.wait_for(|new| new.has_other_leader(&now));
+            tokio::select! {
+                biased;
+                changed = replaced => if changed.is_err() { return },
+                () = listening => {}
+            }
+        }
+    }
+
+    async fn listen(&self, leader: NodeId, member: &Member) {
+        loop {
+            if self.distances.to(leader) >= Some(FAR) {
+                match self.peers.promises(leader, member).await {
+                    Ok(promises) => drop(self.commit_promised(promises).await),
+                    Err(error) => tracing::debug!(%error, "the leader promises nothing"),
+                }
+            }
+            sleep(ASK_AGAIN).await;
+        }
+    }
+
+    /// Commits promised entries as they reach the disk, until the promises or consensus end.
+    async fn commit_promised(&self, mut promises: impl Stream<Item = LogId> + Unpin) -> Option<()> {
+        let mut log = self.raft.watch_log_progress();
+        let (mut promised, mut committed) = (promises.next().await?, None);
+        // openraft answers an append only after its next sync, which nothing here needs.
+        let mut appends = FuturesUnordered::new();
+        loop {
+            let vote = Vote { leader_id: *promised.committed_leader_id(), committed: true };
+            let synced = match Fault::UnsyncedPromise.is_planted() {
+                true => Some(promised),
+                false => log.get().filter(|it| it.vote == vote).and_then(|it| it.last_log_id),
+            };
+            let leader_commit = synced.min(Some(promised)).filter(|id| is_made_by(id, &vote));
+            if leader_commit > committed {
+                committed = leader_commit;
+                // Without a previous entry, an append can't truncate the log.
+                let entries = Vec::new();
+                let append = AppendRequest { vote, prev_log_id: None, entries, leader_commit };
+                appends.push(self.raft.append_entries(append));
+            }
+            tokio::select! {
+                biased;
+                Some(_) = appends.next() => {}
+                next = promises.next() => promised = next?,
+                changed = log.changed(), if committed < Some(promised) => changed.ok()?,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{RaftMembership, StoredMembership, log_id, vote};
+
+    /// Node 1 leads in term 2, from entry 10 on. The voters have synced these entries.
+    fn leading(
+        synced: &[u64],
+        configs: Vec<BTreeSet<NodeId>>,
+        set_at: u64,
+    ) -> RaftMetrics<TypeConfig> {
+        let id = |index| if index < 10 { log_id(1, 3, index) } else { log_id(2, 1, index) };
+        let membership = RaftMembership::new_with_defaults(configs, []);
+        let mut metrics = RaftMetrics::new_initial(1);
+        metrics.vote = vote(2, 1, true);
+        metrics.local_committed = Some(id(5));
+        metrics.membership_config = Arc::new(StoredMembership::new(Some(id(set_at)), membership));
+        metrics.replication = Some((1..).zip(synced.iter().map(|at| Some(id(*at)))).collect());
+        metrics
+    }
+
+    fn promised(synced: &[u64], node: NodeId) -> Option<u64> {
+        let voters = (1..=synced.len() as NodeId).collect();
+        promisable(&leading(synced, vec![voters], 0), node).map(|id| id.index())
+    }
+
+    #[test]
+    fn a_voter_is_promised_what_would_have_a_quorum_with_its_copy() {
+        assert_eq!(promised(&[20, 12, 11], 3), Some(20));
+        assert_eq!(promised(&[20, 18, 12, 11, 10], 5), Some(18));
+        assert_eq!(promised(&[20, 18, 12, 11, 10], 2), Some(12));
+    }
+
+    #[test]
+    fn entries_of_earlier_leaders_learners_and_laggards_get_no_promise() {
+        assert_eq!(promised(&[9, 5, 5], 2), None);
+        assert_eq!(promised(&[11 + LAG_MAX, 10, 10], 2), None);
+        assert_eq!(promisable(&leading(&[20, 12, 12, 12], vec![[1, 2, 3].into()], 0), 4), None);
+    }
+
+    #[test]
+    fn nothing_is_promised_while_the_members_change() {
+        let (old, new) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2]));
+        assert_eq!(promisable(&leading(&[20, 12, 12], vec![old.clone()], 15), 2), None);
+        assert_eq!(promisable(&leading(&[20, 12, 12], vec![old, new], 0), 2), None);
+    }
+}

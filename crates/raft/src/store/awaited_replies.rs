@@ -1,0 +1,63 @@
+//! The replies that a follower computes for its own callers.
+//!
+//! Applying is pure, so a follower that applies an entry gets the leader's replies, and may get
+//! them earlier. The leader names the place of each forwarded command. If that arrives after the
+//! entry was applied, the caller waits for the leader's reply.
+
+use std::collections::BTreeMap;
+
+use jeton_core::command::Entry;
+use jeton_core::ids::RequestId;
+use jeton_core::reply::Reply;
+use parking_lot::Mutex;
+
+use crate::types::LogId;
+use crate::types::reply_sink::CommandPlace;
+
+/// Entries that may be awaited. A node that is further behind doesn't apply before its leader.
+const ENTRIES_MAX: usize = 256;
+
+/// Receives a reply, on the thread that applies. Must not block.
+pub(crate) type Deliver = Box<dyn FnOnce(Reply) + Send>;
+
+/// A command's place in its entry, its request id, and its caller.
+type Awaited = (usize, RequestId, Deliver);
+
+/// The callers that wait for commands of entries that this node has not applied yet.
+#[derive(Default)]
+pub(crate) struct AwaitedReplies(Mutex<BTreeMap<LogId, Vec<Awaited>>>);
+
+impl AwaitedReplies {
+    /// Delivers the reply to the command at this place, if it has this request id.
+    pub(crate) fn expect(&self, at: CommandPlace, request: RequestId, deliver: Deliver) {
+        let mut awaited = self.0.lock();
+        awaited.entry(at.entry).or_default().push((at.place, request, deliver));
+        if awaited.len() > ENTRIES_MAX {
+            awaited.pop_first();
+        }
+    }
+
+    /// Whether a caller waits for a reply of this entry.
+    pub(crate) fn has(&self, id: LogId) -> bool {
+        self.0.lock().contains_key(&id)
+    }
+
+    /// Delivers the replies of an applied entry, and forgets the entries before it.
+    pub(crate) fn deliver(&self, id: LogId, entry: &Entry, replies: &[Reply]) {
+        let callers = {
+            let mut awaited = self.0.lock();
+            *awaited = awaited.split_off(&id);
+            awaited.remove(&id).unwrap_or_default()
+        };
+        for (place, request, deliver) in callers {
+            // This node may skip a command that the leader doesn't.
+            let found = entry.commands.get(place).and_then(|command| command.request.as_ref());
+            // Commands beyond the entry's budget have no reply: the leader proposes them again.
+            if let Some(reply) = replies.get(place)
+                && found.is_some_and(|found| found.id == request)
+            {
+                deliver(reply.clone());
+            }
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Runs the jobs that wait for one key, a batch at a time, and writes their changes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_core::command::{RedisCommand, RedisError, RedisKeyGuard, RunKeys};
+use jeton_core::ids::{DurationMs, Position, TenantId, UnixMs};
+use jeton_core::redis::{self, Draft, FoundKey, KeySource};
+use jeton_core::tables::TablesError;
+use jeton_raft::{Consistency, Node};
+use jeton_server_base::admission::Permit;
+use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::calls::local_state::catch_up;
+use jeton_server_base::services::Services;
+use jeton_storage::background;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::batch::Batch;
+use super::threads::ThreadPermit;
+use super::{Job, SCRIPT_WAIT_MAX, Scripts, Turn, not_run};
+use crate::errors::{by_state, count_refusal, error_of};
+use crate::proposal::{GuardedResult, PATIENCE, propose};
+
+/// How long clients wait for a thread that runs. It may get little of a busy processor.
+const THREAD_TIME_MAX: Duration = Duration::from_secs(10);
+/// Room for functions that call each other through Lua's C code, up to Lua's own limit of 200.
+const STACK_BYTES: usize = 16 * 1024 * 1024;
+/// Jobs that share an entry.
+const TOGETHER_MAX: usize = 256;
+/// A node that has not caught up for longer may not know the cluster's time.
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(2);
+
+/// This node's rows, for a draft.
+struct NodeKeys {
+    node: Node,
+    tenant: TenantId,
+    db: u8,
+    now: UnixMs,
+}
+
+impl KeySource for NodeKeys {
+    fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError> {
+        let found = self.node.ask(|rows, meta| {
+            redis::find(rows, self.now.max(meta.clock), &self.tenant, self.db, name)
+        })?;
+        // Without the tenant, the entry is refused.
+        Ok(found.unwrap_or_default())
+    }
+}
+
+/// Runs the jobs that wait for one key.
+pub(super) struct KeyWorker {
+    pub(super) scripts: Arc<Scripts>,
+    pub(super) services: Arc<Services>,
+    pub(super) turn: Turn,
+}
+
+impl KeyWorker {
+    pub(super) async fn work_off(self) {
+        while let Some((jobs, may_move)) = self.next_jobs() {
+            let ran = self.run_batch(&jobs, may_move).await;
+            let mut ran = ran.unwrap_or_else(|error| vec![Err(error); jobs.len()]).into_iter();
+            let mut waiting = self.scripts.waiting.lock();
+            let Some(waiting) = waiting.get_mut(&self.turn) else { return };
+            let sends_all_back = ran.len() == 0;
+            while (sends_all_back || ran.len() > 0)
+                && let Some(next) = waiting.pop_front()
+            {
+                // The client may have gone.
+                let _ = next.results.send(ran.by_ref().take(next.jobs.len()).collect());
+            }
+        }
+    }
+
+    /// The first jobs that wait, and whether they may go to the leader. They stay in their queue
+    /// until they are answered.
+    fn next_jobs(&self) -> Option<(Arc<[Arc<Job>]>, bool)> {
+        let mut all = self.scripts.waiting.lock();
+        let (waiting, now) = (all.get_mut(&self.turn)?, Instant::now());
+        while let Some(late) = waiting.pop_front_if(|first| first.jobs[0].until <= now) {
+            let _ = late.results.send(vec![Err(waited_too_long())]);
+        }
+        let Some(first) = waiting.front() else {
+            all.remove(&self.turn);
+            return None;
+        };
+        let jobs = || waiting.iter().flat_map(|it| &it.jobs).take(TOGETHER_MAX);
+        // The permit of the first job proposes the entry. So a job for the audit log runs alone.
+        let together = jobs().take_while(|job| !job.permit.is_audited()).count();
+        Some((jobs().take(together.max(1)).cloned().collect(), first.may_move))
+    }
+
+    /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
+    /// runs them again. Returns the answers of the first jobs: the others wait for the next batch.
+    /// Returns none if a job is outdated, or if the jobs have a better chance at the leader or each
+    /// under its own key.
+    async fn run_batch(
+        &self,
+        jobs: &Arc<[Arc<Job>]>,
+        may_move: bool,
+    ) -> Result<Vec<GuardedResult>, RedisError> {
+        let (tenant, first, mut jobs) = (&self.turn.0, &jobs[0], Arc::clone(jobs));
+        let mut unconfirmed = self.time_without_asking().await;
+        loop {
+            let is_confirmed = unconfirmed.is_none();
+            let now = match unconfirmed.take() {
+                Some(now) => now,
+                None => catch_up(&self.services.node, Instant::now() + PATIENCE)
+                    .await
+                    .map_err(error_of)?,
+            };
+            let (asked, permit) = (Instant::now(), self.scripts.threads.acquire(tenant));
+            let Ok(permit) = timeout_at(first.until, permit).await else {
+                return Ok(vec![Err(waited_too_long())]);
+            };
+            if jobs.iter().any(|job| job.is_outdated(&self.services.node)) {
+                return Ok(Vec::new());
+            }
+            let now = now.plus(DurationMs(asked.elapsed().as_millis() as u64));
+            let Batch { answers, answer_bytes, guards, steps, swallowed, .. } =
+                self.on_thread(permit, now, Arc::clone(&jobs)).await?;
+            // Only an entry checks what was read, and not that of a job that has failed.
+            let is_checked =
+                !steps.is_empty() && answers.iter().all(|it| matches!(it, Ok(Some(_))));
+            if !is_confirmed && !is_checked {
+                continue;
+            }
+            let mut memory = self.scripts.pinned.claim(Some(tenant));
+            let written = match memory.add(answer_bytes) {
+                Ok(()) => self.write(&first.permit, now, guards, steps).await,
+                Err(error) => Err(error),
+            };
+            let error = match written {
+                Ok(true) => {
+                    let metrics = &self.services.metrics;
+                    swallowed.iter().for_each(|error| count_refusal(metrics, Some(tenant), error));
+                    return Ok(answers);
+                }
+                Ok(false) if Instant::now() >= first.until => {
+                    let words = "TRYAGAIN other clients keep changing the keys of this script";
+                    return Ok(vec![Err(RedisError::new(words))]);
+                }
+                Ok(false) if jobs.iter().any(|job| job.key() != self.turn.2) => {
+                    return Ok(Vec::new());
+                }
+                Ok(false) if may_move => {
+                    self.scripts.contended.note(&self.turn);
+                    return Ok(Vec::new());
+                }
+                Ok(false) => continue,
+                // Only the job that causes this gets it: those before it are tried without it.
+                Err(RedisError::OwnerSuspended | RedisError::OwnerRevoked) if answers.len() > 1 => {
+                    jobs = jobs[..answers.len() / 2].into();
+                    continue;
+                }
+                Err(error) => error,
+            };
+            return Ok(answers.into_iter().map(|it| it.and(Err(error.clone()))).collect());
+        }
+    }
+
+    /// The cluster's time as this node knows it, if catching up would take a long round trip.
+    async fn time_without_asking(&self) -> Option<UnixMs> {
+        let node = Some(&self.services.node).filter(|node| node.is_far())?;
+        let as_it_is = Consistency::AtLeast(Position::default());
+        let point = node.read_point(as_it_is, Instant::now()).await.ok()?;
+        point.age.is_some_and(|age| age <= UNCONFIRMED_MAX).then_some(point.now)
+    }
+
+    async fn on_thread(
+        &self,
+        permit: ThreadPermit,
+        now: UnixMs,
+        jobs: Arc<[Arc<Job>]>,
+    ) -> Result<Batch, RedisError> {
+        let (tenant, db, _) = self.turn.clone();
+        let keys = NodeKeys { node: self.services.node.clone(), tenant, db, now };
+        let (sender, done) = oneshot::channel();
+        let run = move || {
+            background::let_others_first();
+            let batch = Batch::run(Draft::new(keys, now, Position::default()), &jobs);
+            permit.release(batch.time);
+            // The task may have stopped waiting.
+            let _ = sender.send(batch);
+        };
+        background::start_deep("jeton-script", STACK_BYTES, run).map_err(|error| {
+            RedisError::new(&format!("ERR the node can't start a thread for the script: {error}"))
+        })?;
+        let done = timeout(THREAD_TIME_MAX, done).await.map_err(|_| {
+            let words = format!(
+                "ERR this script, or another one on its first key, has not ended after {} s \
+                 (SCRIPT_TIME_MAX). Nothing was changed: divide the work among several calls",
+                THREAD_TIME_MAX.as_secs()
+            );
+            RedisError::over_limit("SCRIPT_TIME_MAX", &words)
+        })?;
+        done.map_err(|_| not_run())
+    }
+
+    /// Writes the steps of a batch, if it has any. Returns whether its guards have held.
+    async fn write(
+        &self,
+        permit: &Permit,
+        now: UnixMs,
+        guards: Vec<RedisKeyGuard>,
+        steps: Vec<RedisCommand>,
+    ) -> Result<bool, RedisError> {
+        let (node, (tenant, db, _)) = (&self.services.node, &self.turn);
+        if steps.is_empty() {
+            let held = node
+                .ask(|rows, meta| redis::holds(rows, now.max(meta.clock), tenant, *db, &guards));
+            let held = held.map_err(|error| error_of(unreadable(&error)))?;
+            return held.map_err(|refusal| by_state(tenant, &refusal));
+        }
+        let count = steps.len();
+        let run = RunKeys { db: *db, guards, steps, whole: true, ..RunKeys::default() };
+        match propose(permit, &self.services, &self.scripts.subjects, tenant, run).await? {
+            Some(ran) if ran.len() < count => Err(RedisError::TooMuch),
+            ran => Ok(ran.is_some()),
+        }
+    }
+}
+
+fn waited_too_long() -> RedisError {
+    let words = format!(
+        "TRYAGAIN the script has waited {} s for other scripts, and was not run (SCRIPT_WAIT_MAX): \
+         send this tenant's slow scripts less often, or use another node",
+        SCRIPT_WAIT_MAX.as_secs()
+    );
+    RedisError::over_limit("SCRIPT_WAIT_MAX", &words)
+}

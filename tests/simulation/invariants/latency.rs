@@ -1,0 +1,67 @@
+//! In a calm cluster across regions, the leader goes to the centre and stays there. Each read and
+//! write then takes one round trip. If the leader falls silent, a write waits well below the 5 s
+//! that clients give it.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use jeton_client::{NewRecord, digest};
+use tokio::time::sleep;
+
+use crate::callers::{Callers, PATIENCE};
+use crate::regions::Regions;
+use crate::stage::Order;
+use crate::world::now;
+
+/// The leader moves after half a minute. One that has moved just before waits for as long again.
+const AT_CENTRE_WITHIN: Duration = Duration::from_secs(75);
+/// For syncs, batches and jitter, each of which the simulation rounds up to its ticks. It is less
+/// than any round trip.
+const SLACK: Duration = Duration::from_millis(35);
+/// Three missed heartbeats, an election, and the new leader's first entry.
+const FAILOVER_MAX: Duration = Duration::from_millis(3_500);
+/// The median of this many calls counts.
+const CALLS: usize = 5;
+
+pub async fn holds(callers: &Callers) -> Result<()> {
+    // An operator who changes the members also chooses the leader.
+    let Some(regions) = callers.cluster.regions.filter(|_| !callers.cluster.changes) else {
+        return Ok(());
+    };
+    let until = now() + AT_CENTRE_WITHIN;
+    while !Regions::is_at_centre(callers.of_leader().await?.0) {
+        ensure!(now() < until, "the leader does not go to the centre");
+        sleep(Duration::from_secs(1)).await;
+    }
+    sleep(Duration::from_secs(2)).await;
+    let (leader, before) = callers.of_leader().await?;
+    for node in callers.founders() {
+        let tenant = callers.tenant_on(node)?;
+        let (mut writes, mut reads) = (Vec::new(), Vec::new());
+        for _ in 0..CALLS {
+            let begun = now();
+            tenant.put_record(NewRecord::new("timed", digest("timed")), PATIENCE).await?;
+            let written = now();
+            tenant.position(PATIENCE).await?;
+            writes.push(written - begun);
+            reads.push(now() - written);
+        }
+        let at_most = regions.between(node, leader).max(regions.shortest()) + SLACK;
+        for (calls, mut times) in [("writes", writes), ("reads", reads)] {
+            times.sort_unstable();
+            ensure!(
+                times[CALLS / 2] <= at_most,
+                "{calls} at node {node} take {times:?}, over {at_most:?}"
+            );
+        }
+    }
+    let (_, after) = callers.of_leader().await?;
+    ensure!(after.term == before.term, "a calm cluster has elected another leader");
+
+    callers.stage.order(Order::CutOff(leader)).await;
+    let (begun, node) = (now(), 1);
+    callers.tenant_on(node)?.put_record(NewRecord::new("timed", digest("timed")), PATIENCE).await?;
+    let took = now() - begun;
+    ensure!(took <= FAILOVER_MAX, "without the leader, a write at node {node} takes {took:?}");
+    Ok(())
+}
