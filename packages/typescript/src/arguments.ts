@@ -126,9 +126,9 @@ export function isText(value: unknown): value is string {
   return typeof value === "string";
 }
 
-/** Whether the cluster takes a text as a name, such as a subject. */
+/** Whether the cluster takes a text as a name, such as a subject. Half a surrogate pair has no UTF-8. */
 export function isName(text: string): boolean {
-  return !/\p{Cc}/u.test(text) && Buffer.byteLength(text) <= 256;
+  return !/[\p{Cc}\p{Cs}]/u.test(text) && Buffer.byteLength(text) <= 256;
 }
 
 function isBoolean(value: unknown): boolean {

@@ -53,7 +53,7 @@ export function guard(options: GuardOptions): GuardHandler {
     (...scopes: readonly string[]): Handler =>
     (request, response, next) => {
       const answer = guard.judge(request, scopes).then((judged) => {
-        judged.cookies?.forEach((cookie) => response.appendHeader("set-cookie", cookie));
+        judged.cookies.forEach((cookie) => response.appendHeader("set-cookie", cookie));
         if ("denied" in judged) {
           const { status, headers, body } = judged.denied;
           response.writeHead(status, { ...headers, "content-type": "application/json" });

@@ -46,7 +46,7 @@ export function guard(options: GuardOptions): GuardHook {
     (...scopes: readonly string[]): Hook =>
     async (request, reply) => {
       const judged = await guard.judge(request, scopes);
-      for (const cookie of judged.cookies ?? []) {
+      for (const cookie of judged.cookies) {
         void reply.header("set-cookie", cookie);
       }
       if ("denied" in judged) {

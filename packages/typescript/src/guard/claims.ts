@@ -2,19 +2,19 @@
 
 import { isName, isText } from "../arguments.js";
 import type { AccessClaims } from "../operations/access.js";
+import { SKEW_MS } from "../watching/marks.js";
+import type { GuardOptions } from "./guard.js";
 
 /** The claims of a token. */
 export type Claims = Readonly<Record<string, unknown>>;
-
-/** A token that claims a later issue would escape all revocations until then. */
-const ISSUED_AHEAD_MS_MAX = 60_000;
 
 /**
  * Returns what revocations are matched with. A claim that is null or empty counts as absent.
  *
  * @throws Error if a claim has a form that no revocation could match.
  */
-export function accessOf(claims: Claims, familyClaim: string, deviceClaim: string): AccessClaims {
+export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
+  const { familyClaim = "jeton_family", deviceClaim = "jeton_device", clockToleranceMs } = options;
   const text = (name: string, form = /^/u): string | undefined => {
     const given = claims[name] ?? "";
     // Some issuers write ids as numbers. JSON.parse has rounded those that are not safe.
@@ -30,7 +30,9 @@ export function accessOf(claims: Claims, familyClaim: string, deviceClaim: strin
   const client = text("client_id") ?? text("azp");
   const position = text("jpos", /^\d{1,19}$/u);
   const issuedMs = Number(claims["iat"] ?? 0) * 1_000;
-  if (issuedMs < 0 || issuedMs > Date.now() + ISSUED_AHEAD_MS_MAX) {
+  // Without a position, a token that claims a later issue would escape all revocations until then.
+  const aheadMs = position === undefined ? SKEW_MS : Math.max(SKEW_MS, clockToleranceMs ?? 0);
+  if (issuedMs < 0 || issuedMs > Date.now() + aheadMs) {
     throw new Error("the claim iat is no time in the past");
   }
   return {

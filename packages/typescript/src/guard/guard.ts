@@ -18,6 +18,7 @@ import type { Tenant } from "../tenant.js";
 import { digest } from "../tokens/digest.js";
 import { now } from "../clock.js";
 import { hex } from "../values.js";
+import { SKEW_MS } from "../watching/marks.js";
 import type { RevocationView } from "../watching/view.js";
 import { accessOf, scopesOf, type Claims } from "./claims.js";
 import { cookieOf, setCookie, type CookieOptions } from "./cookies.js";
@@ -40,7 +41,7 @@ export interface GuardOptions extends CookieOptions {
   readonly audience: string | readonly string[];
   /** The maximum age of the view of revocations, before the cluster is asked. Default 3 s. */
   readonly maxStalenessMs?: number | undefined;
-  /** How far clocks may be apart when ends are compared. Default 5 s. */
+  /** How far clocks may be apart. Default 5 s. Even with more, no token is admitted over 5 s after its `exp`. */
   readonly clockToleranceMs?: number | undefined;
   /**
    * The claim that names the family of refresh tokens: without it, tokens outlive a family that is revoked
@@ -73,11 +74,10 @@ export interface Asking {
   readonly headers: IncomingHttpHeaders;
 }
 
-/** Who calls, and cookies that the answer has to set; or what to answer instead. */
-export type Judged =
-  | { readonly claims: Claims; readonly cookies: readonly string[] }
-  /** The cookies have new tokens: the browser must get them, whatever becomes of the request. */
-  | { readonly denied: Denied; readonly cookies?: readonly string[] };
+/** Who calls, or what to answer instead. The browser must get the cookies in both cases: they have new tokens. */
+export type Judged = ({ readonly claims: Claims } | { readonly denied: Denied }) & {
+  readonly cookies: readonly string[];
+};
 
 /** The answer to a refused caller. */
 export interface Denied {
@@ -99,8 +99,8 @@ export class Guard {
   readonly #options: GuardOptions;
   readonly #keys: Keys;
   readonly #view: RevocationView;
-  /** Requests that were let in, by their headers. */
-  readonly #judged = new WeakMap<IncomingHttpHeaders, Extract<Judged, { claims: Claims }>>();
+  /** The claims of requests that were let in, by their headers: a route may require more scopes than the server. */
+  readonly #admitted = new WeakMap<IncomingHttpHeaders, Claims>();
   readonly #refreshing = new Sharing<TokenResponse | undefined>();
   #loggedAt = -Infinity;
 
@@ -141,110 +141,100 @@ export class Guard {
 
   /** Judges a request. The token must have all of these scopes. */
   async judge(asking: Asking, scopes: readonly string[] = []): Promise<Judged> {
-    const earlier = this.#judged.get(asking.headers);
-    const judged = earlier ?? (await this.#identify(asking));
-    if ("denied" in judged) {
-      return judged;
+    const cookies: string[] = [];
+    try {
+      const claims = this.#admitted.get(asking.headers) ?? (await this.#identify(asking, cookies));
+      this.#admitted.set(asking.headers, claims);
+      const has = scopesOf(claims);
+      const missing = scopes.filter((scope) => !has.includes(scope));
+      if (missing.length > 0) {
+        throw denial(403, "insufficient_scope", `it takes the scope ${missing.join(" ")}`);
+      }
+      return { claims, cookies };
+    } catch (error) {
+      if (error instanceof Denial) {
+        return { denied: error.denied, cookies };
+      }
+      throw error;
     }
-    const { claims, cookies } = judged;
-    // A route may require more scopes than the server: the cookies are already set.
-    this.#judged.set(asking.headers, { claims, cookies: [] });
-    const has = scopesOf(claims);
-    const missing = scopes.filter((scope) => !has.includes(scope));
-    return missing.length > 0
-      ? { ...denied(403, "insufficient_scope", `it takes the scope ${missing.join(" ")}`), cookies }
-      : judged;
   }
 
-  async #identify(asking: Asking): Promise<Judged> {
-    const shown = this.#shown(asking);
-    if ("denied" in shown) {
-      return shown;
+  /** Returns the claims of an active token, or throws a {@link Denial}. A refresh adds to `cookies`. */
+  async #identify(asking: Asking, cookies: string[]): Promise<Claims> {
+    const { token, isCookie } = this.#shown(asking);
+    let claims = await this.#read(token);
+    if (claims === undefined && isCookie) {
+      claims = await this.#read(await this.#renewed(asking.headers, cookies));
     }
-    let read = shown.token === undefined ? "ended" : await this.#read(shown.token);
-    let cookies: readonly string[] = [];
-    if (read === "ended" && shown.isCookie) {
-      const renewed = await this.#renewed(asking.headers);
-      if (renewed !== undefined && "denied" in renewed) {
-        return renewed;
-      }
-      if (renewed !== undefined) {
-        ({ cookies } = renewed);
-        read = await this.#read(renewed.token);
-      }
+    if (claims === undefined) {
+      throw token === undefined
+        ? denial(401, "", "a token is needed")
+        : denial(401, "invalid_token", "the token has ended");
     }
-    if (read === "ended") {
-      return shown.token === undefined
-        ? denied(401, "", "a token is needed")
-        : denied(401, "invalid_token", "the token has ended");
-    }
-    const refused = "denied" in read ? read : await this.#revoked(read.claims);
-    return "claims" in read && refused === undefined
-      ? { claims: read.claims, cookies }
-      : { ...(refused as { denied: Denied }), cookies };
+    await this.#refuseRevoked(claims);
+    return claims;
   }
 
   /** The access token that a request shows, and whether it came in a cookie. */
-  #shown({ method, headers }: Asking): { token?: string; isCookie: boolean } | { denied: Denied } {
+  #shown({ method, headers }: Asking): { token: string | undefined; isCookie: boolean } {
     const { cookie } = this.#options;
     const [, bearer] = /^bearer +(\S+) *$/iu.exec(headers.authorization ?? "") ?? [];
     const kept = cookie === undefined ? undefined : cookieOf(headers.cookie, cookie);
-    if (bearer !== undefined) {
-      return kept !== undefined && kept !== bearer
-        ? denied(401, "invalid_request", "the header and the cookie have different tokens")
-        : { token: bearer, isCookie: false };
+    if (bearer !== undefined && kept !== undefined && kept !== bearer) {
+      throw denial(401, "invalid_request", "the header and the cookie have different tokens");
     }
     // Browsers send cookies whichever site caused the request, and let any site read a WebSocket.
     const isSafe = ["GET", "HEAD", "OPTIONS", undefined].includes(method) && !headers.upgrade;
-    if (!isSafe && headers["sec-fetch-site"] === "cross-site") {
-      return denied(403, "invalid_request", "another site has sent this");
+    if (bearer === undefined && !isSafe && headers["sec-fetch-site"] === "cross-site") {
+      throw denial(403, "invalid_request", "another site has sent this");
     }
-    return kept === undefined ? { isCookie: true } : { token: kept, isCookie: true };
+    return { token: bearer ?? kept, isCookie: bearer === undefined };
   }
 
-  /** Returns the claims of a genuine token. */
-  async #read(text: string): Promise<{ claims: Claims } | { denied: Denied } | "ended"> {
+  /** Returns the claims of a genuine token, or nothing if it is missing or has ended. */
+  async #read(token: string | undefined): Promise<Claims | undefined> {
+    if (token === undefined) {
+      return undefined;
+    }
     const { issuer, audience, clockToleranceMs } = this.#options;
-    const clockTolerance = (clockToleranceMs ?? 5_000) / 1_000;
-    const demands = {
-      issuer,
-      audience: [audience].flat(),
-      clockTolerance,
-      requiredClaims: ["exp"],
-    };
-    try {
-      const verified = await this.#keys.verify(text, demands);
-      return verified !== "ended" && "problem" in verified
-        ? denied(401, "invalid_token", verified.problem)
-        : verified;
-    } catch (error) {
-      return this.#unavailable("the issuer's keys can't be fetched at the moment", error);
+    const clockTolerance = (clockToleranceMs ?? SKEW_MS) / 1_000;
+    const verified = await this.#keys
+      .verify(token, {
+        issuer,
+        audience: [audience].flat(),
+        clockTolerance,
+        requiredClaims: ["exp"],
+      })
+      .catch(this.#unavailable("the issuer's keys can't be fetched at the moment"));
+    if (verified === "ended") {
+      return undefined;
     }
+    if ("problem" in verified) {
+      throw denial(401, "invalid_token", verified.problem);
+    }
+    // The cluster forgets a revoked token so long after its expiry, whatever the guard tolerates.
+    const isForgotten = Number(verified.claims["exp"]) * 1_000 + SKEW_MS <= Date.now();
+    return isForgotten ? undefined : verified.claims;
   }
 
-  /** Returns the refusal if a token was revoked, or if that can't be checked. */
-  async #revoked(claims: Claims): Promise<{ denied: Denied } | undefined> {
-    const { familyClaim = "jeton_family", deviceClaim = "jeton_device" } = this.#options;
+  /** Throws a {@link Denial} if a token was revoked, or if that can't be checked. */
+  async #refuseRevoked(claims: Claims): Promise<void> {
     let known;
     try {
-      known = accessOf(claims, familyClaim, deviceClaim);
+      known = accessOf(claims, this.#options);
     } catch (error) {
-      return denied(401, "invalid_token", (error as Error).message);
+      throw denial(401, "invalid_token", (error as Error).message);
     }
-    try {
-      const { verdict } = await this.#view.checkOrAsk(known, { timeoutMs: ASK_MS });
-      return verdict === "active"
-        ? undefined
-        : denied(401, "invalid_token", "the token is revoked");
-    } catch (error) {
-      return this.#unavailable("revocations can't be checked at the moment", error);
+    const { verdict } = await this.#view
+      .checkOrAsk(known, { timeoutMs: ASK_MS })
+      .catch(this.#unavailable("revocations can't be checked at the moment"));
+    if (verdict !== "active") {
+      throw denial(401, "invalid_token", "the token is revoked");
     }
   }
 
-  /** Exchanges a valid refresh token for new tokens. */
-  async #renewed(
-    headers: IncomingHttpHeaders,
-  ): Promise<{ token: string; cookies: string[] } | { denied: Denied } | undefined> {
+  /** Exchanges a valid refresh token. Returns the new access token, and adds both new tokens to `cookies`. */
+  async #renewed(headers: IncomingHttpHeaders, cookies: string[]): Promise<string | undefined> {
     const { cookie, refreshCookie, refresh } = this.#options;
     if (cookie === undefined || refreshCookie === undefined || refresh === undefined) {
       return undefined;
@@ -254,25 +244,18 @@ export class Guard {
       return undefined;
     }
     const name = hex(digest(old).expose());
-    let tokens;
-    try {
-      const ask = async (): Promise<TokenResponse | undefined> =>
-        await this.#exchange(name, old, refresh);
-      tokens = (await this.#refreshing.ask(name, now() + REFRESH_MS, undefined, ask)).answer;
-    } catch (error) {
-      return this.#unavailable("the token can't be refreshed at the moment", error);
-    }
+    const { answer: tokens } = await this.#refreshing
+      .ask(name, now() + REFRESH_MS, undefined, () => this.#exchange(name, old, refresh))
+      .catch(this.#unavailable("the token can't be refreshed at the moment"));
     if (tokens === undefined) {
       return undefined;
     }
     // Even without an access token, the browser needs the new refresh token. An empty one is none.
     const token = typeof tokens.access_token === "string" ? tokens.access_token : "";
     const next = tokens.refresh_token ?? "";
-    const cookies = [
-      setCookie(cookie, token, this.#options),
-      setCookie(refreshCookie, next === "" ? old : next, this.#options),
-    ];
-    return { token, cookies };
+    cookies.push(setCookie(cookie, token, this.#options));
+    cookies.push(setCookie(refreshCookie, next === "" ? old : next, this.#options));
+    return token;
   }
 
   /** One caller in the world exchanges a refresh token, and all get what comes of it. */
@@ -304,21 +287,33 @@ export class Guard {
     }
   }
 
-  /** The refusal of a token that can't be checked. Only the log gets the cause. */
-  #unavailable(words: string, cause: unknown): { denied: Denied } {
-    if (now() >= this.#loggedAt + LOG_EVERY_MS) {
-      this.#loggedAt = now();
-      const line = `jeton: the guard responds with 503, since ${words}: ${String(cause)}`;
-      (this.#options.log ?? console.warn)(line.replace(/[\p{Cc}\s]+/gu, " "));
-    }
-    const body = { error: "temporarily_unavailable", error_description: words };
-    return { denied: { status: 503, headers: { "retry-after": "1" }, body } };
+  /** Makes the handler of an error that keeps a token from being checked. Only the log gets the cause. */
+  #unavailable(words: string): (cause: unknown) => never {
+    return (cause) => {
+      if (now() >= this.#loggedAt + LOG_EVERY_MS) {
+        this.#loggedAt = now();
+        const line = `jeton: the guard responds with 503, since ${words}: ${String(cause)}`;
+        (this.#options.log ?? console.warn)(line.replace(/[\p{Cc}\s]+/gu, " "));
+      }
+      const body = { error: "temporarily_unavailable", error_description: words };
+      throw new Denial({ status: 503, headers: { "retry-after": "1" }, body });
+    };
+  }
+}
+
+/** Ends the check of a request. */
+class Denial extends Error {
+  readonly denied: Denied;
+
+  constructor(denied: Denied) {
+    super(denied.body.error_description);
+    this.denied = denied;
   }
 }
 
 /** A refusal as RFC 6750 has it. Without an error: nothing was shown. */
-function denied(status: 401 | 403, error: string, words: string): { denied: Denied } {
+function denial(status: 401 | 403, error: string, words: string): Denial {
   const parameters = error === "" ? "" : ` error="${error}", error_description="${words}"`;
   const body = { error: error || "invalid_request", error_description: words };
-  return { denied: { status, headers: { "www-authenticate": `Bearer${parameters}` }, body } };
+  return new Denial({ status, headers: { "www-authenticate": `Bearer${parameters}` }, body });
 }

@@ -1,19 +1,19 @@
 /** What is in force in a tenant, in memory: one mark a revocation, by what it names. */
 
+import { isMissing, isName, usable } from "../arguments.js";
+import { invalid } from "../error.js";
 import type { RevocationEvent } from "../generated/jeton/v1/watch.js";
-import type { AccessClaims } from "../operations/access.js";
+import type { Access, AccessClaims, Basis } from "../operations/access.js";
 import type { Suspendable } from "../operations/revocations.js";
 import type { RevocationCause } from "../refusal.js";
+import { familyBytes, hex } from "../values.js";
 import { changeOf, type Change } from "./notices.js";
 
 /** A revocation that is in force. */
-export interface Mark {
+interface Mark {
   readonly cause: RevocationCause;
   readonly position: bigint;
   readonly atMs: number;
-}
-
-interface Kept extends Mark {
   /** From then on it can matter to no access token. */
   readonly untilMs: number;
   /** What was in force is taken back: kept until then, so that nothing older brings it back. */
@@ -27,9 +27,17 @@ type Cutoff = Extract<Change, { change: "cutoff" }>;
 /** The names that a cutoff may name, in the order of their bits. */
 const NAMES = ["subject", "client", "device", "session"] as const;
 
+/**
+ * The allowed difference between clocks: a token with only an issue time counts as older than a cutoff if it was
+ * issued up to this long after it.
+ */
+export const SKEW_MS = 5_000;
+
+const ACTIVE: Access = { verdict: "active" };
+
 /** The revocations that a view holds. */
 export class Marks {
-  readonly #marks = new Map<string, Kept>();
+  readonly #marks = new Map<string, Mark>();
   /** Which names cutoffs go by: few of the sixteen sets are ever used. */
   readonly #masks = new Set<number>();
   #isWhole = true;
@@ -82,32 +90,58 @@ export class Marks {
     }
   }
 
-  /** That an access token of this client was revoked. */
-  accessToken(jti: string, client: string): Mark | undefined {
-    return this.#find(keyOf("jti", jti, client));
-  }
-
-  /** The first suspension of a subject, a client or the tenant. */
-  suspension(subject: string | undefined, client: string | undefined): Mark | undefined {
-    return first([
+  /**
+   * Whether an access token may still be used: by the same rules, in the same order, as the cluster's `CheckAccess`
+   * (`docs/reference/access.md`).
+   *
+   * ```text
+   *  jti ─▶ suspensions ─▶ session, family ─▶ cutoffs by position ─▶ cutoffs by `iat`
+   * ```
+   */
+  judge(claims: AccessClaims): Access {
+    const { jti, client, subject, session, familyId, position } = usable(claims, "claims");
+    for (const field of ["jti", "subject", "client", "device", "session"] as const) {
+      // The cluster refuses such a claim, and no revocation could name it.
+      if (!isName(claims[field] ?? "")) {
+        throw invalid({ field, problem: "has an invalid character, or more than 256 bytes" });
+      }
+    }
+    if (jti && !client) {
+      throw invalid({ field: "client", problem: "is missing: a jti is revoked for its client" });
+    }
+    const denial = jti && client && this.#find(keyOf("jti", jti, client));
+    if (denial) {
+      return denied("JTI", denial);
+    }
+    const suspension = first([
       subject ? this.#find(suspended({ subject })) : undefined,
       client ? this.#find(suspended({ client })) : undefined,
       this.#find(suspended("whole tenant")),
     ]);
-  }
-
-  /** That a session was ended. */
-  session(session: string): Mark | undefined {
-    return this.#find(keyOf("session", session));
-  }
-
-  /** Returns the mark of a revoked family, or else of a suspended one. */
-  family(familyId: string): Mark | undefined {
-    return this.#find(keyOf("family", familyId)) ?? this.#find(suspended({ familyId }));
+    if (suspension !== undefined) {
+      return denied("SUSPENSION", suspension);
+    }
+    const ended = session && this.#find(keyOf("session", session));
+    if (ended) {
+      return denied("SESSION", ended);
+    }
+    const id = familyId && hex(familyBytes(familyId));
+    const dead = id && (this.#find(keyOf("family", id)) ?? this.#find(suspended({ familyId: id })));
+    if (dead) {
+      return denied("FAMILY", dead);
+    }
+    if (!isMissing(position)) {
+      const cut = this.#firstCutoff(claims, (mark) => position < mark.position);
+      return cut === undefined ? ACTIVE : denied("POSITION", cut);
+    }
+    // A token without an issue time may be older than any revocation.
+    const issuedMs = claims.issuedAt?.getTime() ?? 0;
+    const cut = this.#firstCutoff(claims, (mark) => issuedMs <= mark.atMs + SKEW_MS);
+    return cut === undefined ? ACTIVE : denied("IAT", cut);
   }
 
   /** The first of the cutoffs that match what the claims name, and hit. */
-  firstCutoff(claims: AccessClaims, hits: (mark: Mark) => boolean): Mark | undefined {
+  #firstCutoff(claims: AccessClaims, hits: (mark: Mark) => boolean): Mark | undefined {
     const found: (Mark | undefined)[] = [];
     if (claims.subject) {
       found.push(this.#find(keyOf("reauthentication", claims.subject)));
@@ -123,7 +157,7 @@ export class Marks {
     return first(found.filter((mark) => mark !== undefined && hits(mark)));
   }
 
-  #find(key: string): Kept | undefined {
+  #find(key: string): Mark | undefined {
     const found = this.#marks.get(key);
     return found === undefined || found.over ? undefined : found;
   }
@@ -151,6 +185,10 @@ export class Marks {
         return [suspended(change.what), "SUSPENSION"];
     }
   }
+}
+
+function denied(basis: Basis, { cause, position, atMs }: Mark): Access {
+  return { verdict: "denied", basis, cause, position, at: new Date(atMs) };
 }
 
 /** Names have no control characters, so that nothing else has this key. */

@@ -14,7 +14,6 @@ import type { Access, AccessClaims, AccessTokens } from "../operations/access.js
 import type { ReadOptions } from "../operations/step.js";
 import { accepted } from "../refusal.js";
 import type { Router } from "../transport/router.js";
-import { judge } from "./judge.js";
 import { Marks } from "./marks.js";
 import { watched } from "./watcher.js";
 
@@ -88,7 +87,7 @@ export class RevocationView implements Disposable {
    * @throws JetonError `INVALID_REQUEST` if a claim is unusable, such as a subject that is a number.
    */
   check(claims: AccessClaims): Verdict {
-    const access = judge(this.#marks, claims);
+    const access = this.#marks.judge(claims);
     if (access.verdict === "denied" || this.#options.onStale === "allow") {
       return access;
     }

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { generateKeyPairSync } from "node:crypto";
 import { once } from "node:events";
 import type { AddressInfo } from "node:net";
 import { test } from "node:test";
@@ -7,9 +8,12 @@ import { setTimeout } from "node:timers/promises";
 import express from "express";
 
 import { guard, type GuardOptions } from "../../src/express/index.js";
+import { Guard } from "../../src/guard/guard.js";
 import { connect } from "../../src/index.js";
 import { FakeFeed } from "../support/fake-feed.js";
 import { FakeNode } from "../support/fake-node.js";
+import { signed } from "../support/signed.js";
+import { until } from "../support/until.js";
 
 /** A header that names no known key. */
 const TOKEN = ['{"alg":"ES256"}', "{}", "-"]
@@ -69,6 +73,27 @@ test("a request that was answered while its token was checked doesn't end the pr
       server.close();
       server.closeAllConnections();
     }
+  });
+});
+
+test("a large clock tolerance admits no token that a revocation could miss", async () => {
+  await guarding(async (options) => {
+    const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
+    const keys = { keys: [{ ...publicKey.export({ format: "jwk" }) }] };
+    const tolerant = new Guard({ ...options, keys, clockToleranceMs: 120_000 });
+    const now = Math.floor(Date.now() / 1_000);
+    const statusOf = async (claims: object): Promise<number> => {
+      const token = signed(
+        { iss: options.issuer, aud: "api", exp: now + 600, ...claims },
+        privateKey,
+      );
+      const judged = await tolerant.judge({ headers: { authorization: `Bearer ${token}` } });
+      return "denied" in judged ? judged.denied.status : 200;
+    };
+    await until("its view is fresh", async () => (await statusOf({})) === 200);
+    assert.equal(await statusOf({ exp: now - 6 }), 401);
+    assert.equal(await statusOf({ iat: now + 60 }), 401);
+    assert.equal(await statusOf({ iat: now + 60, nbf: now + 60, jpos: "1" }), 200);
   });
 });
 

@@ -113,6 +113,15 @@ test("a token whose position is null is judged by its issue time", async () => {
   });
 });
 
+test("a claim with half a surrogate pair is refused", async () => {
+  await watching(async (_, view) => {
+    const open = view();
+    await open.fresh();
+    assert.throws(() => open.check({ device: "phone\ud83d" }), { reason: "INVALID_REQUEST" });
+    assert.equal(open.check({ device: "phone\ud83d\ude00" }).verdict, "active");
+  });
+});
+
 test("a node that can't be watched is asked less and less often, and not before it says", async (t) => {
   const random = t.mock.method(Math, "random", () => 0.99);
   await watching(async (feed, view) => {
