@@ -10,7 +10,6 @@ import { Router } from "./transport/router.js";
 
 /** A client of one cluster. It keeps the process running only while a call is outstanding. */
 export class Client implements AsyncDisposable {
-  readonly #router: Router;
   readonly #caller: Caller;
   readonly #keeper = new Keeper();
 
@@ -20,8 +19,7 @@ export class Client implements AsyncDisposable {
    * @throws JetonError `INVALID_REQUEST`, naming all that is wrong.
    */
   constructor(options: ConnectOptions) {
-    this.#router = new Router(checked(options));
-    this.#caller = new Caller(this.#router);
+    this.#caller = new Caller(new Router(checked(options)));
   }
 
   /** Returns the operations of one tenant. Doesn't check whether the tenant exists. */
@@ -42,12 +40,12 @@ export class Client implements AsyncDisposable {
     while (this.#caller.unfinished.size > 0) {
       await Promise.allSettled(this.#caller.unfinished);
     }
-    this.#router.close();
+    this.#caller.router.close();
   }
 
   /** @internal */
   async connect(): Promise<this> {
-    const found = await this.#router.connect();
+    const found = await this.#caller.router.connect();
     if ("pipe" in found || ("failure" in found && found.failure.reason === "NOT_STARTED")) {
       return this;
     }

@@ -7,7 +7,12 @@ import { Families } from "./operations/families.js";
 import { Records } from "./operations/records.js";
 import { Revocations, type RevokedWhere } from "./operations/revocations.js";
 import { Sessions } from "./operations/sessions.js";
-import { Scope, type ChangeOptions, type ReadOptions } from "./operations/step.js";
+import {
+  Scope,
+  type ChangeOptions,
+  type ReadOptions,
+  type ReasonOptions,
+} from "./operations/step.js";
 import { Tokens } from "./operations/tokens.js";
 import {
   transact,
@@ -75,10 +80,7 @@ export class Tenant {
    *
    * @throws JetonError if the subject is missing or empty, or if the user was not logged out.
    */
-  async logOut(
-    subject: string,
-    options: ChangeOptions & { readonly reason?: string | undefined } = {},
-  ): Promise<RevokedWhere> {
+  async logOut(subject: string, options: ReasonOptions = {}): Promise<RevokedWhere> {
     const what = { where: { subject }, reason: options.reason };
     return accepted(await this.strict().revocations.revoke(what, options));
   }

@@ -35,13 +35,11 @@ interface Current {
 interface Batch {
   count: number;
   /** What the counter was before them. */
-  before: Promise<number>;
+  before?: Promise<number>;
 }
 
 /** A session's token. `better-auth` puts a prefix before all other keys. */
 const SESSION = /^[A-Za-z0-9]{32}$/u;
-
-const NEVER = new Promise<never>(() => undefined);
 
 /** The `secondaryStorage` of `better-auth`, which keeps its sessions, one-time values and counters in a cluster. */
 export class JetonStorage {
@@ -124,17 +122,12 @@ export class JetonStorage {
    */
   readonly increment = async (key: string, ttl: number): Promise<number> => {
     // Callers of one process that come while one of them counts are counted together, after that one.
-    const waiting = this.#waiting.get(key) ?? this.#queue(key, ttl);
-    const place = ++waiting.count;
-    return (await waiting.before) + place;
-  };
-
-  #queue(key: string, ttl: number): Batch {
-    const batch: Batch = { count: 0, before: NEVER };
+    const batch = this.#waiting.get(key) ?? { count: 0 };
     this.#waiting.set(key, batch);
-    batch.before = this.#count(key, ttl, batch);
-    return batch;
-  }
+    const place = ++batch.count;
+    batch.before ??= this.#count(key, ttl, batch);
+    return (await batch.before) + place;
+  };
 
   async #count(key: string, ttl: number, batch: Batch): Promise<number> {
     // Wait at least one turn, so that simultaneous calls join this batch.

@@ -3,8 +3,8 @@
 import { now } from "../clock.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type { AcquireResponse, AwaitResponse, LeaseName } from "../generated/jeton/v1/lock.js";
-import type { ReadAt, ReadOptions, Scope } from "../operations/step.js";
-import { refusalOf, refused, RefusedError, type Refused } from "../refusal.js";
+import { decided, type ReadAt, type ReadOptions, type Scope } from "../operations/step.js";
+import { accepted, acceptedOr, refusalOf, RefusedError, type Refused } from "../refusal.js";
 import { flightPlace, open, seal } from "../sealing/seal.js";
 import { NONCE_BYTES } from "../sealing/xchacha20.js";
 import type { CallOptions } from "../transport/call-options.js";
@@ -101,21 +101,18 @@ export class Locks {
       const sentAt = now();
       const left = Math.max(0, endsAt - sentAt);
       const answer = await this.#ask({ lock, holder }, ttlMs, left, deadline, signal);
-      if (answer.outcome === undefined) {
-        throw malformed("a lock was neither granted nor refused");
-      }
-      if (answer.outcome.$case === "refusal") {
-        const refusal = refusalOf(answer.outcome.value);
+      const grant = decided(answer, (it) => ({ outcome: "granted", ...it }));
+      if (grant.outcome === "refused") {
+        const { refusal } = grant;
         if (refusal.code === "HELD") {
-          const { holder, remainingMs } = refusal;
-          return { outcome: "held", holder, remainingMs };
+          return { outcome: "held", holder: refusal.holder, remainingMs: refusal.remainingMs };
         }
         if (refusal.code === "LOST" && now() < endsAt) {
           continue;
         }
-        return refused(answer.outcome.value, answer.position);
+        return grant;
       }
-      const { fence, ttlMs: granted, waited } = answer.outcome.value;
+      const { fence, ttlMs: granted, waited } = grant;
       const name = { lock, holder, fence };
       // After a wait, the rest of the lease is unknown: count from a renewal.
       const isOld = waited || now() - sentAt > Number(granted) * OLD_PART;
@@ -179,10 +176,7 @@ export class Locks {
     };
     for (;;) {
       const timeoutMs = Math.max(1, deadline - now());
-      const acquired = await this.acquire(lock, { ttlMs, timeoutMs, signal });
-      if (acquired.outcome === "refused") {
-        throw new RefusedError(acquired.refusal);
-      }
+      const acquired = accepted(await this.acquire(lock, { ttlMs, timeoutMs, signal }));
       if (acquired.outcome === "granted") {
         const { lease } = acquired;
         try {
@@ -271,19 +265,14 @@ export class Locks {
     times: { paceMs?: number; timeoutMs: number; signal?: AbortSignal | undefined },
   ): Promise<readonly number[]> => {
     const request = { leases: leases.map(({ name }) => name) };
-    const { lost, refusal } = await this.#scope.send("renew", request, {}, times);
-    if (refusal !== undefined) {
-      throw new RefusedError(refusalOf(refusal));
-    }
-    return lost;
+    const response = await this.#scope.send("renew", request, {}, times);
+    return accepted(decided(response, ({ lost }) => ({ outcome: "renewed", lost }))).lost;
   };
 
   readonly #release = async (lease: LeaseName, options: CallOptions): Promise<boolean> => {
-    const { refusal } = await this.#scope.send("release", { lease }, options);
-    if (refusal !== undefined && refusalOf(refusal).code !== "LOST") {
-      throw new RefusedError(refusalOf(refusal));
-    }
-    return refusal === undefined;
+    const response = await this.#scope.send("release", { lease }, options);
+    const answer = decided(response, () => ({ outcome: "released" }));
+    return acceptedOr(answer, "LOST") !== undefined;
   };
 
   /** Sends a result to the waiting callers, and releases the lock. The work is done anyway. */

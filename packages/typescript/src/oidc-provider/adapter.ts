@@ -8,7 +8,7 @@
 
 import type { NewRecord } from "../operations/records.js";
 import { step, when } from "../operations/transactions.js";
-import { RefusedError, type Refusal, type Refused } from "../refusal.js";
+import { acceptedOr, RefusedError, type Refusal, type Refused } from "../refusal.js";
 import { LIFETIME_MAX_MS } from "../settings.js";
 import { SealedRecords, type Found, type Storing } from "../storage/sealed-records.js";
 import type { StorageSecrets } from "../storage/secrets.js";
@@ -65,9 +65,9 @@ const SOURCES = new Set([
 /** Models that stay when a grant is revoked, though they may name it. */
 const OUTLIVE = new Set(["Grant", "Interaction", "Session"]);
 /** Refusals that mean that a record doesn't exist, or has ended. */
-const GONE = new Set<Refusal["code"]>(["NOT_FOUND", "REVOKED", "SUSPENDED", "EXPIRED"]);
+const GONE: readonly Refusal["code"][] = ["NOT_FOUND", "REVOKED", "SUSPENDED", "EXPIRED"];
 
-/** See the file. */
+/** The adapter that the provider calls to store, find, consume and revoke the objects of one model. */
 export class JetonAdapter {
   readonly #tenant: Tenant;
   readonly #parts: Parts;
@@ -254,12 +254,12 @@ export class JetonAdapter {
   }
 
   async #successorOf(id: string): Promise<string | undefined> {
-    return unlessGone(await this.#successors.get(id))?.text;
+    return acceptedOr(await this.#successors.get(id), ...GONE)?.text;
   }
 
   /** What the previous storage has, if there is one: from then on it is stored here. */
   async #moved(missing: Refused, ask: Ask, id?: string): Promise<Payload | undefined> {
-    unlessGone(missing);
+    acceptedOr(missing, ...GONE);
     const payload = this.#previous && (await ask(this.#previous));
     if (!payload || payload["consumed"] !== undefined) {
       return payload ?? undefined;
@@ -273,7 +273,7 @@ export class JetonAdapter {
     // If its grant was revoked since the read above, it isn't stored.
     const storing = { ...this.#storing(payload, expiresIn), authenticatedAt: missing.position };
     await this.#records.put(key, JSON.stringify(payload), { ...storing, when: "absent" });
-    return payloadOf(unlessGone(await this.#records.get(key)));
+    return payloadOf(acceptedOr(await this.#records.get(key), ...GONE));
   }
 
   #storing(payload: Payload, expiresIn: number | undefined): Storing {
@@ -325,7 +325,7 @@ export class JetonAdapter {
       case "ALREADY_EXISTS":
         return new ProtocolError("invalid_request", "the proof was already shown", cause);
       default:
-        return GONE.has(refusal.code)
+        return GONE.includes(refusal.code)
           ? new ProtocolError("invalid_grant", "the grant has ended", cause)
           : cause;
     }
@@ -339,14 +339,6 @@ function payloadOf(found: Found | undefined, asIfUnused = false): Payload | unde
   return payload && consumedAt
     ? { ...payload, consumed: Math.floor(consumedAt.getTime() / 1_000) }
     : payload;
-}
-
-/** Nothing if the record isn't there. @throws RefusedError if it was refused for another reason. */
-function unlessGone(found: Found | Refused): Found | undefined {
-  if (found.outcome === "refused" && !GONE.has(found.refusal.code)) {
-    throw new RefusedError(found.refusal);
-  }
-  return found.outcome === "found" ? found : undefined;
 }
 
 function isText(value: unknown): value is string {

@@ -10,7 +10,7 @@ import type { Tenant } from "../tenant.js";
 import type { Pepper } from "../tokens/digest.js";
 import { openRequest } from "./request.js";
 
-/** See the file. */
+/** Names, reads ahead and revokes the grants of one provider. The adapters of all models share it. */
 export class Grants {
   readonly #tenant: Tenant;
   readonly #kind: string;

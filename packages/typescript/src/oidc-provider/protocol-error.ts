@@ -1,6 +1,4 @@
-/** A refusal that the provider hands to the client as OAuth has it, instead of an error of the server. */
-
-/** See the file. It has the fields that the provider's own errors have. */
+/** A refusal with the fields of the provider's own errors: the client gets an OAuth error, and no server error. */
 export class ProtocolError extends Error {
   override readonly name = "ProtocolError";
   readonly error: string;

@@ -22,7 +22,7 @@ interface OidcContext {
   readonly provider?: { emit(event: string, ...details: unknown[]): unknown };
 }
 
-/** See the file. */
+/** The state that the adapters of all models share during one request. */
 export interface ProviderRequest {
   readonly context: ProviderContext;
   readonly graceMs: number;

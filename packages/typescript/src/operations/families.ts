@@ -15,6 +15,7 @@ import {
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
+  type ReasonOptions,
   type Scope,
   type Step,
 } from "./step.js";
@@ -158,10 +159,7 @@ export class Families {
   }
 
   /** Revokes one family: see {@link revokeFamily}. */
-  async revoke(
-    familyId: string,
-    options: ChangeOptions & { reason?: string | undefined } = {},
-  ): Promise<Revoked | Refused> {
+  async revoke(familyId: string, options: ReasonOptions = {}): Promise<Revoked | Refused> {
     return await this.#scope.change(revokeFamily(familyId, options.reason), options);
   }
 

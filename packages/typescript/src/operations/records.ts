@@ -26,6 +26,7 @@ import {
   stepOf,
   type Asked,
   type ChangeOptions,
+  type Done,
   type ReadAt,
   type ReadOptions,
   type Scope,
@@ -114,6 +115,9 @@ export interface StoredRecord {
   readonly familyId: string | undefined;
   readonly idleMs: number | undefined;
 }
+
+/** The answer to a read of one record. */
+export type RecordRead = ({ outcome: "found"; record: StoredRecord } & ReadAt) | Refused;
 
 /** A consumed record. Only this caller ever gets its value. */
 export interface Consumed {
@@ -227,10 +231,7 @@ export function deleteRecord(
 }
 
 /** Deletes all records that have an index key now: at once, however many they are. */
-export function deleteRecords(
-  kind: string,
-  indexKey: Key,
-): Step<{ outcome: "deleted"; position: bigint } | Refused, "deleteRecords"> {
+export function deleteRecords(kind: string, indexKey: Key): Step<Done<"deleted">, "deleteRecords"> {
   const request = { kind, indexKey: digestOf(indexKey) };
   return stepOf("deleteRecords", request, ({ position }) => ({ outcome: "deleted", position }));
 }
@@ -258,9 +259,7 @@ export function consume(
 }
 
 /** Says whether a proof is shown for the first time: else it is refused as `REPLAY`. */
-export function seenOnce(
-  proof: Proof,
-): Step<{ outcome: "fresh"; position: bigint } | Refused, "seenOnce"> {
+export function seenOnce(proof: Proof): Step<Done<"fresh">, "seenOnce"> {
   const { kind, issuer, id, expiresAt } = usable(proof, "proof");
   const expiresAtUnixMs = unixMs(expiresAt, "expiresAt") ?? 0n;
   const request = { kind, issuer, key: digestOf(id), expiresAtUnixMs };
@@ -292,27 +291,16 @@ export class Records {
   }
 
   /** Shows a record. `NOT_FOUND`: there is none, or it is gone. */
-  async get(
-    kind: string,
-    key: Key,
-    options: ReadOptions = {},
-  ): Promise<({ outcome: "found"; record: StoredRecord } & ReadAt) | Refused> {
+  async get(kind: string, key: Key, options: ReadOptions = {}): Promise<RecordRead> {
     return await this.#get({ kind, key: digestOf(key), indexKey: NO_BYTES }, options);
   }
 
   /** Shows the newest record that has an index key now, among at most 1,000. */
-  async newest(
-    kind: string,
-    indexKey: Key,
-    options: ReadOptions = {},
-  ): Promise<({ outcome: "found"; record: StoredRecord } & ReadAt) | Refused> {
+  async newest(kind: string, indexKey: Key, options: ReadOptions = {}): Promise<RecordRead> {
     return await this.#get({ kind, key: NO_BYTES, indexKey: digestOf(indexKey) }, options);
   }
 
-  async #get(
-    which: { kind: string; key: Uint8Array; indexKey: Uint8Array },
-    options: ReadOptions,
-  ): Promise<({ outcome: "found"; record: StoredRecord } & ReadAt) | Refused> {
+  async #get(which: Asked<"getRecord">, options: ReadOptions): Promise<RecordRead> {
     return await this.#scope.find("getRecord", which, options, (record) => {
       return { outcome: "found", record: recordOf(record) };
     });
@@ -384,11 +372,7 @@ export class Records {
   }
 
   /** Deletes all records that have an index key now: at once, however many they are. */
-  async deleteAll(
-    kind: string,
-    indexKey: Key,
-    options?: ChangeOptions,
-  ): Promise<{ outcome: "deleted"; position: bigint } | Refused> {
+  async deleteAll(kind: string, indexKey: Key, options?: ChangeOptions): Promise<Done<"deleted">> {
     return await this.#scope.change(deleteRecords(kind, indexKey), options);
   }
 
@@ -413,10 +397,7 @@ export class Records {
   }
 
   /** Says whether a proof is shown for the first time: else it is refused as `REPLAY`. */
-  async seenOnce(
-    proof: Proof,
-    options?: ChangeOptions,
-  ): Promise<{ outcome: "fresh"; position: bigint } | Refused> {
+  async seenOnce(proof: Proof, options?: ChangeOptions): Promise<Done<"fresh">> {
     return await this.#scope.change(seenOnce(proof), options);
   }
 

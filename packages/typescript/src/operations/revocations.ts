@@ -20,7 +20,16 @@ import {
   whole,
   type Attributes,
 } from "../values.js";
-import type { Asked, ChangeOptions, ReadAt, ReadOptions, Scope } from "./step.js";
+import {
+  decided,
+  type Asked,
+  type ChangeOptions,
+  type Done,
+  type ReadAt,
+  type ReadOptions,
+  type ReasonOptions,
+  type Scope,
+} from "./step.js";
 import type { CallOptions } from "../transport/call-options.js";
 
 const WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll";
@@ -126,17 +135,14 @@ export class Revocations {
   /** Revokes all that matches, in one step. */
   async revoke(what: RevokeWhere, options?: ChangeOptions): Promise<RevokedWhere | Refused> {
     const answer = await this.#scope.send("revokeWhere", this.#request(what, false), options);
-    const { position, refusal, matched, predicate, keptFamilyIds, keptSessions } = answer;
-    return refusal
-      ? refused(refusal, position)
-      : {
-          outcome: "revoked",
-          position,
-          matched: matched && matchedOf(matched),
-          predicate,
-          keptFamilyIds: keptFamilyIds.map(hex),
-          keptSessions,
-        };
+    return decided(answer, ({ position, matched, predicate, keptFamilyIds, keptSessions }) => ({
+      outcome: "revoked",
+      position,
+      matched: matched && matchedOf(matched),
+      predicate,
+      keptFamilyIds: keptFamilyIds.map(hex),
+      keptSessions,
+    }));
   }
 
   /** How much {@link Revocations.revoke} would hit now. Changes nothing. */
@@ -145,13 +151,12 @@ export class Revocations {
     options?: CallOptions,
   ): Promise<({ outcome: "counted" } & Matched) | Refused> {
     const answer = await this.#scope.read("revokeWhere", this.#request(what, true), options);
-    if (answer.refusal !== undefined) {
-      return refused(answer.refusal, answer.position);
-    }
-    if (answer.matched === undefined) {
-      throw malformed("nothing was counted");
-    }
-    return { outcome: "counted", ...matchedOf(answer.matched) };
+    return decided(answer, ({ matched }) => {
+      if (matched === undefined) {
+        throw malformed("nothing was counted");
+      }
+      return { outcome: "counted", ...matchedOf(matched) };
+    });
   }
 
   /** What became of a revocation, by the position that it was answered with. */
@@ -195,12 +200,11 @@ export class Revocations {
   /** Kills what was made from an earlier authentication of a subject. */
   async requireReauthentication(
     subject: string,
-    options: ChangeOptions & { readonly reason?: string | undefined } = {},
-  ): Promise<{ outcome: "required"; position: bigint } | Refused> {
+    options: ReasonOptions = {},
+  ): Promise<Done<"required">> {
     const request = { subject, reason: options.reason ?? "" };
     const answer = await this.#scope.send("requireReauthentication", request, options);
-    const { position, refusal } = answer;
-    return refusal ? refused(refusal, position) : { outcome: "required", position };
+    return decided(answer, ({ position }) => ({ outcome: "required", position }));
   }
 
   /**
@@ -209,7 +213,7 @@ export class Revocations {
    */
   async suspend(
     what: Suspendable,
-    options: ChangeOptions & { readonly reason?: string | undefined } = {},
+    options: ReasonOptions = {},
   ): Promise<{ outcome: "suspended"; already: boolean; position: bigint } | Refused> {
     const request = { what: suspendable(what), reason: options.reason ?? "" };
     const { position, refusal, already } = await this.#scope.send("suspend", request, options);
@@ -237,7 +241,7 @@ export class Revocations {
     event: string,
     details: Readonly<Record<string, unknown>>,
     options?: ChangeOptions,
-  ): Promise<{ outcome: "sent"; position: bigint } | Refused> {
+  ): Promise<Done<"sent">> {
     const request = { subject, event, details: JSON.stringify(details) };
     const { position, refusal } = await this.#scope.send("sendSignal", request, options);
     return refusal ? refused(refusal, position) : { outcome: "sent", position };

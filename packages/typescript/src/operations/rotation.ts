@@ -4,13 +4,7 @@ import { timingSafeEqual } from "node:crypto";
 
 import { usable } from "../arguments.js";
 import { JetonError, malformed } from "../error.js";
-import {
-  Losers,
-  type IssuedToken,
-  type ReplayedToken,
-  type RotateRequest,
-  type RotateResponse,
-} from "../generated/jeton/v1/token.js";
+import { Losers, type IssuedToken, type RotateResponse } from "../generated/jeton/v1/token.js";
 import type { PresentedToken } from "../generated/jeton/v1/types.js";
 import { refused, type Refused } from "../refusal.js";
 import { nativePlace, opaquePlace, open, seal, type SealPlace } from "../sealing/seal.js";
@@ -82,28 +76,12 @@ export function refresh(
       const { secret, nonce } = draw(requestId);
       const { family, generation } = token;
       const place = nativePlace(tenant, family, generation, context.client, token.secret);
-      const successor = { secretDigest: firstHalf(secret), seal: seal(place, secret, nonce) };
-      const issued = (ofSecret: Uint8Array, details: IssuedToken, position: bigint): Issued =>
-        issuedOf(
-          nativeToken(tenant, family, generation + 1n, ofSecret, details),
-          details,
-          position,
-        );
+      const tokenOf = (content: Uint8Array, details: IssuedToken): RefreshToken =>
+        nativeToken(tenant, family, generation + 1n, content, details);
       return {
         kind: "rotate",
-        request: rotation(token.presented(), successor, context, false),
-        answer: (response) =>
-          refreshed(response, {
-            rotated: (details) => issued(secret, details, response.position),
-            replayed: (replayed) => {
-              const opened = opening(place, replayed);
-              const details = tokenOf(replayed);
-              // What an earlier attempt of this very call did is this call's own rotation.
-              const own = opened.length === secret.length && timingSafeEqual(opened, secret);
-              const outcome = own ? "rotated" : "replayed";
-              return { outcome, ...issued(opened, details, response.position) };
-            },
-          }),
+        request: rotation(token.presented(), context, secret, seal(place, secret, nonce)),
+        answer: (response) => refreshed(response, place, secret, tokenOf),
       };
     },
   };
@@ -123,42 +101,39 @@ export function refreshOpaque(
       const place = opaquePlace(tenant, token.digest(), context.client, token.expose());
       const text = Buffer.from(successor.expose());
       const sealed = seal(place, text, draw(requestId));
-      const brought = { secretDigest: successor.digest(), seal: sealed };
+      const tokenOf = (content: Uint8Array): OpaqueToken => {
+        const opened = OpaqueToken.parse(Buffer.from(content).toString());
+        if (typeof opened === "string") {
+          throw malformed("the successor that the store keeps is no opaque token");
+        }
+        return opened.equals(successor) ? successor : opened;
+      };
       const adopt = context.adopt ?? false;
       return {
         kind: "rotate",
-        request: rotation(token.presented(), brought, context, adopt),
+        request: rotation(token.presented(), context, text, sealed, adopt),
         answer: (response) => {
           const { position, outcome } = response;
-          if (outcome?.$case === "adopted" && adopt) {
-            return { outcome: "adopted", ...issuedOf(successor, outcome.value, position) };
-          }
-          return refreshed(response, {
-            rotated: (details) => issuedOf(successor, details, position),
-            replayed: (replayed) => {
-              const opened = OpaqueToken.parse(opening(place, replayed).toString());
-              if (typeof opened === "string") {
-                throw malformed("the successor that the store keeps is no opaque token");
-              }
-              const outcome = opened.equals(successor) ? "rotated" : "replayed";
-              return { outcome, ...issuedOf(opened, tokenOf(replayed), position) };
-            },
-          });
+          return outcome?.$case === "adopted" && adopt
+            ? { outcome: "adopted", ...issuedOf(successor, outcome.value, position) }
+            : refreshed(response, place, text, tokenOf);
         },
       };
     },
   };
 }
 
+/** The request. A successor's *content* is the secret of a native token, or the text of an opaque one. */
 function rotation(
   token: PresentedToken,
-  successor: NonNullable<RotateRequest["successor"]>,
   { client, binding: keys, device = "", ip = "" }: RefreshContext,
-  adopt: boolean,
+  content: Uint8Array,
+  sealed: Uint8Array,
+  adopt = false,
 ): Asked<"rotate"> {
   return {
     token,
-    successor,
+    successor: { secretDigest: firstHalf(content), seal: sealed },
     client,
     binding: binding(keys),
     origin: device === "" && ip === "" ? undefined : { device, ip },
@@ -166,22 +141,36 @@ function rotation(
   };
 }
 
+/** Reads the response to a request with the content `own`. `tokenOf` makes a token of that, or of the winner's. */
 function refreshed<T>(
   { position, outcome }: RotateResponse,
-  make: {
-    rotated: (details: IssuedToken) => Issued<T>;
-    replayed: (replayed: ReplayedToken) => Exclude<Refreshed<T>, Superseded | Refused>;
-  },
+  place: SealPlace,
+  own: Uint8Array,
+  tokenOf: (content: Uint8Array, details: IssuedToken) => T,
 ): Refreshed<T> {
   switch (outcome?.$case) {
     case "rotated":
-      return { outcome: "rotated", ...make.rotated(outcome.value) };
-    case "replayed":
-      return make.replayed(outcome.value);
-    case "superseded": {
-      const { headGeneration } = outcome.value;
-      return { outcome: "superseded", headGeneration, position };
+      return {
+        outcome: "rotated",
+        ...issuedOf(tokenOf(own, outcome.value), outcome.value, position),
+      };
+    case "replayed": {
+      const [opened, details] = [open(place, outcome.value.seal), outcome.value.token];
+      if (opened === undefined) {
+        const message =
+          "the token is spent, and its successor can't be opened: another client sealed it, or a newer release";
+        throw new JetonError("SEAL_UNREADABLE", message, { outcomeKnown: false });
+      }
+      if (details === undefined) {
+        throw malformed("a replay names no token");
+      }
+      // What an earlier attempt of this very call did is this call's own rotation.
+      const isOwn = opened.length === own.length && timingSafeEqual(opened, own);
+      const issued = issuedOf(tokenOf(opened, details), details, position);
+      return { outcome: isOwn ? "rotated" : "replayed", ...issued };
     }
+    case "superseded":
+      return { outcome: "superseded", headGeneration: outcome.value.headGeneration, position };
     case "refusal":
       return refused(outcome.value, position);
     case "adopted":
@@ -189,21 +178,4 @@ function refreshed<T>(
     case undefined:
       throw malformed("a token was neither rotated nor refused");
   }
-}
-
-function opening(place: SealPlace, { seal }: ReplayedToken): Buffer {
-  const opened = open(place, seal);
-  if (opened === undefined) {
-    const message =
-      "the token is spent, and its successor can't be opened: another client sealed it, or a newer release";
-    throw new JetonError("SEAL_UNREADABLE", message, { outcomeKnown: false });
-  }
-  return opened;
-}
-
-function tokenOf({ token }: ReplayedToken): IssuedToken {
-  if (token === undefined) {
-    throw malformed("a replay names no token");
-  }
-  return token;
 }

@@ -11,6 +11,7 @@ import {
   type ChangeOptions,
   type ReadAt,
   type ReadOptions,
+  type ReasonOptions,
   type Scope,
   type Step,
 } from "./step.js";
@@ -181,10 +182,7 @@ export class Sessions {
   }
 
   /** Ends a session, and all that is bound to it; names the clients to notify. */
-  async end(
-    session: string,
-    options: ChangeOptions & { readonly reason?: string | undefined } = {},
-  ): Promise<SessionEnded | Refused> {
+  async end(session: string, options: ReasonOptions = {}): Promise<SessionEnded | Refused> {
     return await this.#scope.change(endSession(session, options.reason), options);
   }
 

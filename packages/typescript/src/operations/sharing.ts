@@ -11,7 +11,7 @@ import { unlimited } from "../transport/call-options.js";
 const LAST_WORD_MS = 50;
 
 interface Shared<T> {
-  answer: Promise<T>;
+  answer?: Promise<T>;
   /** When the most patient caller stops waiting. */
   deadline: number;
 }
@@ -35,8 +35,10 @@ export class Sharing<T> {
       throw new JetonError("ABORTED", "the call was aborted", { cause: signal.reason });
     }
     unlimited(signal);
-    const shared = known ?? this.#begin(key, deadline, ask);
+    const shared = known ?? { deadline };
     shared.deadline = Math.max(shared.deadline, deadline);
+    shared.answer ??= ask(() => shared.deadline).finally(() => this.#shared.delete(key));
+    this.#shared.set(key, shared);
     const came = await within(shared.answer, deadline - now() + LAST_WORD_MS, { signal });
     if (came !== undefined) {
       return { answer: came.value, first: known === undefined };
@@ -48,13 +50,4 @@ export class Sharing<T> {
     const words = "no answer in time; it may still be under way";
     throw new JetonError("DEADLINE_EXCEEDED", words, { retriable: true, outcomeKnown: false });
   }
-
-  #begin(key: string, deadline: number, ask: (deadline: () => number) => Promise<T>): Shared<T> {
-    const shared: Shared<T> = { answer: NEVER, deadline };
-    shared.answer = ask(() => shared.deadline).finally(() => this.#shared.delete(key));
-    this.#shared.set(key, shared);
-    return shared;
-  }
 }
-
-const NEVER = new Promise<never>(() => undefined);

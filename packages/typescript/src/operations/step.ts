@@ -75,6 +75,12 @@ export interface ChangeOptions extends CallOptions {
   readonly requestId?: Uint8Array | undefined;
 }
 
+/** What holds for a call that revokes or suspends something. Later refusals contain the reason. */
+export type ReasonOptions = ChangeOptions & { readonly reason?: string | undefined };
+
+/** The answer to a change that has no result but its position. */
+export type Done<Outcome extends string> = { outcome: Outcome; position: bigint } | Refused;
+
 /** How fresh a read must be. */
 export interface ReadOptions extends CallOptions {
   /** Sees at least this position: read your own writes. Default: all that was acknowledged before. */

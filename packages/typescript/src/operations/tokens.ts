@@ -22,6 +22,7 @@ import {
   decided,
   stepOf,
   type ChangeOptions,
+  type Done,
   type ReadAt,
   type ReadOptions,
   type Scope,
@@ -32,9 +33,7 @@ import {
 export type AnyToken = string | RefreshToken | OpaqueToken;
 
 /** Confirms that a token arrived at its client: soon its predecessor is no more answered with it. */
-export function touch(
-  token: AnyToken,
-): Step<{ outcome: "confirmed"; position: bigint } | Refused, "touch"> {
+export function touch(token: AnyToken): Step<Done<"confirmed">, "touch"> {
   const request = { token: shown(token) ?? FORGED };
   return stepOf("touch", request, (_, position) => ({ outcome: "confirmed", position }));
 }
@@ -117,10 +116,7 @@ export class Tokens {
   }
 
   /** Confirms that a token arrived at its client: see {@link touch}. */
-  async touch(
-    token: AnyToken,
-    options?: ChangeOptions,
-  ): Promise<{ outcome: "confirmed"; position: bigint } | Refused> {
+  async touch(token: AnyToken, options?: ChangeOptions): Promise<Done<"confirmed">> {
     return shown(token) === undefined ? NO_TOKEN : await this.#scope.change(touch(token), options);
   }
 

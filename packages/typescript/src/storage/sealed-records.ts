@@ -7,7 +7,7 @@
  */
 
 import { JetonError } from "../error.js";
-import type { Consumed, NewRecord, Put, StoredRecord } from "../operations/records.js";
+import type { Consumed, NewRecord, Put, RecordRead, StoredRecord } from "../operations/records.js";
 import { step, when as holds, type Condition } from "../operations/transactions.js";
 import { accepted, acceptedOr, type Refused } from "../refusal.js";
 import type { OpenValue } from "../sealing/envelope.js";
@@ -22,11 +22,6 @@ const ENDED_MS = 60_000;
 export interface RecordKey {
   readonly kind: string;
   readonly key: Digest;
-}
-
-interface Read {
-  readonly outcome: "found";
-  readonly record: StoredRecord;
 }
 
 /** A stored value. */
@@ -152,7 +147,7 @@ export class SealedRecords {
       if (answer.outcome === "refused") {
         return answer;
       }
-      const text = this.opened({ ...record, value: answer.value }, key, pepper);
+      const text = this.#textOf(answer.value, this.#opening(record.key, key, pepper));
       return { ...answer, record, text };
     });
   }
@@ -201,11 +196,6 @@ export class SealedRecords {
     };
   }
 
-  /** Opens a value that was stored under a key, or found by it. */
-  opened(record: Pick<StoredRecord, "key" | "value">, key: string, pepper: Pepper): string {
-    return this.#textOf(record.value, this.#opening(record.key, key, pepper));
-  }
-
   #opening(place: Digest, key: string, pepper: Pepper): OpenValue {
     return this.#tenant.records.opening(this.kind, place, pepper.opener(key));
   }
@@ -220,7 +210,7 @@ export class SealedRecords {
 
   async #look(
     key: string,
-    read: (pepper: Pepper) => Promise<(Read | Refused) & { open?: OpenValue }>,
+    read: (pepper: Pepper) => Promise<RecordRead & { open?: OpenValue }>,
   ): Promise<Found | Refused> {
     await this.#secrets.check();
     return await this.#everywhere(async (pepper) => {

@@ -39,10 +39,3 @@ export type NoAnswer =
   | { readonly came: "failure"; readonly failure: NodeFailure }
   /** Something that makes no sense. */
   | { readonly came: "garbled"; readonly what: string };
-
-/** Writes its age into an operation that has a name. */
-export function stampAge(request: AnyRequest, ageMs: number): void {
-  if ("request" in request.value && request.value.request !== undefined) {
-    request.value.request.ageMs = BigInt(Math.max(0, Math.floor(ageMs)));
-  }
-}

@@ -21,13 +21,7 @@ import { StreamEnd, wordsOf, type Connection, type Stream } from "./connection.j
 import { ofOperation } from "./failure.js";
 import { framed, HEAD_BYTES } from "./frames.js";
 import { StrictWriter } from "./strict-writer.js";
-import {
-  stampAge,
-  type AnyRequest,
-  type Attempt,
-  type NoAnswer,
-  type Outcome,
-} from "./operation.js";
+import type { AnyRequest, Attempt, NoAnswer, Outcome } from "./operation.js";
 import { parent } from "./trace.js";
 
 const PATH = "/jeton.v1.PipelineService/Pipeline";
@@ -209,7 +203,9 @@ export class Pipe {
 
 function encoded(slot: Slot, at: number, leftMs: number): Uint8Array | NoAnswer {
   const { tag, request, attempt, traceparent } = slot;
-  stampAge(request, at - attempt.firstAt);
+  if ("request" in request.value && request.value.request !== undefined) {
+    request.value.request.ageMs = BigInt(Math.max(0, Math.floor(at - attempt.firstAt)));
+  }
   const deadlineMs = BigInt(Math.max(1, Math.floor(leftMs)));
   try {
     const whole = { tag: BigInt(tag), deadlineMs, traceparent, request };

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { createServer, request as ask, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 
-/** See the file. */
+/** An HTTP proxy before the servers on `ports`. */
 export class Balancer implements AsyncDisposable {
   readonly ports: number[] = [];
   /** Of so many answers one is lost. 0: none. */

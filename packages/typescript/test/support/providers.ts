@@ -10,7 +10,7 @@ import type { ProviderSetup } from "./provider-process.js";
 
 const PROGRAM = fileURLToPath(new URL("provider-process.js", import.meta.url));
 
-/** See the file. Requests go to the processes by turns. */
+/** Requests go to the processes by turns. */
 export class Providers implements AsyncDisposable {
   readonly issuer: string;
   readonly balancer: Balancer;
