@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import copy
 import dataclasses
 import pickle
@@ -78,3 +79,11 @@ def test_refusals_are_false_and_unwrap_makes_exceptions_of_them() -> None:
         jeton.unwrap(refusal)
     assert refused.value.refusal is refusal and refused.value.outcome_known
     assert jeton.unwrap(5) == 5
+
+
+def test_a_random_opaque_token_never_begins_like_a_native_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    drawn = iter([base64.urlsafe_b64decode("jrt_") + bytes(29), bytes(32)])
+    monkeypatch.setattr("jeton.tokens.draw", lambda _: next(drawn))
+    assert jeton.OpaqueToken().expose() == "A" * 43

@@ -96,7 +96,7 @@ def asked_in(form: Mapping[str, str]) -> str:
 
 
 class Refreshes:
-    """See the module."""
+    """Does each refresh of a tenant once, and repeats its answer within `grace`."""
 
     def __init__(
         self, tenant: Tenant, grace: Seconds = GRACE, timeout: Seconds | None = None

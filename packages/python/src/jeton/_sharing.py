@@ -21,7 +21,7 @@ class _Question:
 
 
 class Sharing:
-    """See the module."""
+    """The requests that are under way, by the keys of their calls."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime

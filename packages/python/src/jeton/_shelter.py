@@ -32,7 +32,7 @@ _unfinished: set[Signal] = set()
 
 
 class Shelter:
-    """See the module."""
+    """Runs work that outlasts its caller, and lets a closing client wait for it."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime

@@ -15,16 +15,14 @@ When another user logs in, the cookie changes: one that an attacker has planted 
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX, shortened
-from jeton._sealing import draw
 from jeton.model import Refusal, RefusalCode, Refused, Roots, Seconds, unwrap
 from jeton.tenant import Tenant
-from jeton.tokens import Secret
+from jeton.tokens import OpaqueToken, Secret
 from jeton.transactions import Stopped, When
 
 _KIND = "web/session"
@@ -49,7 +47,7 @@ class Session:
 
 
 class Sessions:
-    """See the module."""
+    """Reads, changes and ends the web sessions of a tenant, for all frameworks."""
 
     def __init__(
         self, tenant: Tenant, *, lifetime: Seconds = LIFETIME_MAX, idle: Seconds | None = None
@@ -70,7 +68,7 @@ class Sessions:
         self, parts: Parts, user: str, id: str = "", lifetime: Seconds | None = None
     ) -> Session:
         """A new session."""
-        name = id or base64.urlsafe_b64encode(draw(32)).rstrip(b"=").decode()
+        name = id or OpaqueToken().expose()
         version = unwrap(await self._put(name, None, parts, user, lifetime))
         return Session(name, version, parts, user)
 

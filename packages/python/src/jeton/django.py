@@ -26,7 +26,7 @@ from jeton.model import Refused
 
 
 class SessionStore(SessionBase):
-    """See the module."""
+    """Django's session backend, on the tenant in `settings.JETON_SESSIONS`."""
 
     def __init__(self, session_key: str | None = None) -> None:
         super().__init__(session_key)

@@ -283,11 +283,9 @@ class JetonStore(AsyncKeyValue):
 
     def _open(self, place: bytes, record: Record, opener: Secret) -> dict[str, Any]:
         try:
-            text = self._tenant.open_value(_KIND, place, record.value, opener)
+            return documents.opened(self._tenant, _KIND, place, record, opener)
         except SealError as error:
             raise DeserializationError(f"the value can't be read: {error}") from None
-        value: dict[str, Any] = json.loads(text)
-        return value
 
 
 def _lifetime(ttl: SupportsFloat | None) -> float | None:

@@ -261,7 +261,6 @@ class JetonProvider(
             _REQUEST,
             name,
             asked.model_dump(mode="json"),
-            Secret(name),
             lifetime=self._login_lifetime,
             roots=Roots(client=asked.client_id),
         )
@@ -270,7 +269,7 @@ class JetonProvider(
 
     async def login_request(self, request: str) -> LoginRequest | None:
         """What a client asks for: for the page on which the user agrees. None: that is over."""
-        value = await self._read(_REQUEST, request, Secret(request))
+        value = await self._read(_REQUEST, request)
         return None if value is None else LoginRequest.model_validate(value)
 
     async def approve(
@@ -301,7 +300,6 @@ class JetonProvider(
             _CODE,
             code,
             granted.model_dump(mode="json"),
-            Secret(code),
             lifetime=self._code_lifetime,
             roots=Roots(subject=subject, client=asked.client_id, grant=draw(16).hex()),
             preconditions={"client": asked.client_id},
@@ -396,7 +394,7 @@ class JetonProvider(
 
     async def load_access_token(self, token: str) -> AccessToken | None:
         """An access token. None: it has ended, is revoked, or never was."""
-        value = await self._read(_ACCESS, token, Secret(token))
+        value = await self._read(_ACCESS, token)
         return None if value is None else AccessToken.model_validate({**value, "token": token})
 
     async def revoke_token(self, token: AccessToken | RefreshToken) -> None:
@@ -429,7 +427,6 @@ class JetonProvider(
             _ACCESS,
             text,
             token.model_dump(mode="json"),
-            Secret(text),
             lifetime=self._access_lifetime,
             roots=Roots(subject=subject or "", client=client, family=issued.family),
         )
@@ -444,16 +441,16 @@ class JetonProvider(
 
     # Records.
 
-    async def _read(self, kind: str, key: str, opener: Secret) -> dict[str, Any] | None:
+    async def _read(self, kind: str, key: str) -> dict[str, Any] | None:
         record = documents.found(await self._tenant.get_record(kind, key))
         if record is None or record.consumed_at is not None:
             return None
-        return documents.opened(self._tenant, kind, key, record, opener)
+        return documents.opened(self._tenant, kind, key, record, Secret(key))
 
     async def _put(
-        self, kind: str, key: str, value: dict[str, Any], opener: Secret, **more: Any
+        self, kind: str, key: str, value: dict[str, Any], opener: Secret | None = None, **more: Any
     ) -> Updated | Refusal:
-        sealed = documents.seal(self._tenant, kind, key, value, opener)
+        sealed = documents.seal(self._tenant, kind, key, value, opener or Secret(key))
         return await self._tenant.put_record(kind, key, sealed, **more)
 
 

@@ -154,7 +154,9 @@ class OpaqueToken(Secret):
 
         Raises `InvalidToken`.
         """
-        if text is None:
+        # A random text may happen to begin like a native token.
+        is_drawn = text is None
+        while text is None or (is_drawn and text.startswith(PREFIX)):
             text = base64.urlsafe_b64encode(draw(32)).rstrip(b"=").decode()
         try:
             size = len(text.encode())

@@ -176,7 +176,7 @@ Refresh = Callable[[Grant | None], Awaitable[Grant | Mapping[str, Any]]]
 
 
 class Vault:
-    """See the module and `Tenant.vault`."""
+    """Keeps another server's tokens, and lets one process refresh them. See `Tenant.vault`."""
 
     def __init__(self, tenant: Tenant, *arguments: Any, **named: Any) -> None:
         """Takes what `Tenant.vault` takes. Releases have called the key both `key` and `keys`."""

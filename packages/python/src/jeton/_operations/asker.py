@@ -54,11 +54,11 @@ class Asker(ABC):
     ) -> Listing[T]:
         """Repeats a request for each page, and lists what `make` makes of its `field`."""
 
-        async def fetch(page_token: str) -> Page[T] | Refusal:
+        async def fetch(page_token: str) -> Page[T]:
             request.page_token = page_token or request.page_token
             answer = await self._ask(operation, request, timeout)
             if answer.refusal is not None:
-                return Refusal.of(answer.refusal)
+                raise Refused(Refusal.of(answer.refusal))
             page, read = given(answer.page, "page"), ReadMark.of(answer.read)
             return [make(it, read) for it in getattr(page, field)], page.next_page_token
 
@@ -165,7 +165,7 @@ class Listing(Generic[T]):
     Raises `Refused` if the cluster refuses.
     """
 
-    def __init__(self, fetch: Callable[[str], Awaitable[Page[T] | Refusal]]) -> None:
+    def __init__(self, fetch: Callable[[str], Awaitable[Page[T]]]) -> None:
         self._fetch = fetch
         self._items: list[T] = []
         self._token: str | None = ""
@@ -178,9 +178,6 @@ class Listing(Generic[T]):
         while not self._items:
             if self._token is None:
                 raise StopAsyncIteration
-            page = await self._fetch(self._token)
-            if isinstance(page, Refusal):
-                raise Refused(page)
-            self._items = page[0][::-1]
-            self._token = page[1] or None
+            items, token = await self._fetch(self._token)
+            self._items, self._token = items[::-1], token or None
         return self._items.pop()

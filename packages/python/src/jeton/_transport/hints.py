@@ -17,7 +17,7 @@ _ASK_EVERY = 1.0
 
 
 class Hints:
-    """See the module."""
+    """The addresses that one client may call, and those that have just failed to answer."""
 
     def __init__(self, settings: Settings) -> None:
         self._configured = settings.addresses

@@ -39,7 +39,7 @@ _REPORT_EVERY = 5.0
 
 
 class Router:
-    """See the module."""
+    """Sends each call to a node, and repeats it at others as far as that is safe."""
 
     def __init__(self, runtime: Runtime, settings: Settings) -> None:
         self.runtime = runtime

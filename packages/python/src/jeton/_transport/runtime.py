@@ -65,7 +65,7 @@ class Mutex:
 
 
 class Runtime(ABC):
-    """See the module."""
+    """Connects, waits and starts work: with asyncio, or with threads."""
 
     outlives_fork = False
     """Whether work can be started as soon as a process was forked."""

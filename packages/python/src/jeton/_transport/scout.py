@@ -24,7 +24,7 @@ _AGAIN = 2.0
 
 
 class Scout:
-    """See the module."""
+    """Measures the endpoints in the background, and chooses a near one."""
 
     def __init__(self, runtime: Runtime, settings: Settings) -> None:
         self._runtime = runtime

@@ -48,7 +48,7 @@ def identify(user: Any) -> str:
 
 
 class Store:
-    """See the module and `jeton.authlib`."""
+    """Stores an Authlib server's tokens and codes. `jeton.authlib` has an example."""
 
     def __init__(
         self,

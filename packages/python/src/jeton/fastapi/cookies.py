@@ -23,7 +23,7 @@ def cookies_of(request: HTTPConnection) -> dict[str, str]:
 
 
 class Cookies:
-    """An ASGI middleware. See the module."""
+    """An ASGI middleware that adds the cookies of a refresh to the response."""
 
     def __init__(self, app: ASGIApp, attributes: Mapping[str, Any]) -> None:
         self._app = app

@@ -31,7 +31,7 @@ class FetchFailed(Exception):
 
 
 class Keys:
-    """See the module."""
+    """Verifies tokens with the keys of one issuer."""
 
     def __init__(self, source: KeySource) -> None:
         """Raises `ValueError` if this is none."""
