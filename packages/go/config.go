@@ -1,6 +1,7 @@
 package jeton
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -131,9 +132,7 @@ func (c Config) checked() (Config, error) {
 		{"ConnectTimeout", &c.ConnectTimeout, time.Second},
 		{"KeepAlive", &c.KeepAlive, time.Second},
 	} {
-		if *it.value == 0 {
-			*it.value = it.usual
-		}
+		*it.value = cmp.Or(*it.value, it.usual)
 		if *it.value < time.Millisecond || *it.value > timeoutMax {
 			wrong = append(wrong, Violation{it.name, fmt.Sprintf("is %v: give 1 ms to %v", *it.value, timeoutMax)})
 		}

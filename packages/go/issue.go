@@ -2,6 +2,7 @@ package jeton
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"time"
@@ -268,28 +269,22 @@ func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [sea
 		}
 		return request, func(response proto.Message) (IssuedToken, error) {
 			it := response.(*pb.RotateResponse)
-			switch {
-			case it.GetSuperseded() != nil:
+			if it.GetSuperseded() != nil {
 				return IssuedToken{}, supersededOf(it)
-			case it.GetRotated() != nil:
-				issued := issuedOf(it.GetRotated(), it.Position)
-				issued.Token, err = successor(content, it.GetRotated())
-				return issued, err
-			case it.GetAdopted() != nil:
-				issued := issuedOf(it.GetAdopted(), it.Position)
-				issued.Token, issued.Adopted = by.Successor, true
-				return issued, nil
 			}
-			replayed := it.GetReplayed()
-			opened, ok := seal.Open(place, replayed.GetSeal())
-			if !ok {
-				message := "the token is spent, and its successor can't be opened: another client has sealed it, or a later release"
-				return IssuedToken{}, &Error{Code: ErrSealUnreadable, Message: message}
+			details, winner := cmp.Or(it.GetRotated(), it.GetAdopted()), content
+			if details == nil {
+				var ok bool
+				if winner, ok = seal.Open(place, it.GetReplayed().GetSeal()); !ok {
+					message := "the token is spent, and its successor can't be opened: another client has sealed it, or a later release"
+					return IssuedToken{}, &Error{Code: ErrSealUnreadable, Message: message}
+				}
+				details = it.GetReplayed().GetToken()
 			}
-			issued := issuedOf(replayed.GetToken(), it.Position)
+			issued := issuedOf(details, it.Position)
 			// What an earlier attempt of this call did is no replay.
-			issued.Replayed = !bytes.Equal(opened, content)
-			issued.Token, err = successor(opened, replayed.GetToken())
+			issued.Replayed, issued.Adopted = !bytes.Equal(winner, content), it.GetAdopted() != nil
+			issued.Token, err = successor(winner, details)
 			return issued, err
 		}, nil
 	}

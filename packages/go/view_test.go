@@ -23,6 +23,13 @@ func TestAViewSaysWhyItIsNotFresh(t *testing.T) {
 	}
 }
 
+func TestAViewRefusesHalfASurrogatePair(t *testing.T) {
+	view := &View{options: ViewOptions{AllowStale: true}}
+	if err := view.Check(Claims{Device: "phone\xed\xa0\xbd"}); !errors.Is(err, ErrInvalidRequest) {
+		t.Errorf("no revocation could name this device: %v", err)
+	}
+}
+
 func TestTheFamilyOfZerosIsNotTheWholeTenant(t *testing.T) {
 	zeros := &pb.SuspendedRoot{Root: &pb.SuspendedRoot_FamilyId{FamilyId: make([]byte, 16)}}
 	known := marks{byName: map[markName]mark{}}

@@ -33,11 +33,9 @@ func Record(tenant, kind string, digest, value []byte, openers [][]byte, random 
 	dataKey := take(chacha20poly1305.KeySize)
 	sealed := []byte{recordVersion, byte(len(openers))}
 	for _, opener := range openers {
-		nonce := take(NonceSize)
-		sealed = encrypt(append(sealed, nonce...), derive(opener, context, recordPurpose), nonce, context, dataKey)
+		sealed = encrypt(sealed, derive(opener, context, recordPurpose), take(NonceSize), context, dataKey)
 	}
-	nonce := take(NonceSize)
-	return encrypt(append(sealed, nonce...), dataKey, nonce, context, value)
+	return encrypt(sealed, dataKey, take(NonceSize), context, value)
 }
 
 // OpenRecord returns what [Record] sealed. It returns false if this secret doesn't open it in this place.

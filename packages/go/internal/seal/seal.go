@@ -48,8 +48,7 @@ func Flight(tenant, lock string, fence uint64, secret []byte) Place {
 
 // Seal encrypts content for all that know the secret of its place.
 func Seal(place Place, nonce, content []byte) []byte {
-	sealed := append([]byte{place.version}, nonce...)
-	return encrypt(sealed, derive(place.secret, place.context, place.purpose), nonce, place.aad, content)
+	return encrypt([]byte{place.version}, derive(place.secret, place.context, place.purpose), nonce, place.aad, content)
 }
 
 // Open returns the content of a seal. It returns false if the seal was changed, or made for another place or version.
@@ -73,12 +72,13 @@ func derive(secret, salt []byte, purpose string) []byte {
 	return key
 }
 
+// encrypt appends the nonce, and what it encrypts with it.
 func encrypt(to, key, nonce, aad, content []byte) []byte {
 	cipher, err := chacha20poly1305.NewX(key)
 	if err != nil {
 		panic(err) // Only for keys of another length.
 	}
-	return cipher.Seal(to, nonce, content, aad)
+	return cipher.Seal(append(to, nonce...), nonce, content, aad)
 }
 
 // decrypt opens a nonce followed by what was encrypted with it.
