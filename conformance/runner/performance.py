@@ -8,10 +8,12 @@ import os
 import signal
 import time
 from collections import Counter
+from contextlib import AsyncExitStack
 
 from lib.cluster import Cluster
 
 from .driver import Driver, Drivers
+from .node import Node
 from .proxy import Proxy
 from .stories import DEFAULTS, Json, Story, filled, matches
 from .upstream import Upstream
@@ -34,6 +36,7 @@ class Performance:
         self._tenant = f"story-{next(_tenants)}"
         self._proxies = [Proxy(node) for node in cluster.clients]
         self._upstream = Upstream()
+        self._nodes = AsyncExitStack()
         self._processes: dict[str, Driver] = {}
         self._later: dict[str, asyncio.Future[Json]] = {}
         self._known: Json = {"defaults": DEFAULTS, "tenant": self._tenant, "row": story.row}
@@ -72,6 +75,7 @@ class Performance:
                 self._ask(await self._driver(step), {"do": "close", "handle": step["as"]})
         for proxy in self._proxies:
             proxy.stop()
+        await self._nodes.aclose()
 
     async def _step(self, step: Json) -> None:
         """Performs a step, checks its response, and keeps that under the step's name."""
@@ -131,6 +135,11 @@ class Performance:
                 for proxy in [self._proxies[step["only"]]] if "only" in step else self._proxies:
                     proxy.switch(step["mode"])
                     proxy.delay_s = step.get("delay_ms", 0) / 1000
+            case "replace_cluster":
+                node = await self._nodes.enter_async_context(Node())
+                await node.command(step["command"])
+                for proxy in self._proxies:
+                    proxy.node = node.address
             case "upstream":
                 self._upstream.behave(step)
             case "upstream_saw":

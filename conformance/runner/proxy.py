@@ -17,7 +17,7 @@ class Proxy:
         self.address = ""
         self.mode = "pass"
         self.delay_s = 0.0
-        self._node = node
+        self.node = node
         self._writers: set[StreamWriter] = set()
 
     async def start(self) -> "Proxy":
@@ -45,7 +45,7 @@ class Proxy:
                 await reader.read(1 << 16)
                 writer.write(BAD_GATEWAY)
             elif self.mode != "cut":
-                from_node, to_node = await asyncio.open_connection(*self._node.split(":"))
+                from_node, to_node = await asyncio.open_connection(*self.node.split(":"))
                 writers.add(to_node)
                 await asyncio.gather(
                     self._copy(reader, to_node, ("pass", "hold")),

@@ -9,8 +9,9 @@ import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+from runner.node import Node
+
 from .issuer import Issuer
-from .node import Node
 from .scene import Scene
 from .server import NAMES, Guard, Server
 

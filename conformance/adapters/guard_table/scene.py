@@ -8,10 +8,10 @@ import time
 from dataclasses import dataclass
 from string import Template
 
+from runner.node import Node
 from runner.stories import DEFAULTS, Json, filled
 
 from .issuer import Issuer
-from .node import Node
 from .server import Guard
 
 # How long a revocation may take to arrive, and a guard to recover, on a busy machine.

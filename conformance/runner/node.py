@@ -7,20 +7,21 @@ from asyncio.subprocess import DEVNULL, PIPE
 from typing import Self
 
 from lib.ports import free_ports
-from runner.proxy import Proxy
-from runner.stories import Json
+
+from .proxy import Proxy
+from .stories import Json
 
 
 class Node:
-    """It serves inside an `async with` block. Guards only know the address of its proxy."""
+    """It serves inside an `async with` block. It advertises the address of its proxy."""
 
     def __init__(self) -> None:
-        self._address = f"127.0.0.1:{free_ports(1)[0]}"
-        self.proxy = Proxy(self._address)
+        self.address = f"127.0.0.1:{free_ports(1)[0]}"
+        self.proxy = Proxy(self.address)
 
     async def __aenter__(self) -> Self:
         await self.proxy.start()
-        flags = f"--listen={self._address}", f"--set=client_advertise={self.proxy.address}"
+        flags = f"--listen={self.address}", f"--set=client_advertise={self.proxy.address}"
         self._process = await asyncio.create_subprocess_exec(
             os.environ["JETON"], "dev", *flags, "--log-filter=error", stdout=DEVNULL, stderr=PIPE
         )
@@ -39,7 +40,7 @@ class Node:
 
     async def command(self, words: str) -> Json:
         """Runs `jeton WORDS`, past the proxy, and returns what it prints."""
-        flags = f"--endpoint={self._address}", "--output=json"
+        flags = f"--endpoint={self.address}", "--output=json"
         process = await asyncio.create_subprocess_exec(
             os.environ["JETON"], *words.split(), *flags, stdout=PIPE, stderr=PIPE
         )
