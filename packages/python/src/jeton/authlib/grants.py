@@ -2,14 +2,30 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from authlib.oauth2.rfc6749 import grants
+from authlib.oauth2.rfc6749 import OAuth2Error, grants
 from authlib.oauth2.rfc8628 import DeviceCodeGrant as _DeviceCodeGrant
 from authlib.oidc.core import OpenIDCode as _OpenIDCode
 
 from jeton.authlib.kept import AuthorizationCode, DeviceCredential, Token
 from jeton.authlib.store import Store
+from jeton.errors import Error
+
+
+@contextmanager
+def _tenant_must_exist() -> Iterator[None]:
+    """Reports a wrong tenant as OAuth's `server_error`, which clients can read."""
+    try:
+        yield
+    except Error as error:
+        if error.reason != "TENANT_UNKNOWN":
+            raise
+        logging.getLogger("jeton").error("the store's tenant doesn't exist: %s", error)
+        raise OAuth2Error(error="server_error", status_code=500) from error
 
 
 class AuthorizationCodeGrant(grants.AuthorizationCodeGrant):
@@ -22,6 +38,7 @@ class AuthorizationCodeGrant(grants.AuthorizationCodeGrant):
         """Keeps a new code."""
         self.store.save_code(code, request)
 
+    @_tenant_must_exist()
     def query_authorization_code(self, code: str, client: Any) -> AuthorizationCode | None:
         """A code of this client."""
         return self.store.query_code(code, client)
@@ -51,6 +68,7 @@ class RefreshTokenGrant(grants.RefreshTokenGrant):
     TOKEN_ENDPOINT_AUTH_METHODS = ["client_secret_basic", "client_secret_post", "none"]
     INCLUDE_NEW_REFRESH_TOKEN = True
 
+    @_tenant_must_exist()
     def authenticate_refresh_token(  # type: ignore[override]  # Authlib looks whether there is one.
         self, refresh_token: str
     ) -> Token | None:
@@ -70,6 +88,7 @@ class DeviceCodeGrant(_DeviceCodeGrant):
 
     store: Store
 
+    @_tenant_must_exist()
     def query_device_credential(self, device_code: str) -> DeviceCredential | None:
         """A device that waits."""
         return self.store.query_device(device_code)
