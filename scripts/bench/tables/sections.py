@@ -140,6 +140,31 @@ def failover(session: Session) -> str:
     return table(["figure", "ms, in five runs"], [[what, spread(pauses)]])
 
 
+def regions(session: Session) -> str:
+    rows, waits = [], []
+    for name, flags in {
+        "65, 80 and 140 ms": "--outages 20",
+        "the same, 100 calls a second": "--rate 100",
+        "the same, five nodes": "--nodes 5",
+        "20, 100 and 110 ms": "--round-trips 20,100,110",
+    }.items():
+        run = session.jeton(f"bench regions {flags}")
+        for region in (1, 2, 3):
+            times = {it["call"]: it["p50_us"] for it in run["calls"] if it["region"] == region}
+            scripts = [ms(times.pop(f"script, {key} key")) for key in ("own", "shared")]
+            others = f"{number(min(times.values()) / 1000)} to {ms(max(times.values()))}"
+            rows.append([name if region == 1 else "", str(region), others, *scripts])
+        if "outage_calls" in run:
+            waits = [
+                ["calls that failed", f"{run['outage_calls_failed']} of {run['outage_calls']}"],
+                ["median wait", ms(run["outage_p50_us"])],
+                ["longest wait", ms(run["outage_max_us"])],
+            ]
+    head = ["round trips", "region", "reads and writes", "script, own key", "script, shared key"]
+    outages = table(["when the leader's region falls silent", "measured"], waits)
+    return f"{table(head, rows)}\n\n{outages}"
+
+
 def revocation(session: Session) -> str:
     run = session.jeton("bench revoke --warmup 5 --seconds 5")
     rows = [
@@ -199,6 +224,7 @@ SECTIONS: dict[str, Callable[[Session], str]] = {
     "latency": latency,
     "settings": settings,
     "failover": failover,
+    "regions": regions,
     "revocation": revocation,
     "local_checks": local_checks,
     "status_lists": status_lists,
