@@ -79,7 +79,9 @@ type Vault struct {
 // vaultState is what a client keeps for all vaults with one tenant and key, however often the application opens them.
 type vaultState struct {
 	// unsaved has a *refreshed for each answer that the cluster could not store yet, by its key.
-	unsaved        sync.Map
+	unsaved sync.Map
+	// latest has a channel for each key that is being refreshed. It is closed when the key's latest refresh is done.
+	latest         sync.Map
 	marked, warned sync.Once
 }
 
@@ -165,8 +167,8 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 		return known.grant(), nil
 	}
 	// Callers in one process share one flight.
-	shared := v.running[want]
-	if shared == nil {
+	shared, hasJoined := v.running[want]
+	if !hasJoined {
 		shared = &refreshing{done: make(chan struct{})}
 		v.running[want] = shared
 		go func() {
@@ -187,6 +189,14 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 	case <-shared.done:
 		if shared.err != nil {
 			return nil, shared.err
+		}
+		if hasJoined && shared.entry.roots != (Roots{}) {
+			// The shared read may be older than a revocation that came before this call.
+			if stored, err := v.read(ctx, v.names.Key(name)); err != nil {
+				return nil, err
+			} else if stored.Fence != shared.entry.Fence {
+				return v.GetNewer(ctx, name, than, refresh)
+			}
 		}
 		return shared.entry.grant(), nil
 	case <-ctx.Done():
@@ -291,7 +301,7 @@ func (v *Vault) move(ctx context.Context, name string, lease *Lease) error {
 			return err
 		}
 		defer func() { _ = held.Release(context.WithoutCancel(ctx)) }()
-		entry, err := older.read(ctx, key)
+		entry, err := older.readNewest(ctx, key)
 		if err != nil || entry.AccessToken == "" {
 			return err
 		}
@@ -322,20 +332,14 @@ func (v *Vault) current(want wanted, known vaultEntry, refresh Refresh) (vaultEn
 	after, _ := strconv.ParseUint(kept.Fence, 10, 64)
 	for {
 		entry, landed, err := v.fly(ctx, want, refresh, after)
+		if err == nil && landed.Shared {
+			// It may have ended since, with one of its roots: only what is stored counts.
+			entry, err = v.read(ctx, key)
+		}
 		if err != nil {
 			return vaultEntry{}, err
 		}
 		after = landed.Fence
-		if landed.Shared && kept.AccessToken == "" {
-			// It may have ended since, with one of its roots: only what is stored counts.
-			if stored, err := v.read(ctx, key); err != nil || stored.AccessToken != "" {
-				return stored, err
-			}
-			continue
-		}
-		if landed.Shared {
-			entry.roots = kept.roots
-		}
 		// What was refreshed just now can't be better, however soon it expires.
 		if entry.Fence == strconv.FormatUint(landed.Fence, 10) || entry.isGood(want.not) {
 			return entry, nil
@@ -375,14 +379,14 @@ func (v *Vault) fly(ctx context.Context, want wanted, refresh Refresh, after uin
 
 // refresh gets new tokens and stores them, with the lock held.
 func (v *Vault) refresh(ctx context.Context, want wanted, refresh Refresh, lease *Lease) (vaultEntry, error) {
-	key := v.names.Key(want.name)
-	if answer, ok := v.state.unsaved.Load(key); ok {
-		// The stored refresh token is spent.
-		if _, err := answer.(*refreshed).save(ctx); err != nil {
-			return vaultEntry{}, err
-		}
+	key, done := v.names.Key(want.name), make(chan struct{})
+	defer close(done)
+	defer v.state.latest.CompareAndDelete(key, done)
+	if previous, ok := v.state.latest.Swap(key, done); ok {
+		// A refresh that has lost its lease has presented the stored refresh token already.
+		<-previous.(chan struct{})
 	}
-	kept, err := v.read(ctx, key)
+	kept, err := v.readNewest(ctx, key)
 	if err == nil && kept.AccessToken == "" && len(v.older) > 0 {
 		if err = v.move(ctx, want.name, lease); err == nil {
 			kept, err = v.read(ctx, key)
@@ -393,6 +397,9 @@ func (v *Vault) refresh(ctx context.Context, want wanted, refresh Refresh, lease
 	}
 	if kept.AccessToken == "" {
 		v.state.warned.Do(func() { v.warnOfWrongKey(ctx) })
+	}
+	if !lease.Held() {
+		return vaultEntry{}, ErrLeaseLost
 	}
 	results := make(chan refreshing, 2)
 	timeout := time.AfterFunc(refreshTimeout, func() { results <- refreshing{err: context.DeadlineExceeded} })
@@ -419,8 +426,8 @@ func (v *Vault) keep(key Digest, old, answer vaultEntry) (vaultEntry, error) {
 		if unusable = errors.New("the answer has no access token"); answer.RefreshToken == "" {
 			return vaultEntry{}, unusable
 		}
-		// Its refresh token is the only one left. Every entry needs an access token, and this one has long expired.
-		answer.AccessToken, answer.ExpiresAt = cmp.Or(old.AccessToken, "none"), new(1.0)
+		// Its refresh token is the only one left.
+		answer.expire(old.AccessToken)
 	}
 	answer.RefreshToken = cmp.Or(answer.RefreshToken, old.RefreshToken)
 	if old.AccessToken != "" {
@@ -456,6 +463,16 @@ func (r *refreshed) save(ctx context.Context) (vaultEntry, error) {
 	return entry, err
 }
 
+// readNewest first stores an answer that is left over, since the stored refresh token is spent then.
+func (v *Vault) readNewest(ctx context.Context, key Digest) (vaultEntry, error) {
+	if answer, ok := v.state.unsaved.Load(key); ok {
+		if _, err := answer.(*refreshed).save(ctx); err != nil {
+			return vaultEntry{}, err
+		}
+	}
+	return v.read(ctx, key)
+}
+
 // read returns the stored grant. It is empty if there is none.
 func (v *Vault) read(ctx context.Context, key Digest) (entry vaultEntry, err error) {
 	record, err := v.tenant.GetRecord(ctx, vaultKind, key)
@@ -468,6 +485,9 @@ func (v *Vault) read(ctx context.Context, key Digest) (entry vaultEntry, err err
 	text, err := v.tenant.Open(vaultKind, key, record.Value, v.records)
 	if err == nil {
 		err = json.Unmarshal(text, &entry)
+	}
+	if err == nil && entry.AccessToken == "" {
+		entry.expire("") // Clients in other languages store a lone refresh token in this way.
 	}
 	entry.roots, entry.version, entry.created = record.Roots, record.Version, record.CreatedPosition
 	return entry, err
@@ -513,6 +533,11 @@ func entryOf(grant *Grant, fence uint64) vaultEntry {
 		entry.ExpiresAt = new(float64(grant.ExpiresAt.UnixMilli()))
 	}
 	return entry
+}
+
+// expire gives an entry an access token that has long expired. Without any, the entry would count as empty.
+func (e *vaultEntry) expire(accessToken string) {
+	e.AccessToken, e.ExpiresAt = cmp.Or(accessToken, "none"), new(1.0)
 }
 
 // grant returns nil for an empty entry.

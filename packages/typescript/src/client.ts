@@ -7,6 +7,7 @@ import { checked, type ConnectOptions } from "./settings.js";
 import { Tenant } from "./tenant.js";
 import { Caller } from "./transport/caller.js";
 import { Router } from "./transport/router.js";
+import { saveLeftovers } from "./vault.js";
 
 /** A client of one cluster. It keeps the process running only while a call is outstanding. */
 export class Client implements AsyncDisposable {
@@ -37,6 +38,7 @@ export class Client implements AsyncDisposable {
 
   /** The same, and waits until it is done. */
   async [Symbol.asyncDispose](): Promise<void> {
+    saveLeftovers(this.#caller);
     while (this.#caller.unfinished.size > 0) {
       await Promise.allSettled(this.#caller.unfinished);
     }

@@ -155,12 +155,10 @@ interface Read {
   readonly created: bigint | undefined;
 }
 
-/** What the upstream server has issued, and what it is put in place of. */
+/** What the upstream server has issued, and the call that stores it in place of the entry that was refreshed. */
 interface Unsaved {
   readonly made: Entry;
-  readonly when: "absent" | bigint;
-  /** Of the entry that it replaces: one that was made since, for another account perhaps, stays. */
-  readonly created: bigint | undefined;
+  readonly put: (options?: CallOptions) => ReturnType<Records["put"]>;
 }
 
 /** What all vaults of one client share, since a program may make a vault for each request. */
@@ -212,6 +210,8 @@ export class Vault {
   readonly #sharing = new Sharing<Entry>();
   readonly #known = new Map<string, { readonly entry: Entry; readonly until: number }>();
   readonly #shared: Shared;
+  /** Counts puts and deletions. What was read before one of them may be outdated. */
+  #writes = 0;
 
   /** @internal */
   constructor(scope: Scope, records: Records, locks: Locks, options: VaultOptions) {
@@ -262,12 +262,22 @@ export class Vault {
       return tokenOf(known.entry);
     }
     const until = this.#scope.deadlineOf(options);
-    const key = JSON.stringify([name, not]);
+    const { signal } = options;
+    const current = (deadline: () => number): Promise<Entry> =>
+      this.#current(name, refresh, not, () => ({ timeoutMs: Math.max(1, deadline() - now()) }));
     try {
-      const { answer } = await this.#sharing.ask(key, until, options.signal, (deadline) =>
-        this.#current(name, refresh, not, () => ({ timeoutMs: Math.max(1, deadline() - now()) })),
-      );
-      return tokenOf(answer);
+      for (;;) {
+        const key = JSON.stringify([name, not, this.#writes]);
+        const { answer, first } = await this.#sharing.ask(key, until, signal, current);
+        if (first || answer.roots === undefined) {
+          return tokenOf(answer);
+        }
+        // The shared read may be older than a revocation that came before this call.
+        const left = { signal, timeoutMs: Math.max(1, until - now()) };
+        if ((await this.#read(this.#pepper.digest(name), left)).entry?.fence === answer.fence) {
+          return tokenOf(answer);
+        }
+      }
     } catch (error) {
       const unsaved = this.#shared.unsaved.get(this.#place(this.#pepper.digest(name)));
       throw unsaved !== undefined && error instanceof JetonError
@@ -292,7 +302,6 @@ export class Vault {
       const entry = { ...complete(tokens), fence: lease.fence, roots: options.roots };
       const left = { signal, timeoutMs: Math.max(1, until - now()) };
       await this.#replace(name, step.putRecord(this.#record(key, entry, undefined)), left);
-      this.#shared.unsaved.delete(this.#place(key));
       this.#remember(name, entry);
     } finally {
       void lease.release().catch(() => false);
@@ -302,10 +311,7 @@ export class Vault {
 
   /** Forgets what is kept under a name. Other processes use what they remember for up to a minute. */
   async delete(name: string, options?: CallOptions): Promise<void> {
-    const key = this.#pepper.digest(name);
-    this.#known.delete(name);
-    this.#shared.unsaved.delete(this.#place(key));
-    await this.#replace(name, step.deleteRecord(this.#kind, key), options);
+    await this.#replace(name, step.deleteRecord(this.#kind, this.#pepper.digest(name)), options);
   }
 
   /** Changes the record, and removes those that were stored with older secrets. */
@@ -314,14 +320,21 @@ export class Vault {
     change: Step<{ readonly outcome: string }, K>,
     options?: CallOptions,
   ): Promise<void> {
-    if (this.#older.length === 0) {
-      accepted(await this.#scope.change(change, options));
-      return;
+    try {
+      if (this.#older.length === 0) {
+        accepted(await this.#scope.change(change, options));
+      } else {
+        const places = this.#older.map((older) => older.#pepper.digest(name));
+        const removals = places.map((place) => step.deleteRecord(this.#kind, place));
+        const done = await transact(this.#scope, { steps: [change, ...removals] }, options);
+        accepted(done.outcome === "stopped" ? (done.answer as Refused) : done);
+      }
+      this.#shared.unsaved.delete(this.#place(this.#pepper.digest(name)));
+    } finally {
+      // A change that has failed may have happened, too.
+      this.#writes++;
+      this.#known.delete(name);
     }
-    const places = this.#older.map((older) => older.#pepper.digest(name));
-    const removals = places.map((place) => step.deleteRecord(this.#kind, place));
-    const done = await transact(this.#scope, { steps: [change, ...removals] }, options);
-    accepted(done.outcome === "stopped" ? (done.answer as Refused) : done);
   }
 
   /** What is kept, if it is good; else what a refresh gives. */
@@ -332,6 +345,7 @@ export class Vault {
     left: () => CallOptions,
   ): Promise<Entry> {
     const known = this.#known.get(name)?.entry;
+    const writes = this.#writes;
     const isUsable = known !== undefined && this.#isGood(known, not);
     let entry: Entry | undefined;
     try {
@@ -347,7 +361,9 @@ export class Vault {
     if (entry === undefined || !this.#isGood(entry, not)) {
       entry = await this.#renewed(name, entry, refresh, not, left);
     }
-    this.#remember(name, entry);
+    if (writes === this.#writes) {
+      this.#remember(name, entry);
+    }
     return entry;
   }
 
@@ -396,7 +412,10 @@ export class Vault {
               }
               kept = await this.#read(key);
             }
-            return textOf(await this.#finishing(key, this.#refresh(key, kept, refresh, lease)));
+            // The reads may have outlasted the lease. Then another caller presents this refresh token.
+            const begin = (): Promise<Entry> =>
+              this.#finishing(key, this.#refresh(key, kept, refresh, lease));
+            return textOf(await lease.whileHeld(begin));
           } catch (error) {
             cause = error;
             return JSON.stringify({ failed: kindOf(error) });
@@ -408,18 +427,11 @@ export class Vault {
         const message = `the upstream token was not refreshed: ${landed}`;
         throw new JetonError("REFRESH_FAILED", message, { retriable: true, cause });
       }
-      if (entry === undefined && shared) {
-        // It may have ended since, with one of its roots: only the stored entry counts.
-        const { entry: stored } = await this.#read(key, left());
-        if (stored !== undefined && stored.expiresAt?.getTime() !== LONG_AGO.getTime()) {
-          return stored;
-        }
-        after = fence;
-        continue;
-      }
+      // A shared result may have ended since, with one of its roots: only the stored entry counts.
+      const newest = shared ? (await this.#read(key, left())).entry : { ...landed, roots };
       // What was refreshed just now is as good as it gets.
-      if (landed.fence === fence || this.#isGood(landed, not)) {
-        return { ...landed, roots };
+      if (newest !== undefined && (newest.fence === fence || this.#isGood(newest, not))) {
+        return newest;
       }
       after = fence;
     }
@@ -438,6 +450,10 @@ export class Vault {
       const waitMs = this.#refreshTimeoutMs;
       const lease = await this.#acquire(place, { waitMs });
       try {
+        const unsaved = this.#shared.unsaved.get(this.#place(place));
+        if (unsaved !== undefined) {
+          await older.#save(place, unsaved);
+        }
         const { entry } = await older.#read(place);
         if (entry !== undefined) {
           const put = this.#record(this.#pepper.digest(name), { ...entry, fence }, undefined);
@@ -460,6 +476,7 @@ export class Vault {
     refresh: Refresh,
     lease: Lease,
   ): Promise<Entry> {
+    const when = version ?? "absent";
     const stop = new AbortController();
     const answer = (async () => await refresh(entry && issuedOf(entry), stop.signal))();
     // However late it is, and even if the lease was lost: no other process has this refresh token.
@@ -468,7 +485,10 @@ export class Vault {
       const refreshToken = isNew ? issued.refreshToken : entry?.refreshToken;
       const save = async (tokens: UpstreamTokens): Promise<Entry> => {
         const made = { ...tokens, refreshToken, fence: lease.fence, roots: entry?.roots };
-        return await this.#save(key, { made, when: version ?? "absent", created });
+        // An entry that was created since, for another account perhaps, has the same versions.
+        const put: Unsaved["put"] = async (call) =>
+          await this.#records.put({ ...this.#record(key, made, when), created }, call);
+        return await this.#save(key, { made, put });
       };
       if (isNew && !hasAccessToken(issued)) {
         // The refresh fails below, but its refresh token is the only one left.
@@ -488,20 +508,16 @@ export class Vault {
 
   /** Keeps what the upstream server has issued, unless there is something newer: that counts then. */
   async #save(key: Digest, unsaved: Unsaved): Promise<Entry> {
-    const { made, when, created } = unsaved;
     const place = this.#place(key);
     this.#shared.unsaved.set(place, unsaved);
-    const put = await this.#records.put(
-      { ...this.#record(key, made, when), created },
-      { timeoutMs: SAVE_MS },
-    );
+    const put = await unsaved.put({ timeoutMs: SAVE_MS });
     const stored = acceptedOr(put, "VERSION_MISMATCH", "ALREADY_EXISTS", "NOT_FOUND");
     if (this.#shared.unsaved.get(place) === unsaved) {
       this.#shared.unsaved.delete(place);
     }
     if (stored !== undefined) {
       await this.#mark();
-      return made;
+      return unsaved.made;
     }
     // Another caller has put another one meanwhile, or has deleted it: that counts.
     const { entry } = await this.#read(key);
@@ -605,6 +621,13 @@ export class Vault {
       this.#known.delete(oldest);
     }
   }
+}
+
+/** Makes a closing client try once more to store what its vaults could not store. @internal */
+export function saveLeftovers(caller: Caller): void {
+  SHARED.get(caller)?.unsaved.forEach(({ put }) => {
+    finishFirst(put(), caller.unfinished);
+  });
 }
 
 /** One secret for each purpose. */

@@ -103,12 +103,17 @@ class Core:
 
     async def close(self) -> None:
         """Ends all connections, once nothing needs them that has to be finished."""
-        self._is_closed = True
         here = self.state
+        self._is_closed = True
         for loop, state in list(self.states.items()):
             if loop is not None and state is not here:
                 self.runtime.post(loop, state.finish)
-        await here.finish()
+        deadline = monotonic() + self.settings.timeout
+        try:
+            for memory in list(self.vaults.values()):
+                await memory.save_leftovers(deadline)
+        finally:
+            await here.finish()
 
 
 _cores: weakref.WeakSet[Core] = weakref.WeakSet()
@@ -126,6 +131,8 @@ def _forked() -> None:
         views += [view for state in core.states.values() for view in state.views]
         core.runtime.abandon()
         core.states = {}
+        for memory in core.vaults.values():
+            memory.running.clear()
     # Other threads may call from here on.
     _process = os.getpid()
     for view in views:

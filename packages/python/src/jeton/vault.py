@@ -29,7 +29,7 @@ left, and the end of the client, its event loop or the process waits for it (`je
 upstream may have rotated, and the new refresh token is nowhere else until the record has it. One
 that takes too long counts as failed, so that the next caller may try. If its answer comes after
 all, it is kept unless another one was kept meanwhile. An answer that could not be stored stays in
-the client, which stores it before its next refresh.
+the client, which stores it before its next refresh, or when it is closed.
 
 A record can belong to a user, a grant or a session, and ends with it, also while it is refreshed.
 """
@@ -76,10 +76,13 @@ _REFRESHING = 60.0
 """How long a refresh may take, before it counts as failed for others."""
 _SAVING = 60.0
 """How long a refreshed token may take to be kept: it is nowhere else."""
+_LOOK_EVERY = 0.02
 _LIFETIME = 400 * 86_400.0
 """How long something that can end with a user or a grant is kept after its last refresh."""
 _ANSWERED = 3_600.0
 """However late another server answers, it does so within this time."""
+_TEMPORARY = RefusalCode.SUSPENDED, RefusalCode.LIMIT_REACHED, RefusalCode.STALE_REQUEST
+"""After these refusals the record still has the spent refresh token, and needs the new one."""
 
 
 class Grant:
@@ -224,11 +227,17 @@ class Vault:
         if not isinstance(bad, str | None):
             raise invalid("refused", "must be a Grant, or its access token")
         wanted = _Wanted(name, refresh, roots, bad, deadline)
-        if grant := self._usable(await self._read(name, deadline), wanted):
-            return grant
         key = "vault", self._tenant.name, self._opener, name, bad
-        sharing = self._tenant._core.state.sharing
-        grant, _ = await sharing.share(key, partial(self._fly, wanted), deadline - monotonic())
+        share = partial(self._tenant._core.state.sharing.share, key, partial(self._fly, wanted))
+        kept = await self._read(name, deadline)
+        while not (grant := self._usable(kept, wanted)):
+            grant, has_joined = await share(deadline - monotonic())
+            if not has_joined:
+                break
+            # The shared result may be older than a revocation that came before this call.
+            kept = await self._read(name, deadline)
+            if kept.grant and kept.grant.access_token == grant.access_token:
+                break
         return grant
 
     async def put(
@@ -320,6 +329,12 @@ class Vault:
         value = documents.opened(self._tenant, _KIND, key, record, self._opener)
         return _Kept(_grant(value), record, int(value["fence"]))
 
+    async def _read_newest(self, name: str, deadline: float) -> _Kept:
+        """First stores an answer that is left over: the stored refresh token is spent then."""
+        if unsaved := self._memory.unsaved.get(name):
+            await self._store(unsaved, _left(deadline))
+        return await self._read(name, deadline)
+
     def _usable(self, kept: _Kept, wanted: _Wanted, refreshed: int | None = None) -> Grant | None:
         """The grant, if it lasts or was refreshed just now: then it is as good as it gets."""
         if kept.grant is None or kept.grant.access_token in ("", wanted.refused):
@@ -360,10 +375,14 @@ class Vault:
         """Refreshes for all, with the lock held."""
         name, deadline = wanted.name, wanted.deadline
         try:
-            if unsaved := self._memory.unsaved.get(name):
-                await self._store(unsaved, lease, _left(deadline))
+            # A refresh that has lost its lease has presented the stored refresh token already. It
+            # may belong to another event loop, so no signal can announce its end.
+            while self._memory.running.setdefault(name, lease) is not lease:
+                if monotonic() >= deadline:
+                    raise DeadlineExceeded("an earlier refresh of the token is still under way")
+                await self._tenant._core.runtime.signal().wait(_LOOK_EVERY)
             # Another one may have refreshed between the look and the grant, or failed.
-            kept = await self._read(name, deadline)
+            kept = await self._read_newest(name, deadline)
             if kept.grant is None and await self._move(name, lease, deadline):
                 kept = await self._read(name, deadline)
             if kept.grant is None:
@@ -371,6 +390,8 @@ class Vault:
             refreshed = await self._await_refresh(lease.lock, max(0, kept.fence - 1), 0.0)
             return self._usable(kept, wanted, refreshed) or await self._renew(wanted, kept, lease)
         finally:
+            if self._memory.running.get(name) is lease:
+                del self._memory.running[name]
             await give_back(lease)
 
     async def _renew(self, wanted: _Wanted, kept: _Kept, lease: Lease) -> Grant:
@@ -383,13 +404,15 @@ class Vault:
 
         async def ask() -> _Refreshed:
             grant, is_usable = _successor(kept.grant, await wanted.refresh(kept.grant))
-            return _Refreshed(wanted, grant, is_usable, kept.record, source)
+            return _Refreshed(self, wanted, grant, lease.fence, is_usable, kept.record, source)
 
         async def keep(late: _Refreshed) -> None:
             # No caller waits for it any more.
             with suppress(Error):
-                await self._store(late, lease, _SAVING)
+                await self._store(late, _SAVING)
 
+        # The reads may have outlasted the lease. Then another caller presents this refresh token.
+        lease.check()
         try:
             new = await self._tenant._core.state.shelter.run(ask, _REFRESHING, keep)
         except Exception as error:
@@ -399,7 +422,7 @@ class Vault:
     async def _save(self, new: _Refreshed, lease: Lease) -> Grant:
         """Stores a new grant, unless another one was stored meanwhile: then returns that."""
         try:
-            if (refusal := await self._store(new, lease, _SAVING)) is not None:
+            if (refusal := await self._store(new, _SAVING)) is not None:
                 kept = await self._read(new.wanted.name, monotonic() + _SAVING)
                 if grant := self._usable(kept, new.wanted):
                     return grant
@@ -416,13 +439,13 @@ class Vault:
         await self._mark()
         return new.grant
 
-    async def _store(self, new: _Refreshed, lease: Lease, timeout: float) -> Refusal | None:
+    async def _store(self, new: _Refreshed, timeout: float) -> Refusal | None:
         """Replaces the record that was refreshed. The client keeps the grant until that is decided.
 
         However late it is, and also if the lease was lost: no other caller has this refresh token.
         """
         name, roots, old = new.wanted.name, new.wanted.roots, new.old
-        value = self._seal(name, _text(new.grant, lease.fence))
+        value = self._seal(name, _text(new.grant, new.fence))
         self._memory.unsaved.setdefault(name, new)
         if old is None:
             store = partial(self._tenant.put_record, absent=True, roots=roots, made_from=new.source)
@@ -433,6 +456,8 @@ class Vault:
         lifetime = _LIFETIME if (roots if old is None else old.expires_at) else None
         key = self._digest(name)
         answer = await store(_KIND, key, value=value, lifetime=lifetime, timeout=timeout)
+        if isinstance(answer, Refusal) and answer.code in _TEMPORARY:
+            raise Refused(answer)
         if self._memory.unsaved.get(name) is new:
             self._memory.unsaved.pop(name, None)
         return answer if isinstance(answer, Refusal) else None
@@ -448,9 +473,7 @@ class Vault:
             wait = _left(deadline) / 2
             held = unwrap(await acquire(self._tenant, older._lock(name), wait=wait, timeout=wait))
             try:
-                if unsaved := older._memory.unsaved.get(name):
-                    await older._store(unsaved, held, _left(deadline))
-                grant, record, _ = await older._read(name, deadline)
+                grant, record, _ = await older._read_newest(name, deadline)
                 if grant is not None and record is not None:
                     put = partial(
                         Records.put_record,
@@ -499,8 +522,10 @@ class _Kept(NamedTuple):
 class _Refreshed(NamedTuple):
     """Upstream's answer, and the record that it replaces or is made from."""
 
+    vault: Vault
     wanted: _Wanted
     grant: Grant
+    fence: int
     is_usable: bool
     old: Record | None
     source: tuple[str, bytes] | None
@@ -511,8 +536,15 @@ class _Memory:
     """What a client keeps for the vaults of one secret."""
 
     unsaved: dict[str, _Refreshed] = field(default_factory=dict)
+    running: dict[str, Lease] = field(default_factory=dict)
     is_marked: bool = False
     is_checked: bool = False
+
+    async def save_leftovers(self, deadline: float) -> None:
+        """Tries once more to store what could not be stored, before the client is closed."""
+        for new in list(self.unsaved.values()):
+            with suppress(Error):
+                await new.vault._store(new, _left(deadline))
 
 
 def _left(deadline: float) -> float:

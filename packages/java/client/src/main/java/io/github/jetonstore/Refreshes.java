@@ -16,7 +16,7 @@ final class Refreshes {
   record Place(String tenant, RecordKey key) {}
 
   /** New tokens, and the record that they replace. Empty: there was none. */
-  record Unsaved(VaultEntry made, Optional<StoredRecord> old) {}
+  record Unsaved(Vault vault, VaultEntry made, Optional<StoredRecord> old) {}
 
   /**
    * Delays the end of the client and of the process until a refresh is done. Returns the entry's
@@ -40,11 +40,13 @@ final class Refreshes {
     return Optional.ofNullable(running.put(place, done));
   }
 
-  /** Waits for the refreshes in progress. */
+  /** Waits for the refreshes in progress, and tries once more to store what is left over. */
   void close() {
     synchronized (this) {
       closed = true;
     }
     running.values().forEach(CompletableFuture::join);
+    long begunAt = MonotonicClock.now();
+    unsaved.forEach((place, made) -> made.vault().saveLeftover(place.key(), made, begunAt));
   }
 }

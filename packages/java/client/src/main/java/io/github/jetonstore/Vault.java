@@ -117,7 +117,8 @@ public final class Vault {
         return entry.tokens();
       }
       Supplier<VaultEntry> flight = () -> refreshed(name, refresh, refusedAccessToken, entry);
-      String id = key.digest().hex() + refusedAccessToken;
+      // A caller that has seen the entry end must not share a result from before that end.
+      String id = key.digest().hex() + entry.fence() + " " + refusedAccessToken;
       Supplier<CompletableFuture<VaultEntry>> start =
           () -> CompletableFuture.supplyAsync(flight, scope.caller()::run);
       CompletableFuture<VaultEntry> asked =
@@ -195,7 +196,7 @@ public final class Vault {
       }
       try (Lease held =
           new Locks(scope).acquire(new NewLease(lock(old)).waiting(REFRESH)).orElseThrow()) {
-        Optional<VaultEntry> entry = read(old, scope).map(vault::open);
+        Optional<VaultEntry> entry = vault.readNewest(old).map(vault::open);
         if (entry.isPresent()) {
           VaultEntry moved =
               new VaultEntry(entry.get().tokens(), lease.fence(), entry.get().roots());
@@ -266,12 +267,7 @@ public final class Vault {
     RecordKey key = key(name);
     scope.caller().refreshes.begin(place(key), landed).ifPresent(CompletableFuture::join);
     try {
-      Unsaved waiting = unsaved.get(place(key));
-      if (waiting != null) {
-        // The stored refresh token is spent.
-        save(key, waiting);
-      }
-      Optional<StoredRecord> stored = read(key, scope);
+      Optional<StoredRecord> stored = readNewest(key);
       if (stored.isEmpty() && !older.isEmpty()) {
         move(name, lease);
         stored = read(key, scope);
@@ -306,7 +302,8 @@ public final class Vault {
     CompletableFuture<Optional<VaultEntry>> saved =
         issued
             .thenApply(tokens -> old.orElse(VaultEntry.NONE).after(tokens, lease.fence()))
-            .thenApplyAsync(made -> save(key, new Unsaved(made, stored)), scope.caller()::run);
+            .thenApply(made -> new Unsaved(this, made, stored))
+            .thenApplyAsync(made -> save(key, made, SAVE), scope.caller()::run);
     Thread thread = new Thread(ask, "jeton-vault-refresh");
     thread.setDaemon(true);
     lease.check();
@@ -327,7 +324,7 @@ public final class Vault {
    * Stores new tokens, unless the record has changed since: then what it has counts. Empty: it was
    * deleted.
    */
-  private Optional<VaultEntry> save(RecordKey key, Unsaved made) {
+  private Optional<VaultEntry> save(RecordKey key, Unsaved made, Duration timeout) {
     unsaved.put(place(key), made);
     NewRecord record = record(key, made.made());
     // A record that was created later, for another account perhaps, has the same versions.
@@ -335,7 +332,7 @@ public final class Vault {
         .ifPresentOrElse(
             old -> record.ifVersion(old.version()).ifCreated(old.createdPosition()),
             record::ifAbsent);
-    Answer<Long> put = new Records(scope.withTimeout(SAVE)).put(record);
+    Answer<Long> put = new Records(scope.withTimeout(timeout)).put(record);
     if (put.isRefusedWith(Code.VERSION_MISMATCH, Code.ALREADY_EXISTS, Code.NOT_FOUND)) {
       unsaved.remove(place(key), made);
       return read(key, scope).map(this::open);
@@ -344,6 +341,22 @@ public final class Vault {
     unsaved.remove(place(key), made);
     mark();
     return Optional.of(made.made());
+  }
+
+  /** First stores a response that is left over, since the stored refresh token is spent then. */
+  private Optional<StoredRecord> readNewest(RecordKey key) {
+    Optional.ofNullable(unsaved.get(place(key))).ifPresent(made -> save(key, made, SAVE));
+    return read(key, scope);
+  }
+
+  /** The last attempt of a closing client. All its attempts share the time of one call. */
+  void saveLeftover(RecordKey key, Unsaved made, long begunAt) {
+    long leftMs = begunAt + scope.timeout().toMillis() - MonotonicClock.now();
+    try {
+      save(key, made, Duration.ofMillis(Math.max(1, leftMs)));
+    } catch (RuntimeException e) {
+      Log.warn("the client is closing, and could not store the newest tokens of a vault's entry");
+    }
   }
 
   /** Leaves a marker, by which vaults with another secret can suspect that theirs is wrong. */
