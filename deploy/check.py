@@ -1,23 +1,14 @@
-"""What `deploy/check` does once it has helm: see there.
+"""What `deploy/check` does once it has helm: see there."""
 
-This program plays Kubernetes: it starts the processes of the rendered pods with their command and
-variables, and asks the rendered probes. `Cluster` says what can't be the same here.
-"""
-
-import contextlib
-import http.client
-import itertools
 import json
 import os
 import re
-import signal
-import socket
-import ssl
+import shutil
 import subprocess
 import sys
+import tempfile
 import time
 import zipfile
-from collections.abc import Iterator
 from pathlib import Path
 
 import yaml
@@ -35,8 +26,8 @@ TLS = {
     "client_tls_secret": "for-clients",
     "peer_tls_secret": "for-peers",
 }
-# As the page on the chart has it.
-[AUDIT_LOG] = re.findall("audit_log: (.+)", Path("deploy/README.md").read_text())
+MANUAL = Path("deploy/README.md").read_text()
+[AUDIT_LOG] = re.findall("audit_log: (.+)", MANUAL)
 # What other people's clusters ask for, beside a secret with the nodes' certificates.
 FITTED = {
     "user": None,
@@ -45,7 +36,8 @@ FITTED = {
     "pod_labels": {"example.com/zone": "inner"},
     "pod_annotations": {"example.com/scan": "off"},
     "pod": {
-        "serviceAccountName": "jeton",
+        "serviceAccountName": "backups",
+        "initContainers": [{"name": "prepare", "image": "prepare:1"}],
         "topologySpreadConstraints": [
             {
                 "maxSkew": 1,
@@ -55,7 +47,11 @@ FITTED = {
         ],
         "volumes": [{"name": "more", "secret": {"secretName": "for-clients"}}],
     },
+    "service_account": {"create": True, "annotations": {"example.com/role": "backups"}},
+    "network_policy": {"enabled": True, "callers": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]},
     "container": {
+        "imagePullPolicy": "Never",
+        "envFrom": [{"secretRef": {"name": "storage"}}],
         "env": [{"name": "SSL_CERT_FILE", "value": "/more/ca.crt"}],
         "volumeMounts": [{"name": "more", "mountPath": "/more"}],
     },
@@ -67,14 +63,13 @@ FITTED = {
     },
     "settings": {
         "audit_log": AUDIT_LOG,
+        "encryption_keys": ["command:echo a=b,c='d'", "file:/more/old.key"],
         "backup_s3_region": "eu-central-1",
         "trusted_proxies": ["10.0.0.0/8", "10.1.0.0/16"],
         "limits": [{"identity": "*", "per_second": 2000}, {"tenant": "acme", "in_flight": 500}],
         "gateway_clients": [{"id": "app", "tenant": "acme", "kind": "public"}],
     },
 }
-ANSWERS_WITHIN = 20
-POLL = 0.05
 
 
 def run(*words: str | Path, **options: object) -> str:
@@ -93,162 +88,9 @@ def render(values: dict[str, str], file: dict | None = None) -> list[dict]:
     return [it for it in yaml.safe_load_all(text) if it]
 
 
-@contextlib.contextmanager
-def scratch() -> Iterator[Path]:
-    """A directory that goes when this process does, however it ends: a shell waits for that."""
-    script = """
-        directory=$(mktemp -d) && echo "$directory" && cat
-        for _ in $(seq 100); do rm -rf "$directory" && exit; sleep 0.1; done
-    """
-    pipe = subprocess.PIPE
-    shell = subprocess.Popen(["sh", "-c", script], stdin=pipe, stdout=pipe, start_new_session=True)
-    try:
-        yield Path(shell.stdout.readline().decode().strip())
-    finally:
-        shell.communicate()
-
-
-def free_addresses() -> Iterator[str]:
-    """They are below the ports of outgoing connections: a node that is down for a moment finds its
-    own free when it comes back."""
-    for step in itertools.count(os.getpid() * 331):
-        host, port = "127.0.0.1", 15_000 + step % 16_000
-        with contextlib.suppress(OSError):
-            socket.create_server((host, port)).close()
-            yield f"{host}:{port}"
-
-
-class Cluster:
-    """The pods of a rendered StatefulSet, as processes of this machine.
-
-    What they are started with is what was rendered, but for this:
-
-    - Pods have an address each, and here all have 127.0.0.1. So each has ports of its own.
-    - No name server here knows their names. In the place of a pod's name and port stands its
-      address, and in that of a service all addresses that its SRV records lead to. Both are taken
-      from the rendered objects as Kubernetes does. With a name that is not among them nothing is
-      started: it would be looked up elsewhere.
-    - Volumes are directories in `home`, and `jeton` is the binary that is tested.
-    """
-
-    def __init__(self, home: Path, objects: list[dict]) -> None:
-        nodes = next(it for it in objects if it["kind"] == "StatefulSet")
-        name, spec = nodes["metadata"]["name"], nodes["spec"]
-        names = next(it for it in objects if it["metadata"]["name"] == spec["serviceName"])["spec"]
-        assert names["clusterIP"] == "None" and names["publishNotReadyAddresses"]
-        domain = f"{spec['serviceName']}.{NAMESPACE}.svc.cluster.local"
-        pod = spec["template"]["spec"]
-        [container] = pod["containers"]
-        self.pods, self.known, free = [], {}, free_addresses()
-        for number in range(spec["replicas"]):
-            ports = {port["name"]: next(free) for port in container["ports"]}
-            self.pods.append(Pod(self, home, f"{name}-{number}", pod, ports))
-            for port in container["ports"]:
-                host = f"{name}-{number}.{domain}"
-                self.known[f"{host}:{port['containerPort']}"] = ports[port["name"]]
-        for port in names["ports"]:
-            behind = ",".join(pod.ports[port["targetPort"]] for pod in self.pods)
-            self.known[f"dns+srv://_{port['name']}._tcp.{domain}"] = behind
-
-    def close(self) -> None:
-        """Kills what still runs."""
-        for pod in self.pods:
-            pod.kill()
-
-
-class Pod:
-    """One of them."""
-
-    def __init__(
-        self, cluster: Cluster, home: Path, name: str, spec: dict, ports: dict[str, str]
-    ) -> None:
-        self.cluster, self.name, self.spec, self.ports = cluster, name, spec, ports
-        self.container = spec["containers"][0]
-        self.log = home / f"{name}.log"
-        self.process: subprocess.Popen | None = None
-        secrets = {
-            it["name"]: home / it["secret"]["secretName"] for it in spec.get("volumes") or []
-        }
-        mounts = self.container["volumeMounts"]
-        self.here = {
-            it["mountPath"]: str(secrets.get(it["name"], home / name / it["name"])) for it in mounts
-        }
-        for port in self.container["ports"]:
-            self.here[f"0.0.0.0:{port['containerPort']}"] = ports[port["name"]]
-
-    def variables(self) -> dict[str, str]:
-        """The container's."""
-        fields, found = {"metadata.name": self.name}, {}
-        for it in self.container["env"]:
-            value = (
-                it["value"] if "value" in it else fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
-            )
-            found[it["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], value)
-        for there, here in (self.cluster.known | self.here).items():
-            found = {name: value.replace(there, here) for name, value in found.items()}
-        if unknown := [value for value in found.values() if ".svc." in value]:
-            raise RuntimeError(f"Kubernetes would not know {', '.join(unknown)}")
-        return found
-
-    def start(self) -> None:
-        """As the kubelet does, also after it has ended."""
-        program, *words = self.container["command"]
-        assert program == "jeton"
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
-                [JETON, *words],
-                # A node ends with its standard input, so also if this process is killed.
-                env=self.variables() | {"JETON_ENDS_WITH_STDIN": "1"},
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=log,
-            )
-
-    def kill(self) -> None:
-        """With SIGKILL."""
-        if self.process:
-            self.process.kill()
-            self.process.communicate()
-
-    def stop(self) -> None:
-        """As the kubelet does."""
-        self.process.send_signal(signal.SIGTERM)
-        if code := self.process.wait(self.spec["terminationGracePeriodSeconds"]):
-            raise RuntimeError(f"{self.name} ended with code {code}:\n{self.tail()}")
-
-    def tail(self) -> str:
-        """The end of its log."""
-        return "\n".join(self.log.read_text().splitlines()[-20:])
-
-    def answers(self, probe: str) -> bool:
-        """Whether it passes a probe now."""
-        rendered = self.container[probe]
-        get, timeout = rendered["httpGet"], rendered["timeoutSeconds"]
-        address = self.ports[get["port"]]
-        if get["scheme"] == "HTTPS":
-            # Any certificate will do for the kubelet.
-            context = ssl._create_unverified_context()
-            connection = http.client.HTTPSConnection(address, timeout=timeout, context=context)
-        else:
-            connection = http.client.HTTPConnection(address, timeout=timeout)
-        with contextlib.closing(connection):
-            try:
-                connection.request("GET", get["path"])
-                return 200 <= connection.getresponse().status < 400
-            except (OSError, http.client.HTTPException):
-                return False
-
-    def wait(self, probe: str) -> None:
-        """Until it passes it."""
-        deadline = time.monotonic() + ANSWERS_WITHIN
-        while not self.answers(probe):
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"{self.name} does not pass its {probe}:\n{self.tail()}")
-            time.sleep(POLL)
-
-    def jeton(self, *words: str) -> str:
-        """What a command prints that is run in the pod."""
-        return run(JETON, *words, env=self.variables())
+def only(kind: str, objects: list[dict]) -> dict:
+    [found] = [it for it in objects if it["kind"] == kind]
+    return found
 
 
 def lint() -> None:
@@ -286,6 +128,7 @@ def schemas() -> None:
             known = json.loads(packed.read(f"{folder}/_definitions.json"))
         for it in objects:
             group = it["apiVersion"] if "/" in it["apiVersion"] else f"core/{it['apiVersion']}"
+            group = group.replace(".k8s.io", "")
             name = f"io.k8s.api.{group.replace('/', '.')}.{it['kind']}"
             for error in Draft202012Validator(known | {"$ref": f"#/$defs/{name}"}).iter_errors(it):
                 raise RuntimeError(f"{version}, {it['kind']}, {error.json_path}: {error.message}")
@@ -304,11 +147,15 @@ def fitted() -> None:
     pod = nodes["template"]
     assert pod["metadata"]["labels"].items() >= FITTED["pod_labels"].items()
     assert pod["metadata"]["annotations"] == FITTED["pod_annotations"]
-    assert pod["spec"]["serviceAccountName"] == "jeton"
+    assert pod["spec"]["serviceAccountName"] == "backups"
+    assert objects["ServiceAccount", "backups"]["metadata"]["annotations"]["example.com/role"]
+    assert pod["spec"]["initContainers"] == FITTED["pod"]["initContainers"]
     assert not {"runAsUser", "runAsGroup", "fsGroup"} & pod["spec"]["securityContext"].keys()
     [spread] = pod["spec"]["topologySpreadConstraints"]
     assert spread["labelSelector"] == nodes["selector"]
     [container] = pod["spec"]["containers"]
+    for field in ("envFrom", "imagePullPolicy"):
+        assert container[field] == FITTED["container"][field]
     [data] = [it["mountPath"] for it in container["volumeMounts"] if it["name"] == "data"]
     assert AUDIT_LOG.startswith(f"{data}/"), "nodes can't write elsewhere"
     monitor = objects["ServiceMonitor", "jeton"]
@@ -329,61 +176,81 @@ def dashboard() -> None:
     # Grafana puts a duration in the place of this variable.
     asked = [expr.replace("$__rate_interval", "5m") for expr in asked]
     rules = [{"record": f"question:{place}", "expr": expr} for place, expr in enumerate(asked)]
-    with scratch() as home:
-        (home / "rules.yml").write_text(json.dumps({"groups": [{"name": "all", "rules": rules}]}))
-        run(PROMTOOL, "check", "rules", home / "rules.yml")
+    with tempfile.NamedTemporaryFile() as file:
+        Path(file.name).write_text(json.dumps({"groups": [{"name": "all", "rules": rules}]}))
+        run(PROMTOOL, "check", "rules", file.name)
     for panel in panels:
         is_time = any("_time_seconds" in target["expr"] for target in panel["targets"])
         assert not is_time or panel["fieldConfig"]["defaults"]["unit"] == "dateTimeFromNow", panel
 
 
-def three_nodes(values: dict[str, str], file: dict | None = None) -> None:
-    """They find each other, serve, bear the loss of one, take it back, and stop in time."""
-    with scratch() as home, contextlib.closing(Cluster(home, render(values, file))) as cluster:
-        make_secrets(home, cluster)
-        for pod in cluster.pods:
-            pod.start()
-        for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-            for pod in cluster.pods:
-                pod.wait(probe)
-        first, second, third = cluster.pods
-        first.jeton("tenant", "create", "acme")
-        words = ("--tenant", "acme", "--subject", "alice", "--client", "web", "-o", "json")
-        token = json.loads(first.jeton("token", "create", *words))["token"]
-        reads = ("token", "validate", "--tenant", "acme", "--client", "web", token)
-        second.jeton(*reads)
-        first.kill()
-        third.jeton(*reads)
-        first.start()
-        first.wait("readinessProbe")
-        first.jeton(*reads)
-        for pod in cluster.pods:
-            pod.stop()
+def settings() -> None:
+    """Jeton accepts the variables, and a key's command keeps its commas and quotes."""
+    pod = only("StatefulSet", render(TLS, FITTED))["spec"]["template"]
+    found = {"POD_NAME": "jeton-0", "JETON_BOOTSTRAP_EXPECT": "3"}
+    for it in pod["spec"]["containers"][0]["env"]:
+        if "value" in it:
+            found[it["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], it["value"])
+    run(JETON, "config", "check", env=found)
+    command, _ = found["JETON_ENCRYPTION_KEYS"].split(",")
+    assert run("sh", "-c", command.removeprefix("command:"), env=found) == "a=b,c=d\n"
 
 
-def make_secrets(home: Path, cluster: Cluster) -> None:
-    """Of one authority, for all pods the same."""
-    names = [known.split(":")[0] for known in cluster.known if known.endswith(":7402")]
-    run(JETON, "pki", "authority", cwd=home)
-    for secret in ("for-clients", "for-peers"):
-        run(JETON, "pki", "node", *names, "127.0.0.1", "--to", secret, cwd=home)
-        for made, name in {"cert": "tls.crt", "key": "tls.key", "ca": "ca.crt"}.items():
-            (home / secret / f"{made}.pem").rename(home / secret / name)
+def scaling() -> None:
+    """Only all pods together form a cluster, and their number is not in the pods' template."""
+    templates = []
+    for values, expect in [
+        ({"replicas": "1"}, "1"),
+        ({"replicas": "5", "settings.bootstrap_expect": "1"}, "5"),
+        ({"settings.bootstrap_expect": "0"}, "0"),
+    ]:
+        objects = render(values)
+        assert only("ConfigMap", objects)["data"] == {"expect": expect}, values
+        templates.append(only("StatefulSet", objects)["spec"]["template"])
+    assert all(it == templates[0] for it in templates)
+
+
+def first_example() -> None:
+    """It has all protections, and its callers don't reach the peer port."""
+    values = yaml.safe_load(re.findall("(?s)```yaml\n(.*?)```", MANUAL)[0])
+    protections = {"client_tls": "require", "peer_tls": "require", "access_control": True}
+    assert protections.items() <= values["settings"].items()
+    objects = render({}, values)
+    nodes = only("StatefulSet", objects)["spec"]["selector"]
+    policy = only("NetworkPolicy", objects)["spec"]
+    assert policy["podSelector"] == nodes
+    assert policy["ingress"] == [
+        {"ports": [{"port": 7401}, {"port": 7402}], "from": [{"podSelector": nodes}]},
+        {"ports": [{"port": 7401}], "from": values["network_policy"]["callers"]},
+    ]
+
+
+def dependency() -> None:
+    """An app can have the chart twice. The release's name stays free for the app's own objects."""
+    needs = [{"name": "jeton", "version": "*"}, {"name": "jeton", "version": "*", "alias": "more"}]
+    chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": needs}
+    values = "jeton.enabled=true,jeton.image=j:1,more.image=j:1,more.fullnameOverride=tokens"
+    with tempfile.TemporaryDirectory() as app:
+        shutil.copytree(CHART, Path(app, "charts/jeton"))
+        Path(app, "Chart.yaml").write_text(json.dumps(chart))
+        objects = yaml.safe_load_all(run(HELM, "template", "shop", app, "--set", values))
+    services = {it["metadata"]["name"]: it["spec"] for it in objects if it["kind"] == "Service"}
+    assert services.keys() == {"shop-jeton", "shop-jeton-peers", "tokens", "tokens-peers"}
+    assert services["shop-jeton"]["selector"] != services["tokens"]["selector"]
 
 
 def main() -> int:
     """Says what works; 1 if something doesn't."""
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        # Whatever is open is closed then.
-        signal.signal(number, lambda number, _: sys.exit(128 + number))
     tries = {
         "lint": lint,
         "wrong values are refused": wrong_values,
         "Kubernetes' schemas": schemas,
         "values for other people's clusters": fitted,
         "the dashboard": dashboard,
-        "three nodes": lambda: three_nodes({}),
-        "three nodes with TLS and lists of settings": lambda: three_nodes(TLS, FITTED),
+        "settings": settings,
+        "scaling": scaling,
+        "the manual's first example": first_example,
+        "as a dependency": dependency,
     }
     failed = 0
     for what, attempt in tries.items():

@@ -1,6 +1,10 @@
 # The container image, with `jeton` in its PATH: packaging/Containerfile makes one. Must be set.
 image: ""
 
+# The name of the objects. "" is the release's name, followed by "-jeton" if this chart is a
+# dependency. It can't be changed later.
+fullnameOverride: ""
+
 # How many nodes. Three bear the loss of one, five of two. At most 9.
 replicas: 3
 
@@ -31,7 +35,7 @@ peer_tls_secret: ""
 
 # Settings of Jeton by the names that they have in docs/reference/jeton.toml; any of them may stand
 # here, also lists such as `limits`. Names, addresses, directories and `join` are set by the chart,
-# and so is `bootstrap_expect`: as many as `replicas`.
+# and so is `bootstrap_expect`: as many as `replicas`, unless you set 0 for a restore.
 settings:
   client_tls: "off"
   peer_tls: "off"
@@ -46,17 +50,33 @@ annotations: {}
 pod_labels: {}
 pod_annotations: {}
 
-# More of the pods' spec: imagePullSecrets, nodeSelector, tolerations, priorityClassName,
+# More of the pods' spec: imagePullSecrets, initContainers, nodeSelector, tolerations, priorityClassName,
 # serviceAccountName, topologySpreadConstraints (for these pods, without a labelSelector), volumes.
 pod: {}
 
-# More of the container: env, volumeMounts.
+# More of the container: env, envFrom, imagePullPolicy, volumeMounts.
 container: {}
 
 # The service that clients call: ClusterIP, NodePort or LoadBalancer, and its annotations.
 service:
   type: ClusterIP
   annotations: {}
+
+# A service account for the pods. Its annotations can give them a role in your cloud. It has the name
+# of the other objects, unless you set pod.serviceAccountName.
+service_account:
+  create: false
+  annotations: {}
+
+# A NetworkPolicy. Only the nodes reach the peer port, and only the nodes and `callers` reach the
+# client port. Each caller is an entry of a policy's `from`: podSelector, namespaceSelector, ipBlock.
+network_policy:
+  enabled: false
+  callers: []
+
+# Checks that `helm upgrade` leaves out: "pods" (the cluster can spare the pods that stop), and
+# "settings" (the new image accepts the new settings).
+skip_checks: []
 
 # A ServiceMonitor, for clusters with Prometheus' operator. `labels` are those by which Prometheus
 # finds it. With access control, `api_key` names a secret with an API key: {name: …, key: …}.

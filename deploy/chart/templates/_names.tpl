@@ -1,6 +1,44 @@
-{{/* What tells the pods of this release from all others. It can't be changed later. */}}
+{{/*
+The StatefulSet of this release as Kubernetes has it now, in JSON. It is empty before the first
+installation, and for `helm template`. Kubernetes is asked only once.
+*/}}
+{{- define "jeton.installed" -}}
+{{- if not (hasKey . "installed") }}
+{{- $_ := set . "installed" dict }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $release := dig "spec" "selector" "matchLabels" "app.kubernetes.io/instance" "" . }}
+{{- $chart := dig "metadata" "labels" "helm.sh/chart" "" . }}
+{{- if and (eq $release $.Release.Name) (regexMatch (printf `^%s-\d+\.` $.Chart.Name) $chart) }}
+{{- $_ := set $ "installed" . }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toJson .installed }}
+{{- end }}
+
+{{/*
+The name of the objects. It never changes, because pods with other names would get new volumes, and
+form an empty cluster. Chart 0.1.0 used the release's name also as a dependency, and its volumes
+outlive `helm uninstall`.
+*/}}
+{{- define "jeton.name" -}}
+{{- $installed := include "jeton.installed" . | fromJson | dig "metadata" "name" "" }}
+{{- $name := .Values.fullnameOverride | default $installed }}
+{{- if and $installed (ne $name $installed) }}
+{{- fail (printf "fullnameOverride is %s, but the nodes are installed as %s. Another name would start an empty cluster. Set fullnameOverride to %s." $name $installed $installed) }}
+{{- end }}
+{{- if and (not $name) (contains "/charts/" .Template.BasePath) }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" .Release.Name) }}
+{{- if ne (dig "metadata" "labels" "app.kubernetes.io/name" "" $claim) "jeton" }}
+{{- $name = printf "%s-%s" (trunc (sub 51 (len .Chart.Name) | int) .Release.Name) (kebabcase .Chart.Name) }}
+{{- end }}
+{{- end }}
+{{- $name | default .Release.Name }}
+{{- end }}
+
+{{/* Selects the nodes' pods. It can't be changed later. The chart's name may be an alias. */}}
 {{- define "jeton.selector" -}}
-app.kubernetes.io/name: jeton
+app.kubernetes.io/name: {{ eq (include "jeton.name" .) .Release.Name | ternary "jeton" .Chart.Name }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
@@ -24,57 +62,7 @@ annotations:
 {{- end }}
 {{- end }}
 
-{{/* A value as TOML, on one line. */}}
-{{- define "jeton.toml" -}}
-{{- $parts := list }}
-{{- if kindIs "map" . }}
-{{- range $key, $value := . }}
-{{- $parts = append $parts (printf "%s = %s" $key (include "jeton.toml" $value)) }}
-{{- end }}
-{{- printf "{ %s }" (join ", " $parts) }}
-{{- else if kindIs "slice" . }}
-{{- range . }}
-{{- $parts = append $parts (include "jeton.toml" .) }}
-{{- end }}
-{{- printf "[%s]" (join ", " $parts) }}
-{{- else }}
-{{- toRawJson . }}
-{{- end }}
-{{- end }}
-
-{{/* A setting as a variable has it. Lists of words have commas. */}}
-{{- define "jeton.variable" -}}
-{{- if kindIs "string" . }}
-{{- . }}
-{{- else if and (kindIs "slice" .) (not (kindIs "map" (first .))) }}
-{{- join "," . }}
-{{- else }}
-{{- include "jeton.toml" . }}
-{{- end }}
-{{- end }}
-
 {{/* The service that gives each pod a name, in full: SRV records are not looked for elsewhere. */}}
 {{- define "jeton.peers" -}}
-{{ .Release.Name }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.cluster_domain }}
-{{- end }}
-
-{{/*
-Settings that follow from the other objects here. Nodes are known by names, not by addresses: a pod
-has a new address after each start, and another pod may have its old one.
-*/}}
-{{- define "jeton.settings" -}}
-data_dir: /var/lib/jeton/data
-client_listen: 0.0.0.0:7401
-client_advertise: $(POD_NAME).{{ include "jeton.peers" . }}:7401
-peer_listen: 0.0.0.0:7402
-peer_advertise: $(POD_NAME).{{ include "jeton.peers" . }}:7402
-bootstrap_expect: {{ .Values.replicas }}
-join: dns+srv://_peer._tcp.{{ include "jeton.peers" . }}
-{{- range $port := list "client" "peer" }}
-{{- if ne (get $.Values.settings (printf "%s_tls" $port)) "off" }}
-{{ $port }}_tls_certificate: /etc/jeton/{{ $port }}/tls.crt
-{{ $port }}_tls_key: /etc/jeton/{{ $port }}/tls.key
-{{ $port }}_tls_authorities: /etc/jeton/{{ $port }}/ca.crt
-{{- end }}
-{{- end }}
+{{ include "jeton.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.cluster_domain }}
 {{- end }}

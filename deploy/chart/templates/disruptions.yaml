@@ -2,7 +2,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "jeton.name" . }}
   {{- include "jeton.metadata" . | nindent 2 }}
 spec:
   maxUnavailable: 1

@@ -3,7 +3,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "jeton.name" . }}
   labels:
     {{- include "jeton.labels" . | nindent 4 }}
     {{- with .Values.monitor.labels }}
@@ -30,7 +30,7 @@ spec:
       scheme: https
       tlsConfig:
         # Prometheus calls the pods by address. All have certificates with their names.
-        serverName: {{ .Release.Name }}-0.{{ include "jeton.peers" . }}
+        serverName: {{ include "jeton.name" . }}-0.{{ include "jeton.peers" . }}
         ca:
           secret:
             name: {{ .Values.client_tls_secret }}
@@ -39,5 +39,5 @@ spec:
       relabelings:
         # The alerts take all nodes with one `job` for one cluster.
         - targetLabel: job
-          replacement: {{ .Release.Namespace }}/{{ .Release.Name }}
+          replacement: {{ .Release.Namespace }}/{{ include "jeton.name" . }}
 {{- end }}

@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "jeton.name" . }}
   labels:
     {{- include "jeton.labels" . | nindent 4 }}
   {{- with merge (dict) .Values.service.annotations .Values.annotations }}
@@ -23,7 +23,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-peers
+  name: {{ include "jeton.name" . }}-peers
   {{- include "jeton.metadata" . | nindent 2 }}
 spec:
   clusterIP: None
