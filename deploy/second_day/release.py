@@ -89,12 +89,23 @@ class Release:
         wait_until(f"{words} succeeds", lambda: self.jeton(f"cluster {words} --timeout 1m", at))
 
     def delete_pods(self, *numbers: int) -> None:
-        run("kubectl", "delete", "pod", *map(self.pod, numbers))
+        recreate(*(f"pods/{self.pod(number)}" for number in numbers))
 
     def delete_volume(self, number: int) -> None:
-        run("kubectl", "delete", f"pvc/data-{self.pod(number)}", f"pod/{self.pod(number)}")
+        recreate(f"persistentvolumeclaims/data-{self.pod(number)}", f"pods/{self.pod(number)}")
 
     def crash(self, *numbers: int) -> None:
         """The pods stay down, and out of DNS, while `kubelet.down` names them."""
         self.kubelet.down.update(map(self.pod, numbers))
         self.delete_pods(*numbers)
+
+
+def recreate(*paths: str) -> None:
+    """Deletes objects, and waits for their successors, which have the same names."""
+
+    def uids() -> set[str]:
+        return {api("GET", path)["metadata"]["uid"] for path in paths}
+
+    old = uids()
+    run("kubectl", "delete", "--wait=false", *paths)
+    wait_until(f"{paths} are created again", lambda: old.isdisjoint(uids()))
