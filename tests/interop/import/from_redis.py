@@ -155,6 +155,17 @@ class Move(unittest.TestCase):
         self.assertEqual(values, [None, None, None, *kept])
         self.assertEqual((report["in_redis"], report["in_jeton"]), (19, 16))
 
+    def test_changes_during_a_suspension_are_not_lost(self):
+        old = self.server()
+        old.mset({f"sess:{number}": session("ann") for number in range(3)})
+        run, ann = self.follow(old), ("--tenant", self.tenant, "--subject", "ann")
+        self.jeton("suspend", *ann)
+        old.mset({"sess:0": session(None), "sess:1": session("ann", cart=1)})
+        until(lambda: self.new.exists("sess:0"))
+        self.jeton("resume", *ann)
+        self.ends(run, "IMPORTED", stop=True)
+        self.assertEqual(self.new.mget(old.keys()), old.mget(old.keys()))
+
     def test_of_the_copies_that_expire_before_their_renewal_no_session_returns(self):
         old, values = self.server(), {"sess:1": session("ann"), "counter": 1}
         old.mset(values)

@@ -34,8 +34,12 @@ async fn holders_go_on_with_their_tokens_and_a_second_run_changes_nothing() {
 
     let (dry, exit) = json(&import(&good, "--dry-run"), &at).await;
     assert_eq!((exit, dry["would_import"].as_u64()), (0, Some(TOKENS.into())), "{dry}");
+    json("suspend --tenant acme --subject user9", &at).await;
+    let (stopped, exit) = json(&import(&good, "--all-or-nothing"), &at).await;
+    assert_eq!((exit, &stopped["result"]), (1, &json!("STOPPED")), "{stopped}");
+    json("resume --tenant acme --subject user9", &at).await;
     let (count, _) = json("token count --tenant acme --client web", &at).await;
-    assert_eq!(count["families"], 0, "a dry run imports nothing");
+    assert_eq!(count["families"], 0, "neither run imports anything");
 
     let (first, exit) = json(&import(&good, ""), &at).await;
     assert_eq!((exit, counts(&first)), (0, (TOKENS.into(), 0, 0, 0)), "{first}");

@@ -5,6 +5,7 @@
 //! | is new | is created, unless the tenant has the key or its user has logged out there |
 //! | has changed | is replaced, unless the cluster has deleted it or given it another user |
 //! | has a later end | gets that end. If it has expired, only what is no session is created again |
+//! | changes while its user is suspended | is deleted, and the key counts as new |
 //! | can't be copied | stays as it is |
 //! | is gone, and was due to expire | stays until its own end, which an app may have extended |
 //! | is gone, while Redis evicted or flushed | stays, and is counted |
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use jeton_client::{SubjectId, UnixMs};
 use jeton_core::command::RedisError;
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
+use jeton_core::redis::KeyValue;
 use jeton_core::reply::RedisAnswer;
 use tokio::time::Instant;
 
@@ -161,6 +163,7 @@ impl<'a> Copier<'a> {
     }
 
     async fn copy(&mut self, page: &Page, counts: &mut Counts) -> Result<()> {
+        self.drop_hidden_copies(page).await?;
         let (mut changes, mut moves) = (Vec::new(), Vec::new());
         for key in &page.keys {
             let Some(old) = self.see(key, page.shard) else { continue };
@@ -172,7 +175,7 @@ impl<'a> Copier<'a> {
                     continue;
                 }
             };
-            let hash = self.hashes.hash_one((words(value), key.ends.is_some()));
+            let hash = self.hash(key, value);
             if hash != old.value || old.state == CopyState::Missing {
                 let subject = self.owners.subject(&key.name, value);
                 changes.push(Change { key, value: hash, subject, old });
@@ -183,6 +186,35 @@ impl<'a> Copier<'a> {
         // A write sets the end, too.
         moves.retain(|(key, _)| !changes.iter().any(|change| change.key.name == key.name));
         self.move_ends(&moves, counts).await
+    }
+
+    fn hash(&self, key: &Key, value: &KeyValue) -> u64 {
+        self.hashes.hash_one((words(value), key.ends.is_some()))
+    }
+
+    /// Deletes the outdated copies of suspended users' sessions. No other command reaches them, so
+    /// they would return unchanged with their users, even after a logout.
+    async fn drop_hidden_copies(&mut self, page: &Page) -> Result<()> {
+        let is_outdated = |key: &&Key| {
+            self.known.get(&key.name).filter(|old| old.subject.is_some()).is_some_and(|old| {
+                movement(key, old).is_some()
+                    || key.value.as_ref().is_ok_and(|value| self.hash(key, value) != old.value)
+            })
+        };
+        let names: Vec<_> = page.keys.iter().filter(is_outdated).map(|key| &key.name).collect();
+        let questions: Vec<_> = names.iter().map(|name| command("JETON.OWNER", name)).collect();
+        let mut deletions = Vec::new();
+        for (name, answer) in names.into_iter().zip(self.target.ask(&questions).await?) {
+            if let [_, RedisAnswer::Text(state), _, RedisAnswer::Text(user), ..] = fields(&answer)?
+                && state == "SUSPENDED"
+                && let Some(known) = self.known.get_mut(name)
+                && known.subject == Some(self.hashes.hash_one(&user[..]))
+            {
+                (known.state, known.since) = (CopyState::Missing, self.earlier.1);
+                deletions.push(command("DEL", name));
+            }
+        }
+        self.target.numbers(&deletions).await.map(drop)
     }
 
     /// Notes a key. Returns what was known of it, unless this pass has seen it already.
@@ -263,11 +295,8 @@ impl<'a> Copier<'a> {
         let mut left_out: BTreeSet<usize> = revoked.filter(|it| it.1).map(|it| it.0).collect();
         counts.logged_out += left_out.len() as u64;
         for (place, answer) in saved.into_iter().zip(self.target.ask(&questions).await?) {
-            let RedisAnswer::List(fields) = answer else {
-                bail!("the node doesn't say whose a key is: {answer:?}");
-            };
             // The answer's state and subject. A key that is absent has no other user.
-            let owner = match &fields[..] {
+            let owner = match fields(&answer)? {
                 [_, _, _, RedisAnswer::Text(subject), ..] => {
                     Some(self.hashes.hash_one(&subject[..]))
                 }
@@ -392,6 +421,14 @@ impl<'a> Copier<'a> {
             comparison.in_jeton += self.target.numbers(&questions).await?.iter().sum::<u64>();
         }
         Ok(comparison)
+    }
+}
+
+/// The names and values in an answer to `JETON.OWNER`.
+fn fields(answer: &RedisAnswer) -> Result<&[RedisAnswer]> {
+    match answer {
+        RedisAnswer::List(fields) => Ok(fields),
+        _ => bail!("the node doesn't say whose a key is: {answer:?}"),
     }
 }
 

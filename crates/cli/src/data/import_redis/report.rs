@@ -106,7 +106,7 @@ impl Counts {
         } else if in_jeton + self.logged_out < in_redis / 10 {
             ("UNCERTAIN", format!("{compared}. Has the cluster lost its data, or was it flushed?"))
         } else if in_jeton < in_redis {
-            ("IMPORTED", format!("{compared}. The others have ended in Jeton."))
+            ("IMPORTED", format!("{compared}. The others have ended in Jeton, or are suspended."))
         } else {
             ("IMPORTED", format!("{compared}."))
         };

@@ -145,21 +145,34 @@ pub async fn run(
     let settings = admin.get_tenant(tenant.id().as_str(), timeout).await?.settings;
     let (asked, status) = (Instant::now(), admin.status(timeout).await?);
     reading.now = status.clock;
-    let mut report = file.check(&reading, reading.now.plus(settings.family_lifetime_max))?;
-    let key = file.key()?;
-    let extent = if args.all_or_nothing && report.wrong > 0 {
-        Extent::Stopped
-    } else if !args.again && report.wrong == 0 && was_imported(&tenant, key, timeout).await? {
-        Extent::Already
-    } else {
-        let transfer = Arc::new(Transfer {
+    let end_max = reading.now.plus(settings.family_lifetime_max);
+    let (mut report, key) = (file.check(&reading, end_max)?, file.key()?);
+    let transfer = |is_dry| {
+        Arc::new(Transfer {
             tenant: tenant.clone(),
-            is_dry: args.dry_run,
+            is_dry,
             knows_issue_times: status.level >= Level::OF_BUDGETS.0,
             clock: (status.clock, asked),
             lifetime_max: Duration::from_millis(settings.family_lifetime_max.0),
             timeout: timeout.max(PATIENCE),
-        });
+        })
+    };
+    let is_known = !args.again && report.wrong == 0 && was_imported(&tenant, key, timeout).await?;
+    if args.all_or_nothing && report.wrong == 0 && !is_known {
+        // Only the cluster knows some errors, such as a suspended user.
+        let mut rehearsal = file.check(&reading, end_max)?;
+        file.send(&reading, &transfer(true), Pass::Active, &mut rehearsal).await?;
+        if rehearsal.wrong > 0 {
+            report = rehearsal;
+            report.active = report.imported;
+        }
+    }
+    let extent = if args.all_or_nothing && report.wrong > 0 {
+        Extent::Stopped
+    } else if is_known {
+        Extent::Already
+    } else {
+        let transfer = transfer(args.dry_run);
         // Ended rows come last, so that they win if the file also shows their token as active.
         file.send(&reading, &transfer, Pass::Active, &mut report).await?;
         file.send(&reading, &transfer, Pass::Ended, &mut report).await?;

@@ -15,6 +15,18 @@ use super::values;
 /// More names than this are data, such as tokens that are the keys of an object.
 const COLUMNS_MAX: usize = 2_000;
 
+/// JSON with one of these words may contain a token's state.
+const STATES_IN_JSON: [&str; 8] = [
+    "revoked",
+    "invalidated",
+    "consumed",
+    "redeemed",
+    "deleted",
+    "disabled",
+    "\"used",
+    "active\":",
+];
+
 /// What `--column` and `--ignore` say.
 #[derive(Debug, Default)]
 pub struct Choices<'a> {
@@ -53,6 +65,8 @@ struct Column {
     /// Whether a row also has a column whose name fits the same field better.
     is_outranked: bool,
     values: u64,
+    /// How many values name the type of refresh tokens.
+    refresh_values: u64,
     has_dates: bool,
     /// Whether a value is a word like `revoked`, or JSON with such a member.
     has_states: bool,
@@ -75,6 +89,8 @@ pub struct Columns {
     pub fields: BTreeMap<Arc<str>, Field>,
     /// Columns without a meaning here.
     pub unused: BTreeSet<String>,
+    /// Columns that mark refresh tokens as such, so that any other value is another type.
+    pub marking: BTreeSet<Arc<str>>,
     pub framework: Option<&'static Framework>,
     /// Whether the file also contains access tokens, so that a row may have no refresh token.
     pub has_access_tokens: bool,
@@ -131,6 +147,8 @@ impl Survey {
         for column in &self.columns {
             match column.meaning_in(columns.framework, choices) {
                 Meaning::Field(field, _) if !column.is_outranked => {
+                    let is_marking = field == Field::Type && column.refresh_values > 0;
+                    columns.marking.extend(is_marking.then(|| Arc::clone(&column.name)));
                     columns.fields.insert(Arc::clone(&column.name), field);
                 }
                 meaning => {
@@ -148,8 +166,8 @@ impl Survey {
         let Some(first) = open.first() else { return Ok(columns) };
         Err(format!(
             "these columns may say which tokens have ended, and are not understood: \"{}\". Give \
-             each a meaning with --column FIELD={first}, such as revoked, active or expires_at, or \
-             leave it out with --ignore {first}",
+             each a meaning with --column FIELD={first}, such as revoked, active, type or \
+             expires_at, or leave it out with --ignore {first}",
             open.join("\", \"")
         ))
     }
@@ -199,6 +217,7 @@ impl Column {
             meaning,
             is_outranked: false,
             values: 0,
+            refresh_values: 0,
             has_dates: false,
             has_states: false,
             has_no_hash: false,
@@ -210,6 +229,7 @@ impl Column {
             return;
         }
         self.values += 1;
+        self.refresh_values += u64::from(values::is_refresh_type(value));
         match &self.meaning {
             Meaning::Field(Field::Token, _) => {
                 self.has_no_hash |= value.len() != 64 || values::of_hash(value).is_err();
@@ -226,8 +246,7 @@ impl Column {
                 let is_state = value.len() < 16 && values::status(value).flatten().is_some();
                 let names_state = |name| value.to_ascii_lowercase().contains(name);
                 self.has_states |= is_state
-                    || value.starts_with(['{', '['])
-                        && ["revoked", "invalidated"].into_iter().any(names_state);
+                    || value.starts_with(['{', '[']) && STATES_IN_JSON.into_iter().any(names_state);
             }
             _ => {}
         }
@@ -257,7 +276,11 @@ impl Column {
             Meaning::Telling => self.values > 0,
             // A date that only some rows have marks these rows.
             Meaning::Unknown if self.has_dates => self.values < rows || !columns.has_expiry(),
-            Meaning::Unknown => self.has_states,
+            Meaning::Unknown => {
+                // A refresh token may come from any grant.
+                let has_types = (1..rows).contains(&self.refresh_values) && !name.contains("grant");
+                self.has_states || has_types
+            }
             Meaning::Field(..) | Meaning::Harmless => false,
         }
     }

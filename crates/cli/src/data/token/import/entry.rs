@@ -8,7 +8,7 @@ use jeton_core::ids::{DurationMs, millis};
 use super::columns::Columns;
 use super::dates::{self, DateOrder, FileTime, NEVER};
 use super::frameworks::Quirk;
-use super::names::Field;
+use super::names::{Field, plain};
 use super::rows::Row;
 use super::values::{self, LeftOut};
 
@@ -138,6 +138,10 @@ impl Reading {
                     .to_owned(),
             );
         }
+        let is_no_id = |id: &&str| values::is_wrapped(id) || ["None", "NaN", "#N/A"].contains(id);
+        if let Some(id) = [subject, client].into_iter().find(is_no_id) {
+            return Err(format!("its subject or client is {id}: export the bare id as text"));
+        }
         let device = only(cells, &Field::Device)?.map(DeviceId::new).transpose();
         let mut attributes = Vec::new();
         for Cell { field, .. } in cells {
@@ -192,10 +196,21 @@ impl Reading {
                 let status = values::status(value).ok_or_else(|| unknown(&hint))?;
                 return Ok(status.map_or(Ok(NEVER), Err));
             }
+            // Keycloak's offline tokens are refresh tokens, too.
+            (Field::Type, _)
+                if self.columns.marking.contains(column)
+                    && !["refresh", "offline"].iter().any(|it| plain(value).contains(it)) =>
+            {
+                let hint = format!("export only refresh tokens, or add --ignore {column}");
+                return Err(unknown(&hint));
+            }
             (Field::Type, _) => false,
             (Field::Required, _) => value.is_empty(),
             (_, Some(truth)) => truth,
             _ if values::is_no_time(value) => false,
+            (Field::ReplacedBy, _) if values::is_placeholder(value) => {
+                return Err(unknown("leave it empty if the token has no successor"));
+            }
             (Field::ReplacedBy, _) => true,
             (Field::Expired, _) => return self.time(cell).map(Ok),
             _ => match dates::parse(value, self.order()) {

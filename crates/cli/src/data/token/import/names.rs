@@ -84,14 +84,16 @@ const OF_USE: [&str; 6] = ["last", "updated", "modified", "accessed", "authtime"
 /// Parts of names that speak of a state or an end.
 const TELLING_PARTS: &str = "revok revoc expir delet invalid disabl blacklist denylist consumed \
     redeem status lifetime maxage logout loggedout signedout notbefore cancel terminat suspend \
-    supersed deactiv inactiv successor nexttoken newtoken";
+    supersed deactiv inactiv successor nexttoken newtoken usecount canrefresh isloggedin revog \
+    widerruf";
 /// The same for what is also a part of harmless words.
 const TELLING_WORDS: &str = "active valid validity state used spent enabled blocked locked banned \
     archived rotated replaced removed until till ttl exp nbf end ends ended dead deadline timeout \
     closed void voided del latest retired denied killed purged obsolete stale reused burned usable \
-    uses child";
-/// What databases call a computed column without a name. It may be any test.
-const UNNAMED: [&str; 5] = ["column", "exists", "case", "bool", "coalesce"];
+    uses child exchanged refreshed trashed aktiv actif activo ativo attivo gesperrt";
+/// The same for whole names. Most are what databases call a computed column, which may be any test.
+const TELLING_NAMES: [&str; 8] =
+    ["column", "exists", "case", "bool", "coalesce", "allowed", "available", "tokenversion"];
 
 /// How well a name fits its field. Of the columns of one row, only the best ones count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -175,7 +177,7 @@ pub fn meaning(name: &str) -> Meaning {
         None if begins(&OTHER_TOKENS) => Meaning::Harmless,
         None if begins(&OF_USE) && !has_telling_part(&plain) => Meaning::Harmless,
         None if has_telling_part(&plain) || has_telling_word(name) => Meaning::Telling,
-        None if UNNAMED.contains(&&*plain) => Meaning::Telling,
+        None if TELLING_NAMES.contains(&&*plain) => Meaning::Telling,
         None => Meaning::Unknown,
     }
 }

@@ -196,7 +196,13 @@ impl ImportReport {
             ("no_refresh_token", "no refresh token", self.no_refresh_token),
             ("wrong", "wrong", self.wrong),
         ];
-        let (result, last_line) = self.result(extent);
+        let (result, mut last_line) = self.result(extent);
+        if let ended @ 1.. = self.ended {
+            let are = if is_dry { "would be" } else { "are now" };
+            last_line += &format!(
+                " {ended} imported tokens {are} revoked, since the file shows them as ended."
+            );
+        }
         let mut printout = Printout::result(result);
         for (name, label, count) in counts {
             let done = if name == "imported" && is_dry { 0 } else { count };
@@ -227,18 +233,22 @@ impl ImportReport {
         for (why, count) in &self.reasons {
             note(*count > 1, format!("{count} rows are wrong alike: {why}"));
         }
-        let Self { shortened, ended, .. } = self;
+        let shortened = &self.shortened;
         note(
             *shortened > 0,
             format!(
                 "{shortened} expire earlier than in the file: at the tenant's maximum lifetime."
             ),
         );
-        let are = if is_dry { "would be" } else { "are now" };
-        note(
-            *ended > 0,
-            format!("{ended} imported tokens {are} revoked, since the file shows them as ended."),
-        );
+        for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::ExpiresAt) {
+            note(
+                columns.has_access_tokens && !plain(name).starts_with("refresh"),
+                format!(
+                    "\"{name}\" ends the refresh tokens. If it is the expiry of the access tokens, \
+                     add --ignore {name}."
+                ),
+            );
+        }
         note(
             self.logged_out > 0 && self.lacks_times,
             "Tokens without a time of issue count as older than every logout. --issued-at gives \

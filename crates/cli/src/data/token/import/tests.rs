@@ -89,6 +89,7 @@ fn a_state_that_is_not_understood_is_an_error() {
         ("revoked_at", "1970-01-01 00:00:00+00"),
         ("active", ""),
         ("status", "1"),
+        ("replaced_by", "(null)"),
     ] {
         assert!(with(column, value, "").contains("not understood"), "{column}: {value}");
     }
@@ -105,6 +106,9 @@ fn a_column_that_may_end_tokens_needs_a_decision() {
         ("meta", r#"{"revoked":1}"#),
         ("expires_in", "3600"),
         ("payload", r#"{"expires_at":1}"#),
+        ("payload", r#"{"consumed":1}"#),
+        ("exchanged", "1"),
+        ("can_refresh", "0"),
         ("exists", "t"),
     ] {
         let said = with(column, value, "");
@@ -167,6 +171,21 @@ fn an_id_that_was_taken_for_a_fraction_is_an_error() {
     for subject in ["7.0", "1.23457E+15"] {
         assert!(read(&format!("token,sub\n$,{subject}\n"), "").contains("as text"));
     }
+}
+
+#[test]
+fn a_value_in_the_marks_of_its_exporter_is_an_error() {
+    for row in ["$,ObjectId(65a1)", "$,#N/A", "b'$',7"] {
+        assert!(read(&format!("token,sub\n{row}\n"), "").starts_with("wrong"), "{row}");
+    }
+}
+
+#[test]
+fn where_some_rows_are_marked_as_refresh_tokens_no_other_row_becomes_one() {
+    let mixed = |column| read(&format!("token,sub,{column}\n$,7,refresh\n$,7,invite\n"), "");
+    assert!(mixed("type").starts_with(&format!("{ENDLESS}; wrong")));
+    assert!(mixed("usage").starts_with("refused"));
+    assert_eq!(mixed("grant_type"), format!("{ENDLESS}; {ENDLESS}"));
 }
 
 #[test]

@@ -61,6 +61,22 @@ pub fn status(text: &str) -> Option<Option<LeftOut>> {
     }
 }
 
+/// Whether a value is the usual name of the type of refresh tokens.
+pub fn is_refresh_type(text: &str) -> bool {
+    is_in("refresh refresh_token refresh-token refreshtoken", text)
+}
+
+/// Whether a text is how some program shows a missing value, although it may be a value, too.
+pub fn is_placeholder(text: &str) -> bool {
+    is_in("(null) [null] <null> n/a #n/a - 00000000-0000-0000-0000-000000000000", text)
+}
+
+/// Whether a value still has the marks of the program that has exported it.
+pub fn is_wrapped(text: &str) -> bool {
+    let marks = [("ObjectId(", ')'), ("UUID(", ')'), ("b'", '\''), ("=\"", '"')];
+    marks.into_iter().any(|(begin, end)| text.starts_with(begin) && text.ends_with(end))
+}
+
 /// Whether a type names another thing than a refresh token. Many tables use the same column for
 /// `Bearer` or for a kind of device.
 pub fn is_other_type(text: &str) -> bool {
@@ -71,8 +87,8 @@ pub fn is_other_type(text: &str) -> bool {
 
 /// Decodes a binary object that contains text. `is_expected`: even if nothing marks it as one.
 pub fn blob(text: &str, is_expected: bool) -> Cow<'_, str> {
-    let marked = text.strip_prefix("\\x").or_else(|| text.strip_prefix("\\\\x"));
-    let digits = marked.or_else(|| is_expected.then(|| text.trim_start_matches("0x")));
+    let marked = ["\\x", "\\\\x", "0x"].into_iter().find_map(|mark| text.strip_prefix(mark));
+    let digits = marked.or(is_expected.then_some(text));
     let base64 = text.strip_prefix("base64:type").and_then(|rest| rest.split_once(':'));
     let bytes = match base64 {
         Some((_, encoded)) => of_base64(encoded),
@@ -92,6 +108,8 @@ pub fn of_token(token: &str) -> Result<OpaqueDigest, String> {
         "a salted hash, by which no token can be found"
     } else if token.starts_with("\\x") || token.contains(char::is_control) {
         "binary data, perhaps encrypted"
+    } else if is_wrapped(token) {
+        "wrapped in the marks of a program, as in b'…'"
     } else if token.starts_with("{\"p\":") || token.starts_with("eyJpdiI6") {
         "encrypted by Rails or Laravel"
     } else {
@@ -175,7 +193,7 @@ mod tests {
     fn a_binary_object_is_decoded_and_a_token_of_digits_is_not() {
         let digits = hex::encode(TOKEN.as_bytes());
         assert_eq!(blob(&format!("\\x{digits}"), false), TOKEN);
-        assert_eq!(blob(&format!("0x{digits}"), true), TOKEN);
+        assert_eq!(blob(&format!("0x{digits}"), false), TOKEN);
         assert_eq!(blob("base64:type252:dEd6djNKT2tGMFhHNVF4MlRsS1dJQQ==", false), TOKEN);
         assert_eq!(blob(&digits, false), digits);
     }
