@@ -202,6 +202,9 @@ fn check_identity(
             names.all().any(|name| !taken(name))
                 && (!covers(&removed) || names.covers(host(&member)))
         }
+        // A node that catches up may not know its leader yet. If all members share a wildcard, its
+        // holder can act as any of them anyway.
+        None if members.iter().any(|(_, name)| names.covers(name) && !names.has(name)) => true,
         None => !covers(&members) && !covers(&removed),
     };
     match is_free {
@@ -274,8 +277,17 @@ mod tests {
         let gone = names(&["gone.example", "all.example"]);
         assert!(judge_at("gone.example:7402", 3, &gone).is_ok(), "it replaces node 4");
         assert!(judge_at("c.example:7402", 3, &gone).is_err(), "node 4 is elsewhere");
-        for removed in [&["gone.example"][..], &["gone.example", "all.example"], &["*.example"]] {
+        for removed in [&["gone.example"][..], &["gone.example", "all.example"]] {
             assert!(check_identity(&known, 5, &names(removed)).is_err(), "node 4 is no new one");
         }
+        assert!(check_identity(&known, 5, &names(&["a.example"])).is_err());
+    }
+
+    #[test]
+    fn a_node_that_lags_accepts_a_later_leader_with_the_wildcard_of_its_members() {
+        let known = StoredNames::from([(1, "a.example".into()), (2, "gone.elsewhere".into())]);
+        let place = |node| (node == 1).then(|| at("a.example:7402"));
+        assert!(check_identity(&known, place, 384, &names(&["*.example"])).is_ok());
+        assert!(check_identity(&known, place, 384, &names(&["*.elsewhere"])).is_err());
     }
 }
