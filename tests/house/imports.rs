@@ -77,6 +77,7 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     ("scrypt", &["jeton-storage"]),
     ("rustls", &["jeton-tls"]),
     ("rcgen", &["jeton-pki"]),
+    ("object_store", &["jeton-server"]),
     ("toml", &["jeton-server"]),
     ("axum", &["jeton-server", "jeton-server-base", "jeton-server-api", "jeton-server-oauth"]),
     ("mlua", &["jeton-server-redis"]),

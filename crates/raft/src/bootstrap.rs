@@ -60,7 +60,7 @@
 //! **One name for all.** If `join` is one name that resolves to all nodes, or a service, no node
 //! has a list. Each node resolves the name, probes the addresses and counts the answers. When all
 //! expected nodes answer, the one whose address sorts first begins, as if an operator had ordered
-//! it.
+//! it. No node begins while the name may stand for more nodes: the silent ones may have a cluster.
 //!
 //! An offer repeats the boot id that its receiver returned to a probe. So an offer that was delayed
 //! until the receiver had lost its disk does not stamp the new disk.
@@ -107,6 +107,8 @@ use crate::peer::handler::Identity;
 use crate::peer::join_handler::{JoinHandler, Offer, OfferAnswer, ProbeAnswer, Purpose};
 use crate::peer::resolver::{self, Resolver};
 use crate::peer::{Connector, JoinClient};
+use crate::time::clock::Clock;
+use crate::types::cluster_age::dated;
 use crate::types::{Member, NodeId};
 pub use join::{Invitation, JoinError, offer_place};
 pub use start_progress::{InitError, Phase, StartProgress, StartState};
@@ -161,6 +163,7 @@ pub async fn form(
     join_handler: &Arc<JoinHandler>,
     connector: Arc<dyn Connector>,
     resolver: Arc<dyn Resolver>,
+    clock: Arc<dyn Clock>,
     progress: &Arc<StartProgress>,
 ) -> Result<Formed, BootstrapError> {
     // A member ignores the flags, which may contain old addresses of the others. It must not wait
@@ -183,7 +186,9 @@ pub async fn form(
         (state.phase, state.identity, state.forming) = (Phase::Waiting, identity, forming);
     });
     let progress = Arc::clone(progress);
-    Bootstrap { expect, first_members, plan, join_handler, calls, resolver, progress }.run().await
+    Bootstrap { expect, first_members, plan, join_handler, calls, resolver, clock, progress }
+        .run()
+        .await
 }
 
 /// Checks the flags for contradictions, before any file is opened.
@@ -244,6 +249,7 @@ struct Bootstrap {
     join_handler: Arc<JoinHandler>,
     calls: JoinClient,
     resolver: Arc<dyn Resolver>,
+    clock: Arc<dyn Clock>,
     progress: Arc<StartProgress>,
 }
 
@@ -269,13 +275,18 @@ impl Bootstrap {
         if let Some(identity) = self.survey().await? {
             return Ok(Formed { identity, first_members: None });
         }
-        let cluster = marked(random_cluster()?, &self.first_members);
+        let cluster = self.new_cluster(&self.first_members)?;
         let identity = self.stamp_own(Identity { cluster, node: 1 }).await?;
         // An existing cluster may have stamped this node first.
         if identity.cluster != cluster {
             return Ok(Formed { identity, first_members: None });
         }
         self.win_all(identity, &self.first_members).await
+    }
+
+    fn new_cluster(&self, first_members: &[String]) -> Result<ClusterId, BootstrapError> {
+        let drawn = random().map(ClusterId).map_err(BootstrapError::Worker)?;
+        Ok(marked(dated(drawn, self.clock.wall()), first_members))
     }
 
     fn initiates(&self) -> bool {
@@ -292,7 +303,7 @@ impl Bootstrap {
         if !self.survey_of(members).await? || !self.progress.settle(members) {
             return Ok(None);
         }
-        let cluster = marked(random_cluster()?, members);
+        let cluster = self.new_cluster(members)?;
         let plan = InitPlan { cluster, members: members.to_vec() };
         Arc::clone(&self.join_handler).save_plan(plan).await.map_err(BootstrapError::Plan)?;
         let node = place_of(members, &self.join_handler.own().peer_addr);
@@ -377,6 +388,7 @@ impl Bootstrap {
     async fn probe_named_nodes(&self) -> Result<(), BootstrapError> {
         let flags = &self.progress.flags;
         let found = resolver::all_behind(self.resolver.as_ref(), &flags.join).await;
+        let (named, is_resolved) = (found.nodes, found.failures.is_empty());
         self.progress.change(|state| state.unresolved = found.failures.into_iter().collect());
         let found: Vec<_> = found.addresses.into_iter().collect();
         let visits = self.probe_all(&found).await;
@@ -389,13 +401,24 @@ impl Bootstrap {
         if !flags.by_name() || self.join_handler.foreign().is_some() {
             return Ok(());
         }
+        let all_answer = is_resolved && visits.iter().all(|(_, visit)| visit.is_some());
         if there.len() > flags.expect {
             let there = there.into_iter().collect::<Vec<_>>().join(", ");
             self.progress.refuse(format!(
                 "--bootstrap-expect is {}, but --join names more nodes: {there}",
                 flags.expect
             ));
-        } else if there.len() == flags.expect && there.first() == Some(own) {
+        } else if named > flags.expect && !all_answer {
+            self.progress.refuse(format!(
+                "--bootstrap-expect is {}, but --join names {named} nodes, and those that don't \
+                 answer may have a cluster already: start them, or correct --bootstrap-expect",
+                flags.expect
+            ));
+        } else if there.len() == flags.expect
+            && there.first() == Some(own)
+            // A node that has found nobody, not even itself, doesn't know that it is alone.
+            && (visits.iter().any(|(_, visit)| visit.is_some()) || found.contains(own))
+        {
             self.progress.order_itself(there.into_iter().collect());
         }
         Ok(())
@@ -600,10 +623,6 @@ fn occupied(address: &str, visit: &ProbeAnswer) -> Option<String> {
         "{address} is node {node} of cluster {cluster}: if that cluster was never formed, empty \
          that node's data directory and start it again"
     ))
-}
-
-fn random_cluster() -> Result<ClusterId, BootstrapError> {
-    random().map(ClusterId).map_err(BootstrapError::Worker)
 }
 
 /// Puts a digest of the first members' addresses into the last four bytes of a cluster id. So the

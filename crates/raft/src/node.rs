@@ -320,6 +320,12 @@ impl Node {
         Box::new(move || parts.upgrade().map_or(0, |parts| parts.writes.space().lacking_space()))
     }
 
+    /// The free space that the node's disk needs for its log and its base files, in bytes.
+    #[must_use]
+    pub fn needed_space(&self) -> u64 {
+        self.inner.parts.writes.space().needed_space()
+    }
+
     /// Sets the troubles that only the caller can see, until the next call. They appear in
     /// [`Status::problems`] on this node and on all others.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {

@@ -37,7 +37,7 @@ use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId, UnixM
 use jeton_core::level::Level;
 use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
-use jeton_storage::encrypted_backup::SealedError;
+use jeton_storage::encrypted_backup::{KeyId, SealedError};
 use jeton_storage::encryption::{self, EncryptionError};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 use jeton_storage::ownership::{OwnershipError, Parts};
@@ -54,7 +54,7 @@ pub use jeton_storage::encrypted_backup::Passphrase;
 pub use jeton_storage::encryption::OperatorKeys;
 
 pub use file::Incoming;
-pub(crate) use file::Writer;
+pub(crate) use file::{Secret, Writer};
 pub use pipe::Outgoing;
 pub use recover::{Recovered, recover};
 
@@ -77,10 +77,17 @@ pub enum OfflineError {
     /// The backup is encrypted, and no passphrase was given.
     #[error(
         "{} is encrypted: name the file that holds its passphrase with --passphrase-file or, if a \
-         node has encrypted it, that node's key with --encryption-keys",
-        .0.display()
+         node has encrypted it, that node's key with --encryption-keys{}",
+        path.display(),
+        key.map(|key| format!("; it needs the key with the id {key}")).unwrap_or_default()
     )]
-    Encrypted(PathBuf),
+    Encrypted { path: PathBuf, key: Option<KeyId> },
+    /// The backup names another key than the given one.
+    #[error(
+        "{} can't be opened: the passphrase is wrong. It needs the node's key with the id {key}: \
+         add the keys that the nodes had at that time to --encryption-keys", path.display()
+    )]
+    WrongKey { path: PathBuf, key: KeyId },
     /// A passphrase was given for a file in clear, which an attacker could have put there.
     #[error(
         "{} is not encrypted, but a passphrase was given: is it the right file? Omit \
@@ -141,7 +148,7 @@ impl OfflineError {
     /// Whether the file is encrypted under another passphrase than the given one.
     #[must_use]
     pub fn is_wrong_passphrase(&self) -> bool {
-        matches!(self, Self::Sealed { source: SealedError::Passphrase, .. })
+        matches!(self, Self::WrongKey { .. } | Self::Sealed { source: SealedError::Passphrase, .. })
     }
 
     /// Whether a data directory needs a key, or another one than the given ones.
@@ -171,7 +178,8 @@ impl OfflineError {
             | Self::Exists(_)
             | Self::NotWhole { .. }
             | Self::NeverFormed(_)
-            | Self::Encrypted(_)
+            | Self::Encrypted { .. }
+            | Self::WrongKey { .. }
             | Self::NotEncrypted(_) => true,
             Self::Inspect(error) => error.is_verdict(),
             Self::Encryption(error) => error.is_clear_file(),
@@ -193,6 +201,8 @@ pub struct Verified {
     pub bytes: u64,
     /// Whether the file is encrypted.
     pub encrypted: bool,
+    /// The id of the node's key that has encrypted it.
+    pub key: Option<KeyId>,
 }
 
 /// Opens a backup with its passphrase. Without one, tries the keys of a data directory, too: with
@@ -221,7 +231,7 @@ pub fn with_keys<T>(
     let mut opened = open(passphrase);
     for key in keys.all().filter(|_| passphrase.is_none()) {
         opened = match opened {
-            Err(OfflineError::Encrypted(_)) => open(Some(key)),
+            Err(OfflineError::Encrypted { .. }) => open(Some(key)),
             Err(error) if error.is_wrong_passphrase() => open(Some(key)),
             other => return other,
         };
@@ -253,7 +263,13 @@ fn read_all(source: &Source) -> Result<Verified, OfflineError> {
     if survey.digest != reader.marker().rows || survey.rows != header.rows {
         return Err(OfflineError::Digest);
     }
-    Ok(Verified { header, survey, bytes: source.bytes, encrypted: source.encrypted })
+    Ok(Verified {
+        header,
+        survey,
+        bytes: source.bytes,
+        encrypted: source.encrypted,
+        key: source.key,
+    })
 }
 
 /// The records of one tenant that can return from a backup into a running cluster.

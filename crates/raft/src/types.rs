@@ -1,6 +1,7 @@
 //! openraft's generic types with our parameters. The modules below contain the other plain data
 //! that all layers share.
 
+pub(crate) mod cluster_age;
 pub(crate) mod command_id;
 pub(crate) mod durations;
 pub(crate) mod encoding;

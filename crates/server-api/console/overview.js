@@ -132,6 +132,9 @@ export function overview() {
       h("h1", {}, "Cluster"),
       ...problems.map(shownProblem),
       ...(problems.length === 0 ? [h("p.ok", {}, "No problems.")] : []),
+      ...(status.unprotected ?? []).map((/** @type {string} */ words) =>
+        h("div.card.problem.warning", {}, h("p", {}, h("strong", {}, "Not protected: "), words)),
+      ),
       h(
         "div.figures",
         {},

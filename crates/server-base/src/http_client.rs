@@ -1,40 +1,34 @@
-//! Calls receivers of events: sends one request on one connection, and returns the status.
+//! Sends messages to receivers of events and to the collector of traces.
 //!
 //! Receivers choose their own addresses. So only hosts that this node's settings allow are called,
-//! and redirects are never followed.
+//! and redirects are never followed. [`Transport`] carries these calls and those of backups.
+
+mod proxies;
+mod secrets;
+mod transport;
 
 use std::io;
-use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER, USER_AGENT,
-};
-use axum::http::{Request, Response, StatusCode, Uri};
-use futures::StreamExt as _;
-use hyper::client::conn::http1;
+use axum::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, HeaderValue, RETRY_AFTER};
+use axum::http::{HeaderMap, Request, StatusCode, Uri};
+use chrono::DateTime;
 use jeton_core::issuer::Hidden;
-use jeton_tls::{ClientTls, Dial, Files, Oldest};
-use tokio::task::JoinSet;
+use jeton_raft::{Clock as _, SystemClock};
 use tokio::time::timeout;
-use tonic::codegen::Service as _;
+
+pub use secrets::{origin, secrets_of, without_secrets, without_tokens};
+pub use transport::{ResponseBody, Transport};
 
 /// How long a receiver may take to answer.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
-/// Bytes of an error response that are read.
-const WHY_BYTES_MAX: usize = 2_048;
-/// A word of this length in an error is treated as a part of a token.
-const TOKEN_PART_BYTES: usize = 32;
-/// A word of this length is hidden if the receiver's credential contains it.
-const SECRET_PART_BYTES: usize = 6;
 
 /// Sends requests to allowed hosts.
 pub struct HttpClient {
     hosts: Vec<AllowedHost>,
-    dial: Dial,
+    transport: Transport,
 }
 
 /// A host that may be called.
@@ -105,6 +99,43 @@ pub struct HttpResponse {
     pub after: Option<Duration>,
 }
 
+impl HttpResponse {
+    /// Sends a request, and reads the beginning of an error's text. With `reads_success`, it reads
+    /// that of any response. An error names the address, and no secret.
+    pub(crate) async fn fetch(
+        transport: &Transport,
+        request: Request<Body>,
+        within: Duration,
+        reads_success: bool,
+    ) -> Result<Self, String> {
+        let action = format!("{} to {}", request.method(), origin(request.uri()));
+        let secrets = secrets_of(&request);
+        let answered = timeout(within, async {
+            let (head, body) = transport.send(request).await?.into_parts();
+            let is_read = reads_success || !head.status.is_success();
+            let text = if is_read { body.beginning().await } else { String::new() };
+            let (why, after) = (without_tokens(&text, &secrets), retry_after(&head.headers));
+            io::Result::Ok(Self { status: head.status, why, after })
+        });
+        let late = |_| format!("{action} got no answer within {} s", within.as_secs_f32());
+        answered.await.map_err(late)?.map_err(|error| format!("{action} failed: {error}"))
+    }
+}
+
+/// Reads `Retry-After`, which has seconds or a date (RFC 9110 §10.2.3).
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = |name| headers.get(name)?.to_str().ok();
+    if let Ok(seconds) = text(RETRY_AFTER)?.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let unix_ms = |name| {
+        let date = DateTime::parse_from_rfc2822(text(name)?).ok()?;
+        u64::try_from(date.timestamp_millis()).ok()
+    };
+    let now_ms = unix_ms(DATE).unwrap_or_else(|| SystemClock.wall().0);
+    Some(Duration::from_millis(unix_ms(RETRY_AFTER)?.saturating_sub(now_ms)))
+}
+
 /// The message for a receiver.
 pub struct Message {
     pub kind: &'static str,
@@ -116,10 +147,8 @@ impl HttpClient {
     /// Allows calls to these `hosts`. Their certificates come from these `authorities`, or without
     /// any from those that the system trusts.
     pub fn new(hosts: &[String], authorities: &Path) -> Self {
-        let files = Files { authorities: authorities.to_owned(), ..Files::default() };
-        let tls = ClientTls::new(files, None).oldest(Oldest::V1_2).http1();
         let hosts = hosts.iter().filter_map(|host| AllowedHost::parse(host)).collect();
-        Self { hosts, dial: Dial::servers(Arc::new(tls)) }
+        Self { hosts, transport: Transport::new(authorities) }
     }
 
     /// Why an address may not be called; `None` if it may.
@@ -144,92 +173,24 @@ impl HttpClient {
         if let Some(why) = self.refuses(url) {
             return Err(why);
         }
-        let answered = timeout(ANSWERED_WITHIN, self.send(url, message)).await;
-        answered.map_err(|_| "it did not answer within 10 s")?.map_err(|error| error.to_string())
-    }
-
-    async fn send(&self, url: &str, message: &Message) -> io::Result<HttpResponse> {
-        let uri: Uri = url.parse().map_err(io::Error::other)?;
-        let host = uri.authority().map(|it| it.as_str().to_owned()).unwrap_or_default();
-        let path = uri.path_and_query().map_or("/", |it| it.as_str()).to_owned();
-        let mut request = Request::post(path)
-            .header(HOST, host)
+        let mut request = Request::post(url)
             .header(CONTENT_TYPE, message.kind)
-            .header(USER_AGENT, concat!("jeton/", env!("CARGO_PKG_VERSION")))
             .header(ACCEPT, "application/json");
         if let Some(shown) = &message.authorization {
-            let mut value = HeaderValue::from_bytes(&shown.0).map_err(io::Error::other)?;
+            let mut value = HeaderValue::from_bytes(&shown.0).map_err(|error| error.to_string())?;
             value.set_sensitive(true);
             request = request.header(AUTHORIZATION, value);
         }
-        let request = request.body(Body::from(message.body.clone())).map_err(io::Error::other)?;
-        let response = send(&self.dial, uri, request).await?;
-        let status = response.status();
-        // Dates are not read: few servers send them here.
-        let after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-        let after = after.and_then(|text| text.parse().ok()).map(Duration::from_secs);
-        let why = if status.is_success() { String::new() } else { why(response).await };
-        let shown = message.authorization.as_ref().map(|it| String::from_utf8_lossy(&it.0));
-        let secret = shown.as_deref().and_then(|shown| shown.rsplit(' ').next());
-        Ok(HttpResponse { status, why: without_tokens(&why, secret), after })
+        let request =
+            request.body(message.body.clone().into()).map_err(|error| error.to_string())?;
+        HttpResponse::fetch(&self.transport, request, ANSWERED_WITHIN, false).await
     }
-}
-
-/// Sends a request on a connection of its own.
-pub async fn send(dial: &Dial, uri: Uri, request: Request<Body>) -> io::Result<Response<Body>> {
-    let is_https = uri.scheme_str() == Some("https");
-    let mut dial = if is_https { dial.clone() } else { Dial::plain() };
-    let stream = dial.call(uri).await?;
-    let (mut sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
-    // The connection is closed when this future or the response is dropped. By itself it would
-    // keep writing to a server that reads nothing.
-    let mut task = JoinSet::new();
-    task.spawn(connection);
-    let response = sender.send_request(request).await.map_err(io::Error::other)?;
-    Ok(response.map(|body| {
-        Body::from_stream(Body::new(body).into_data_stream().inspect(move |_| {
-            let _kept = &task;
-        }))
-    }))
-}
-
-/// The beginning of an error response, as text on one line.
-pub async fn why(response: Response<Body>) -> String {
-    let mut parts = response.into_body().into_data_stream();
-    let mut said = Vec::new();
-    while said.len() < WHY_BYTES_MAX
-        && let Some(Ok(part)) = parts.next().await
-    {
-        said.extend_from_slice(&part[..part.len().min(WHY_BYTES_MAX - said.len())]);
-    }
-    String::from_utf8_lossy(&said).replace(char::is_control, " ")
-}
-
-/// A receiver's error without the tokens that it echoes, since errors are logged. `secret` is the
-/// credential that the receiver was sent. Parts are hidden, too: an error may be cut off anywhere.
-pub fn without_tokens(text: &str, secret: Option<&str>) -> String {
-    let secret = secret.filter(|secret| !secret.is_empty());
-    let text = secret.map_or_else(|| text.to_owned(), |secret| text.replace(secret, "…"));
-    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
-    let mut shown = String::new();
-    for part in text.split_inclusive(is_separator) {
-        let word = part.trim_end_matches(is_separator);
-        // A JSON object in base64 begins with `eyJ`.
-        let is_hidden = word.len() >= TOKEN_PART_BYTES
-            || word.contains("eyJ")
-            || (word.len() >= SECRET_PART_BYTES && secret.is_some_and(|it| it.contains(word)));
-        shown.push_str(if is_hidden { "…" } else { word });
-        shown.push_str(&part[word.len()..]);
-    }
-    shown
 }
 
 /// Whether a secret that is sent to this URL could be read on the way.
 pub fn is_open(url: &str) -> bool {
-    let uri: Option<Uri> = url.parse().ok();
-    let host = uri.as_ref().and_then(Uri::host).unwrap_or_default().trim_matches(['[', ']']);
-    let is_near = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
-    uri.as_ref().and_then(Uri::scheme_str) == Some("http") && !is_near
+    url.parse()
+        .is_ok_and(|uri: Uri| uri.scheme_str() == Some("http") && !proxies::is_loopback(&uri))
 }
 
 #[cfg(test)]
@@ -268,6 +229,19 @@ mod tests {
             let closed = timeout(Duration::from_secs(30), receiver.read_to_end(&mut rest)).await;
             assert!(closed.is_ok(), "the connection is closed");
         }
+    }
+
+    #[test]
+    fn retry_after_has_seconds_or_a_date_by_the_receivers_clock() {
+        let seconds = |value| {
+            let headers = [(DATE, "Sun, 06 Nov 1994 08:49:00 GMT"), (RETRY_AFTER, value)];
+            let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
+            retry_after(&HeaderMap::from_iter(headers)).map(|after| after.as_secs())
+        };
+        assert_eq!(seconds("7"), Some(7));
+        assert_eq!(seconds("Sun, 06 Nov 1994 08:49:37 GMT"), Some(37));
+        assert_eq!(seconds("Sun, 06 Nov 1994 08:00:00 GMT"), Some(0));
+        assert_eq!(seconds("soon"), None);
     }
 
     #[test]

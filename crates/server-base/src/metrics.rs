@@ -20,7 +20,7 @@ mod status;
 mod tally;
 mod watching;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use jeton_core::ids::UnixMs;
@@ -41,6 +41,12 @@ use page::Page;
 pub(crate) use redis::RedisCommands;
 pub(crate) use tally::Tally;
 pub(crate) use watching::Watching;
+
+const UNCHECKED_PASSWORD: (&str, &str) = (
+    "redis_password",
+    "a Redis client has sent a password, but this node accepts any password, or none (set \
+     access_control, and use an API key as the password)",
+);
 
 /// Responses of the HTTP interface, by class of status.
 #[derive(Debug, Default)]
@@ -92,8 +98,8 @@ pub struct Metrics {
     pub backup_ms: AtomicU64,
     /// When this node last restored a backup as a trial, in Unix milliseconds; 0: never.
     pub backup_trial_ms: AtomicU64,
-    /// Why this node can't make backups by itself.
-    pub backup_trouble: Mutex<Option<Trouble>>,
+    /// What is wrong with the backups that this node makes by itself.
+    pub backup_troubles: Mutex<Vec<Trouble>>,
     /// The limit of client connections, and what their callers use. Set when the port is served.
     pub limit: OnceLock<Arc<ConnectionLimit>>,
     /// Set at the start.
@@ -114,14 +120,33 @@ pub struct Metrics {
     pub logins: Arc<LoginCounts>,
     /// Events that are missing in the history of logins.
     pub login_events_lost: Arc<AtomicU64>,
+    /// Spans that did not reach the collector of traces.
+    pub spans_lost: Arc<AtomicU64>,
+    /// Whether a Redis client has sent a password although nothing checks it.
+    pub has_unchecked_password: AtomicBool,
     /// The node's settings without secrets. Set at the start.
     pub settings: OnceLock<String>,
 }
 
 impl Metrics {
+    /// Missing protections: a name for programs, and a description for people.
+    pub fn missing_protections(&self) -> Vec<(&'static str, &'static str)> {
+        let of_settings = self.protection.get().into_iter().flat_map(|it| &it.missing).copied();
+        let is_unchecked = self.has_unchecked_password.load(Ordering::Relaxed);
+        of_settings.chain(is_unchecked.then_some(UNCHECKED_PASSWORD)).collect()
+    }
+
+    /// Reports that a Redis client relies on a password, although any password is accepted.
+    pub fn note_unchecked_password(&self) {
+        if !self.has_unchecked_password.swap(true, Ordering::Relaxed) {
+            let (what, words) = UNCHECKED_PASSWORD;
+            tracing::warn!(what, "not protected: {words}");
+        }
+    }
+
     fn show_protection(&self, page: &mut Page) {
         let Some(protection) = self.protection.get() else { return };
-        page.by(&list::UNPROTECTED, protection.missing.iter().map(|(what, _)| (what, 1)));
+        page.by(&list::UNPROTECTED, self.missing_protections().iter().map(|(what, _)| (what, 1)));
         let served = (protection.served)();
         let ends = served.iter().map(|(port, certificate, _)| (port, certificate.ends_at));
         page.by(&list::CERTIFICATE_END, ends);
@@ -158,6 +183,7 @@ impl Metrics {
         page.by(&list::AUDIT_LINES, lines);
         let lost = self.login_events_lost.load(Ordering::Relaxed);
         page.one(&list::LOGIN_EVENTS_LOST, lost);
+        page.one(&list::SPANS_LOST, self.spans_lost.load(Ordering::Relaxed));
         page.one(&list::CONNECTIONS, taken(Resource::Connections));
         page.one(&list::CONNECTIONS_OVER_LIMIT, limit.map_or(0, |limit| limit.excess()));
         page.one(&list::CONNECTIONS_ACCEPTED, limit.map_or(0, |limit| limit.accepted()));

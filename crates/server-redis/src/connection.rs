@@ -418,6 +418,9 @@ impl Session {
         let named = std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
         let named = named.filter(|named| named.as_str() != TENANT);
         if !access.is_on() {
+            if !password.is_empty() {
+                self.server.services()?.metrics.note_unchecked_password();
+            }
             if named.is_some() {
                 // A tenant that was just created must be found: the default one has other keys.
                 catch_up(&node, until).await.map_err(error_of)?;

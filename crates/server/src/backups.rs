@@ -1,16 +1,18 @@
-//! Makes backups by itself. The leader makes one whenever the newest is older than
-//! `backup_every_s`, reads all of it again, and removes the oldest beyond `backup_keep`. Once a day
-//! it restores the newest one, as a trial, into a directory that it removes again.
+//! Makes backups by itself. The leader has a round whenever a backup is due, and once a minute:
 //!
-//! Each [step](steps) that waits for storage has a deadline.
+//! 1. It lists its cluster's backups.
+//! 2. It makes a new one, unless a recent one opens with the current key.
+//! 3. It deletes old ones, **but only those older than a backup that it has read back and opened**.
+//! 4. It checks that it has the keys of the others.
+//! 5. Once a day it restores a backup as a trial.
 //!
-//! A crash leaves
-//!
-//! - during a backup into a folder: `NAME.partial` there. A later backup removes it after a day.
-//! - during a backup into a bucket, or a trial: [`SCRATCH`] in the data directory. The next start
-//!   removes it. The storage shows an object only once it is complete.
+//! Each round finds all problems anew from what is stored. So they last until they are solved,
+//! also across restarts and changes of leader.
 
+mod archive;
 mod bucket;
+mod inventory;
+mod keys;
 mod name;
 pub mod offline;
 pub mod passphrase;
@@ -18,55 +20,47 @@ mod place;
 mod settings;
 mod steps;
 
-use std::io;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-use jeton_core::backup::PROOFS_LIVE;
+use futures::FutureExt as _;
 use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_core::text::error_chain;
-use jeton_raft::{Clock as _, SystemClock};
-use jeton_server_base::calls::local_state::catch_up;
+use jeton_raft::{Clock as _, Node, SystemClock, TroubleKind};
 use jeton_server_base::files::text;
 use jeton_server_base::metrics::Metrics;
 use jeton_server_base::services::Services;
-use jeton_storage::background;
-use jeton_storage::disk::{Disk as _, RealDisk, check_room};
-use jeton_tls::waiting::aside;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::{debug, warn};
 
-use crate::backups::offline::{Incoming, OfflineError, OperatorKeys, Passphrase, Restore};
-use crate::backups::passphrase::TypedPassphrase;
+use archive::Archive;
+use inventory::{Finding, Inventory};
+use keys::BackupKeys;
 use name::Name;
+use offline::OperatorKeys;
+use passphrase::TypedPassphrase;
 use place::Place;
 use steps::Steps;
 
 pub(crate) use settings::BackupSettings;
 
-/// How often a node checks whether it leads, and whether a backup is due.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long it waits after a failure.
-const PAUSE: Duration = Duration::from_secs(60);
-/// How long the read barrier may take.
-const BARRIER_TIME: Duration = Duration::from_secs(10);
+/// How often a node checks whether it leads, and whether a round is due.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The longest time between two rounds.
+const ROUND_EVERY: Duration = Duration::from_secs(60);
 /// How often a backup is restored as a trial.
 const TRIAL_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// The pause after a failed one.
 const TRIAL_PAUSE: Duration = Duration::from_secs(3600);
-/// For files that are on their way, and for trials. Nobody else uses this name.
-const SCRATCH: &str = "backup-scratch.tmp";
-/// What a backup leaves free on the disk: the node needs room, too.
-const LEFT_FREE: u64 = 256 << 20;
-/// A trial needs this many times the backup's size: the backup, its rows in a base file and a
-/// checkpoint, and room for the node itself.
-const TRIAL_ROOM: u64 = 4;
+/// A step of a round gives up after this many backups have failed it.
+const FAILURES_MAX: usize = 3;
+/// The backups whose keys one round checks. Each takes as long as a guess of the passphrase.
+const KEY_CHECKS_MAX: usize = 8;
 
-/// Why there is no new backup.
+/// Why a step has failed.
 type BackupError = String;
 
 fn explain(error: impl std::error::Error) -> BackupError {
@@ -75,274 +69,222 @@ fn explain(error: impl std::error::Error) -> BackupError {
 
 /// Makes the backups of this node.
 pub(crate) struct Backups {
-    place: Place,
+    archive: Archive,
+    steps: Steps,
+    metrics: Arc<Metrics>,
     every: DurationMs,
+    /// 0: all.
     keep: usize,
     passphrase_file: PathBuf,
-    /// The node's own keys. Without a passphrase, it encrypts backups with them.
-    keys: OperatorKeys,
-    /// For files that are on their way, and for trials.
-    own_dir: PathBuf,
-    steps: Steps,
-}
-
-/// What the leader knows of its backups.
-#[derive(Default)]
-struct BackupHistory {
-    newest: Option<Name>,
-    /// The newest one that this node has made while it led: others may have been made with another
-    /// node's key.
-    own: Option<Name>,
-    /// When the next trial is due; `None`: with the next backup.
-    trial: Option<Instant>,
-    trial_failed: Option<BackupError>,
+    keys: BackupKeys,
+    inventory: Inventory,
+    /// When the next trial is due, and the result of the last one.
+    trial: (Instant, Result<(), BackupError>),
 }
 
 impl Backups {
-    /// `None` if the settings name no place.
+    /// `None` if the settings name no place. They were checked before.
     pub(crate) fn new(
         settings: &BackupSettings,
         data_dir: &Path,
         keys: OperatorKeys,
         metrics: &Arc<Metrics>,
     ) -> Option<Self> {
+        let steps = Steps::new(Arc::clone(metrics));
         Some(Self {
-            place: Place::of(settings).ok()??,
+            archive: Archive::new(Place::of(settings).ok()??, data_dir, steps.clone()),
+            steps,
+            metrics: Arc::clone(metrics),
             every: DurationMs::from_secs(settings.every_s),
             keep: settings.keep,
             passphrase_file: settings.passphrase_file.clone(),
-            keys,
-            own_dir: data_dir.join(SCRATCH),
-            steps: Steps::new(Arc::clone(metrics)),
+            keys: BackupKeys { passphrase: TypedPassphrase::default(), of_node: keys },
+            inventory: Inventory::default(),
+            trial: (Instant::now(), Ok(())),
         })
     }
 
     /// Removes what a crash has left in this data directory.
     pub(crate) fn tidy_up(data_dir: &Path) {
-        let left = data_dir.join(SCRATCH);
-        match RealDisk.remove_dir_all(&left) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                let dir = left.display();
-                warn!(%error, %dir, "old temporary files can't be removed: remove them yourself");
-            }
-            _ => {}
+        if let Err(error) = archive::remove_scratch(data_dir) {
+            warn!(%error, "old temporary files can't be removed: remove them yourself");
         }
     }
 
     /// Makes backups while this node leads, until it is dropped.
-    pub(crate) async fn run(self, services: Arc<Services>) {
-        let mut known = None;
+    pub(crate) async fn run(mut self, services: Arc<Services>) {
+        let mut next = Instant::now();
         loop {
             let status = services.node.status();
-            let mut pause = LOOK_EVERY;
-            let failed = if status.leader == Some(status.node) {
-                let known = known.get_or_insert_with(BackupHistory::default);
-                let done = self.turn(&services, known).await;
-                if done.is_err() {
-                    pause = PAUSE;
-                    known.newest = None;
-                }
-                let trial = known.trial_failed.clone();
-                done.err().or(trial)
-            } else {
-                known = None;
-                None
-            };
-            self.steps.report(failed);
-            sleep(pause).await;
+            if status.leader != Some(status.node) {
+                self.metrics.backup_troubles.lock().clear();
+                next = Instant::now();
+            } else if Instant::now() >= next {
+                // The library for buckets panics at some malformed addresses and credentials.
+                let done = AssertUnwindSafe(self.round(&services.node)).catch_unwind().await;
+                let done = done.unwrap_or_else(|_| Err("a step panicked: see its log".to_owned()));
+                let age = done.as_ref().map_or(0, |name| SystemClock.wall().since(name.at).0);
+                let due_in = Duration::from_millis(self.every.0.saturating_sub(age));
+                next = Instant::now() + due_in.min(ROUND_EVERY);
+                self.report(done.err());
+            }
+            sleep(LOOK_EVERY).await;
         }
     }
 
-    async fn turn(
-        &self,
-        services: &Services,
-        known: &mut BackupHistory,
-    ) -> Result<(), BackupError> {
-        let cluster = services.node.cluster();
-        let kept = || async {
-            let all = self.place.list(&self.steps).await?;
-            let mut names: Vec<_> = all.iter().filter_map(|name| Name::parse(name)).collect();
-            names.retain(|name| name.cluster == cluster);
-            names.sort();
-            Ok::<_, BackupError>(names)
-        };
-        let now = SystemClock.wall();
-        if known.newest.is_none() {
-            // Later ones are from a clock that was ahead.
-            known.newest = kept().await?.into_iter().rfind(|name| name.at <= now);
-            let at = known.newest.as_ref().map_or(0, |name| name.at.0);
-            services.metrics.backup_ms.fetch_max(at, Ordering::Relaxed);
-        }
-        let newest = known.newest.as_ref().map_or(UnixMs(0), |name| name.at);
-        if now.since(newest) >= self.every {
-            let name = Name { cluster, at: now };
-            let at = self.make(services, &name).await?;
-            services.metrics.backup_ms.store(at.0, Ordering::Relaxed);
-            known.newest = Some(name.clone());
-            known.own = Some(name);
-            // Later ones are from a clock that was ahead. If they counted, this one would be
-            // removed.
-            let mut names = kept().await?;
-            names.retain(|name| name.at <= now);
-            for old in &names[..names.len().saturating_sub(self.keep)] {
-                self.place.remove(&self.steps, &old.to_string()).await?;
+    /// Returns the newest backup.
+    async fn round(&mut self, node: &Node) -> Result<Name, BackupError> {
+        self.inventory.update(self.archive.list(node.cluster()).await?);
+        self.read_passphrase().await?;
+        let recent = self.recent_backup(node).await;
+        match &recent {
+            Ok(name) => {
+                self.delete_old(*name).await;
+                self.try_to_restore(node, *name).await;
             }
+            Err(_) => self.find_one_that_opens(node).await,
         }
-        let due = known.trial.is_none_or(|at| Instant::now() >= at);
-        if let Some(name) = known.own.as_ref().filter(|_| due) {
-            let tried = self.try_to_restore(&name.to_string()).await;
-            let pause = if tried.is_ok() { TRIAL_EVERY } else { TRIAL_PAUSE };
-            known.trial = Some(Instant::now() + pause);
-            if tried.is_ok() {
-                let now = SystemClock.wall().0;
-                services.metrics.backup_trial_ms.store(now, Ordering::Relaxed);
-            }
-            known.trial_failed = tried.err().map(|why| format!("{name} can't be restored: {why}"));
-        }
-        Ok(())
+        self.check_keys().await;
+        recent
     }
 
-    /// Makes a backup, and returns the time up to which it contains everything.
-    async fn make(&self, services: &Services, name: &Name) -> Result<UnixMs, BackupError> {
-        let caught_up = catch_up(&services.node, Instant::now() + BARRIER_TIME).await;
-        let at = caught_up.map_err(|failure| failure.message.into_owned())?;
-        let passphrase = self.passphrase().await?.typed();
-        let dir = match &self.place {
-            Place::Folder(folder) => folder,
-            Place::Bucket(_) => &self.own_dir,
-        };
-        self.tidy(dir, name).await?;
-        let backup = services.node.backup(passphrase.is_none()).await.map_err(explain)?;
-        let (checked, size) = (dir.to_owned(), backup.bytes);
-        let room = move || check_room(&RealDisk, &checked, size + LEFT_FREE);
-        self.steps.in_file(dir, 0, room).await?.map_err(explain)?;
-        let pieces = backup.stream().map_err(explain)?;
-        let file = dir.join(name.to_string());
-        let (written, keys) = (file.clone(), self.keys.clone());
-        let write = move || write(pieces, &written, passphrase, &keys);
-        let bytes = self.steps.in_file(&file, size, write).await?.map_err(explain)?;
-        if let Place::Bucket(bucket) = &self.place {
-            let stored = self.steps.in_bucket(bytes, bucket.put(&name.to_string(), &file)).await;
-            RealDisk.remove_dir_all(&self.own_dir).map_err(explain)?;
-            stored?;
-        }
-        info!(%name, bytes, "made a backup");
-        Ok(at)
-    }
-
-    /// Creates the directory for a new backup, and removes what earlier attempts have left.
-    async fn tidy(&self, dir: &Path, new: &Name) -> Result<(), BackupError> {
-        let (own, named, dir) = (self.own_dir.clone(), dir, dir.to_owned());
-        let (new, day) = (new.clone(), DurationMs::from_secs(24 * 3600));
-        let work = move || {
-            if RealDisk.exists(&own)? {
-                RealDisk.remove_dir_all(&own)?;
-            }
-            if !RealDisk.exists(&dir)? {
-                RealDisk.create_dir_all(&dir)?;
-                RealDisk.make_private(&dir)?;
-            }
-            for partial in RealDisk.list(&dir)? {
-                let name = partial.strip_suffix(".partial").and_then(Name::parse);
-                // A younger one may be another leader's, which still writes it.
-                if name.is_some_and(|it| it.cluster == new.cluster && new.at.since(it.at) > day) {
-                    RealDisk.remove(&dir.join(partial))?;
-                }
-            }
-            Ok::<_, io::Error>(())
-        };
-        self.steps.in_file(named, 0, work).await?.map_err(explain)
-    }
-
-    /// Restores a backup like an operator would, and removes the result.
-    async fn try_to_restore(&self, name: &str) -> Result<(), BackupError> {
-        let tried = self.restore(name).await;
-        if RealDisk.exists(&self.own_dir).map_err(explain)? {
-            RealDisk.remove_dir_all(&self.own_dir).map_err(explain)?;
-        }
-        tried
-    }
-
-    async fn restore(&self, name: &str) -> Result<(), BackupError> {
-        let own_dir = self.own_dir.clone();
-        RealDisk.create_dir_all(&own_dir).map_err(explain)?;
-        let file = match &self.place {
-            Place::Folder(folder) => folder.join(name),
-            Place::Bucket(bucket) => {
-                let file = own_dir.join(name);
-                let (bytes, pieces) = self.steps.in_bucket(0, bucket.get(name)).await?;
-                check_room(&RealDisk, &own_dir, TRIAL_ROOM * bytes).map_err(explain)?;
-                let saved = file.clone();
-                let saving = async { aside(steps::THREADS, move || save(pieces, &saved)).await? };
-                self.steps.in_bucket(bytes, saving).await?;
-                file
-            }
-        };
-        let passphrase = self.passphrase().await?;
-        let plan = Restore {
-            data_dir: own_dir.join("trial"),
-            peer_addr: "localhost:7402".to_owned(),
-            client_addr: "localhost:7401".to_owned(),
-            keep: std::collections::BTreeSet::new(),
-            ends_credentials: false,
-            proofs_live: PROOFS_LIVE,
-            encryption_keys: self.keys.clone(),
-        };
-        let (named, measured) = (file.clone(), file.clone());
-        let measure = move || RealDisk.open_to_read(&measured).and_then(|file| file.len());
-        let bytes = self.steps.in_file(&named, 0, measure).await?.map_err(explain)?;
-        let restore = move || {
-            background::let_others_first();
-            check_room(&RealDisk, &own_dir, TRIAL_ROOM * bytes).map_err(explain)?;
-            let open = |it: Option<&Passphrase>| offline::restore(&file, it, &plan);
-            passphrase.open(&plan.encryption_keys, open).map_err(explain)
-        };
-        let restored = self.steps.in_file(&named, TRIAL_ROOM * bytes, restore).await??;
-        info!(name, rows = restored.backup.survey.rows, "restored a backup as a trial");
-        Ok(())
-    }
-
-    async fn passphrase(&self) -> Result<TypedPassphrase, BackupError> {
+    async fn read_passphrase(&mut self) -> Result<(), BackupError> {
         if self.passphrase_file.as_os_str().is_empty() {
-            return Ok(TypedPassphrase::default());
+            return Ok(());
         }
         let named = |why: BackupError| format!("{}: {why}", self.passphrase_file.display());
         let file = self.passphrase_file.clone();
         let read = self.steps.in_file(&self.passphrase_file, 0, move || text::bytes_of(&file));
         let bytes = read.await?.map_err(explain).map_err(named)?;
-        TypedPassphrase::parse(&bytes).map_err(named)
-    }
-}
-
-/// Writes a backup, checks it, and returns its length.
-fn write(
-    mut pieces: mpsc::Receiver<io::Result<Bytes>>,
-    to: &Path,
-    passphrase: Option<Passphrase>,
-    keys: &OperatorKeys,
-) -> Result<u64, OfflineError> {
-    let mut incoming = Incoming::create(to, passphrase)?;
-    let mut all = || {
-        while let Some(piece) = pieces.blocking_recv() {
-            let read = |source| OfflineError::Io { what: "read", path: "the state".into(), source };
-            incoming.write(&piece.map_err(read)?)?;
+        let passphrase = TypedPassphrase::parse(&bytes).map_err(named)?;
+        if passphrase != self.keys.passphrase {
+            self.keys.passphrase = passphrase;
+            self.inventory.forget_findings();
         }
-        Ok(incoming.bytes())
-    };
-    let written = all().and_then(|bytes| incoming.finish(keys).map(|_| bytes));
-    if written.is_err() {
-        // It is of no use, and the next attempt has another name.
-        let _ = RealDisk.remove(&to.with_added_extension("partial"));
+        Ok(())
     }
-    written
-}
 
-fn save(mut pieces: mpsc::Receiver<io::Result<Bytes>>, to: &Path) -> io::Result<()> {
-    let (file, mut at) = (RealDisk.create_new(to)?, 0);
-    while let Some(piece) = pieces.blocking_recv() {
-        let piece = piece?;
-        file.write_at(&piece, at)?;
-        at += piece.len() as u64;
+    /// Finds or makes a backup of the last `backup_every_s` that opens with the current key.
+    async fn recent_backup(&mut self, node: &Node) -> Result<Name, BackupError> {
+        let now = SystemClock.wall();
+        for name in self.inventory.newest_first() {
+            // Later ones are from a clock that was ahead.
+            let is_recent = name.at <= now && now.since(name.at) < self.every;
+            if !is_recent {
+                continue;
+            }
+            match self.read_back(node, name).await? {
+                finding if finding.opens_with_current_key() => return Ok(name),
+                // An operator would restore the newest one.
+                Finding::Damaged { .. } => break,
+                _ => {}
+            }
+        }
+        let mut name = Name::new(node.cluster(), SystemClock.wall());
+        while self.inventory.finding(name).is_some() {
+            sleep(LOOK_EVERY).await;
+            name = Name::new(node.cluster(), SystemClock.wall());
+        }
+        let finding = self.archive.add(node, name, &self.keys).await?;
+        // Without this listing, the next round reads the backup again.
+        if let Ok(listed) = self.archive.list(name.cluster).await {
+            self.inventory.update(listed);
+        }
+        self.inventory.note(name, finding.clone());
+        if finding.opens_with_current_key() {
+            return Ok(name);
+        }
+        // Left there, it would count towards `backup_keep` for the next leader.
+        if self.keep > 0
+            && let Err(why) = self.archive.remove(name).await
+        {
+            warn!(why, "a damaged backup can't be deleted");
+        }
+        Err(format!("{name} was stored, but what the storage returns for it {finding}"))
     }
-    Ok(())
+
+    /// Reads all of a backup, unless that is needless.
+    async fn read_back(&mut self, node: &Node, name: Name) -> Result<Finding, BackupError> {
+        let every = Duration::from_millis(self.every.0);
+        if let Some(known) = self.inventory.finding(name).filter(|it| it.holds_for(every)) {
+            return Ok(known.clone());
+        }
+        let finding = self.archive.read_back(node, name, &self.keys).await?;
+        if !matches!(finding, Finding::Opens { .. }) {
+            warn!("the backup {name} {finding}");
+        }
+        self.inventory.note(name, finding.clone());
+        Ok(finding)
+    }
+
+    /// While no backup can be made, the operator must learn if the older ones are lost, too.
+    async fn find_one_that_opens(&mut self, node: &Node) {
+        let mut names = self.inventory.newest_first();
+        names.retain(|name| self.inventory.finding(*name).is_some_and(Finding::may_open));
+        for name in names.into_iter().take(FAILURES_MAX) {
+            match self.read_back(node, name).await {
+                Ok(Finding::Opens { .. }) => return,
+                Ok(_) => {}
+                Err(why) => debug!(why, "an older backup can't be read back"),
+            }
+        }
+    }
+
+    async fn delete_old(&mut self, opened: Name) {
+        let mut failures = Vec::new();
+        for name in self.inventory.superseded(opened, self.keep) {
+            match self.archive.remove(name).await {
+                Ok(()) => self.inventory.remove(name),
+                Err(why) => failures.push(why),
+            }
+            if failures.len() == FAILURES_MAX {
+                break;
+            }
+        }
+        let advice = "let the node delete there, or set backup_keep = 0 and let the storage's own \
+                      rules delete: old backups contain the data of erased users";
+        let what = failures.first().map(|why| format!("old backups pile up: {why}"));
+        self.steps.report(TroubleKind::BackupNotDeleted, what, advice);
+    }
+
+    async fn try_to_restore(&mut self, node: &Node, name: Name) {
+        if Instant::now() < self.trial.0 {
+            return;
+        }
+        let tried = self.archive.try_to_restore(node, name, &self.keys).await;
+        if tried.is_ok() {
+            self.metrics.backup_trial_ms.store(SystemClock.wall().0, Ordering::Relaxed);
+        }
+        let next = Instant::now() + if tried.is_ok() { TRIAL_EVERY } else { TRIAL_PAUSE };
+        self.trial = (next, tried.map_err(|why| format!("{name} can't be restored: {why}")));
+    }
+
+    async fn check_keys(&mut self) {
+        for name in self.inventory.unread().into_iter().take(KEY_CHECKS_MAX) {
+            let finding = self.archive.check_key(name, &self.keys).await;
+            let finding = finding.inspect_err(|why| debug!(why, "a backup's key can't be checked"));
+            let is_unreadable = finding.is_err();
+            // A bucket's rules may have moved it to an archive. The others come first now.
+            self.inventory.note(name, finding.unwrap_or(Finding::Unread(Some(Instant::now()))));
+            if is_unreadable {
+                return;
+            }
+        }
+    }
+
+    fn report(&self, failure: Option<BackupError>) {
+        let trusted_for = match failure {
+            Some(_) => 2 * Duration::from_millis(self.every.0).max(ROUND_EVERY),
+            None => Duration::MAX,
+        };
+        self.steps.report_failure(failure.or(self.trial.1.clone().err()));
+        let opens = self.inventory.newest_that_opened(trusted_for);
+        self.metrics.backup_ms.fetch_max(opens.map_or(UnixMs(0), |it| it.at).0, Ordering::Relaxed);
+        let what = opens.is_none().then(|| "it knows of no backup that opens".to_owned());
+        let advice = "make one by hand (jeton backup create), and mend the automatic ones";
+        self.steps.report(TroubleKind::BackupMissing, what, advice);
+        let advice = "add their keys to the end of encryption_keys on all nodes, or move these \
+                      backups elsewhere together with their keys";
+        self.steps.report(TroubleKind::BackupKeyMissing, self.inventory.missing_keys(), advice);
+    }
 }

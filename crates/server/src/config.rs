@@ -212,27 +212,33 @@ settings! {
     audit_log_encrypted: bool = false;
 
     /// Where the leader puts backups that it makes by itself: a folder ("/var/backups/jeton"), or a
-    /// bucket of S3 or storage like it ("s3://bucket/folder"), with the key in the variables
-    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Set the same on all nodes. Default "": it makes
-    /// none. See docs/reference/backup.md.
+    /// bucket ("s3://bucket/folder", "gs://bucket/folder" or "az://container/folder"), with the
+    /// credentials in the usual variables of its cloud. Set the same on all nodes. Default "": it
+    /// makes none. See docs/reference/backup.md.
     backup_to: String = String::new();
 
     /// How often the leader makes a backup, in seconds. Default 3600, 1 to 2678400.
     backup_every_s: u64 = 3_600;
 
     /// How many of these backups are kept. Default 168, a week's with the default of
-    /// backup_every_s; at least 1. The oldest are deleted once a new one is complete.
+    /// backup_every_s. The oldest are deleted once a new one was read back and opened. 0: the node
+    /// deletes none, and leaves that to the bucket's rules.
     backup_keep: usize = 168;
 
     /// File with the passphrase that encrypts these backups. Default "": only
     /// encryption_keys encrypt them.
     backup_passphrase_file: PathBuf = PathBuf::new();
 
-    /// Address of the S3 storage, "https://HOST:PORT". Default "": Amazon's.
+    /// Address of the S3 storage, "https://HOST:PORT". Default "": AWS_ENDPOINT_URL, or else
+    /// Amazon's.
     backup_s3_endpoint: String = String::new();
 
-    /// Region of the bucket. Default "us-east-1".
-    backup_s3_region: String = "us-east-1".to_owned();
+    /// Region of the bucket. Default "": AWS_REGION, or else "us-east-1".
+    backup_s3_region: String = String::new();
+
+    /// If the environment has no credentials for the bucket, ask the cloud's metadata service for
+    /// those of this machine. Default false: the node refuses to start without credentials.
+    backup_machine_role: bool = false;
 
     /// How many nodes form a new cluster. Default 1: this node alone. 0: the node forms none by
     /// itself, but waits to be added to one, or for `jeton cluster init`. At most 9.
@@ -368,7 +374,7 @@ settings! {
 
     /// Where the node sends traces of calls whose `traceparent` header asks for that: the address
     /// of a collector that accepts OTLP as JSON, such as "http://localhost:4318/v1/traces". Default
-    /// "": nowhere. See docs/operate/monitor.md.
+    /// "": OTEL_EXPORTER_OTLP_ENDPOINT, or else nowhere. See docs/operate/monitor.md.
     trace_collector: String = String::new();
 
     /// Whether the node serves its console at /console: pages that show the cluster and who is

@@ -127,7 +127,7 @@ pub(crate) async fn follow(
         if let Some(protection) = services.metrics.protection.get() {
             let now = SystemClock.wall();
             let mut troubles = checks::of(&(protection.served)(), &status, now);
-            troubles.extend(services.metrics.backup_trouble.lock().clone());
+            troubles.extend(services.metrics.backup_troubles.lock().clone());
             troubles.extend(transmitter.trouble());
             services.node.set_troubles(troubles);
         }

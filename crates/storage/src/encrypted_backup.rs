@@ -18,8 +18,12 @@
 //! dropped or taken from another file can't be decrypted, and truncating a file is noticed.
 //! XChaCha20-Poly1305 alone does not prove which key was used; the commitment does.
 //!
+//! The salt may begin with the [`KeyId`] of the passphrase. Older releases ignore that.
+//!
 //! A frame is authenticated before any byte of it is used, and each frame can be decrypted alone.
 //! So [`SealedFile`] supports reads at any offset. This module never interprets the content.
+
+mod key_id;
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -32,12 +36,14 @@ use sha2::Sha256;
 use zeroize::Zeroizing;
 
 use crate::disk::DiskFile;
+pub use key_id::KeyId;
 
 const MAGIC: [u8; 8] = *b"jetonenc";
 const VERSION: u16 = 1;
 /// Bytes of the header that the keys depend on.
 const BOUND_BYTES: usize = 8 + 2 + 1 + 32;
-const HEADER_BYTES: usize = BOUND_BYTES + 32 + 4;
+/// Bytes before the first frame.
+pub const HEADER_BYTES: usize = BOUND_BYTES + 32 + 4;
 /// Plaintext bytes of a frame.
 const FRAME_BYTES: usize = 64 * 1024;
 const TAG_BYTES: usize = 16;
@@ -46,6 +52,7 @@ const SEALED_FRAME_BYTES: u64 = (FRAME_BYTES + TAG_BYTES) as u64;
 const COST_MAX: u8 = 18;
 
 /// The passphrase of an encrypted file. Not printable, and erased from memory when dropped.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Passphrase(Zeroizing<Vec<u8>>);
 
 impl Passphrase {
@@ -130,6 +137,29 @@ struct Stream {
 }
 
 impl Stream {
+    /// Checks a header, and derives the keys of its file.
+    fn open(header: &[u8; HEADER_BYTES], passphrase: &Passphrase) -> Result<Self, SealedError> {
+        let version = u16::from_be_bytes([header[8], header[9]]);
+        let (body, crc) = header.split_at(HEADER_BYTES - 4);
+        if crc32fast::hash(body).to_be_bytes() != crc {
+            return Err(SealedError::Header);
+        }
+        if version != VERSION {
+            return Err(SealedError::Newer { version });
+        }
+        let mut bound = [0; BOUND_BYTES];
+        bound.copy_from_slice(&body[..BOUND_BYTES]);
+        let cost = bound[10];
+        if cost == 0 || cost > COST_MAX {
+            return Err(SealedError::TooCostly { cost });
+        }
+        let stream = Self::derive(passphrase, &bound)?;
+        if stream.commitment != body[BOUND_BYTES..] {
+            return Err(SealedError::Passphrase);
+        }
+        Ok(stream)
+    }
+
     /// Derives the keys; `bound` is the beginning of the header.
     fn derive(passphrase: &Passphrase, bound: &[u8; BOUND_BYTES]) -> io::Result<Self> {
         let (cost, salt) = (bound[10], &bound[11..]);
@@ -236,6 +266,15 @@ pub fn starts_sealed(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC)
 }
 
+/// Checks a passphrase against the first bytes of an encrypted file.
+///
+/// # Errors
+/// [`SealedError::Passphrase`] if it is wrong; other errors if the bytes are no header.
+pub fn check_passphrase(begin: &[u8], passphrase: &Passphrase) -> Result<(), SealedError> {
+    let header = begin.first_chunk().ok_or(SealedError::Short { bytes: begin.len() as u64 })?;
+    Stream::open(header, passphrase).map(drop)
+}
+
 /// Whether a file starts like an encrypted one.
 ///
 /// # Errors
@@ -283,24 +322,7 @@ impl SealedFile {
             return Err(short);
         }
         file.read_exact_at(&mut header, 0)?;
-        let version = u16::from_be_bytes([header[8], header[9]]);
-        let (body, crc) = header.split_at(HEADER_BYTES - 4);
-        if crc32fast::hash(body).to_be_bytes() != crc {
-            return Err(SealedError::Header);
-        }
-        if version != VERSION {
-            return Err(SealedError::Newer { version });
-        }
-        let mut bound = [0; BOUND_BYTES];
-        bound.copy_from_slice(&body[..BOUND_BYTES]);
-        let cost = bound[10];
-        if cost == 0 || cost > COST_MAX {
-            return Err(SealedError::TooCostly { cost });
-        }
-        let stream = Stream::derive(passphrase, &bound)?;
-        if stream.commitment != body[BOUND_BYTES..] {
-            return Err(SealedError::Passphrase);
-        }
+        let stream = Stream::open(&header, passphrase)?;
         let sealed = bytes - HEADER_BYTES as u64;
         let rest = sealed % SEALED_FRAME_BYTES;
         if (1..TAG_BYTES as u64).contains(&rest) {

@@ -19,7 +19,7 @@ use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::{Accept, TlsAcceptor};
+use tokio_rustls::{FallibleAccept, TlsAcceptor};
 use tonic::transport::server::Connected;
 
 use crate::material::revoked::RevokedCertificates;
@@ -34,7 +34,7 @@ const HANDSHAKE: u8 = 0x16;
 const HTTP2: &[u8] = b"PRI";
 /// First byte of a Redis client.
 const REDIS: &[u8] = b"*";
-/// Time limit for the answer to a caller without TLS.
+/// Time limit for the answer to a refused caller.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 /// Message to callers without TLS, if TLS is required.
 const TLS_ONLY: &str = "this port speaks TLS only";
@@ -71,7 +71,7 @@ pub struct Accepted {
 
 enum State {
     Undecided { stream: TcpStream, server: Arc<ServerConfig>, required: bool },
-    Shaking(Box<Accept<TcpStream>>),
+    Shaking(Box<FallibleAccept<TcpStream>>),
     Open(Box<dyn network::Stream>),
     Closed,
 }
@@ -173,7 +173,11 @@ impl Accepted {
                 State::Closed => return Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
                 State::Shaking(accept) => {
                     let stream = ready!(Pin::new(&mut **accept).poll(cx));
-                    let stream = stream.inspect_err(|_| self.state = State::Closed)?;
+                    let stream = stream.map_err(|(error, stream)| {
+                        // TLS has sent the reason, as an alert.
+                        self.refuse(stream, Vec::new());
+                        error
+                    })?;
                     let chain = stream.get_ref().1.peer_certificates();
                     let shown = chain.and_then(shown);
                     // Clients and nodes may have certificates of the same authority.
@@ -203,18 +207,22 @@ impl Accepted {
         }
     }
 
+    fn refuse(&mut self, stream: TcpStream, refusal: Vec<u8>) {
+        (self.state, self.fails) = (State::Closed, None);
+        tokio::spawn(refuse(stream, refusal, self.probation.take()));
+    }
+
     fn decide(&mut self, begin: &[u8]) -> io::Result<()> {
         let state = std::mem::replace(&mut self.state, State::Closed);
         let State::Undecided { stream, server, required } = state else { return Ok(()) };
         match begin.first() {
             Some(&HANDSHAKE) => {
-                let accept = TlsAcceptor::from(server).accept(stream);
+                let accept = TlsAcceptor::from(server).accept(stream).into_fallible();
                 self.state = State::Shaking(Box::new(accept));
                 self.probation.iter().for_each(|probation| probation.begin_tls());
             }
             Some(_) if required => {
-                self.fails = None;
-                tokio::spawn(refuse(stream, refusal(begin), self.probation.take()));
+                self.refuse(stream, refusal(begin));
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "a caller without TLS"));
             }
             // A read will detect a caller that has disconnected.
@@ -224,7 +232,7 @@ impl Accepted {
     }
 }
 
-/// Answers a caller without TLS. Then reads what it still sends, since closing a connection with
+/// Answers a refused caller. Then reads what it still sends, since closing a connection with
 /// unread data would discard the answer. Until then the socket counts as one on probation.
 async fn refuse(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<Probation>>) {
     let answered = async {

@@ -12,7 +12,6 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::Uri;
@@ -81,6 +80,26 @@ impl ClientTls {
     /// [`TlsError`] names the unusable file and what to do.
     pub fn check(&self) -> Result<(), TlsError> {
         self.config().map(drop)
+    }
+
+    /// Speaks TLS with `host` over a connection, such as a proxy's tunnel.
+    ///
+    /// # Errors
+    /// Those of the files, of the connection and of the handshake.
+    pub async fn secure<S: Stream + 'static>(
+        self: &Arc<Self>,
+        host: &str,
+        connect: impl Future<Output = io::Result<S>>,
+    ) -> io::Result<Dialed> {
+        let (files, own) = (self.files.authorities.to_string_lossy(), Arc::clone(self));
+        let made = aside(&files, move || own.config()).await?.map_err(io::Error::other)?;
+        let name = self.server_name.as_deref().unwrap_or(host);
+        let stream = shake(Arc::clone(&made.client), name, connect.await?).await;
+        let stream = stream.map_err(|error| with_advice(&error))?;
+        if shown(&stream).is_some_and(|it| made.revoked.has(&it)) {
+            return Err(revoked());
+        }
+        Ok(Dialed::new(stream))
     }
 
     fn config(&self) -> Result<Arc<CachedConfig>, TlsError> {
@@ -160,18 +179,7 @@ impl Dial {
         match self.0 {
             Route::Plain => tcp().await.map(Dialed::new),
             Route::Simulated(network) => network.connect(host, port).await.map(Dialed::new),
-            Route::Server(tls) => {
-                let (files, own) = (tls.files.authorities.to_string_lossy(), Arc::clone(&tls));
-                let made = aside(&files, move || own.config()).await?.map_err(io::Error::other)?;
-                let name = tls.server_name.clone().unwrap_or_else(|| host.clone());
-                let client = Arc::clone(&made.client);
-                let stream =
-                    shake(client, &name, tcp().await?).await.map_err(|e| with_advice(&e))?;
-                if shown(&stream).is_some_and(|it| made.revoked.has(&it)) {
-                    return Err(revoked());
-                }
-                Ok(Dialed::new(stream))
-            }
+            Route::Server(tls) => tls.secure(&host, tcp()).await,
             Route::Member(own, answerer) => {
                 let config = own.client().ok_or(io::ErrorKind::InvalidInput)?;
                 let stream = match shake(config, &host, tcp().await?).await {
@@ -198,18 +206,18 @@ impl Dial {
     }
 }
 
-async fn shake(
+async fn shake<S: Stream>(
     config: Arc<ClientConfig>,
     name: &str,
-    stream: TcpStream,
-) -> io::Result<TlsStream<TcpStream>> {
+    stream: S,
+) -> io::Result<TlsStream<S>> {
     let name = ServerName::try_from(name.to_owned());
     let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
     TlsConnector::from(config).connect(name, stream).await
 }
 
 /// The certificate of the other side.
-fn shown(stream: &TlsStream<TcpStream>) -> Option<Certificate> {
+fn shown<S>(stream: &TlsStream<S>) -> Option<Certificate> {
     stream.get_ref().1.peer_certificates().and_then(material::shown)
 }
 
@@ -229,8 +237,25 @@ fn speaks_none(error: &io::Error) -> bool {
         || matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
+/// Explains why the other side has refused this caller's certificate, if that is the error. In
+/// TLS 1.3 the refusal arrives after the handshake, with the first read.
+fn refusal(error: &io::Error) -> Option<io::Error> {
+    use rustls::AlertDescription::{CertificateExpired, CertificateRevoked, UnknownCA};
+    let why = match behind(error)? {
+        rustls::Error::AlertReceived(CertificateRevoked) => "was revoked: get a new one",
+        rustls::Error::AlertReceived(CertificateExpired) => "has expired: renew it",
+        rustls::Error::AlertReceived(UnknownCA) => "is from an authority that it doesn't trust",
+        _ => return None,
+    };
+    let words = format!("it refuses the caller's certificate, which {why}");
+    Some(io::Error::new(io::ErrorKind::PermissionDenied, words))
+}
+
 /// The same error, with a message that describes what to do.
 fn with_advice(error: &io::Error) -> io::Error {
+    if let Some(refusal) = refusal(error) {
+        return refusal;
+    }
     // Two authorities with the same name differ by their keys.
     use rustls::CertificateError::{BadSignature, Expired, ExpiredContext, UnknownIssuer};
     let words = match behind(error) {
@@ -295,7 +320,7 @@ impl AsyncRead for Dialed {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check()?;
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        Pin::new(&mut self.stream).poll_read(cx, buf).map_err(|it| refusal(&it).unwrap_or(it))
     }
 }
 

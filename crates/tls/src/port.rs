@@ -15,6 +15,7 @@ use crate::material::revoked::RevokedCertificates;
 use crate::material::{Certificate, Files, Material, TlsError, provider, text_of};
 use crate::mode::{Callers, Mode, Oldest};
 use crate::verify::OfAuthority;
+use crate::verify::unrevoked::Unrevoked;
 
 /// A port that accepts connections with TLS, and with [`Mode::Prefer`] also without.
 pub struct Port {
@@ -166,7 +167,8 @@ impl CurrentConfig {
                 };
                 let built = builder.build();
                 let verifier = built.map_err(|error| rustls::Error::General(error.to_string()))?;
-                server.with_client_cert_verifier(verifier)
+                let revoked = material.revoked;
+                server.with_client_cert_verifier(Arc::new(Unrevoked { verifier, revoked }))
             }
         };
         let mut server = server.with_cert_resolver(resolver.clone());

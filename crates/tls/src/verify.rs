@@ -1,6 +1,8 @@
 //! Verifies the certificates of other members. A known authority must have issued them, but the
 //! host name may differ: members are identified by recorded names, not by their address.
 
+pub(crate) mod unrevoked;
+
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

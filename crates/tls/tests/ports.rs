@@ -233,7 +233,8 @@ async fn a_certificate_that_was_taken_back_is_refused_at_once() {
     let cut = accepted.write_all(b"data").await.unwrap_err();
     assert!(cut.to_string().contains("was revoked"), "{cut}");
     let (uri, served) = answer(&port).await;
-    assert!(ask(client(stolen.clone(), None), &uri).await.is_err());
+    let error = ask(client(stolen.clone(), None), &uri).await.unwrap_err();
+    assert!(error.contains("the caller's certificate, which was revoked"), "{error}");
     assert!(served.await.unwrap().is_err());
     // Others, and those who have a new one, are served; a node's is refused by who calls it.
     let renewed = office.files("web", Purpose::Client, &["web.example"]);

@@ -336,7 +336,11 @@ fn not_ended(backup: &Verified, keep: &BTreeSet<TenantId>) -> Printout {
 
 /// Formats the result, and what is in the backup.
 fn printout(result: &'static str, verified: &Verified) -> Printout {
-    let Verified { header, survey, bytes, encrypted } = verified;
+    let Verified { header, survey, bytes, encrypted, key } = verified;
+    let encryption = match key {
+        Some(key) => format!("yes, with the key {key}"),
+        None => if *encrypted { "yes" } else { "no" }.to_owned(),
+    };
     let tenants: Vec<String> = survey.tenants.iter().map(ToString::to_string).collect();
     let kinds = || survey.kinds.iter().map(|(kind, rows)| (*kind, *rows));
     Printout::result(result)
@@ -346,7 +350,8 @@ fn printout(result: &'static str, verified: &Verified) -> Printout {
         .time("made_at_unix_ms", "made at", header.made_at.0)
         .fact("bytes", *bytes)
         .json("encrypted", *encrypted)
-        .row("encrypted", if *encrypted { "yes" } else { "no" })
+        .json("key_id", key.map(|key| key.to_string()))
+        .row("encrypted", encryption)
         .fact("rows", survey.rows)
         .fact("digest", format!("{:032x}", survey.digest))
         .fact("tenants", tenants)

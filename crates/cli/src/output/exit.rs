@@ -101,7 +101,7 @@ impl Exit {
             return Self::Usage;
         }
         match error.downcast_ref::<OfflineError>() {
-            Some(OfflineError::Exists(_) | OfflineError::Encrypted(_)) => return Self::Usage,
+            Some(OfflineError::Exists(_) | OfflineError::Encrypted { .. }) => return Self::Usage,
             Some(error) if error.is_about_the_key() => return Self::Usage,
             Some(error) if error.is_verdict() => return Self::Refused,
             _ => {}

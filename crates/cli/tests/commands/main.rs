@@ -16,6 +16,7 @@ mod locks;
 mod logs;
 mod oauth_clients;
 mod offline;
+mod outgoing;
 mod records;
 mod revocations;
 mod service_manager;

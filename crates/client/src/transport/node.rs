@@ -13,6 +13,7 @@ use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::pb::v1::pipeline_service_client::PipelineServiceClient;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::AbortHandle;
+use tonic::codegen::Service as _;
 use tonic::codegen::http::Uri;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
@@ -85,7 +86,10 @@ impl Node {
                 Err(status) if status.code() == Code::Cancelled && wants_tls(uri, config).await => {
                     return Err(TLS_ONLY.to_owned());
                 }
-                Err(status) => closed(&status)?,
+                Err(status) => match closed(&status) {
+                    Ok(closed) => closed,
+                    Err(why) => return Err(refused_certificate(uri, config).await.unwrap_or(why)),
+                },
             },
         };
         Ok(Self { uri: Arc::clone(uri), channel, way })
@@ -172,6 +176,16 @@ async fn wants_tls(uri: &str, config: &Config) -> bool {
     };
     let answer = ask.await.unwrap_or_default();
     String::from_utf8_lossy(&answer).contains(SAYS_TLS_ONLY)
+}
+
+/// Asks a port whether it refuses this client's certificate, and why. HTTP/2 loses that reason.
+async fn refused_certificate(uri: &str, config: &Config) -> Option<String> {
+    let tls = config.secured.clone().filter(|_| config.network.is_none())?;
+    let mut port = Dial::servers(tls).call(uri.parse().ok()?).await.ok()?.into_inner();
+    // A port that accepts the certificate then closes the connection, too.
+    let _ = port.shutdown().await;
+    let error = port.read_u8().await.err()?;
+    (error.kind() == std::io::ErrorKind::PermissionDenied).then(|| error.to_string())
 }
 
 async fn read(inbox: Inbox, mut answers: Streaming<PipelineResponse>) {

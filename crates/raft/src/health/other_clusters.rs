@@ -5,23 +5,25 @@
 //! had revoked.
 //!
 //! Of two such clusters, the older one continues as if the other didn't exist. The younger one
-//! accepts no logins and reports why, until its operator has decided. A cluster that was never
-//! restored or recovered is the oldest. Of the others, the one made first is older. Its positions
-//! begin at that time, so all its members know it. If both times are equal, the lower id decides.
+//! is not ready, accepts no logins, and reports why, until its operator has decided. [`ClusterAge`]
+//! decides which one is older.
 //!
-//! No cluster yields to one without a majority or without tenants, nor to one that only names this
-//! cluster. Clusters that can't reach each other can't find out.
+//! No cluster yields to one without a majority, nor to one that only names this cluster. A cluster
+//! with tenants doesn't yield to an empty one. Clusters that can't reach each other can't find out.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
 use jeton_core::ids::ClusterId;
+use jeton_core::read;
 use tokio::time::sleep;
 
 use super::HealthMonitor;
 use crate::peer::JoinClient;
+use crate::peer::handler::ClusterView;
 use crate::peer::join_handler::ProbeAnswer;
+use crate::types::cluster_age::ClusterAge;
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the addresses are probed.
@@ -69,6 +71,19 @@ impl HealthMonitor {
         join_all(visits).await.into_iter().flatten().collect()
     }
 
+    fn yields_to(&self, cluster: ClusterId, other: &ClusterView) -> bool {
+        // An older release doesn't report its age.
+        let Some(begins_at) = other.begins_at else { return false };
+        let base = self.replica.progress().base.load(Ordering::Acquire);
+        let own = ClusterAge::of(self.replica.cluster(), base);
+        // A node that has never served may just lack its cluster's rows.
+        let has_served = self.reads.last_proof().0.is_some();
+        let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
+        let is_empty = has_served && matches!(tenants, Ok(Ok(found)) if found.is_empty());
+        own.is_younger_than(ClusterAge::of(cluster, begins_at))
+            && (other.serves || (is_empty && other.leader.is_some()))
+    }
+
     fn other_cluster_trouble(&self, address: &str, visit: &ProbeAnswer) -> Option<Trouble> {
         let cluster = visit.identity.filter(|_| visit.formed)?.cluster;
         if cluster == self.replica.cluster()
@@ -76,10 +91,7 @@ impl HealthMonitor {
         {
             return None;
         }
-        let own = (self.replica.progress().base.load(Ordering::Acquire), self.replica.cluster());
-        // An older release doesn't report its age.
-        let is_older = visit.known.begins_at.is_some_and(|begins| is_older((begins, cluster), own));
-        if !is_older || !visit.known.serves {
+        if !self.yields_to(cluster, &visit.known) {
             let what = format!("{address}, listed in join, belongs to another cluster, {cluster}");
             let advice = "stop the unwanted cluster, or correct join";
             return Some(Trouble::new(TroubleKind::OtherCluster, what, advice));
@@ -93,26 +105,5 @@ impl HealthMonitor {
              nodes there (jeton cluster add --voter); to keep both, set other_clusters to {cluster}"
         );
         Some(Trouble::new(TroubleKind::OlderCluster, what, &advice))
-    }
-}
-
-/// Whether one cluster is older than another, by where their positions begin and by their ids. None
-/// is older than one that was never restored or recovered.
-fn is_older(one: (u64, ClusterId), other: (u64, ClusterId)) -> bool {
-    other.0 > 0 && one < other
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn of_two_clusters_that_were_restored_exactly_one_is_older() {
-        let (first, second) = (ClusterId([1; 16]), ClusterId([2; 16]));
-        assert!(is_older((0, second), (7, first)), "it was never restored");
-        assert!(is_older((6, second), (7, first)), "it was made first");
-        assert!(is_older((7, first), (7, second)), "its id is lower");
-        assert!(!is_older((7, second), (7, first)));
-        assert!(!is_older((0, first), (0, second)), "two that were never restored");
     }
 }

@@ -15,7 +15,7 @@ use crate::config::NodeConfig;
 use crate::types::NodeId;
 use crate::types::node_health::Health;
 use crate::types::severity::Severity;
-use crate::types::trouble::Trouble;
+use crate::types::trouble::{Trouble, TroubleKind};
 
 /// A member that lacks more entries than this does not keep up.
 const LAG_MAX: u64 = 10_000;
@@ -131,6 +131,9 @@ impl Problem {
             Self::MemberClock { .. } => ("member_clock", READY),
             Self::FewVoters { .. } => ("few_voters", READY),
             Self::ConnectionsExhausted { .. } => ("connections_exhausted", READY),
+            Self::Own { trouble, .. } if trouble.kind == TroubleKind::OlderCluster => {
+                (trouble.kind.name(), UNREADY)
+            }
             Self::Own { trouble, .. } => (trouble.kind.name(), READY),
             Self::ClocksApart { .. } => ("clocks_apart", READY),
             Self::ClockJumped(_) => ("clock_jumped", READY),
@@ -258,7 +261,7 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
     let apart = apart.map(|ahead_ms| Problem::ClocksApart { ahead_ms });
     let jumped = status.clock_jump > PLANNED_STOP_MAX;
     let jumped = jumped.then_some(Problem::ClockJumped(status.clock_jump));
-    unready
+    let mut all: Vec<Problem> = unready
         .into_iter()
         .chain(refused)
         .chain(members)
@@ -267,7 +270,9 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
         .chain(own)
         .chain(apart)
         .chain(jumped)
-        .collect()
+        .collect();
+    all.sort_by_key(|problem| !problem.makes_unready());
+    all
 }
 
 /// The reason why the node is not ready. `patience`: longer than an ordinary election takes.
@@ -299,7 +304,6 @@ fn why_not_ready(status: &Status, patience: Duration) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::trouble::TroubleKind;
 
     /// One of each kind.
     fn one_of_each() -> Vec<Problem> {

@@ -14,15 +14,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use jeton_core::backup::{self, Header};
 use jeton_storage::background;
-use jeton_storage::disk::{Disk, DiskFile};
+use jeton_storage::disk::{Disk, DiskFile, check_room};
 use jeton_storage::encrypted_backup::Passphrase;
-use jeton_storage::encryption::OperatorKeys;
 use jeton_storage::state::{Marker, write_backup};
 use tokio::sync::mpsc;
 
 use crate::host::worker;
-use crate::offline::Writer;
 use crate::offline::header::header;
+use crate::offline::{Secret, Writer};
 use crate::replica::Replica;
 
 /// Bytes sent at once.
@@ -46,8 +45,8 @@ impl Backup {
     fn seal(self, disk: &dyn Disk, path: PathBuf, key: &Passphrase) -> io::Result<Self> {
         let file = disk.create_new(&path)?;
         disk.remove(&path)?;
-        let under = Some((key, OperatorKeys::default().cost));
-        let mut writer = Writer::begin(path, Arc::clone(&file), under).map_err(io::Error::other)?;
+        let begun = Writer::begin(path, Arc::clone(&file), Some(Secret::NodeKey(key)));
+        let mut writer = begun.map_err(io::Error::other)?;
         while writer.bytes < self.bytes {
             let left = usize::try_from(self.bytes - writer.bytes).unwrap_or(usize::MAX);
             let mut piece = vec![0; left.min(PIECE_BYTES)];
@@ -106,16 +105,26 @@ pub(crate) async fn make(replica: &Replica, encrypt: bool) -> io::Result<Backup>
     let name = format!("outgoing-{nth}.tmp");
     let path = replica.config().data_dir.join("state").join(name);
     let disk = Arc::clone(replica.disk());
+    let dir = replica.config().data_dir.clone();
+    // With less free space, the log counts as full.
+    let log_room =
+        replica.state().left_free().load(Ordering::Relaxed) + replica.config().segment_bytes;
     let work = move || {
         let header = |marker: &Marker, rows| header(marker, Path::new("base"), of, made_at, rows);
         let encoded = |marker: &Marker, rows: u64| header(marker, rows).map(|it| it.encode());
         let disk = disk.as_ref();
+        let change = disk.encryption().and_then(|encrypted| encrypted.change());
+        let key = change.and_then(|change| change.operator_key()).filter(|_| encrypt);
+        let copies = if key.is_some() { 2 } else { 1 };
+        check_room(disk, &dir, copies * base.bytes + log_room).map_err(|error| {
+            let words = format!("{} has no room for a backup beside the log", dir.display());
+            io::Error::new(error.kind(), format!("{words}: {error}"))
+        })?;
         let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encoded)
             .map_err(io::Error::other)?;
         let header = header(&base.marker, 0).map_err(io::Error::other)?;
         let backup = Backup { header, bytes, file };
-        let change = disk.encryption().and_then(|encrypted| encrypted.change());
-        match change.and_then(|change| change.operator_key()).filter(|_| encrypt) {
+        match key {
             Some(key) => backup.seal(disk, path, key),
             None => Ok(backup),
         }

@@ -98,7 +98,8 @@ impl OpenedNode {
         let serving = peer_port::serve(server.clone(), incoming, stopped);
         let formed = {
             let (connector, resolver) = (seams.connector.clone(), seams.resolver.clone());
-            bootstrap::form(&join_handler, connector, resolver, &progress).await
+            bootstrap::form(&join_handler, connector, resolver, seams.clock.clone(), &progress)
+                .await
         };
         let Formed { identity, first_members } = formed.map_err(boxed(StartError::Bootstrap))?;
         progress.change(|state| {

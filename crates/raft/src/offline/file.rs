@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jeton_storage::disk::{Disk, DiskFile, RealDisk};
-use jeton_storage::encrypted_backup::{self, Cost, Passphrase, SealedFile, SealedWriter};
+use jeton_storage::encrypted_backup::{
+    self, Cost, HEADER_BYTES, KeyId, Passphrase, SealedError, SealedFile, SealedWriter,
+};
 use jeton_storage::state::{BackupReader, publish_backup};
 
 use super::{OfflineError, OperatorKeys, Verified, io_error, random, verify, with_keys};
@@ -16,6 +18,7 @@ pub(super) struct Source {
     /// Length of the file.
     pub(super) bytes: u64,
     pub(super) encrypted: bool,
+    pub(super) key: Option<KeyId>,
 }
 
 impl Source {
@@ -28,24 +31,35 @@ impl Source {
     ) -> Result<Self, OfflineError> {
         let file = disk.open_to_read(path).map_err(io_error("open", path))?;
         let bytes = file.len().map_err(io_error("read", path))?;
-        let encrypted =
-            encrypted_backup::is_sealed(file.as_ref()).map_err(io_error("read", path))?;
+        let mut begin = vec![0; bytes.min(HEADER_BYTES as u64) as usize];
+        file.read_exact_at(&mut begin, 0).map_err(io_error("read", path))?;
+        let (encrypted, key) = (encrypted_backup::starts_sealed(&begin), KeyId::named_in(&begin));
         let file = match (encrypted, passphrase) {
             (false, None) => file,
             (true, Some(passphrase)) => {
                 let opened = SealedFile::open(file, passphrase);
                 let path = path.to_owned();
-                Arc::new(opened.map_err(|source| OfflineError::Sealed { path, source })?)
+                Arc::new(opened.map_err(|source| match (source, key) {
+                    (SealedError::Passphrase, Some(key)) => OfflineError::WrongKey { path, key },
+                    (source, _) => OfflineError::Sealed { path, source },
+                })?)
             }
-            (true, None) => return Err(OfflineError::Encrypted(path.to_owned())),
+            (true, None) => return Err(OfflineError::Encrypted { path: path.to_owned(), key }),
             (false, Some(_)) => return Err(OfflineError::NotEncrypted(path.to_owned())),
         };
-        Ok(Self { path: path.to_owned(), file, bytes, encrypted })
+        Ok(Self { path: path.to_owned(), file, bytes, encrypted, key })
     }
 
     pub(super) fn read(&self) -> Result<BackupReader, OfflineError> {
         BackupReader::over(Arc::clone(&self.file), &self.path).map_err(OfflineError::File)
     }
+}
+
+/// What encrypts a backup.
+pub(crate) enum Secret<'a> {
+    Passphrase(&'a Passphrase),
+    /// The backup names such a key.
+    NodeKey(&'a Passphrase),
 }
 
 /// Writes a backup into a file, in order. With a passphrase, no data reaches the file in clear.
@@ -62,16 +76,18 @@ impl Writer {
     pub(crate) fn begin(
         path: PathBuf,
         file: Arc<dyn DiskFile>,
-        passphrase: Option<(&Passphrase, Cost)>,
+        secret: Option<Secret<'_>>,
     ) -> Result<Self, OfflineError> {
-        let sealed = match passphrase {
+        let begin = |key, salt, cost| SealedWriter::begin(Arc::clone(&file), key, salt, cost);
+        let sealed = match secret {
             None => None,
-            Some((passphrase, cost)) => {
-                let (file, salt) = (Arc::clone(&file), random()?);
-                let begun = SealedWriter::begin(file, passphrase, salt, cost);
-                Some(begun.map_err(io_error("write", &path))?)
+            Some(Secret::Passphrase(it)) => Some(begin(it, random()?, Cost::default())),
+            Some(Secret::NodeKey(key)) => {
+                let (salt, cost) = (random()?, OperatorKeys::default().cost);
+                Some(KeyId::of(key).and_then(|id| begin(key, id.into_salt(salt), cost)))
             }
         };
+        let sealed = sealed.transpose().map_err(io_error("write", &path))?;
         Ok(Self { path, file, sealed, bytes: 0 })
     }
 
@@ -120,7 +136,7 @@ impl Incoming {
             RealDisk.remove(&partial).map_err(io_error("remove", &partial))?;
         }
         let file = RealDisk.create_new(&partial).map_err(io_error("create", &partial))?;
-        let under = passphrase.as_ref().map(|it| (it, Cost::default()));
+        let under = passphrase.as_ref().map(Secret::Passphrase);
         let writer = Writer::begin(partial, Arc::clone(&file), under)?;
         Ok(Self { path: path.to_owned(), file, writer, passphrase })
     }
@@ -149,7 +165,7 @@ impl Incoming {
         let partial = writer.finish()?;
         file.sync().map_err(io_error("sync", &partial))?;
         let verified = match with_keys(passphrase.as_ref(), keys, |it| verify(&partial, it)) {
-            Err(OfflineError::Encrypted(_)) => None,
+            Err(OfflineError::Encrypted { .. }) => None,
             // These keys are another node's.
             Err(error) if passphrase.is_none() && error.is_wrong_passphrase() => None,
             other => Some(other?),

@@ -15,10 +15,10 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use jeton_storage::background;
 use jeton_storage::disk::DiskFile;
-use jeton_storage::encrypted_backup::{Cost, Passphrase, starts_sealed};
+use jeton_storage::encrypted_backup::{Passphrase, starts_sealed};
 use parking_lot::Mutex;
 
-use super::file::{Source, Writer};
+use super::file::{Secret, Source, Writer};
 use super::{OfflineError, Verified, io_error, read_all};
 
 /// Number of parts that the reader may lag behind.
@@ -48,12 +48,12 @@ impl Outgoing {
     ) -> Result<Self, OfflineError> {
         let path = PathBuf::from(name);
         let out = Arc::new(Out(Mutex::new((out, 0))));
-        let under = passphrase.map(|it| (it, Cost::default()));
+        let under = passphrase.map(Secret::Passphrase);
         let writer = Writer::begin(path.clone(), Arc::clone(&out) as _, under)?;
         let (parts, passing) = sync_channel(BEHIND_MAX);
         let file = Arc::new(Passing { total, parts: Mutex::new((passing, Bytes::new())) });
         let encrypted = passphrase.is_some();
-        let source = Source { path: path.clone(), file, bytes: total, encrypted };
+        let source = Source { path: path.clone(), file, bytes: total, encrypted, key: None };
         let (judge, verdict) = sync_channel(1);
         let read = move || {
             // The caller may have given up.

@@ -96,7 +96,7 @@ pub fn recover(
     let path = scratch.join("survived");
     let (file, bytes) = write_backup(disk.as_ref(), &base.path, &path, &keep, &header)
         .map_err(OfflineError::File)?;
-    let source = Source { path, file, bytes, encrypted: false };
+    let source = Source { path, file, bytes, encrypted: false, key: None };
     let all = || super::read_all(&source).map(|verified| verified.survey.tenants);
     let restore = Restore { keep: if cut { BTreeSet::new() } else { all()? }, ..restore.clone() };
     let made = restore_on(&Target::default(), &source, &restore, &clock)?;

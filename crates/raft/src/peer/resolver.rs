@@ -65,6 +65,8 @@ fn is_address(host: &str) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct ResolvedNames {
     pub(crate) addresses: BTreeSet<String>,
+    /// The most nodes that one entry stands for, whether their addresses are known or not.
+    pub(crate) nodes: usize,
     /// Each name that can't be resolved now, with the reason. It is tried again next time.
     pub(crate) failures: BTreeSet<String>,
 }
@@ -73,6 +75,15 @@ pub(crate) struct ResolvedNames {
 pub(crate) async fn all_behind(resolver: &dyn Resolver, join: &[String]) -> ResolvedNames {
     let mut all = ResolvedNames::default();
     let found = join_all(join.iter().map(|entry| behind(resolver, entry))).await;
+    let counts = join.iter().zip(&found).map(|(entry, hosts)| match hosts.as_slice() {
+        [Ok(addresses)] if !entry.starts_with(SERVICE) => {
+            // A node may have an address of each family.
+            let ipv6 = addresses.iter().filter(|address| address.starts_with('[')).count();
+            ipv6.max(addresses.len() - ipv6)
+        }
+        hosts => hosts.len(),
+    });
+    all.nodes = counts.max().unwrap_or_default();
     for found in found.into_iter().flatten() {
         match found {
             Ok(addresses) => all.addresses.extend(addresses),
@@ -145,6 +156,7 @@ mod tests {
         let failures =
             ["stuck-host (no answer within 2 s)", "stuck-service (no answer within 2 s)"];
         assert_eq!(Vec::from_iter(found.failures), failures);
+        assert_eq!(found.nodes, 2, "a host without an address is a node, too");
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub enum TroubleKind {
     CertificateEnds,
     /// A certificate does not contain the node's advertised address.
     CertificateAddress,
-    /// An older cluster exists at the addresses of this one, which therefore accepts no logins.
+    /// An older cluster exists at the addresses of this one, which therefore is not ready.
     OlderCluster,
     /// Another cluster exists at the addresses of this one.
     OtherCluster,
@@ -23,6 +23,12 @@ pub enum TroubleKind {
     DiskLow,
     /// The node can't make the backups that its settings ask for.
     BackupFailed,
+    /// The leader knows of no backup that opens.
+    BackupMissing,
+    /// Some backups need a key that the leader doesn't have.
+    BackupKeyMissing,
+    /// Old backups can't be deleted.
+    BackupNotDeleted,
     /// The host keeps the node from running for much of the time.
     HostStalls,
     /// A receiver of revocation events does not accept them.
@@ -33,7 +39,7 @@ pub enum TroubleKind {
 
 impl TroubleKind {
     /// All kinds that this release knows.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 13] = [
         Self::CertificateEnded,
         Self::CertificateEnds,
         Self::CertificateAddress,
@@ -41,6 +47,9 @@ impl TroubleKind {
         Self::OtherCluster,
         Self::DiskLow,
         Self::BackupFailed,
+        Self::BackupMissing,
+        Self::BackupKeyMissing,
+        Self::BackupNotDeleted,
         Self::HostStalls,
         Self::ReceiverFails,
         Self::SweepBacklog,
@@ -57,6 +66,9 @@ impl TroubleKind {
             Self::OtherCluster => "other_cluster",
             Self::DiskLow => "disk_low",
             Self::BackupFailed => "backup_failed",
+            Self::BackupMissing => "backup_missing",
+            Self::BackupKeyMissing => "backup_key_missing",
+            Self::BackupNotDeleted => "backup_not_deleted",
             Self::HostStalls => "host_stalls",
             Self::ReceiverFails => "receiver_fails",
             Self::SweepBacklog => "sweep_backlog",
@@ -65,7 +77,7 @@ impl TroubleKind {
 
     pub(crate) fn severity(self) -> Severity {
         match self {
-            Self::CertificateEnded | Self::OlderCluster => Severity::Critical,
+            Self::CertificateEnded | Self::OlderCluster | Self::BackupMissing => Severity::Critical,
             _ => Severity::Warning,
         }
     }

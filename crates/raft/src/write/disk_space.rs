@@ -144,7 +144,7 @@ impl DiskSpace {
     }
 
     /// The free space below which this node reports [`TroubleKind::DiskLow`].
-    fn needed_space(&self) -> u64 {
+    pub(crate) fn needed_space(&self) -> u64 {
         2 * self.replica.state().left_free().load(Ordering::Relaxed)
             + SEGMENTS_LEFT * self.replica.config().segment_bytes
     }

@@ -201,3 +201,25 @@ async fn a_directory_that_a_start_would_repair_is_enough() {
     assert_eq!(view.generation, Generation(3));
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_new_clusters_that_meet_only_the_older_stays_ready() {
+    let pair = [single().await, single().await];
+    let mut nodes = Vec::new();
+    for ((place, node), (other, _)) in pair.iter().zip(pair.iter().rev()) {
+        node.shutdown().await;
+        let mut config = place.config();
+        (config.bootstrap_expect, config.join) = (0, vec![other.config().peer_addr]);
+        nodes.push(Node::start(config, place.seams(None)).await.unwrap());
+    }
+    for (node, problem, ready) in [(1, "older_cluster", false), (0, "other_cluster", true)] {
+        let until = deadline();
+        while nodes[node].status().problems.first().is_none_or(|it| it.kind() != problem) {
+            pause(until).await;
+        }
+        assert_eq!(nodes[node].status().ready(), ready, "{problem}");
+    }
+    for node in nodes {
+        node.shutdown().await;
+    }
+}

@@ -8,11 +8,15 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, MapKey};
 use serde_json::{Map, Value as Json};
 
 use crate::calls::descriptors::API;
+use crate::http_client::without_secrets;
 
 /// The only fields of bytes that are logged: they identify retries and logins, and prove nothing.
 const IDS: [&str; 2] = ["request_id", "family_id"];
 /// The field with the text of a whole token, which some callers send.
 const TOKEN_TEXT: &str = "jeton.v1.PresentedToken.text";
+
+/// The addresses of receivers, which may contain secrets.
+const URLS: [&str; 2] = ["push_url", "logout_url"];
 
 /// The request of a method, by its path. `None`: there is no such method, or the bytes are no such
 /// request.
@@ -62,6 +66,7 @@ fn json(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option<Json> {
         Value::U64(it) => it.to_string().into(),
         Value::F32(it) => (*it).into(),
         Value::F64(it) => (*it).into(),
+        Value::String(it) if URLS.contains(&field.name()) => without_secrets(it).into(),
         Value::String(it) => it.as_str().into(),
         Value::EnumNumber(it) => {
             let known = field.kind().as_enum().and_then(|names| names.get_value(*it));
@@ -86,6 +91,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn of_a_receivers_address_only_the_host_is_shown() {
+        let url = "https://me:pw@rp.example/hook?key=k".to_owned();
+        let delivery = Some(admin::stream::Delivery::PushUrl(url));
+        let stream = admin::Stream { delivery, ..Default::default() }.encode_to_vec();
+        let expected = json!({ "pushUrl": "https://rp.example/…" });
+        assert_eq!(shown("jeton.admin.v1.Stream", &stream), Some(expected));
+    }
 
     #[test]
     fn a_request_is_shown_without_its_bytes() {

@@ -141,6 +141,9 @@ metrics! {
     /// Events that are missing in this node's history of logins, because it was too busy or could
     /// not write them.
     Counter LOGIN_EVENTS_LOST = "jeton_login_events_lost_total", [], "events";
+    /// Spans of traces that the collector has refused or not received, or that found no room in the
+    /// node's queue.
+    Counter SPANS_LOST = "jeton_trace_spans_lost_total", [], "spans";
     /// Open client connections.
     Gauge CONNECTIONS = "jeton_client_connections", [], "connections";
     /// Client connections beyond connections_max. On these, probes are answered, and other calls
@@ -212,8 +215,9 @@ metrics! {
         |s| s.clock_jump.0 as f64 / 1_000.0;
 
     /// What anyone who reaches this node can use: 1 for each of client_tls, peer_tls and
-    /// access_control that is off while the node listens beyond its machine. Alert on it unless the
-    /// network is yours alone.
+    /// access_control that is off while the node listens beyond its machine, and for redis_password
+    /// once a Redis client has sent a password that nothing checks. Alert on it unless the network
+    /// is yours alone.
     Gauge UNPROTECTED = "jeton_unprotected", ["what"], "none";
     /// When the certificate of a port expires, as Unix time. The problem certificate_ends reports
     /// when to renew it.

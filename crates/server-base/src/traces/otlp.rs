@@ -1,16 +1,17 @@
-//! Exports traces of calls to `trace_collector`, by OTLP: JSON over HTTP.
+//! Exports traces of calls to the [`Collector`], by OTLP: JSON over HTTP.
 //!
 //! A call becomes a span of its caller's trace, if the `traceparent` header says that the trace is
 //! sampled. Below it are the steps of this node: writing the command to the log, with the sync, and
 //! applying it. Time between them is spent with waiting for others: the leader, or a quorum.
 //!
-//! No call waits for the collector. Spans that it does not accept are lost.
+//! No call waits for the collector. Spans that it does not accept are lost, and counted.
 
-use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::http::Uri;
+use axum::body::Bytes;
+use axum::http::{Method, Request};
 use jeton_core::ids::Position;
 use jeton_core::release;
 use jeton_core::text::hex;
@@ -22,11 +23,14 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use crate::http_client::{HttpClient, Message};
+use crate::http_client::{HttpResponse, Transport, origin};
+use crate::traces::collector::Collector;
 use crate::traces::context::Trace;
 
-/// How often spans are sent.
-const EVERY: Duration = Duration::from_secs(1);
+/// How often a message is sent to a collector that is busy or away.
+const ATTEMPTS: u32 = 4;
+/// The longest pause that a collector can ask for.
+const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// Calls in one message; more are dropped.
 const CALLS_MAX: usize = 2_000;
 
@@ -43,45 +47,29 @@ pub(crate) struct TracedCall {
 
 /// Collects traced calls, and sends them to the collector in batches.
 pub struct SpanExporter {
-    url: String,
-    /// The address for logs: the rest of the URL may contain a key.
-    shown: String,
-    http_client: HttpClient,
+    collector: Collector,
+    transport: Transport,
     clock: Arc<dyn Clock>,
     ended: Mutex<Vec<TracedCall>>,
-}
-
-/// The host and port of a collector's address. `None`: it is none.
-fn host_of(url: &str) -> Option<String> {
-    let uri: Uri = url.parse().ok()?;
-    let usual = match uri.scheme_str()? {
-        "http" => 80,
-        "https" => 443,
-        _ => return None,
-    };
-    Some(format!("{}:{}", uri.host()?, uri.port_u16().unwrap_or(usual)))
-}
-
-/// What is wrong with a collector's address.
-pub fn problem(url: &str) -> Option<String> {
-    (!url.is_empty() && host_of(url).is_none())
-        .then(|| format!("is \"{url}\": write http://collector:4318/v1/traces"))
+    lost: Arc<AtomicU64>,
 }
 
 impl SpanExporter {
-    /// `None`: this node exports none.
-    pub fn new(url: &str, authorities: &Path, clock: Arc<dyn Clock>) -> Option<Arc<Self>> {
-        let host = host_of(url)?;
-        let shown = format!("{}://{host}", url.split(':').next()?);
-        let http_client = HttpClient::new(&[host], authorities);
-        let url = url.to_owned();
-        Some(Arc::new(Self { url, shown, http_client, clock, ended: Mutex::default() }))
+    /// It adds the spans that it loses to `lost`.
+    pub fn new(collector: Collector, clock: Arc<dyn Clock>, lost: Arc<AtomicU64>) -> Arc<Self> {
+        let transport = Transport::new(&collector.authorities);
+        Arc::new(Self { collector, transport, clock, ended: Mutex::default(), lost })
     }
 
     pub(crate) fn add(&self, call: TracedCall) {
+        if !call.trace.is_sampled {
+            return;
+        }
         let mut ended = self.ended.lock();
-        if call.trace.is_sampled && ended.len() < CALLS_MAX {
+        if ended.len() < CALLS_MAX {
             ended.push(call);
+        } else {
+            self.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -89,27 +77,53 @@ impl SpanExporter {
     pub async fn run(self: Arc<Self>, node: Node) {
         let mut is_failing = false;
         loop {
-            sleep(EVERY).await;
+            sleep(self.collector.every).await;
             let calls = std::mem::take(&mut *self.ended.lock());
             if calls.is_empty() {
                 continue;
             }
-            let body = self.message(&node, &calls).to_string();
-            let message = Message { kind: "application/json", body, authorization: None };
-            let why = match self.http_client.post(&self.url, &message).await {
-                Ok(answer) if answer.status.is_success() => None,
-                Ok(answer) => Some(format!("it answered {}: {}", answer.status, answer.why)),
-                Err(why) => Some(why),
+            let spans = self.spans(&node, &calls);
+            let count = spans.len() as u64;
+            let (lost, why) = match self.send(self.message(&node, &spans).to_string().into()).await
+            {
+                Ok(response) => (rejected_spans(&response).min(count), response),
+                Err(why) => (count, why),
             };
-            if let (false, Some(why)) = (is_failing, &why) {
-                warn!(url = self.shown, %why, "the collector accepts no traces: they are lost");
+            if lost > 0 && !is_failing {
+                let url = origin(&self.collector.uri);
+                warn!(url, lost, %why, "the collector did not accept spans: they are lost");
             }
-            is_failing = why.is_some();
+            self.lost.fetch_add(lost, Ordering::Relaxed);
+            is_failing = lost > 0;
         }
     }
 
-    /// An `ExportTraceServiceRequest`.
-    fn message(&self, node: &Node, calls: &[TracedCall]) -> Value {
+    /// Sends a message, and repeats it where OTLP allows that. Returns the response's beginning.
+    async fn send(&self, message: Bytes) -> Result<String, String> {
+        let Collector { uri, headers, timeout, .. } = &self.collector;
+        let mut failure = String::new();
+        for attempt in 0..ATTEMPTS {
+            let mut request = Request::new(message.clone().into());
+            (*request.method_mut(), *request.uri_mut()) = (Method::POST, uri.clone());
+            request.headers_mut().clone_from(headers);
+            let mut pause = Duration::from_secs(1 << attempt);
+            match HttpResponse::fetch(&self.transport, request, *timeout, true).await {
+                Ok(HttpResponse { status, why, .. }) if status.is_success() => return Ok(why),
+                Ok(HttpResponse { status, why, after }) => {
+                    failure = format!("it answered {status}: {why}");
+                    if !matches!(status.as_u16(), 429 | 502..=504) {
+                        break;
+                    }
+                    pause = after.unwrap_or(pause).min(PAUSE_MAX);
+                }
+                Err(why) => failure = why,
+            }
+            sleep(pause).await;
+        }
+        Err(failure)
+    }
+
+    fn spans(&self, node: &Node, calls: &[TracedCall]) -> Vec<Value> {
         let (now, wall) = (Instant::now(), u128::from(self.clock.wall().0) * 1_000_000);
         let at = |at: Instant| (wall - now.duration_since(at).as_nanos().min(wall)).to_string();
         let mut spans = Vec::new();
@@ -133,26 +147,47 @@ impl SpanExporter {
             if let Some(failure) = &call.failure {
                 whole["status"] = json!({ "code": 2, "message": failure.reason });
             }
-            if let Some(position) = call.position {
-                let value = json!({ "stringValue": position.to_string() });
-                whole["attributes"] = json!([{ "key": "jeton.position", "value": value }]);
-            }
+            let (service, method) = path.split_once('/').unwrap_or_default();
+            let rpc = [("rpc.system", "grpc"), ("rpc.service", service), ("rpc.method", method)];
+            let position = call.position.map(|position| position.to_string());
+            let position = position.as_deref().map(|position| ("jeton.position", position));
+            whole["attributes"] = position.into_iter().chain(rpc).map(attribute).collect();
             spans.push(whole);
             let steps = call.position.and_then(|at| node.times(at)).unwrap_or_default();
             for (name, times) in [("write the log", steps.written), ("apply", steps.applied)] {
                 spans.extend(times.map(|times| span(&span_id(), &id, name, 1, times)));
             }
         }
-        let text =
-            |key: &str, value: String| json!({ "key": key, "value": { "stringValue": value } });
-        let of = [
-            text("service.name", "jeton".to_owned()),
-            text("service.version", release::name().to_owned()),
-            text("service.instance.id", node.id().to_string()),
+        spans
+    }
+
+    /// An `ExportTraceServiceRequest`.
+    fn message(&self, node: &Node, spans: &[Value]) -> Value {
+        let (id, cluster) = (node.id().to_string(), node.cluster().to_string());
+        let own = [
+            ("service.name", "jeton"),
+            ("service.version", release::name()),
+            ("service.instance.id", &id),
+            ("jeton.cluster", &cluster),
         ];
+        let given = &self.collector.resource;
+        let own = own.into_iter().filter(|(key, _)| !given.contains_key(*key));
+        let given = given.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let of: Value = own.chain(given).map(attribute).collect();
         let scope = json!({ "scope": { "name": "jeton" }, "spans": spans });
         json!({ "resourceSpans": [{ "resource": { "attributes": of }, "scopeSpans": [scope] }] })
     }
+}
+
+fn attribute((key, value): (&str, &str)) -> Value {
+    json!({ "key": key, "value": { "stringValue": value } })
+}
+
+/// The number in a response's `partialSuccess`. The response may be cut off, so it is no JSON.
+fn rejected_spans(response: &str) -> u64 {
+    let (_, rest) = response.split_once("\"rejectedSpans\"").unwrap_or_default();
+    let mut number = rest.trim_start_matches([':', ' ', '"']).split(|c: char| !c.is_ascii_digit());
+    number.next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
 /// A new id. If the system has no randomness, zeros: collectors refuse such a span.

@@ -35,7 +35,7 @@ impl RefusalCause {
         let field = |name| error.get(name).and_then(Value::as_str).unwrap_or_default();
         let code = CODES.into_iter().find(|code| *code == field("err")).unwrap_or("other");
         let words = format!("{} {}", field("err"), field("description"));
-        let words = without_tokens(&words.trim().replace(char::is_control, " "), None);
+        let words = without_tokens(&words.trim().replace(char::is_control, " "), &[]);
         Self { code: code.to_owned(), words, is_refused: true }
     }
 }

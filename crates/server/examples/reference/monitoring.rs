@@ -61,7 +61,7 @@ const FROM_NOW: &str = "dateTimeFromNow";
 
 /// The rows of the dashboard, and what the names of their metrics go on with behind `jeton_`.
 const ROWS: [(&str, &[&str]); 5] = [
-    ("Operations", &["operation", "rotations", "failures", "events", "http", "redis"]),
+    ("Operations", &["operation", "rotations", "failures", "events", "http", "redis", "trace"]),
     (
         "Callers",
         &[

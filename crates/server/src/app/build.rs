@@ -11,6 +11,7 @@ use jeton_server_base::limits::Limits;
 use jeton_server_base::logins::history::History;
 use jeton_server_base::metrics::{Metrics, Protection};
 use jeton_server_base::operations::event_fanout::EventFanout;
+use jeton_server_base::traces::collector::Collector;
 use jeton_server_base::traces::otlp::SpanExporter;
 use jeton_server_oauth::jwt::verify::TokenVerifier;
 use jeton_storage::disk::Disk;
@@ -64,6 +65,8 @@ impl App {
                 config::encryption_keys::read(&config.encryption_keys).await?;
         }
         node_config.encryption_keys.required = config.encryption_required;
+        let collector = trace_collector(&config);
+        node_config.keeps_times = collector.is_some();
 
         let metrics = Arc::new(Metrics { started: clock.wall(), ..Metrics::default() });
         let keys = node_config.encryption_keys.clone();
@@ -92,8 +95,8 @@ impl App {
             }
         }
         let audit = audit_log(&config, starting.disk().as_ref(), &metrics, &clock)?;
-        let (collector, authorities) = (&config.trace_collector, &config.outgoing_tls_authorities);
-        let spans = SpanExporter::new(collector, authorities, Arc::clone(&clock));
+        let lost = Arc::clone(&metrics.spans_lost);
+        let spans = collector.map(|it| SpanExporter::new(it, Arc::clone(&clock), lost));
         let operators = config.access_control.then(|| config.access_operators.clone());
         let access = Access::new(operators, Arc::clone(&clock), audit);
         let incoming = match (simulated, socket) {
@@ -143,6 +146,13 @@ fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerif
     let token_keys = TokenVerifier::open(&config.access_token_keys)?;
     let keys: Vec<_> = config.gateway_clients.iter().filter_map(|it| it.token_keys()).collect();
     Ok((certificates, token_keys, TokenVerifier::open(&keys)?))
+}
+
+/// Platforms set OpenTelemetry's variables for all their programs, so wrong ones stop no node.
+fn trace_collector(config: &Config) -> Option<Collector> {
+    let (url, authorities) = (&config.trace_collector, &config.outgoing_tls_authorities);
+    let found = Collector::find(url, authorities, &|name| std::env::var(name).ok());
+    found.inspect_err(|why| warn!("this node exports no traces: {why}")).ok().flatten()
 }
 
 fn audit_log(

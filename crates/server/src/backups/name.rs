@@ -10,7 +10,7 @@ use jeton_core::text::hex;
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 
 /// The name of a backup.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub(super) cluster: ClusterId,
     /// When it was begun, by the clock of the node that made it.
@@ -18,6 +18,16 @@ pub(super) struct Name {
 }
 
 impl Name {
+    /// A name has whole seconds.
+    pub(super) fn new(cluster: ClusterId, now: UnixMs) -> Self {
+        Self { cluster, at: UnixMs(now.0 / 1_000 * 1_000) }
+    }
+
+    /// The beginning of all names of a cluster.
+    pub(super) fn prefix(cluster: ClusterId) -> String {
+        format!("jeton-{cluster}-")
+    }
+
     /// `None` for other files.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let (cluster, time) =
@@ -33,7 +43,7 @@ impl Name {
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = i64::try_from(self.at.0).ok().and_then(DateTime::from_timestamp_millis);
-        write!(f, "jeton-{}-{}.backup", self.cluster, at.unwrap_or_default().format(TIME))
+        write!(f, "{}{}.backup", Self::prefix(self.cluster), at.unwrap_or_default().format(TIME))
     }
 }
 

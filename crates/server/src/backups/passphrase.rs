@@ -10,7 +10,7 @@ pub const FILE_BYTES_MAX: usize = 2 * (BYTES_MAX + 3);
 
 /// A passphrase as a person would type it. Older releases treated a byte-order mark at the
 /// beginning of the file as a part of the passphrase. So if there is one, that form is tried, too.
-#[derive(Default)]
+#[derive(Default, Clone, PartialEq, Eq)]
 pub struct TypedPassphrase {
     typed: Option<Passphrase>,
     with_mark: Option<Passphrase>,
@@ -41,6 +41,11 @@ impl TypedPassphrase {
     /// Returns the passphrase for a new backup.
     pub fn typed(self) -> Option<Passphrase> {
         self.typed
+    }
+
+    /// Both forms, the one for new backups first.
+    pub(super) fn forms(&self) -> impl Iterator<Item = &Passphrase> {
+        self.typed.iter().chain(&self.with_mark)
     }
 
     /// Opens a backup, trying both forms of the passphrase. Without one, tries the keys of a node.

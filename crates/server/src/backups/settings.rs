@@ -11,6 +11,7 @@ pub(crate) struct BackupSettings {
     pub(crate) every_s: u64,
     pub(crate) keep: usize,
     pub(crate) passphrase_file: PathBuf,
+    pub(crate) machine_role: bool,
     pub(crate) s3_region: String,
     pub(crate) s3_endpoint: String,
     /// The setting `outgoing_tls_authorities`.

@@ -22,10 +22,11 @@ pub(super) const THREADS: &str = "backups";
 const LOG_EVERY: Duration = Duration::from_secs(30);
 /// A step is given up after this many times the time that it may take.
 const GIVEN_UP_AFTER: u32 = 4;
-const ADVICE: &str = "check that the storage answers and has room, and the settings that begin \
-                      with backup_: the node tries again every minute";
+const ADVICE: &str = "check that the storage answers and has room, the credentials in the node's \
+                      environment, and the settings that begin with backup_: the node keeps trying";
 
 /// Runs the steps of backups, and reports their problems.
+#[derive(Clone)]
 pub(super) struct Steps {
     metrics: Arc<Metrics>,
 }
@@ -35,12 +36,16 @@ impl Steps {
         Self { metrics }
     }
 
-    /// Sets the problem that `jeton cluster check` shows.
-    pub(super) fn report(&self, failed: Option<BackupError>) {
-        *self.metrics.backup_trouble.lock() = failed.map(|why| {
-            let what = format!("it can't make backups by itself: {why}");
-            Trouble::new(TroubleKind::BackupFailed, what, ADVICE)
-        });
+    /// Sets or ends a problem that `jeton cluster check` shows.
+    pub(super) fn report(&self, kind: TroubleKind, what: Option<String>, advice: &str) {
+        let mut troubles = self.metrics.backup_troubles.lock();
+        troubles.retain(|trouble| trouble.kind != kind);
+        troubles.extend(what.map(|what| Trouble::new(kind, what, advice)));
+    }
+
+    pub(super) fn report_failure(&self, failure: Option<BackupError>) {
+        let what = failure.map(|why| format!("it can't make backups by itself: {why}"));
+        self.report(TroubleKind::BackupFailed, what, ADVICE);
     }
 
     /// Works with about so many bytes of a file or folder, on another thread.
@@ -79,7 +84,7 @@ impl Steps {
                 return Err(format!("{storage} did not answer within {seconds} s"));
             } else if waited >= usual {
                 warn!(todo = ADVICE, "a backup is still waiting for {storage} after {seconds} s");
-                self.report(Some(format!("it has waited {seconds} s for {storage}")));
+                self.report_failure(Some(format!("it has waited {seconds} s for {storage}")));
             } else {
                 info!(bytes, "a backup is still working with {storage} after {seconds} s");
             }
@@ -96,7 +101,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_step_that_hangs_is_reported_and_then_given_up_and_a_large_one_has_more_time() {
         let steps = Steps::new(Arc::default());
-        let problem = || steps.metrics.backup_trouble.lock().clone().map(|trouble| trouble.what);
+        let problem = || steps.metrics.backup_troubles.lock().first().map(|it| it.what.clone());
         let slow = async {
             sleep(20 * LOG_EVERY).await;
             Ok(())

@@ -10,7 +10,7 @@ use jeton_raft::peer::resolver::{SERVICE, stand_for_all};
 use jeton_raft::{CommandId, has_place};
 use jeton_server_api::grpc::admin::address::address_problem;
 use jeton_server_base::http_client;
-use jeton_server_base::traces::otlp;
+use jeton_server_base::traces::collector;
 use jeton_tls::Mode;
 
 use super::features::advertised;
@@ -85,11 +85,11 @@ impl Config {
         let hosts = self.receiver_hosts.iter().filter_map(|host| http_client::problem(host));
         faults.all("receiver_hosts", hosts);
         faults.range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
-        faults.range("backup_keep", self.backup_keep as u64, 1, 1_000_000);
+        faults.range("backup_keep", self.backup_keep as u64, 0, 1_000_000);
         if let Some((key, problem)) = self.backups().problem() {
             faults.add(key, problem);
         }
-        faults.all("trace_collector", otlp::problem(&self.trace_collector));
+        faults.all("trace_collector", collector::problem(&self.trace_collector));
         faults.range("login_history_days", self.login_history_days, 0, 366);
         faults.range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
         faults.all("log_filter", crate::process::logging::problem(&self.log_filter));

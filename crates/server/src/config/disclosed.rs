@@ -1,5 +1,7 @@
 //! The settings as a node shows them to maintainers: without anything that gives access.
 
+use jeton_server_base::http_client::without_secrets;
+
 use super::{Config, KEYS, gateway};
 
 impl Config {
@@ -15,10 +17,7 @@ impl Config {
                 *key = format!("{kind}:…");
             }
         }
-        // Hosted collectors take their key in the query.
-        if let Some((address, _)) = effective.trace_collector.split_once('?') {
-            effective.trace_collector = format!("{address}?…");
-        }
+        effective.trace_collector = without_secrets(&effective.trace_collector);
         let line = |name| {
             let value = match name {
                 "gateway_clients" => gateway::without_hashes(&effective.gateway_clients),
@@ -54,7 +53,7 @@ mod tests {
             ("gateway-clients", clients.as_str()),
             ("encryption-keys", "command:vault read -token=5ec4e7 key,file:/etc/jeton/disk.key"),
             ("backup-s3-endpoint", "https://jeton:5ec4e7,5ec4e7@s3.example:9000/x"),
-            ("trace-collector", "https://traces.example/v1/traces?key=5ec4e7"),
+            ("trace-collector", "https://traces.example/5ec4e7/v1/traces?key=5ec4e7"),
             ("audit-log", "/var/log/jeton/audit.jsonl"),
         ];
         let flags = flags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));

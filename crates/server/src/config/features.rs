@@ -24,6 +24,7 @@ impl Config {
             every_s: self.backup_every_s,
             keep: self.backup_keep,
             passphrase_file: self.backup_passphrase_file.clone(),
+            machine_role: self.backup_machine_role,
             s3_region: self.backup_s3_region.clone(),
             s3_endpoint: self.backup_s3_endpoint.clone(),
             authorities: self.outgoing_tls_authorities.clone(),
@@ -73,7 +74,6 @@ impl Config {
         node.sweep_every = Duration::from_millis(self.sweep_every_ms);
         node.revocation_step_rows = self.revocation_step_rows;
         node.runtime_threads = self.consensus_threads;
-        node.keeps_times = !self.trace_collector.is_empty();
         node
     }
 }

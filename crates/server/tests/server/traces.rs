@@ -41,7 +41,7 @@ async fn traced() -> (TcpListener, Rig) {
 async fn a_sampled_call_is_one_trace_down_to_the_disk() {
     let (collector, rig) = traced().await;
     // A collector that refuses spans harms nothing.
-    for (status, session) in [(503, "s-1"), (200, "s-2")] {
+    for (status, session) in [(400, "s-1"), (200, "s-2")] {
         let (trace, parent) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
         for sampled in ["00", "01"] {
             let context = format!("00-{trace}-{parent}-{sampled}");

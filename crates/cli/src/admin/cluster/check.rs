@@ -3,6 +3,7 @@
 //! The nodes detect the problems. This command only asks several nodes, and decides whose answer
 //! counts: that of a node that serves, preferably the leader.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -35,14 +36,20 @@ pub async fn run(connection: &Connection, format: Format) -> anyhow::Result<Exit
 /// Asks all endpoints.
 pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout) {
     let asked = connection.endpoints.iter().map(|endpoint| fetch_status(connection, endpoint));
-    let (check_status, problems, words) = evaluate_statuses(join_all(asked).await);
+    let statuses = join_all(asked).await;
+    // A private network may make up for them, so they don't change the result.
+    let known = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
+    let unprotected: BTreeSet<String> = known.flat_map(|it| it.unprotected.clone()).collect();
+    let (check_status, problems, words) = evaluate_statuses(statuses);
     let said: Vec<String> = problems.iter().map(ProblemReport::sentence).collect();
     let summary = if said.is_empty() { words } else { said.join("; ") };
     let printout = Printout::default()
         .json("result", check_status.name())
         .json("exit_code", check_status as u8)
         .note(format!("{}: {summary}", check_status.name()))
+        .notes(unprotected.iter().map(|words| format!("Not protected: {words}")))
         .json("summary", summary)
+        .json("unprotected", Vec::from_iter(unprotected))
         .json("problems", problems.into_iter().map(ProblemReport::printout).collect::<Json>());
     (check_status, printout)
 }

@@ -32,6 +32,9 @@ pub fn page(kind: &str) -> &'static str {
             "docs/reference/clocks.md#correct-a-hosts-clock"
         }
         "backup_failed" => "docs/reference/backup.md#automatic-backups",
+        "backup_missing" => "docs/reference/backup.md#when-a-backup-fails",
+        "backup_key_missing" => "docs/reference/backup.md#backups-after-a-change-of-key",
+        "backup_not_deleted" => "docs/reference/backup.md#old-backups",
         "receiver_fails" => "docs/reference/signals.md#delivery",
         "clock_jumped" => "docs/reference/clocks.md#after-a-full-stop",
         _ => ALL,

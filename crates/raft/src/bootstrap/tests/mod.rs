@@ -207,8 +207,11 @@ impl Node {
         let progress = StartProgress::new(join_handler.own().peer_addr.clone(), flags);
         let shared = progress.clone();
         let (connector, resolver) = (Arc::new(TcpConnector), self.names.clone());
+        let clock = Arc::new(crate::time::clock::SystemClock);
         let forming =
-            tokio::spawn(async move { form(&join_handler, connector, resolver, &shared).await });
+            tokio::spawn(
+                async move { form(&join_handler, connector, resolver, clock, &shared).await },
+            );
         (progress, forming)
     }
 

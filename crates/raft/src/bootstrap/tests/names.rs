@@ -52,3 +52,20 @@ async fn a_name_that_stands_for_more_nodes_than_expected_is_reported() {
     assert!(words.contains("--bootstrap-expect is 3") && words.contains(&addresses[3]), "{words}");
     assert!(!forming.is_finished() && nodes[0].join_handler.identity().is_none());
 }
+
+/// A cluster has grown from one node to three. Two are down, and the third has lost its disk.
+#[tokio::test]
+async fn a_node_forms_no_cluster_while_further_nodes_behind_its_name_are_silent() {
+    let addresses = addresses(3).await;
+    let names = Arc::new(Names(parking_lot::Mutex::new(vec![addresses[1].clone()])));
+    let node = knowing(&addresses[0], &names).await;
+    let (progress, forming) = node.form_with_progress(Flags { expect: 1, ..flags_of(SERVICE) });
+    until("it has probed the only name", || !progress.state().missing.is_empty()).await;
+    names.0.lock().clone_from(&addresses);
+    until("it says why", || progress.state().refusal.is_some()).await;
+    assert!(progress.why().contains("--join names 3 nodes"), "{}", progress.why());
+    assert!(node.join_handler.identity().is_none());
+
+    names.0.lock().truncate(1);
+    assert!(formed(forming).await.first_members.is_some());
+}

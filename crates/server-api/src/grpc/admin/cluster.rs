@@ -47,8 +47,7 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
         digest: digest.to_string(),
     });
     let (base_index, base_bytes) = status.base.unwrap_or_default();
-    let protection = call.services.metrics.protection.get();
-    let unprotected = protection.map(|it| it.missing.as_slice()).unwrap_or_default();
+    let unprotected = call.services.metrics.missing_protections();
     Ok(pb::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&status.cluster.0),
         node_id: status.node,

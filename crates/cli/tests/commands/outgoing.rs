@@ -1,0 +1,100 @@
+//! A real node that calls other systems. It has an empty environment but for what a test names,
+//! and all its counterparts are mocks on loopback, those for credentials too.
+
+#![allow(clippy::unwrap_used, reason = "a test that can't go on should say where")]
+#![allow(clippy::disallowed_methods, reason = "a test writes and reads an operator's files")]
+
+mod buckets;
+mod protections;
+mod storage;
+mod traces;
+
+use std::path::Path;
+use std::time::Duration;
+
+use jeton_harness::ports::free_address;
+use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep};
+
+use super::{PATIENCE, json};
+
+/// A single node, which is killed when it is dropped.
+struct Node {
+    process: Child,
+    address: String,
+}
+
+impl Node {
+    /// Starts it in `dir`, where it logs to the file `log`. `variables` are like `A=1 B=2`.
+    async fn start(dir: &Path, flags: &str, variables: &str) -> Self {
+        let [address, peer] = [(); 2].map(|()| free_address().unwrap().to_string());
+        let words =
+            format!("server --data-dir data --client-listen {address} --peer-listen {peer}");
+        let process = Command::new(env!("CARGO_BIN_EXE_jeton"))
+            .args(words.split(' ').chain(flags.split_whitespace()))
+            .current_dir(dir)
+            .env_clear()
+            .envs(variables.split_whitespace().map(|it| it.split_once('=').unwrap()))
+            .stdout(std::process::Stdio::null())
+            .stderr(std::fs::File::create(dir.join("log")).unwrap())
+            .kill_on_drop(true)
+            .spawn();
+        let mut process = process.unwrap();
+        until("the node serves", async || {
+            assert!(process.try_wait().unwrap().is_none(), "{}", log(dir));
+            log(dir).contains("this node serves")
+        })
+        .await;
+        Self { process, address }
+    }
+
+    async fn kill(mut self) {
+        self.process.kill().await.unwrap();
+    }
+
+    /// Waits until `jeton cluster check` reports exactly these problems, and returns its report.
+    async fn reports(&self, kinds: &[&str]) -> Value {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let (report, _) = json("cluster check", &self.address).await;
+            let found = report["problems"].as_array().unwrap().iter().map(|it| &it["kind"]);
+            // A busy machine causes this one.
+            let mut found: Vec<_> = found.filter(|kind| *kind != "host_stalls").collect();
+            found.sort_by_key(|kind| kind.as_str());
+            if found == kinds {
+                return report;
+            }
+            assert!(Instant::now() < deadline, "not {kinds:?}: {report}");
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    /// Sends text to the client port, and returns all that comes back.
+    async fn send(&self, text: &str) -> String {
+        let (mut port, mut response) =
+            (TcpStream::connect(&self.address).await.unwrap(), String::new());
+        port.write_all(text.as_bytes()).await.unwrap();
+        port.read_to_string(&mut response).await.unwrap();
+        response
+    }
+
+    async fn shows_metric(&self, line: &str) {
+        let request = "GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n";
+        until(line, async || self.send(request).await.contains(&format!("\n{line}"))).await;
+    }
+}
+
+fn log(dir: &Path) -> String {
+    std::fs::read_to_string(dir.join("log")).unwrap()
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !holds().await {
+        assert!(Instant::now() < deadline, "not in time: {what}");
+        sleep(Duration::from_millis(50)).await;
+    }
+}

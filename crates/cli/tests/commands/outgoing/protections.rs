@@ -1,0 +1,52 @@
+//! A node and its callers say which protection is missing, or has refused them.
+
+use tempfile::TempDir;
+use tokio::process::Command;
+
+use super::{Node, log};
+use crate::{errors, jeton};
+
+/// A directory with an authority, the certificate `node`, and the revoked certificate `stolen`.
+pub async fn certificates() -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let steps = [
+        "authority",
+        "client web --to stolen",
+        "revoke stolen/cert.pem",
+        "node 127.0.0.1 --to node",
+    ];
+    for step in steps {
+        let mut pki = Command::new(env!("CARGO_BIN_EXE_jeton"));
+        let done = pki.arg("pki").args(step.split(' ')).current_dir(&dir).output().await.unwrap();
+        assert!(done.status.success(), "{step}: {}", errors(&done));
+    }
+    dir
+}
+
+#[tokio::test]
+async fn a_caller_learns_that_its_certificate_was_revoked() {
+    let dir = certificates().await;
+    let flags = "--client-tls require --client-tls-certificate node/cert.pem \
+                 --client-tls-key node/key.pem --client-tls-authorities node/ca.pem";
+    let (node, at) = (Node::start(dir.path(), flags, "").await, dir.path().display());
+    let tls = format!(
+        "--tls-ca {at}/stolen/ca.pem --tls-cert {at}/stolen/cert.pem --tls-key {at}/stolen/key.pem"
+    );
+    for command in ["cluster status", "token count --subject alice"] {
+        let refused = errors(&jeton(&format!("{command} {tls} --timeout 3s"), &node.address).await);
+        assert!(refused.contains("certificate, which was revoked"), "{command}: {refused}");
+    }
+}
+
+#[tokio::test]
+async fn a_redis_password_that_nothing_checks_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(dir.path(), "", "").await;
+    assert_eq!(node.reports(&[]).await["unprotected"], serde_json::json!([]));
+    let responses = node.send("*2\r\n$4\r\nAUTH\r\n$4\r\nhush\r\n*1\r\n$4\r\nQUIT\r\n").await;
+    assert_eq!(responses, "+OK\r\n+OK\r\n");
+    let report = node.reports(&[]).await;
+    assert!(report["unprotected"][0].as_str().unwrap().contains("any password"), "{report}");
+    node.shows_metric("jeton_unprotected{what=\"redis_password\"} 1").await;
+    assert!(log(dir.path()).contains("any password") && !log(dir.path()).contains("hush"));
+}

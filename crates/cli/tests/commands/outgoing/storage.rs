@@ -1,0 +1,170 @@
+//! A mock of S3 that gives the answers that one hopes not to get. Like a bucket with Object Lock it
+//! demands checksums, and like Google's it lists in another namespace. A page has two names.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::http::request::Parts;
+use axum::http::{Request, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
+use sha2::{Digest as _, Sha256};
+use tokio::net::TcpListener;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Fault {
+    /// It changes a byte after it has checked the checksum.
+    DamagesUploads,
+    CutsUploads,
+    /// It acknowledges uploads, and stores nothing.
+    LosesUploads,
+    /// It stores an older object under the new name.
+    MixesUp,
+    DamagesDownloads,
+    Delays,
+    HasNoBucket,
+    /// Every other request gets 503.
+    IsBusy,
+    Refuses(&'static str),
+}
+
+#[derive(Default)]
+pub struct Storage {
+    pub objects: BTreeMap<String, Vec<u8>>,
+    pub fault: Option<Fault>,
+    /// The method, the target and the header `Authorization` of each request.
+    pub requests: Vec<String>,
+    parts: Vec<u8>,
+}
+
+impl Storage {
+    /// Returns the storage and its URL. It serves credentials at `/sts`.
+    pub async fn start() -> (Arc<Mutex<Self>>, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let storage = Arc::<Mutex<Self>>::default();
+        let shared = Arc::clone(&storage);
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let storage = Arc::clone(&shared);
+                let service = service_fn(move |request| serve(Arc::clone(&storage), request));
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+            }
+        });
+        (storage, url)
+    }
+
+    /// How many requests contain this text.
+    pub fn count(&self, text: &str) -> usize {
+        self.requests.iter().filter(|request| request.contains(text)).count()
+    }
+
+    fn respond(&mut self, head: &Parts, body: Vec<u8>) -> (u16, Vec<u8>) {
+        let header = |name| head.headers.get(name).map_or("", |it| it.to_str().unwrap());
+        self.requests.push(format!("{} {} {}", head.method, head.uri, header("authorization")));
+        let query = percent_decode_str(head.uri.query().unwrap_or_default()).decode_utf8_lossy();
+        let query: BTreeMap<_, _> = query.split('&').filter_map(|it| it.split_once('=')).collect();
+        let key = head.uri.path().strip_prefix("/bucket/").unwrap_or_default().to_owned();
+        let error = |status, code| (status, format!("<Error><Code>{code}</Code></Error>").into());
+        match (head.method.as_str(), self.fault) {
+            _ if head.uri.path() == "/sts" => (200, credentials(query["WebIdentityToken"])),
+            (method, Some(Fault::Refuses(it))) if it == method => error(403, "AccessDenied"),
+            (_, Some(Fault::HasNoBucket)) => error(404, "NoSuchBucket"),
+            (_, Some(Fault::IsBusy)) if self.requests.len() % 2 == 1 => error(503, "SlowDown"),
+            ("GET", _) if key.is_empty() => (200, self.list(&query).into()),
+            ("GET", fault) => match self.objects.get(&key).cloned() {
+                Some(object) if fault == Some(Fault::DamagesDownloads) => (200, damaged(object)),
+                Some(object) => (200, object),
+                None => error(404, "NoSuchKey"),
+            },
+            ("PUT", _)
+                if header("x-amz-checksum-sha256") != STANDARD.encode(Sha256::digest(&body)) =>
+            {
+                error(400, "BadDigest")
+            }
+            ("PUT", _) if query.contains_key("partNumber") => {
+                self.parts.extend(body);
+                (200, Vec::new())
+            }
+            ("PUT", _) => self.store(key, body),
+            ("POST", _) if query.contains_key("uploadId") => {
+                let whole = std::mem::take(&mut self.parts);
+                self.store(key, whole)
+            }
+            ("POST", _) => (200, "<Result><UploadId>1</UploadId></Result>".into()),
+            _ => {
+                self.objects.remove(&key);
+                (204, Vec::new())
+            }
+        }
+    }
+
+    fn store(&mut self, key: String, object: Vec<u8>) -> (u16, Vec<u8>) {
+        let stored = match self.fault {
+            Some(Fault::DamagesUploads) => Some(damaged(object)),
+            Some(Fault::CutsUploads) => Some(object[..object.len() / 2].to_vec()),
+            Some(Fault::LosesUploads) => None,
+            Some(Fault::MixesUp) => self.objects.values().next().cloned(),
+            _ => Some(object),
+        };
+        self.objects.extend(stored.map(|object| (key, object)));
+        (200, "<Result><ETag>1</ETag></Result>".into())
+    }
+
+    fn list(&self, query: &BTreeMap<&str, &str>) -> String {
+        let after = query.get("continuation-token").copied().unwrap_or_default();
+        let named = self.objects.keys().filter(|key| key.starts_with(query["prefix"]));
+        let rest: Vec<_> = named.filter(|key| key.as_str() > after).collect();
+        let mut page = String::new();
+        for key in rest.iter().take(2) {
+            page += &format!(
+                "<Contents><Key>{key}</Key><Size>{}</Size>\
+                 <LastModified>2020-01-02T03:04:05Z</LastModified></Contents>",
+                self.objects[*key].len()
+            );
+        }
+        if rest.len() > 2 {
+            page += &format!("<NextContinuationToken>{}</NextContinuationToken>", rest[1]);
+        }
+        let namespace = "http://doc.s3.amazonaws.com/2006-03-01";
+        format!("<ListBucketResult xmlns='{namespace}'>{page}</ListBucketResult>")
+    }
+}
+
+async fn serve(
+    storage: Arc<Mutex<Storage>>,
+    request: Request<hyper::body::Incoming>,
+) -> Result<Response<Body>, axum::Error> {
+    let (head, body) = request.into_parts();
+    let body = to_bytes(Body::new(body), usize::MAX).await?;
+    let is_slow = storage.lock().fault == Some(Fault::Delays);
+    if is_slow {
+        tokio::time::sleep(Duration::from_millis(400)).await;
+    }
+    let (status, body) = storage.lock().respond(&head, body.into());
+    Ok(Response::builder().status(status).header("ETag", "1").body(body.into()).unwrap())
+}
+
+/// Credentials that are named after the token, and must be renewed at once.
+fn credentials(token: &str) -> Vec<u8> {
+    let words = format!(
+        "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{token}</AccessKeyId>\
+         <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>\
+         <Expiration>2020-01-02T03:04:05Z</Expiration></Credentials>\
+         </AssumeRoleWithWebIdentityResult></Response>"
+    );
+    words.into()
+}
+
+pub fn damaged(mut object: Vec<u8>) -> Vec<u8> {
+    let middle = object.len() / 2;
+    object[middle] = object[middle].wrapping_add(1);
+    object
+}

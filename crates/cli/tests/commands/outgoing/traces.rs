@@ -1,0 +1,68 @@
+//! A hosted collector of traces, behind a proxy.
+
+use jeton_harness::caller::Call;
+use jeton_harness::ports::free_address;
+use jeton_tls::{Callers, Files, Mode, Oldest, Port};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use super::protections::certificates;
+use super::{Node, log};
+use crate::{PATIENCE, code, jeton};
+
+/// Accepts a tunnel to `collector`, as a proxy that wants a password.
+async fn tunnel(proxy: &TcpListener, collector: &str) -> TcpStream {
+    let (mut stream, _) = timeout(PATIENCE, proxy.accept()).await.unwrap().unwrap();
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap().into());
+    }
+    assert!(head.starts_with(&format!("CONNECT {collector} ")), "{head}");
+    assert!(head.contains("Proxy-Authorization: Basic YTpi"), "{head}");
+    stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+    stream
+}
+
+#[tokio::test]
+async fn spans_follow_the_usual_variables_and_are_repeated_or_counted_as_lost() {
+    let (dir, proxy) = (certificates().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let [certificate, key] = ["node/cert.pem", "node/key.pem"].map(|file| dir.path().join(file));
+    let files = Files { certificate, key, ..Files::default() };
+    let tls = Port::open(Mode::Require, Oldest::V1_2, Callers::Clients, files).unwrap();
+    let collector = free_address().unwrap().to_string();
+    let variables = format!(
+        "HTTPS_PROXY=a:b@{} OTEL_EXPORTER_OTLP_ENDPOINT=https://me:hush1@{collector}/hush2 \
+         OTEL_EXPORTER_OTLP_HEADERS=x-key=hush3 OTEL_EXPORTER_OTLP_CERTIFICATE=node/ca.pem \
+         OTEL_SERVICE_NAME=logins OTEL_RESOURCE_ATTRIBUTES=stage=a%20test",
+        proxy.local_addr().unwrap()
+    );
+    let node = Node::start(dir.path(), "", &variables).await;
+    assert_eq!(code(&jeton("tenant create acme", &node.address).await), 0);
+    let body = r#"{"tenant":"acme","session":"s","subject":"alice"}"#;
+    let request = format!(
+        "POST /v1/SessionService/CreateSession HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\
+         traceparent: 00-{:032}-{:016}-01\r\nContent-Type: application/json\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        7,
+        9,
+        body.len()
+    );
+    assert!(node.send(&request).await.starts_with("HTTP/1.1 200"));
+
+    let partly = r#"{"partialSuccess":{"rejectedSpans":"2","errorMessage":"hush1, hush3: old"}}"#;
+    for (status, response) in [(503, ""), (200, partly)] {
+        let call = Call::take(tls.accept(tunnel(&proxy, &collector).await)).await.unwrap().unwrap();
+        let (host, basic) = (format!("host: {collector}"), "authorization: basic bwu6ahvzade=");
+        for line in ["post /hush2/v1/traces ", &host, basic, "x-key: hush3"] {
+            assert!(call.head.contains(line), "{line} is not in {}", call.head);
+        }
+        for value in ["logins", "a test", "CreateSession"] {
+            assert!(call.body.contains(&format!(r#""stringValue":"{value}""#)), "{}", call.body);
+        }
+        call.answer(status, response).await.unwrap();
+    }
+    node.shows_metric("jeton_trace_spans_lost_total 2").await;
+    let log = log(dir.path());
+    assert!(log.contains(&format!("https://{collector}")) && !log.contains("hush"), "{log}");
+}

@@ -1,0 +1,70 @@
+//! The age of a cluster, by which two clusters that meet decide which of them yields.
+//!
+//! The id of a newly formed cluster contains the time of its forming, so all members know that
+//! time, and it never changes:
+//!
+//! ```text
+//!  random 4 ‖ Unix milliseconds 8, big endian ‖ digest of the first members 4
+//! ```
+//!
+//! Ids of release 0.2.0 and earlier have random bytes instead of the time. One in four million of
+//! them looks like a time.
+
+use std::ops::Range;
+
+use jeton_core::ids::{ClusterId, UnixMs};
+
+const TIME_BYTES: Range<usize> = 4..12;
+/// The year 2109. A larger number is no time.
+const TIME_MS_MAX: u64 = 1 << 42;
+
+/// Orders clusters by age, the oldest first. Between equal times the id decides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClusterAge {
+    /// `None`: an older release has formed it.
+    created: Option<UnixMs>,
+    cluster: ClusterId,
+}
+
+impl ClusterAge {
+    /// `base` is where the cluster's positions begin: 0, or the Unix microsecond of its restore.
+    pub(crate) fn of(cluster: ClusterId, base: u64) -> Self {
+        let formed = cluster.0[TIME_BYTES].try_into().ok().map(u64::from_be_bytes);
+        let created = match base {
+            0 => formed.filter(|ms| *ms < TIME_MS_MAX),
+            restored => Some(restored / 1_000),
+        };
+        Self { created: created.map(UnixMs), cluster }
+    }
+
+    /// A cluster of unknown age is never the younger one, so an upgrade stops no cluster.
+    pub(crate) fn is_younger_than(self, other: Self) -> bool {
+        self.created.is_some() && self > other
+    }
+}
+
+/// Puts the time of its forming into the id of a new cluster.
+pub(crate) fn dated(mut cluster: ClusterId, now: UnixMs) -> ClusterId {
+    cluster.0[TIME_BYTES].copy_from_slice(&now.0.min(TIME_MS_MAX - 1).to_be_bytes());
+    cluster
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_two_clusters_only_the_one_that_was_created_later_is_younger() {
+        let id = |byte| ClusterId([byte; 16]);
+        let formed = |byte, ms| ClusterAge::of(dated(id(byte), UnixMs(ms)), 0);
+        let restored = |byte, ms: u64| ClusterAge::of(id(byte), ms * 1_000);
+        let undated = |byte| ClusterAge::of(id(byte), 0);
+        let by_age = [undated(9), formed(8, 5), restored(6, 6), restored(7, 6), formed(1, 7)];
+        for (place, one) in by_age.into_iter().enumerate() {
+            for (other_place, other) in by_age.into_iter().enumerate() {
+                assert_eq!(one.is_younger_than(other), place > other_place, "{one:?}, {other:?}");
+            }
+        }
+        assert!(!undated(2).is_younger_than(undated(1)));
+    }
+}

@@ -1,0 +1,82 @@
+//! Chooses the proxy for an outgoing call, by `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and
+//! `NO_PROXY`. A call never goes around a proxy just because its variable can't be understood.
+
+use std::io;
+use std::net::IpAddr;
+
+use axum::http::Uri;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+
+/// The proxy for an address, if any. `variable` reads the environment.
+pub(super) fn proxy_for(
+    uri: &Uri,
+    variable: impl Fn(&str) -> Option<String>,
+) -> io::Result<Option<Intercept>> {
+    let read = |name: &'static str| {
+        let values = [name, &name.to_ascii_lowercase()].map(&variable).into_iter().flatten();
+        values.map(|value| (name, value.trim().to_owned())).find(|(_, value)| !value.is_empty())
+    };
+    let own = if uri.scheme_str() == Some("https") { "HTTPS_PROXY" } else { "HTTP_PROXY" };
+    let Some((name, proxy)) = read(own).or_else(|| read("ALL_PROXY")) else { return Ok(None) };
+    let (_, except) = read("NO_PROXY").unwrap_or_default();
+    let through = |proxy: &str| Matcher::builder().all(proxy).no(&except).build().intercept(uri);
+    if except == "*" || through("any.invalid").is_none() || is_link_local(uri) {
+        return Ok(None);
+    }
+    let proxy =
+        through(&proxy).filter(|it| matches!(it.uri().scheme_str(), Some("http" | "https")));
+    match proxy {
+        // For a proxy on another machine, this address would mean that machine.
+        proxy if is_loopback(uri) => Ok(proxy.filter(|proxy| is_loopback(proxy.uri()))),
+        None => {
+            Err(io::Error::other(format!("{name} names no HTTP proxy: write http://HOST:PORT")))
+        }
+        proxy => Ok(proxy),
+    }
+}
+
+fn address(uri: &Uri) -> Option<IpAddr> {
+    uri.host()?.trim_matches(['[', ']']).parse().ok()
+}
+
+pub(super) fn is_loopback(uri: &Uri) -> bool {
+    uri.host() == Some("localhost") || address(uri).is_some_and(|it| it.is_loopback())
+}
+
+/// Clouds hand out credentials at such addresses. A proxy would get those of its own machine.
+fn is_link_local(uri: &Uri) -> bool {
+    uri.host() == Some("metadata.google.internal")
+        || matches!(address(uri), Some(IpAddr::V4(it)) if it.is_link_local())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_variables_choose_the_proxy() {
+        for (variables, url, expected) in [
+            ("", "https://rp.example", "direct"),
+            ("https_proxy=proxy:3128", "https://rp.example", "http://proxy:3128/"),
+            ("HTTPS_PROXY=proxy:3128", "http://rp.example", "direct"),
+            ("HTTP_PROXY= ALL_PROXY=https://me:pw@proxy", "http://rp.example", "https://proxy/"),
+            ("ALL_PROXY=proxy no_proxy=a,.example", "https://rp.example", "direct"),
+            ("ALL_PROXY=proxy NO_PROXY=*", "https://192.0.2.1", "direct"),
+            ("ALL_PROXY=proxy", "http://localhost:4318", "direct"),
+            ("ALL_PROXY=proxy", "http://169.254.0.1", "direct"),
+            ("ALL_PROXY=127.0.0.1:9", "http://localhost:4318", "http://127.0.0.1:9/"),
+            ("ALL_PROXY=socks5://proxy", "https://rp.example", "ALL_PROXY names no HTTP proxy"),
+            ("HTTPS_PROXY=http://", "https://rp.example", "HTTPS_PROXY names no HTTP proxy"),
+        ] {
+            let variable = |name: &str| {
+                let mut all = variables.split(' ').filter_map(|it| it.split_once('='));
+                all.find(|(key, _)| *key == name).map(|(_, value)| value.to_owned())
+            };
+            let found = match proxy_for(&url.parse().unwrap(), variable) {
+                Ok(proxy) => proxy.map_or("direct".to_owned(), |it| it.uri().to_string()),
+                Err(error) => error.to_string(),
+            };
+            assert!(found.starts_with(expected), "{variables}, {url}: {found}");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Keeps the secrets of outgoing calls out of logs. A URL may have one in its user, path or query,
+//! and a server may repeat any part of a request in its error.
+
+use axum::http::header::AUTHORIZATION;
+use axum::http::{Request, Uri};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use percent_encoding::percent_decode_str;
+
+/// A word of this length in an error is treated as a part of a token.
+const TOKEN_PART_BYTES: usize = 32;
+/// A word of this length is hidden if a secret contains it.
+const SECRET_PART_BYTES: usize = 6;
+
+/// The scheme, host and port of an address.
+pub fn origin(uri: &Uri) -> String {
+    format!("{}://{}", uri.scheme_str().unwrap_or_default(), host_and_port(uri))
+}
+
+/// A URL with `…` in place of all that may be a secret.
+pub fn without_secrets(url: &str) -> String {
+    let Some(uri) = url.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some()) else {
+        return if url.is_empty() { "" } else { "…" }.to_owned();
+    };
+    let has_more = uri.path_and_query().is_some_and(|rest| rest != "/");
+    format!("{}{}", origin(&uri), if has_more { "/…" } else { "" })
+}
+
+pub(super) fn host_and_port(uri: &Uri) -> &str {
+    uri.authority().and_then(|it| it.as_str().rsplit('@').next()).unwrap_or_default()
+}
+
+fn user_and_password(uri: &Uri) -> Option<(&str, &str)> {
+    let (both, _) = uri.authority()?.as_str().rsplit_once('@')?;
+    Some(both.split_once(':').unwrap_or((both, "")))
+}
+
+/// The user and password of a URL, as basic authentication sends them (RFC 7617).
+pub(super) fn basic_credentials(uri: &Uri) -> Option<String> {
+    let (user, password) = user_and_password(uri)?;
+    Some(STANDARD.encode(Vec::from_iter(percent_decode_str(&format!("{user}:{password}")))))
+}
+
+/// The parts of a request that may be secrets.
+pub fn secrets_of<B>(request: &Request<B>) -> Vec<String> {
+    let uri = request.uri();
+    let headers = request.headers().iter();
+    let headers = headers.filter(|(name, value)| *name == AUTHORIZATION || value.is_sensitive());
+    let credentials = headers.filter_map(|(_, value)| value.to_str().ok()?.rsplit(' ').next());
+    let password = user_and_password(uri).map(|(user, it)| if it.is_empty() { user } else { it });
+    let rest = [Some(uri.path()).filter(|path| *path != "/"), uri.query(), password];
+    let sent = credentials.chain(rest.into_iter().flatten());
+    let forms = sent.flat_map(|it| [it.into(), percent_decode_str(it).decode_utf8_lossy().into()]);
+    forms.chain(basic_credentials(uri)).filter(|secret: &String| !secret.is_empty()).collect()
+}
+
+/// A server's error without the tokens and `secrets` that it repeats. Their parts are hidden, too:
+/// an error may be cut off anywhere.
+pub fn without_tokens(text: &str, secrets: &[String]) -> String {
+    let text = secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "…"));
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
+    let mut shown = String::new();
+    for part in text.split_inclusive(is_separator) {
+        let word = part.trim_end_matches(is_separator);
+        // A JSON object in base64 begins with `eyJ`.
+        let is_hidden = word.len() >= TOKEN_PART_BYTES
+            || word.contains("eyJ")
+            || (word.len() >= SECRET_PART_BYTES && secrets.iter().any(|it| it.contains(word)));
+        shown.push_str(if is_hidden { "…" } else { word });
+        shown.push_str(&part[word.len()..]);
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_of_a_url_but_its_origin_is_shown() {
+        let url = "https://me:p%40ss@rp.example:8443/hook/T0KEN99?key=abc123";
+        assert_eq!(without_secrets(url), "https://rp.example:8443/…");
+        assert_eq!(without_secrets("me:pass@rp.example"), "…");
+        let secrets = secrets_of(&Request::post(url).body(()).unwrap());
+        let echo = "no /hook/T0KEN99?key=abc123 for Basic bWU6cEBzcw== (p@ss), bad key abc123";
+        assert_eq!(without_tokens(echo, &secrets), "no …?… for Basic … (…), bad key …");
+    }
+}

@@ -1,0 +1,156 @@
+//! The collector of traces, from the node's settings and the variables of OpenTelemetry's
+//! specification. No error repeats a value, since addresses and headers contain keys.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use percent_encoding::percent_decode_str;
+
+const NO_ADDRESS: &str = "is not the address of a collector: write http://collector:4318/v1/traces";
+/// Each of these turns traces off.
+const OFF: [(&str, &str); 3] = [
+    ("OTEL_SDK_DISABLED", "true"),
+    ("OTEL_TRACES_EXPORTER", "none"),
+    ("OTEL_TRACES_SAMPLER", "always_off"),
+];
+
+/// A variable's name and value.
+type Variable = (String, String);
+
+/// Where spans go, and how.
+pub struct Collector {
+    pub(super) uri: Uri,
+    pub(super) headers: HeaderMap,
+    pub(super) authorities: PathBuf,
+    pub(super) timeout: Duration,
+    /// How often spans are sent.
+    pub(super) every: Duration,
+    /// Attributes of this node, which override its own.
+    pub(super) resource: BTreeMap<String, String>,
+}
+
+/// What is wrong with a collector's address.
+pub fn problem(url: &str) -> Option<String> {
+    (!url.is_empty() && parse(url).is_none()).then(|| NO_ADDRESS.to_owned())
+}
+
+fn parse(url: &str) -> Option<Uri> {
+    url.parse().ok().filter(|uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https")))
+}
+
+impl Collector {
+    /// The collector at `url`, or else that of the environment. `None`: traces are off.
+    ///
+    /// # Errors
+    /// Names the variable that is wrong.
+    pub fn find(
+        url: &str,
+        authorities: &Path,
+        environment: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Option<Self>, String> {
+        let variable = |name: &str| {
+            let value = environment(name)?.trim().to_owned();
+            (!value.is_empty()).then(|| (name.to_owned(), value))
+        };
+        let option = |name: &str| {
+            variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
+                .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
+        };
+        let is_set =
+            |(name, off)| variable(name).is_some_and(|(_, it)| it.eq_ignore_ascii_case(off));
+        if OFF.into_iter().any(is_set) {
+            return Ok(None);
+        }
+        let uri = match (parse(url), option("ENDPOINT")) {
+            (Some(uri), _) => uri,
+            (None, Some(endpoint)) => endpoint_of(endpoint, option("PROTOCOL"))?,
+            (None, None) => return Ok(None),
+        };
+        let mut resource = pairs(variable("OTEL_RESOURCE_ATTRIBUTES").as_ref())?;
+        resource.extend(variable("OTEL_SERVICE_NAME").map(|(_, it)| ("service.name".into(), it)));
+        Ok(Some(Self {
+            uri,
+            headers: headers(option("HEADERS"))?,
+            authorities: option("CERTIFICATE").map_or(authorities.into(), |(_, file)| file.into()),
+            timeout: duration(option("TIMEOUT"), 10_000)?,
+            every: duration(variable("OTEL_BSP_SCHEDULE_DELAY"), 1_000)?,
+            resource,
+        }))
+    }
+}
+
+fn endpoint_of((name, url): Variable, protocol: Option<Variable>) -> Result<Uri, String> {
+    // Collectors take JSON and protobuf at the same address.
+    if let Some((name, _)) = protocol.filter(|(_, it)| !it.starts_with("http/")) {
+        return Err(format!("{name} must be http/json, with the collector's port for HTTP (4318)"));
+    }
+    let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let whole = match name.contains("TRACES") {
+        true => url.clone(),
+        false => format!("{}/v1/traces{query}", base.trim_end_matches('/')),
+    };
+    parse(&whole).ok_or_else(|| format!("{name} must begin with http:// or https:// and a host"))
+}
+
+/// Reads `name=value,name=value`, whose values are percent-encoded.
+fn pairs(variable: Option<&Variable>) -> Result<BTreeMap<String, String>, String> {
+    let Some((name, list)) = variable else { return Ok(BTreeMap::new()) };
+    let pair = |pair: &str| {
+        let (key, value) = pair.split_once('=')?;
+        Some((key.trim().into(), percent_decode_str(value.trim()).decode_utf8().ok()?.into()))
+    };
+    let pairs: Option<_> = list.split(',').filter(|it| !it.trim().is_empty()).map(pair).collect();
+    pairs.ok_or_else(|| format!("{name} can't be read: write name=value,name=value"))
+}
+
+fn headers(variable: Option<Variable>) -> Result<HeaderMap, String> {
+    let header = |(name, value): (String, String)| {
+        let mut value = HeaderValue::try_from(value).ok()?;
+        value.set_sensitive(true);
+        Some((HeaderName::try_from(name).ok()?, value))
+    };
+    let headers: Option<HeaderMap> = pairs(variable.as_ref())?.into_iter().map(header).collect();
+    let (name, _) = variable.unwrap_or_default();
+    let mut headers = headers.ok_or(format!("{name} has a character that no header may have"))?;
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(headers)
+}
+
+fn duration(variable: Option<Variable>, default_ms: u64) -> Result<Duration, String> {
+    let Some((name, value)) = variable else { return Ok(Duration::from_millis(default_ms)) };
+    let ms = value.parse().ok().filter(|ms| (1..=600_000).contains(ms));
+    ms.map(Duration::from_millis).ok_or(format!("{name} must be 1 to 600000 milliseconds"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_setting_comes_before_the_variables_and_wrong_variables_are_named() {
+        for (setting, variables, expected) in [
+            ("", "", "off"),
+            ("", "*ENDPOINT=http://a/otlp/", "http://a/otlp/v1/traces"),
+            ("", "*ENDPOINT=http://a *TRACES_ENDPOINT=http://b/spans", "http://b/spans"),
+            ("http://c/", "*ENDPOINT=http://a *PROTOCOL=grpc", "http://c/"),
+            ("http://c/", "OTEL_SDK_DISABLED=True", "off"),
+            ("", "*ENDPOINT=http://a *PROTOCOL=grpc", "OTEL_EXPORTER_OTLP_PROTOCOL"),
+            ("", "*ENDPOINT=a:4318", "OTEL_EXPORTER_OTLP_ENDPOINT"),
+            ("http://c/", "*HEADERS=key", "OTEL_EXPORTER_OTLP_HEADERS"),
+            ("http://c/", "*HEADERS=key=a%0D%0Ab", "OTEL_EXPORTER_OTLP_HEADERS"),
+            ("http://c/", "*TIMEOUT=5s", "OTEL_EXPORTER_OTLP_TIMEOUT"),
+        ] {
+            let variables = variables.replace('*', "OTEL_EXPORTER_OTLP_");
+            let all: BTreeMap<_, _> =
+                variables.split(' ').filter_map(|it| it.split_once('=')).collect();
+            let variable = |name: &str| all.get(name).map(ToString::to_string);
+            let found = Collector::find(setting, Path::new(""), &variable)
+                .map(|found| found.map_or("off".to_owned(), |it| it.uri.to_string()));
+            let (Ok(found) | Err(found)) = found;
+            assert_eq!(found.split(' ').next(), Some(expected), "{variables}");
+        }
+    }
+}

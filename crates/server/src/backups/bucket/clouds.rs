@@ -1,0 +1,230 @@
+//! Opens a bucket with the settings and the usual variables of its cloud.
+//!
+//! Without credentials, `object_store` would ask the cloud's metadata service. That may only happen
+//! with `backup_machine_role`: otherwise a missing variable is an error at the start.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use axum::http::Uri;
+use jeton_server_base::http_client::Transport;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::list::PaginatedListStore;
+use object_store::{ObjectStore, RetryConfig};
+
+use super::ANSWERED_WITHIN;
+use super::connector::Connector;
+use super::credentials_file::CredentialsFile;
+use crate::backups::BackupSettings;
+
+pub(super) const NO_BUCKET: &str =
+    "names no bucket: write s3://bucket/folder, gs://bucket/folder or az://container/folder";
+
+/// Sets of variables, each of which is enough to sign in.
+type Credentials = &'static [&'static [&'static str]];
+
+const AMAZON: Credentials = &[
+    &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
+    &["AWS_SHARED_CREDENTIALS_FILE"],
+    &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
+    &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
+    &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+];
+const GOOGLE: Credentials = &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]];
+const AZURE: Credentials = &[
+    &["AZURE_STORAGE_ACCOUNT_KEY"],
+    &["AZURE_STORAGE_SAS_TOKEN"],
+    &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE"],
+    &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_CLIENT_SECRET"],
+];
+/// Variables of the clouds' own tools, and their names in `object_store`.
+const ALIASES: [(&str, &str); 4] = [
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_METADATA_ENDPOINT"),
+    ("AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"),
+    ("AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"),
+    ("IDENTITY_ENDPOINT", "AZURE_IDENTITY_ENDPOINT"),
+];
+
+/// What backups need of a cloud.
+pub(super) trait Store: ObjectStore + PaginatedListStore {}
+
+impl<T: ObjectStore + PaginatedListStore> Store for T {}
+
+/// A setting, and what is wrong with it.
+type Fault = (&'static str, String);
+
+/// The variables of the process. Their values are trimmed, since a secret that was made from a
+/// file often ends with a line break.
+pub(super) struct Environment(BTreeMap<String, String>);
+
+impl Environment {
+    pub(super) fn of_process() -> Self {
+        let text = |it: std::ffi::OsString| it.to_string_lossy().trim().to_owned();
+        let all = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+        let mut all: BTreeMap<_, _> = all.filter(|(_, value)| !value.is_empty()).collect();
+        for (usual, known) in ALIASES {
+            if let Some(value) = all.remove(usual) {
+                all.entry(known.to_owned()).or_insert(value);
+            }
+        }
+        Self(all)
+    }
+
+    /// Prepares the client of a bucket. It sends no request yet.
+    pub(super) fn open(
+        &self,
+        scheme: &str,
+        bucket: &str,
+        settings: &BackupSettings,
+    ) -> Result<Box<dyn Store>, Fault> {
+        let connector = Connector(Transport::new(&settings.authorities));
+        let retry = RetryConfig {
+            max_retries: 3,
+            retry_timeout: 2 * ANSWERED_WITHIN,
+            ..Default::default()
+        };
+        let unusable = |error| ("backup_to", format!("names a bucket that can't be used: {error}"));
+        Ok(match scheme {
+            "s3" => {
+                self.require(AMAZON, settings)?;
+                let amazon = self.amazon(bucket, settings)?.with_http_connector(connector);
+                Box::new(amazon.with_retry(retry).build().map_err(unusable)?)
+            }
+            "gs" => {
+                self.require(GOOGLE, settings)?;
+                let google = self.apply("GOOGLE_", GoogleCloudStorageBuilder::with_config);
+                let google = google.with_bucket_name(bucket).with_http_connector(connector);
+                Box::new(google.with_retry(retry).build().map_err(unusable)?)
+            }
+            "az" => {
+                self.require(AZURE, settings)?;
+                if self.get("AZURE_STORAGE_ACCOUNT_NAME").is_none() {
+                    return Err(("backup_to", "needs AZURE_STORAGE_ACCOUNT_NAME, too".to_owned()));
+                }
+                let azure = self.apply("AZURE_", MicrosoftAzureBuilder::with_config);
+                let azure = azure.with_container_name(bucket).with_http_connector(connector);
+                Box::new(azure.with_retry(retry).build().map_err(unusable)?)
+            }
+            _ => return Err(("backup_to", NO_BUCKET.to_owned())),
+        })
+    }
+
+    fn amazon(&self, bucket: &str, settings: &BackupSettings) -> Result<AmazonS3Builder, Fault> {
+        for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"] {
+            if self.get(name).is_some_and(|value| !is_one_word(value)) {
+                return Err(("backup_to", format!("names a bucket, but {name} is not one word")));
+            }
+        }
+        let region = self.first_of(&settings.s3_region, &["AWS_REGION", "AWS_DEFAULT_REGION"]);
+        let region = region.unwrap_or("us-east-1");
+        if !region.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it)) {
+            return Err(("backup_s3_region", format!("is {region:?}: write it like eu-central-1")));
+        }
+        let mut amazon = self.apply("AWS_", AmazonS3Builder::with_config);
+        // Google's storage and some others lack the request that deletes many objects.
+        amazon = amazon.with_bucket_name(bucket).with_region(region).with_disable_bulk_delete(true);
+        let variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+        let endpoint = self.first_of(&settings.s3_endpoint, &variables);
+        amazon = match endpoint {
+            Some(own) if is_endpoint(own) => amazon.with_config(AmazonS3ConfigKey::S3Endpoint, own),
+            Some(_) => {
+                let problem =
+                    "or AWS_ENDPOINT_URL is wrong: write https://HOST or https://HOST:PORT";
+                return Err(("backup_s3_endpoint", problem.to_owned()));
+            }
+            // Amazon's certificate doesn't cover the host name of a bucket with a dot.
+            None => amazon.with_virtual_hosted_style_request(!bucket.contains(['.', ':'])),
+        };
+        // Buckets with Object Lock demand this checksum. Google has checksums of its own.
+        let wanted = self.get("AWS_REQUEST_CHECKSUM_CALCULATION").unwrap_or_default();
+        let is_google = endpoint.is_some_and(|it| it.contains("storage.googleapis.com"));
+        if !wanted.eq_ignore_ascii_case("when_required") && !is_google {
+            amazon = amazon.with_checksum_algorithm(Checksum::SHA256);
+        }
+        if let Some(path) = self.get("AWS_SHARED_CREDENTIALS_FILE").filter(|_| !self.has(AMAZON[0]))
+        {
+            let profile = self.get("AWS_PROFILE").unwrap_or("default").to_owned();
+            amazon =
+                amazon.with_credentials(Arc::new(CredentialsFile { path: path.into(), profile }));
+        }
+        Ok(amazon)
+    }
+
+    fn require(&self, credentials: Credentials, settings: &BackupSettings) -> Result<(), Fault> {
+        if settings.machine_role || credentials.iter().any(|names| self.has(names)) {
+            return Ok(());
+        }
+        let problem = format!(
+            "names a bucket, but the environment has no credentials for it: set {}, or use a role \
+             as docs/reference/backup.md describes",
+            credentials[0].join(" and ")
+        );
+        Err(("backup_to", problem))
+    }
+
+    /// Gives a new builder all variables with this prefix that it knows.
+    fn apply<B: Default, K: FromStr>(&self, prefix: &str, set: fn(B, K, String) -> B) -> B {
+        let own = self.0.iter().filter(|(name, _)| name.starts_with(prefix));
+        let known =
+            own.filter_map(|(name, it)| Some((name.to_ascii_lowercase().parse().ok()?, it)));
+        known.fold(B::default(), |builder, (key, value)| set(builder, key, value.clone()))
+    }
+
+    fn first_of<'a>(&'a self, setting: &'a str, variables: &[&str]) -> Option<&'a str> {
+        let setting = Some(setting.trim()).filter(|setting| !setting.is_empty());
+        setting.or_else(|| variables.iter().find_map(|name| self.get(name)))
+    }
+
+    fn has(&self, names: &[&str]) -> bool {
+        names.iter().all(|name| self.0.contains_key(*name))
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+}
+
+/// Whether a credential can stand in a header.
+pub(super) fn is_one_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+fn is_endpoint(url: &str) -> bool {
+    let is_http = |uri: Uri| matches!(uri.scheme_str(), Some("http" | "https"));
+    url.parse().is_ok_and(is_http) && !url.contains(['@', '?', '#'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// No client here sends a request.
+    #[test]
+    fn missing_credentials_and_wrong_settings_are_named() {
+        let key = "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret";
+        for (scheme, variables, expected) in [
+            ("s3", "", "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+            ("s3", "AWS_ROLE_ARN=role", "no credentials"),
+            ("s3", "AWS_CONTAINER_CREDENTIALS_FULL_URI=http://127.0.0.1:9", "no credentials"),
+            ("s3", "KEY AWS_SESSION_TOKEN=a\nb", "AWS_SESSION_TOKEN is not one word"),
+            ("s3", "KEY AWS_ENDPOINT_URL=storage.example", "write https://HOST"),
+            ("s3", "KEY AWS_ENDPOINT_URL=ftp://storage.example", "write https://HOST"),
+            ("s3", "KEY AWS_ENDPOINT_URL=https://me:pw@storage.example", "write https://HOST"),
+            ("s3", "KEY AWS_REGION=eu/1", "like eu-central-1"),
+            ("gs", "", "set GOOGLE_APPLICATION_CREDENTIALS"),
+            ("gs", "GOOGLE_APPLICATION_CREDENTIALS=/no/such/file", "/no/such/file"),
+            ("az", "AZURE_CLIENT_ID=a AZURE_TENANT_ID=b", "no credentials"),
+            ("az", "AZURE_STORAGE_ACCOUNT_KEY=a2V5", "needs AZURE_STORAGE_ACCOUNT_NAME"),
+            ("ftp", "", "names no bucket"),
+        ] {
+            let variables = variables.replace("KEY ", &format!("{key} "));
+            let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+            let environment = Environment(pairs.map(|(a, b)| (a.into(), b.into())).collect());
+            let (_, why) = environment.open(scheme, "b", &BackupSettings::default()).err().unwrap();
+            assert!(why.contains(expected), "{scheme}, {variables}: {why}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Lets `object_store` send its requests through the node's [`Transport`]. This limits their time
+//! and the size of their responses, and keeps secrets out of their errors.
+
+use std::io;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{Method, Response};
+use http_body_util::{BodyExt as _, Limited};
+use jeton_server_base::http_client::{Transport, origin, secrets_of, without_tokens};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
+};
+use tokio::time::timeout;
+
+use super::{ANSWERED_WITHIN, BYTES_PER_SECOND_MIN};
+
+/// The largest response that is not a backup, such as a page of a listing.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Begins the errors that are worded here.
+const THE_SERVER: &str = "the server at ";
+
+/// Sends the requests for objects and for credentials.
+#[derive(Debug, Clone)]
+pub(super) struct Connector(pub(super) Transport);
+
+/// The part of the library's error that was worded here, if any. The rest repeats the whole URL.
+pub(super) fn own_words(error: &str) -> &str {
+    &error[error.find(THE_SERVER).unwrap_or(0)..]
+}
+
+/// Whether the error is that there is no such bucket. The library has no variant for that.
+pub(super) fn is_missing(error: &object_store::Error) -> bool {
+    ["NoSuchBucket", "ContainerNotFound"].iter().any(|code| error.to_string().contains(code))
+}
+
+impl Connector {
+    async fn send(&self, request: HttpRequest, server: &str) -> io::Result<HttpResponse> {
+        let path = request.uri().path().to_owned();
+        let is_backup = request.method() == Method::GET && path.ends_with("backup");
+        let mut secrets = secrets_of(&request);
+        secrets.retain(|secret| *secret != path);
+        let token = request.headers().get("x-amz-security-token");
+        secrets.extend(token.and_then(|token| token.to_str().ok()).map(str::to_owned));
+        let (head, body) = self.0.send(request.map(Body::new)).await?.into_parts();
+        let body = if head.status.is_success() {
+            let body = Limited::new(body, if is_backup { usize::MAX } else { RESPONSE_BYTES_MAX });
+            HttpResponseBody::new(body.map_err(interrupted))
+        } else {
+            let why = without_tokens(&reason(&body.beginning().await), &secrets);
+            format!("{server} answers {}: {why}", head.status).into()
+        };
+        Ok(Response::from_parts(head, body))
+    }
+}
+
+fn interrupted(error: Box<dyn std::error::Error + Send + Sync>) -> HttpError {
+    HttpError::new_boxed(HttpErrorKind::Interrupted, error)
+}
+
+/// The code and the message of an error in XML, as the clouds send it. Other text stays whole.
+fn reason(text: &str) -> String {
+    let element = |tag| text.split_once(tag)?.1.split('<').next();
+    let found: Vec<_> = ["<Code>", "<Message>"].into_iter().filter_map(element).collect();
+    if found.is_empty() { text.to_owned() } else { found.join(": ") }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[tonic::async_trait]
+impl HttpService for Connector {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let server = format!("{THE_SERVER}{}", origin(request.uri()));
+        let bytes = request.body().content_length() as u64;
+        let time = ANSWERED_WITHIN + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let why = match timeout(time, self.send(request, &server)).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(error)) => format!("{server} gives no answer: {error}"),
+            Err(_) => format!("{server} gives no answer within {} s", time.as_secs()),
+        };
+        // This kind is repeated. That is safe, since a name never gets another content.
+        Err(HttpError::new(HttpErrorKind::Request, io::Error::other(why)))
+    }
+}

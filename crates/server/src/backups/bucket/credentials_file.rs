@@ -1,0 +1,55 @@
+//! Amazon's file of credentials. It is read for each request, since an agent may renew it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use jeton_server_base::files::text;
+use jeton_tls::waiting::aside;
+use object_store::CredentialProvider;
+use object_store::aws::AwsCredential;
+
+use crate::backups::steps::THREADS;
+
+/// One profile in such a file.
+#[derive(Debug)]
+pub(super) struct CredentialsFile {
+    pub(super) path: PathBuf,
+    pub(super) profile: String,
+}
+
+impl CredentialsFile {
+    async fn read(&self) -> io::Result<AwsCredential> {
+        let path = self.path.clone();
+        let bytes = aside(THREADS, move || text::bytes_of(&path)).await??;
+        let text = text::decode(&bytes).map_err(io::Error::other)?;
+        let section = format!("[{}]", self.profile);
+        let lines = text.lines().map(str::trim).skip_while(|line| *line != section).skip(1);
+        let pairs = lines.take_while(|it| !it.starts_with('[')).filter_map(|it| it.split_once('='));
+        let values: BTreeMap<_, _> =
+            pairs.map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim())).collect();
+        let value = |name: &str| match values.get(name) {
+            Some(value) if super::clouds::is_one_word(value) => Ok((*value).to_owned()),
+            _ => Err(io::Error::other(format!("{section} needs a line \"{name} = VALUE\""))),
+        };
+        let has_token = values.get("aws_session_token").is_some_and(|token| !token.is_empty());
+        Ok(AwsCredential {
+            key_id: value("aws_access_key_id")?,
+            secret_key: value("aws_secret_access_key")?,
+            token: has_token.then(|| value("aws_session_token")).transpose()?,
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl CredentialProvider for CredentialsFile {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        self.read().await.map(Arc::new).map_err(|error| {
+            let source = format!("{}: {error}", self.path.display()).into();
+            object_store::Error::Generic { store: "S3", source }
+        })
+    }
+}

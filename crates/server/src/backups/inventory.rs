@@ -1,0 +1,183 @@
+//! What a node knows of its cluster's stored backups, and which of them it may delete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use jeton_storage::encrypted_backup::KeyId;
+use tokio::time::Instant;
+
+use super::name::Name;
+
+/// What reading a stored backup has shown.
+#[derive(Debug, Clone)]
+pub(super) enum Finding {
+    /// Nothing yet. It has the time of the last attempt.
+    Unread(Option<Instant>),
+    /// Only its header was read. It needs no key, or one that this node has.
+    HasKey,
+    NeedsKey(Option<KeyId>),
+    Damaged {
+        at: Instant,
+        why: String,
+    },
+    /// Every row was read.
+    Opens {
+        at: Instant,
+        with_current_key: bool,
+    },
+}
+
+impl Finding {
+    pub(super) fn damaged(why: String) -> Self {
+        Self::Damaged { at: Instant::now(), why }
+    }
+
+    pub(super) fn opens_with_current_key(&self) -> bool {
+        matches!(self, Self::Opens { with_current_key: true, .. })
+    }
+
+    pub(super) fn may_open(&self) -> bool {
+        !matches!(self, Self::NeedsKey(_) | Self::Damaged { .. })
+    }
+
+    /// Whether it makes reading the backup needless, if readings count for so long.
+    pub(super) fn holds_for(&self, time: Duration) -> bool {
+        match self {
+            Self::Unread(_) | Self::HasKey => false,
+            Self::NeedsKey(_) => true,
+            Self::Damaged { at, .. } | Self::Opens { at, .. } => at.elapsed() < time,
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unread(_) | Self::HasKey => f.write_str("was not read"),
+            Self::NeedsKey(Some(key)) => write!(f, "needs the key with the id {key}"),
+            Self::NeedsKey(None) => f.write_str("needs another key or passphrase"),
+            Self::Damaged { why, .. } => write!(f, "is damaged: {why}"),
+            Self::Opens { .. } => f.write_str("opens"),
+        }
+    }
+}
+
+/// The stored backups, each with a text that changes when the backup is overwritten.
+pub(super) type Listing = BTreeMap<Name, String>;
+
+/// The backups of the last listing.
+#[derive(Default)]
+pub(super) struct Inventory {
+    findings: BTreeMap<Name, Finding>,
+    listed: Listing,
+}
+
+impl Inventory {
+    /// Keeps the findings of the backups that are unchanged.
+    pub(super) fn update(&mut self, listed: Listing) {
+        let known = |(name, version): (&Name, &String)| {
+            let is_same = self.listed.get(name) == Some(version);
+            (*name, self.findings.remove(name).filter(|_| is_same).unwrap_or(Finding::Unread(None)))
+        };
+        self.findings = listed.iter().map(known).collect();
+        self.listed = listed;
+    }
+
+    pub(super) fn forget_findings(&mut self) {
+        self.findings.values_mut().for_each(|finding| *finding = Finding::Unread(None));
+    }
+
+    pub(super) fn note(&mut self, name: Name, finding: Finding) {
+        if matches!(finding, Finding::Damaged { .. }) {
+            // What has damaged this backup may have damaged those that opened earlier.
+            let opened = self.findings.range_mut(..name).map(|(_, older)| older);
+            opened
+                .filter(|it| matches!(it, Finding::Opens { .. }))
+                .for_each(|it| *it = Finding::HasKey);
+        }
+        self.findings.insert(name, finding);
+    }
+
+    pub(super) fn remove(&mut self, name: Name) {
+        self.findings.remove(&name);
+    }
+
+    pub(super) fn finding(&self, name: Name) -> Option<&Finding> {
+        self.findings.get(&name)
+    }
+
+    pub(super) fn newest_first(&self) -> Vec<Name> {
+        self.findings.keys().rev().copied().collect()
+    }
+
+    /// The oldest come first, since they are likeliest to need an old key. Failed ones come last.
+    pub(super) fn unread(&self) -> Vec<Name> {
+        let unread = self.findings.iter().filter_map(|(name, finding)| match finding {
+            Finding::Unread(tried) => Some((*tried, *name)),
+            _ => None,
+        });
+        BTreeSet::from_iter(unread).into_iter().map(|(_, name)| name).collect()
+    }
+
+    /// The newest backup that has opened within this time.
+    pub(super) fn newest_that_opened(&self, within: Duration) -> Option<Name> {
+        let opened = |it: &Finding| matches!(it, Finding::Opens { .. }) && it.holds_for(within);
+        self.findings.iter().rfind(|(_, finding)| opened(finding)).map(|(name, _)| *name)
+    }
+
+    /// The backups that may be deleted because `opened` has opened, the oldest first. Damaged ones
+    /// don't count towards `keep`. They stay as long as their neighbours, since the damage may have
+    /// happened on the way back.
+    pub(super) fn superseded(&self, opened: Name, keep: usize) -> Vec<Name> {
+        let older = self.findings.range(..=opened).rev();
+        let mut whole = older.filter(|(_, finding)| !matches!(finding, Finding::Damaged { .. }));
+        let oldest_kept = keep.checked_sub(1).and_then(|nth| whole.nth(nth));
+        oldest_kept
+            .iter()
+            .flat_map(|(it, _)| self.findings.range(..**it))
+            .map(|(name, _)| *name)
+            .collect()
+    }
+
+    /// Describes the backups that none of this node's keys opens.
+    pub(super) fn missing_keys(&self) -> Option<String> {
+        let mut locked = self.findings.iter().filter(|(_, it)| matches!(it, Finding::NeedsKey(_)));
+        let (count, (name, finding)) = (locked.clone().count(), locked.next_back()?);
+        Some(format!("it lacks the key for {count} of the backups: {name} {finding}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_core::ids::{ClusterId, UnixMs};
+
+    use super::*;
+
+    #[test]
+    fn a_backup_that_was_overwritten_or_read_too_long_ago_no_longer_counts() {
+        let (name, mut inventory) =
+            (Name::new(ClusterId([7; 16]), UnixMs(0)), Inventory::default());
+        inventory.update([(name, "first".to_owned())].into());
+        inventory.note(name, Finding::Opens { at: Instant::now(), with_current_key: true });
+        assert_eq!(inventory.newest_that_opened(Duration::ZERO), None);
+        for (version, opens) in [("first", Some(name)), ("second", None)] {
+            inventory.update([(name, version.to_owned())].into());
+            assert_eq!(inventory.newest_that_opened(Duration::MAX), opens);
+        }
+    }
+
+    #[test]
+    fn neither_damaged_backups_nor_later_ones_push_out_whole_ones() {
+        let name = |second: u64| Name::new(ClusterId([7; 16]), UnixMs(second * 1_000));
+        let mut inventory = Inventory::default();
+        inventory.update((1..=7).map(|second| (name(second), String::new())).collect());
+        for second in [3, 4] {
+            inventory.note(name(second), Finding::damaged(String::new()));
+        }
+        assert_eq!(inventory.superseded(name(5), 1), [1, 2, 3, 4].map(name));
+        assert_eq!(inventory.superseded(name(5), 2), [name(1)]);
+        assert_eq!(inventory.superseded(name(5), 4), []);
+        assert_eq!(inventory.superseded(name(5), 0), [], "the bucket's rules delete");
+    }
+}

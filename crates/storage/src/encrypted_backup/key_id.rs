@@ -1,0 +1,54 @@
+//! The id by which a backup names the node's key that has encrypted it. It is a part of the salt:
+//!
+//! ```text
+//!   "key:" ‖ id 4 ‖ random 24
+//! ```
+//!
+//! Passphrases get no id. People may choose them, and a table of ids would speed up guessing.
+
+use std::{fmt, io};
+
+use jeton_core::text::hex;
+
+use super::{BOUND_BYTES, Passphrase, cipher_error, starts_sealed};
+
+const MARK: &[u8] = b"key:";
+/// Guessing a key by its id costs as much as guessing it by a file.
+const COST: u8 = 14;
+
+/// Names a key, without revealing it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyId([u8; 4]);
+
+impl KeyId {
+    /// Derives the id of a key.
+    ///
+    /// # Errors
+    /// If scrypt fails.
+    pub fn of(key: &Passphrase) -> io::Result<Self> {
+        let (params, mut id) = (scrypt::Params::new(COST, 8, 1, 32).map_err(cipher_error)?, [0; 4]);
+        scrypt::scrypt(&key.0, b"jeton/key-id/1", &params, &mut id).map_err(cipher_error)?;
+        Ok(Self(id))
+    }
+
+    /// The id in the first bytes of a file, if it has one.
+    #[must_use]
+    pub fn named_in(begin: &[u8]) -> Option<Self> {
+        let salt = begin.get(BOUND_BYTES - 32..).filter(|_| starts_sealed(begin))?;
+        salt.strip_prefix(MARK)?.first_chunk().copied().map(Self)
+    }
+
+    /// Puts the id into a random salt.
+    #[must_use]
+    pub fn into_salt(self, mut salt: [u8; 32]) -> [u8; 32] {
+        let named = [MARK, &self.0].concat();
+        salt[..named.len()].copy_from_slice(&named);
+        salt
+    }
+}
+
+impl fmt::Display for KeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(&self.0))
+    }
+}
