@@ -134,7 +134,11 @@ impl Backups {
 
     /// Returns the newest backup.
     async fn round(&mut self, node: &Node) -> Result<Name, BackupError> {
-        self.inventory.update(self.archive.list(node.cluster()).await?);
+        let listed = self.archive.list(node.cluster()).await;
+        if listed.as_ref().is_err_and(|error| bucket::is_missing(error)) {
+            self.inventory = Inventory::default();
+        }
+        self.inventory.update(listed?);
         self.read_passphrase().await?;
         let recent = self.recent_backup(node).await;
         match &recent {

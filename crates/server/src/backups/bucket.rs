@@ -69,13 +69,7 @@ impl Bucket {
         for _ in 0..PAGES_MAX {
             let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
             let page = self.store.list_paginated(Some(&prefix), options).await;
-            let page = match page {
-                // A missing bucket has no backups. The upload then reports what is wrong.
-                Err(error) if names.is_empty() && connector::is_missing(&error) => {
-                    return Ok(names);
-                }
-                page => page.map_err(|error| self.failed("list", "", &error))?,
-            };
+            let page = page.map_err(|error| self.failed("list", "", &error))?;
             names.extend(page.result.objects.iter().filter_map(|object| {
                 let name = object.location.as_ref().strip_prefix(&self.folder)?.to_owned();
                 Some((name, format!("{:?}", (object.size, object.last_modified, &object.e_tag))))
@@ -160,6 +154,11 @@ impl Bucket {
         let why = connector::own_words(&error).replace(char::is_control, " ");
         io::Error::other(format!("can't {action} {address}/{folder}{name}: {why}"))
     }
+}
+
+/// Whether an error says that there is no such bucket. The library has no variant for that.
+pub(super) fn is_missing(error: &str) -> bool {
+    ["NoSuchBucket", "ContainerNotFound"].iter().any(|code| error.contains(code))
 }
 
 /// Collects pieces until they have so many bytes. `None`: there are no more.

@@ -31,11 +31,6 @@ pub(super) fn own_words(error: &str) -> &str {
     &error[error.find(THE_SERVER).unwrap_or(0)..]
 }
 
-/// Whether the error is that there is no such bucket. The library has no variant for that.
-pub(super) fn is_missing(error: &object_store::Error) -> bool {
-    ["NoSuchBucket", "ContainerNotFound"].iter().any(|code| error.to_string().contains(code))
-}
-
 impl Connector {
     async fn send(&self, request: HttpRequest, server: &str) -> io::Result<HttpResponse> {
         let path = request.uri().path().to_owned();
