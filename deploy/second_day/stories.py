@@ -71,7 +71,9 @@ def dependency(kubelet: Kubelet) -> None:
     release.wait_for_rollout()
     release.refuses("jeton.fullnameOverride=tokens", "installed as shop")
     load.verify("an existing dependency keeps its name")
-    run("helm", "uninstall", "shop", "--cascade=foreground", "--wait")
+    run("helm", "uninstall", "shop", "--cascade=foreground")
+    # Helm's own --wait can end while the StatefulSet is still being deleted.
+    run("kubectl", "wait", "--for=delete", "statefulset/shop", "--timeout=5m")
     release.install({"jeton": values})
     release.wait_for_rollout()
     load.verify("a new installation finds the old volume")
