@@ -165,3 +165,25 @@ async fn result_and_exit_code_tell_whether_anything_was_imported() {
     let refused = jeton_with("token import - --client web", &at, "token,sub,ttl\nt,7,1\n").await;
     assert!(code(&refused) == 2 && errors(&refused).contains("--ignore ttl"));
 }
+
+#[tokio::test]
+async fn of_several_rows_of_one_token_the_one_that_ends_it_first_counts() {
+    let cluster = cluster(1).await;
+    let at = cluster.endpoints().join(",");
+    jeton("tenant create default", &at).await;
+    let rows = [
+        ["ann,,f", "ann,,t"],
+        ["ann,2020-01-01,f", "ann,,f"],
+        ["bob,,f", "cy,,f"],
+        ["di,,f", "di,2100-01-01,f"],
+    ];
+    let lines = (0..).zip(rows).flat_map(|(n, two)| two.map(|it| format!("{},{it}\n", token(n))));
+    let table = format!("token,user_id,valid_until,revoked\n{}", lines.collect::<String>());
+    for (flag, working) in [("--dry-run", &[][..]), ("--all-or-nothing", &[]), ("--again", &[3])] {
+        let import = format!("token import - --client web -o json {flag}");
+        let report = parsed(&jeton_with(&import, &at, &table).await);
+        let names = ["revoked", "expired", "wrong", "repeated", "shortened", "ended"];
+        assert_eq!(json!(names.map(|name| &report[name])), json!([3, 1, 2, 1, 1, 0]), "{report}");
+        assert_eq!(active(0..4, &at).await, working);
+    }
+}

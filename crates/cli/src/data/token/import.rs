@@ -2,7 +2,7 @@
 //! using them.
 //!
 //! ```text
-//!  source ─▶ rows ─▶ columns: what each means ─▶ entry: active or not ─▶ transfer ─▶ report
+//!  source ─▶ rows ─▶ columns ─▶ entry: active or not ─▶ repeats ─▶ transfer ─▶ report
 //! ```
 //!
 //! The file is read several times, and never kept in memory. Nothing is written before all of it
@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::Args;
 use futures::{StreamExt as _, stream};
 use jeton_client::{Consistency, Error, KeyDigest, NewRecord, Refusal, Tenant, UnixMs};
@@ -32,6 +33,7 @@ mod entry;
 mod frameworks;
 mod lines;
 mod names;
+mod repeats;
 mod report;
 mod rows;
 mod source;
@@ -50,6 +52,7 @@ use columns::{Choices, Survey};
 use dates::DateOrder;
 use entry::{Reading, RowContent};
 use names::Field;
+use repeats::{Mentions, Repeats};
 use report::{Extent, ImportReport};
 use rows::{Problem, Row, Rows};
 use source::Source;
@@ -137,7 +140,7 @@ pub async fn run(
     let name = args.file.display();
     let source = Source::open(&args.file);
     let source = source.map_err(|error| Usage::error(format!("{name} can't be read: {error}")))?;
-    let mut file = ExportFile { args, source };
+    let mut file = ExportFile { args, source, repeats: Arc::default() };
     let mut reading = file.survey()?;
 
     let (client, timeout) = (connect::client(connection).await?, connection.timeout);
@@ -145,6 +148,7 @@ pub async fn run(
     let settings = admin.get_tenant(tenant.id().as_str(), timeout).await?.settings;
     let (asked, status) = (Instant::now(), admin.status(timeout).await?);
     reading.now = status.clock;
+    file.find_repeats(&reading)?;
     let end_max = reading.now.plus(settings.family_lifetime_max);
     let (mut report, key) = (file.check(&reading, end_max)?, file.key()?);
     let transfer = |is_dry| {
@@ -173,9 +177,9 @@ pub async fn run(
         Extent::Already
     } else {
         let transfer = transfer(args.dry_run);
-        // Ended rows come last, so that they win if the file also shows their token as active.
-        file.send(&reading, &transfer, Pass::Active, &mut report).await?;
+        // Ended rows come first, so that their tokens stop working as early as possible.
         file.send(&reading, &transfer, Pass::Ended, &mut report).await?;
+        file.send(&reading, &transfer, Pass::Active, &mut report).await?;
         if args.dry_run { Extent::DryRun } else { Extent::Imported }
     };
     if extent == Extent::Imported && report.is_success() {
@@ -205,7 +209,11 @@ enum Pass {
 struct ExportFile<'a> {
     args: &'a ImportArgs,
     source: Source,
+    repeats: Arc<Repeats>,
 }
+
+/// The number of a line, and what its row says or why it is wrong.
+type ReadRow = (usize, Result<RowContent, String>);
 
 impl ImportArgs {
     fn choices(&self) -> Choices<'_> {
@@ -248,14 +256,36 @@ impl ExportFile<'_> {
         Ok(reading)
     }
 
+    fn contents(
+        &mut self,
+        reading: &Reading,
+    ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<ReadRow>>> {
+        let repeats = Arc::clone(&self.repeats);
+        Ok(self.rows()?.enumerate().map(move |(place, row)| {
+            Ok(match row? {
+                Ok(row) => (row.line, reading.read(&row).and_then(|it| repeats.apply(place, it))),
+                Err(Problem { line, why }) => (line, Err(why)),
+            })
+        }))
+    }
+
+    fn find_repeats(&mut self, reading: &Reading) -> anyhow::Result<()> {
+        let advice = "a large file needs temporary files: set TMPDIR to a directory with room";
+        let mut mentions = Mentions::new();
+        for (place, row) in self.contents(reading)?.enumerate() {
+            if let (_, Ok(content)) = row? {
+                mentions.add(place, &content).context(advice)?;
+            }
+        }
+        self.repeats = Arc::new(mentions.compare().context(advice)?);
+        Ok(())
+    }
+
     /// Counts the rows. No family may last beyond `end_max`.
     fn check(&mut self, reading: &Reading, end_max: UnixMs) -> anyhow::Result<ImportReport> {
         let mut report = ImportReport::default();
-        for row in self.rows()? {
-            let (line, content) = match row? {
-                Ok(row) => (row.line, reading.read(&row)),
-                Err(Problem { line, why }) => (line, Err(why)),
-            };
+        for row in self.contents(reading)? {
+            let (line, content) = row?;
             if let Ok(RowContent::Active(entry)) = &content {
                 report.shortened += usize::from(entry.expires_at.is_some_and(|end| end > end_max));
             }
@@ -299,10 +329,9 @@ impl ExportFile<'_> {
             return Ok(());
         }
         let progress = Progress::new(u32::try_from(count).unwrap_or(u32::MAX), None);
-        let rows = self.rows()?.filter_map(|row| {
-            let read = |row: Row| Some((row.line, reading.read(&row).ok()?));
-            row.map(|row| row.ok().and_then(read)).transpose()
-        });
+        let rows = self
+            .contents(reading)?
+            .filter_map(|row| row.map(|(line, content)| Some((line, content.ok()?))).transpose());
         let rows = rows.filter(|row| match row {
             Ok((_, RowContent::Active(_))) => pass == Pass::Active,
             Ok((_, RowContent::LeftOut(_, digest))) => pass == Pass::Ended && digest.is_some(),

@@ -17,6 +17,9 @@ const ZONE_MAX: DurationMs = DurationMs::from_secs(14 * 60 * 60);
 /// How far the old store's clock may be ahead.
 const AHEAD_MAX: DurationMs = DurationMs::from_secs(5 * 60);
 
+/// The length of a whole SHA-256 in base64.
+const SHA256_CHARS_MIN: usize = 43;
+
 /// How the rows of one file are read.
 pub struct Reading {
     pub columns: Columns,
@@ -37,6 +40,8 @@ pub struct Reading {
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub digest: OpaqueDigest,
+    /// Whether the file has only half of a SHA-256, which looks like an MD5.
+    pub has_half_digest: bool,
     pub subject: SubjectId,
     pub client: ClientId,
     pub device: Option<DeviceId>,
@@ -151,6 +156,8 @@ impl Reading {
         }
         Ok(Entry {
             digest,
+            has_half_digest: filled(cells, &Field::Token).count() == 0
+                && filled(cells, &Field::Digest).any(|it| it.value.len() < SHA256_CHARS_MIN),
             subject: SubjectId::new(subject).map_err(|error| format!("its subject: {error}"))?,
             client: ClientId::new(client).map_err(|error| format!("its client: {error}"))?,
             device: device.map_err(|error| format!("its device: {error}"))?,

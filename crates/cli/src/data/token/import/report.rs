@@ -47,6 +47,7 @@ pub struct ImportReport {
     there_ended: usize,
     expired: usize,
     no_refresh_token: usize,
+    repeated: usize,
     logged_out: usize,
     ended: usize,
     /// Active tokens that end sooner than in the file, because of the tenant's limit.
@@ -58,6 +59,7 @@ pub struct ImportReport {
     /// Whether an active token's client is no number, and whether one has no issue time.
     has_named_client: bool,
     lacks_times: bool,
+    has_half_digests: bool,
 }
 
 impl ImportReport {
@@ -72,11 +74,13 @@ impl ImportReport {
             Ok(RowContent::Active(entry)) => {
                 self.active += 1;
                 self.has_named_client |= !is_digits(entry.client.as_str());
+                self.has_half_digests |= entry.has_half_digest;
                 self.lacks_times |= entry.issued_at.is_none();
             }
             Ok(RowContent::LeftOut(LeftOut::Expired, _)) => self.expired += 1,
             Ok(RowContent::LeftOut(LeftOut::Revoked, _)) => self.revoked += 1,
             Ok(RowContent::LeftOut(LeftOut::NoRefreshToken, _)) => self.no_refresh_token += 1,
+            Ok(RowContent::LeftOut(LeftOut::Repeated, _)) => self.repeated += 1,
             Err(why) => self.add_problem(line, why),
         }
     }
@@ -217,6 +221,7 @@ impl ImportReport {
             .json_if("would_import", is_dry.then_some(self.imported))
             .json("there_ended", self.there_ended)
             .json("ended", self.ended)
+            .json("repeated", self.repeated)
             .json("shortened", self.shortened)
             .json("problems", self.problems.iter().map(problem).collect::<Json>())
             .json("columns", meanings.collect::<serde_json::Value>())
@@ -233,6 +238,13 @@ impl ImportReport {
         for (why, count) in &self.reasons {
             note(*count > 1, format!("{count} rows are wrong alike: {why}"));
         }
+        note(self.repeated > 0, format!("{} rows repeat the token of another row.", self.repeated));
+        note(
+            self.has_half_digests,
+            "The digests have 16 bytes, and are read as the first half of a SHA-256. If they are \
+             MD5, none of these tokens works: try one with jeton token validate."
+                .to_owned(),
+        );
         let shortened = &self.shortened;
         note(
             *shortened > 0,
@@ -276,6 +288,7 @@ fn show_row(line: usize, content: Option<&RowContent>) -> Printout {
         Some(RowContent::LeftOut(LeftOut::Expired, _)) => ("expired", None),
         Some(RowContent::LeftOut(LeftOut::Revoked, _)) => ("revoked or spent", None),
         Some(RowContent::LeftOut(LeftOut::NoRefreshToken, _)) => ("no refresh token", None),
+        Some(RowContent::LeftOut(LeftOut::Repeated, _)) => ("repeated", None),
         None => ("wrong", None),
     };
     let facts = [

@@ -19,7 +19,8 @@ fn read(text: &str, flags: &str) -> String {
     let words = ["import", "file", "--client", "web"].into_iter().chain(flags.split_whitespace());
     let args = &Command::parse_from(words).args;
     let text = std::io::Cursor::new(text.replace('$', TOKEN));
-    let mut file = ExportFile { args, source: Source::of(Box::new(text)).unwrap() };
+    let mut file =
+        ExportFile { args, source: Source::of(Box::new(text)).unwrap(), repeats: Arc::default() };
     let reading = match file.survey() {
         Ok(reading) => Reading { now: NOW, ..reading },
         Err(error) => return format!("refused: {error}"),

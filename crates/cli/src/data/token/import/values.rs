@@ -31,6 +31,8 @@ pub enum LeftOut {
     Revoked,
     /// The row is about another kind of token, or its grant has no refresh token.
     NoRefreshToken,
+    /// Another row has the same token.
+    Repeated,
 }
 
 fn is_in(list: &str, word: &str) -> bool {
