@@ -281,8 +281,40 @@ class Move(unittest.TestCase):
         old = self.server(port=old.port)
         self.fails(run, "lost the connection")
         old.set("sess:new", session("new"))
-        self.ends(self.begin(old, "--once"), "IMPORTED")
+        self.assertEqual(self.ends(self.begin(old, "--once"), "UNCERTAIN")["vanished"], 30)
         self.assertEqual(self.new.dbsize(), 31)
+
+    def test_a_second_run_undoes_no_logout_and_copies_what_has_changed(self):
+        old = self.server()
+        fill(old, 2500)
+        old.sadd("denied", "a")
+        self.follow(old).kill()
+        self.new.delete("sess:0")
+        self.new.set("sess:1", session("user1", cart=1))
+        old.set("sess:2", session(None))
+        old.sadd("denied", "b")
+        self.assertEqual(self.ends(self.begin(old, "--once"), "IMPORTED")["ended"], 1)
+        old.delete("sess:3")
+        self.assertEqual(self.ends(self.begin(old, "--once"), "UNCERTAIN")["vanished"], 1)
+        self.ends(self.begin(old, "--once", "--delete-vanished"), "IMPORTED")
+        # As if Redis had started from an old snapshot.
+        fill(old, 4)
+        self.assertEqual(self.ends(self.begin(old, "--once"), "UNCERTAIN")["doubted"], 1)
+        kept = [session("user1", cart=1).encode(), session(None).encode()]
+        self.assertEqual(self.new.mget(f"sess:{n}" for n in range(4)), [None, *kept, None])
+        self.assertEqual(self.new.scard("denied"), 2)
+
+    def test_neither_a_rehearsal_nor_another_redis_hinders_an_import(self):
+        old, other = self.server(), self.server()
+        fill(old, 3)
+        other.set("sess:other", session("ann"))
+        self.ends(self.begin(old, "--once"), "IMPORTED")
+        self.new.flushdb()
+        for server in (old, other):
+            self.ends(self.begin(server, "--once"), "IMPORTED")
+        self.new.delete("sess:0")
+        self.ends(self.begin(old, "--once", "--again"), "IMPORTED")
+        self.assertEqual(self.new.dbsize(), 4)
 
     def test_a_user_needs_the_rights_in_the_manual_and_is_told_so(self):
         old = self.server()

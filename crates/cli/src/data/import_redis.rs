@@ -5,8 +5,8 @@
 //!  source: all shards ─▶ scan, keys ─▶ copy: what has changed there ─▶ write ─▶ target: any node
 //! ```
 //!
-//! The process remembers what it has copied. So a session that ended in the cluster doesn't return,
-//! and one that ended in Redis ends in the cluster. Nothing is written to Redis.
+//! A journal in the cluster remembers what was copied. So a session that ended in the cluster
+//! doesn't return, and one that ended in Redis ends in the cluster. Nothing is written to Redis.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,11 +14,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use jeton_client::UnixMs;
-use jeton_core::ids::{DurationMs, millis};
+use jeton_core::reply::RedisAnswer;
 use tokio::time::{Instant, timeout};
 
 mod address;
+mod clock;
 mod copy;
+mod journal;
 mod keys;
 mod overview;
 mod owners;
@@ -35,7 +37,9 @@ use crate::output::exit::{Exit, Usage};
 use crate::output::{Format, say, time};
 use crate::runtime::unix_signals::UnixSignals;
 use address::Address;
+use clock::ClusterClock;
 use copy::Copier;
+use journal::Journal;
 use overview::Overview;
 use owners::Owners;
 use report::Counts;
@@ -50,8 +54,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long a run that follows Redis waits for the cluster. A new run would know less.
 const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
 
-const STOPPED: &str = "the import has stopped, and Jeton keeps its copies \
-    (docs/reference/import-redis.md says what a new run can't know)";
+const STOPPED: &str = "the import has stopped, and Jeton keeps its copies for a new run";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -65,7 +68,7 @@ Examples:
 
 It reads Redis, or all shards of a Redis Cluster, and changes nothing there. Its user needs
 ~* +@read +@connection +info +cluster|slots +cluster|nodes. Keys that the tenant already has stay
-until they change in Redis. It can be started again, but what was deleted only in Jeton returns.";
+until they change in Redis. You can start it again: what has ended in Jeton stays ended.";
 
 /// The stores to import from.
 #[derive(Debug, Subcommand)]
@@ -100,6 +103,18 @@ pub struct RedisArgs {
     /// When the sessions that Redis has now began. Default: before every logout in Jeton.
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     pub issued_at: Option<UnixMs>,
+    /// Also copy keys whose earlier copies were deleted or have expired. This can undo logouts.
+    #[arg(long)]
+    pub again: bool,
+    /// Treat keys that have vanished from Redis since an earlier run as logouts.
+    #[arg(long)]
+    pub delete_vanished: bool,
+}
+
+impl RedisArgs {
+    fn selection(&self) -> Selection<'_> {
+        Selection { prefixes: &self.prefix, excepted: &self.except_prefix }
+    }
 }
 
 /// Runs the command.
@@ -113,57 +128,63 @@ pub async fn run(args: InTenant<ImportCommand>, format: Format) -> anyhow::Resul
     // The protocol would use the tenant "default" for an unknown one.
     client.admin().get_tenant(&tenant.tenant, timeout).await?;
     let tenant = client.tenant(&tenant.tenant)?;
-    let (clock, since) = (client.admin().status(timeout).await?.clock, Instant::now());
-    let now = || clock.plus(DurationMs(millis(since.elapsed())));
+    let clock = ClusterClock(client.admin().status(timeout).await?.clock, Instant::now());
+    let (db, place) = (address.db, format!("{}:{}", address.host, address.port));
 
-    let mut target = ClusterTarget::new(config, tenant.id().clone(), address.db, timeout);
-    let access = Access { authorities: redis.redis_ca, patience: timeout };
+    let mut target = ClusterTarget::new(config, tenant.id().clone(), db, timeout);
+    let access = Access { authorities: redis.redis_ca.clone(), patience: timeout };
     let follows = !redis.once && !redis.dry_run;
     let mut source = RedisSource::connect(address, &access, follows).await?;
     let outage_max = if follows { timeout.max(OUTAGE_MAX) } else { timeout };
-    let owners = Owners::ask(&mut target, tenant, outage_max).await?;
+    let owners = Owners::ask(&mut target, tenant.clone(), outage_max).await?;
     target.outage_max = outage_max;
-    let selection = Selection { prefixes: &redis.prefix, excepted: &redis.except_prefix };
     let others = source.other_databases.iter().map(|(db, keys)| {
         format!("Database {db} has {keys} keys, too. It needs an import of its own.")
     });
     let notes: Vec<String> = others.collect();
 
     let (printout, is_success) = if redis.dry_run {
-        let (mut overview, mut scan) = (Overview::default(), Scan::new(selection));
+        let (mut overview, mut scan) = (Overview::default(), Scan::new(redis.selection()));
         while let Some(page) = scan.next_page(&mut source).await? {
             page.keys.iter().for_each(|key| overview.add(key, &owners));
         }
         (overview.printout(!owners.rules.is_empty(), notes), overview.is_success())
     } else {
-        let issued_at = redis.issued_at.unwrap_or_default();
-        let mut copier = Copier::new(source, target, owners, selection, issued_at);
-        let all = copy(&mut copier, follows, &notes, now, format).await.context(STOPPED)?;
+        let mut journal = Journal::read(tenant, db, &place, outage_max).await?;
+        // A rehearsal ends with an empty database.
+        if target.ask(&[vec!["RANDOMKEY"]]).await? == [RedisAnswer::Nil] {
+            journal.clear().await?;
+        }
+        let mut copier = Copier::new(source, target, owners, journal, clock, &redis);
+        let copied = copy(&mut copier, &redis, &notes, format).await;
+        // An unfinished pass has copies to note, too. Its own error is the one to report.
+        let _ = tokio::time::timeout(timeout, copier.save()).await;
+        let all = copied.context(STOPPED)?;
         all.conclude(&copier.compare().await?, notes)
     };
     format.print(&printout)?;
     Ok(if is_success { Exit::Ok } else { Exit::Refused })
 }
 
-/// Copies all keys. If it `follows`, it then copies changes until a signal comes, and once more
+/// Copies all keys. Without `--once`, it then copies changes until a signal comes, and once more
 /// after that. Returns the sum of all passes.
 async fn copy(
     copier: &mut Copier<'_>,
-    follows: bool,
+    args: &RedisArgs,
     notes: &[String],
-    now: impl Fn() -> UnixMs,
     format: Format,
 ) -> anyhow::Result<Counts> {
     let (mut all, mut signals) = (Counts::default(), UnixSignals::stopping()?);
-    copy_all(copier, &mut all, &now, &mut signals).await?;
-    if !follows {
+    copy_all(copier, &mut all, &mut signals).await?;
+    copier.find_vanished(args.delete_vanished, &mut all).await?;
+    if args.once {
         return Ok(all);
     }
     format.print_next(&all.printout())?;
     notes.iter().for_each(|note| say(note));
     say("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
     while timeout(PAUSE, signals.next()).await.is_err() {
-        let mut counts = copier.pass(now()).await?;
+        let mut counts = copier.pass().await?;
         let is_repeated = counts.refused == all.refused;
         all.add(&counts);
         // Each pass tries them again, and each reason is printed once.
@@ -175,7 +196,7 @@ async fn copy(
         }
     }
     say("Copying the last changes.");
-    copy_all(copier, &mut all, &now, &mut signals).await?;
+    copy_all(copier, &mut all, &mut signals).await?;
     Ok(all)
 }
 
@@ -183,14 +204,13 @@ async fn copy(
 async fn copy_all(
     copier: &mut Copier<'_>,
     all: &mut Counts,
-    now: impl Fn() -> UnixMs,
     signals: &mut UnixSignals,
 ) -> anyhow::Result<()> {
     let passes = async {
-        all.add(&copier.pass(now()).await?);
+        all.add(&copier.pass().await?);
         let mut repeats = copier.has_lapsed_keys;
         while std::mem::take(&mut repeats) || !copier.has_seen_all() {
-            all.add(&copier.pass(now()).await?);
+            all.add(&copier.pass().await?);
         }
         Ok(())
     };

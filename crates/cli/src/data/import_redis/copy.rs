@@ -12,7 +12,6 @@
 //! | is gone otherwise | is deleted: that is a logout |
 
 use std::collections::{BTreeSet, HashMap};
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -24,6 +23,11 @@ use jeton_core::redis::KeyValue;
 use jeton_core::reply::RedisAnswer;
 use tokio::time::Instant;
 
+mod resume;
+
+use super::RedisArgs;
+use super::clock::ClusterClock;
+use super::journal::{Journal, hash};
 use super::keys::{Key, command};
 use super::owners::Owners;
 use super::report::{Comparison, Counts};
@@ -69,6 +73,8 @@ struct KnownKey {
     pass: u64,
     /// Whether it has vanished, and its copy stays.
     is_kept: bool,
+    /// Whether the cluster has ever had it.
+    was_there: bool,
 }
 
 /// A value to write.
@@ -87,7 +93,10 @@ pub struct Copier<'a> {
     owners: Owners,
     selection: Selection<'a>,
     known: HashMap<Bytes, KnownKey>,
-    hashes: RandomState,
+    journal: Journal,
+    clock: ClusterClock,
+    /// Whether the copies of earlier runs are made again if they have ended.
+    copies_again: bool,
     pass: u64,
     /// The counters of the shards, and the cluster's time, when the previous pass began.
     earlier: (Vec<Counters>, UnixMs),
@@ -98,33 +107,33 @@ pub struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    /// `issued_at` is the earliest time at which the sessions in Redis may have begun.
     pub fn new(
         source: RedisSource,
         target: ClusterTarget,
         owners: Owners,
-        selection: Selection<'a>,
-        issued_at: UnixMs,
+        journal: Journal,
+        clock: ClusterClock,
+        args: &'a RedisArgs,
     ) -> Self {
-        let (known, hashes, earlier) =
-            (HashMap::new(), RandomState::new(), (Vec::new(), issued_at));
         Self {
             source,
             target,
             owners,
-            selection,
-            known,
-            hashes,
+            journal,
+            clock,
+            selection: args.selection(),
+            copies_again: args.again,
+            known: HashMap::new(),
             pass: 0,
-            earlier,
+            earlier: (Vec::new(), args.issued_at.unwrap_or_default()),
             short_passes: 0,
             has_lapsed_keys: false,
         }
     }
 
-    /// Compares all keys with what was copied, and copies the differences. `now` is the cluster's
-    /// time.
-    pub async fn pass(&mut self, now: UnixMs) -> Result<Counts> {
+    /// Compares all keys with what was copied, and copies the differences.
+    pub async fn pass(&mut self) -> Result<Counts> {
+        let now = self.clock.now();
         (self.pass, self.has_lapsed_keys) = (self.pass + 1, false);
         let (mut counts, before) = (Counts::default(), self.source.counters().await?);
         let size = |counters: &[Counters]| counters.iter().map(|it| it.keys).sum::<u64>();
@@ -148,6 +157,7 @@ impl<'a> Copier<'a> {
         ensure!(self.short_passes < 3, "Redis has {has} keys, but lists only {listed} of them");
         let (earlier, _) = std::mem::replace(&mut self.earlier, (before.clone(), now));
         let earlier = if is_first { before } else { earlier };
+        self.save().await?;
         // A key that Redis has failed to list is no logout.
         if self.has_seen_all() {
             self.delete(&earlier, &after, &mut counts).await?;
@@ -163,6 +173,7 @@ impl<'a> Copier<'a> {
     }
 
     async fn copy(&mut self, page: &Page, counts: &mut Counts) -> Result<()> {
+        self.recall(page, counts).await?;
         self.drop_hidden_copies(page).await?;
         let (mut changes, mut moves) = (Vec::new(), Vec::new());
         for key in &page.keys {
@@ -175,7 +186,7 @@ impl<'a> Copier<'a> {
                     continue;
                 }
             };
-            let hash = self.hash(key, value);
+            let hash = value_hash(key, value);
             if hash != old.value || old.state == CopyState::Missing {
                 let subject = self.owners.subject(&key.name, value);
                 changes.push(Change { key, value: hash, subject, old });
@@ -188,8 +199,9 @@ impl<'a> Copier<'a> {
         self.move_ends(&moves, counts).await
     }
 
-    fn hash(&self, key: &Key, value: &KeyValue) -> u64 {
-        self.hashes.hash_one((words(value), key.ends.is_some()))
+    /// Without rules, any key may be a session.
+    fn may_be_session(&self, subject: Option<u64>) -> bool {
+        subject.is_some() || self.owners.rules.is_empty()
     }
 
     /// Deletes the outdated copies of suspended users' sessions. No other command reaches them, so
@@ -198,7 +210,7 @@ impl<'a> Copier<'a> {
         let is_outdated = |key: &&Key| {
             self.known.get(&key.name).filter(|old| old.subject.is_some()).is_some_and(|old| {
                 movement(key, old).is_some()
-                    || key.value.as_ref().is_ok_and(|value| self.hash(key, value) != old.value)
+                    || key.value.as_ref().is_ok_and(|value| value_hash(key, value) != old.value)
             })
         };
         let names: Vec<_> = page.keys.iter().filter(is_outdated).map(|key| &key.name).collect();
@@ -208,7 +220,7 @@ impl<'a> Copier<'a> {
             if let [_, RedisAnswer::Text(state), _, RedisAnswer::Text(user), ..] = fields(&answer)?
                 && state == "SUSPENDED"
                 && let Some(known) = self.known.get_mut(name)
-                && known.subject == Some(self.hashes.hash_one(&user[..]))
+                && known.subject == Some(user_hash(name, user))
             {
                 (known.state, known.since) = (CopyState::Missing, self.earlier.1);
                 deletions.push(command("DEL", name));
@@ -217,21 +229,26 @@ impl<'a> Copier<'a> {
         self.target.numbers(&deletions).await.map(drop)
     }
 
-    /// Notes a key. Returns what was known of it, unless this pass has seen it already.
-    fn see(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
-        let (pass, ends) = (self.pass, key.ends);
-        let known = self.known.entry(key.name.clone()).or_insert(KnownKey {
+    fn unknown(&self, key: &Key, shard: usize) -> KnownKey {
+        KnownKey {
             state: CopyState::Missing,
             since: self.earlier.1,
             value: 0,
             subject: None,
-            ends,
+            ends: key.ends,
             copy_ends: None,
             shard,
-            first_pass: pass,
+            first_pass: self.pass,
             pass: 0,
             is_kept: false,
-        });
+            was_there: false,
+        }
+    }
+
+    /// Notes a key. Returns what was known of it, unless this pass has seen it already.
+    fn see(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
+        let (pass, ends, unknown) = (self.pass, key.ends, self.unknown(key, shard));
+        let known = self.known.entry(key.name.clone()).or_insert(unknown);
         let old = std::mem::replace(known, KnownKey { ends, pass, is_kept: false, ..*known });
         (old.pass < pass).then_some(old)
     }
@@ -262,12 +279,12 @@ impl<'a> Copier<'a> {
         *counts.refused.of(&key.name, &self.owners.rules).entry(why.to_owned()).or_default() += 1;
     }
 
-    fn settle(&mut self, change: &Change<'_>, state: CopyState) {
-        let subject =
-            change.subject.as_ref().map(|it| self.hashes.hash_one(it.as_str().as_bytes()));
+    fn settle(&mut self, change: &Change<'_>, state: CopyState, is_there: bool) {
+        let subject = change.subject.as_ref().map(|it| user_hash(&change.key.name, it.as_str()));
         if let Some(known) = self.known.get_mut(&change.key.name) {
             let (value, copy_ends) = (change.value, change.key.ends);
-            *known = KnownKey { state, value, subject, copy_ends, ..*known };
+            let was_there = known.was_there || is_there;
+            *known = KnownKey { state, value, subject, copy_ends, was_there, ..*known };
         }
     }
 
@@ -280,9 +297,10 @@ impl<'a> Copier<'a> {
         let (mut new, mut logins, mut saved, mut questions) = (vec![], vec![], vec![], vec![]);
         for (place, Change { key, subject, old, .. }) in changes.iter().enumerate() {
             let is_new = old.state == CopyState::Missing;
-            if let Some(subject) = subject.as_ref().filter(|it| {
-                is_new || old.subject != Some(self.hashes.hash_one(it.as_str().as_bytes()))
-            }) {
+            if let Some(subject) = subject
+                .as_ref()
+                .filter(|it| is_new || old.subject != Some(user_hash(&key.name, it.as_str())))
+            {
                 new.push(place);
                 logins.push((subject, if is_new { old.since } else { self.earlier.1 }));
             }
@@ -295,21 +313,19 @@ impl<'a> Copier<'a> {
         let mut left_out: BTreeSet<usize> = revoked.filter(|it| it.1).map(|it| it.0).collect();
         counts.logged_out += left_out.len() as u64;
         for (place, answer) in saved.into_iter().zip(self.target.ask(&questions).await?) {
+            let Change { key, subject, old, .. } = &changes[place];
             // The answer's state and subject. A key that is absent has no other user.
             let owner = match fields(&answer)? {
-                [_, _, _, RedisAnswer::Text(subject), ..] => {
-                    Some(self.hashes.hash_one(&subject[..]))
-                }
+                [_, _, _, RedisAnswer::Text(subject), ..] => Some(user_hash(&key.name, subject)),
                 [_, RedisAnswer::Text(state), ..] if state == "NO_OWNER" => None,
                 _ => continue,
             };
-            let Change { subject, old, .. } = &changes[place];
-            let named = subject.as_ref().map(|it| self.hashes.hash_one(it.as_str().as_bytes()));
+            let named = subject.as_ref().map(|it| user_hash(&key.name, it.as_str()));
             left_out.extend((owner != old.subject && owner != named).then_some(place));
         }
         for place in left_out.into_iter().rev() {
             let change = changes.remove(place);
-            self.settle(&change, CopyState::Foreign);
+            self.settle(&change, CopyState::Foreign, false);
         }
         Ok(())
     }
@@ -319,7 +335,7 @@ impl<'a> Copier<'a> {
         let has_expired = old.copy_ends.is_some_and(|ends| ends <= Instant::now());
         if old.state != CopyState::Copied || !has_expired {
             CopyState::Foreign
-        } else if old.subject.is_none() && !self.owners.rules.is_empty() {
+        } else if !self.may_be_session(old.subject) {
             self.has_lapsed_keys = true;
             CopyState::Missing
         } else {
@@ -347,17 +363,18 @@ impl<'a> Copier<'a> {
             match answer {
                 RedisAnswer::Ok => {
                     counts.copied += 1;
-                    self.settle(change, if is_new { CopyState::Copied } else { change.old.state });
+                    let state = if is_new { CopyState::Copied } else { change.old.state };
+                    self.settle(change, state, true);
                 }
                 RedisAnswer::Nil if !is_new => {
                     let state = self.miss(&change.old, counts);
                     counts.there += 1;
-                    self.settle(change, state);
+                    self.settle(change, state, false);
                 }
                 // A session that has ended in the cluster must not be tried until it is accepted.
                 answer if *answer == RedisAnswer::Nil || *answer == ended => {
                     counts.there += 1;
-                    self.settle(change, CopyState::Foreign);
+                    self.settle(change, CopyState::Foreign, true);
                     extensions.extend(key.ends.map(|_| (key, "GT")));
                 }
                 // The next pass tries again.
@@ -422,6 +439,16 @@ impl<'a> Copier<'a> {
         }
         Ok(comparison)
     }
+}
+
+fn value_hash(key: &Key, value: &KeyValue) -> u64 {
+    let (command, mut words) = words(value);
+    words.extend([command, if key.ends.is_some() { "ends" } else { "lasts" }].map(Bytes::from));
+    hash(&key.name, &words)
+}
+
+fn user_hash(name: &[u8], user: impl AsRef<[u8]>) -> u64 {
+    hash(name, &[user])
 }
 
 /// The names and values in an answer to `JETON.OWNER`.

@@ -20,6 +20,12 @@ pub struct Counts {
     pub kept: u64,
     /// Copies of what may be sessions, which expired just before Redis renewed their keys.
     pub lapsed: u64,
+    /// Copies of earlier runs that the cluster has ended.
+    pub ended: u64,
+    /// Keys that are left out, because they may undo a logout since an earlier run.
+    pub doubted: u64,
+    /// Copies of earlier runs that stay, although Redis no longer has their keys.
+    pub vanished: u64,
     /// How many keys the last pass has not copied, by prefix and reason.
     pub refused: ByPrefix<BTreeMap<String, u64>>,
 }
@@ -42,6 +48,8 @@ impl Counts {
         self.logged_out += later.logged_out;
         self.kept += later.kept;
         self.lapsed += later.lapsed;
+        self.ended += later.ended;
+        self.doubted += later.doubted;
         self.refused.clone_from(&later.refused);
     }
 
@@ -50,7 +58,7 @@ impl Counts {
     }
 
     pub fn printout(&self) -> Printout {
-        let Self { copied, there, extended, deleted, logged_out, kept, lapsed, refused } = self;
+        let Self { copied, there, extended, deleted, logged_out, kept, lapsed, refused, .. } = self;
         let refusals = refused.0.iter().flat_map(|(prefix, reasons)| {
             reasons.iter().map(move |(why, count)| format!("{count} not copied ({prefix}): {why}"))
         });
@@ -58,7 +66,7 @@ impl Counts {
             "{logged_out} sessions were left out: their users were revoked in Jeton, and they may \
              be older than that"
         );
-        let doubted = format!(
+        let evicted = format!(
             "{kept} keys vanished while Redis evicted keys or emptied a database. Jeton keeps \
              them, although some may be logouts. Raise maxmemory, and flush nothing during the move"
         );
@@ -77,10 +85,35 @@ impl Counts {
             .json("logged_out", *logged_out)
             .json("kept", *kept)
             .json("lapsed", *lapsed)
+            .json("ended", self.ended)
+            .json("doubted", self.doubted)
+            .json("vanished", self.vanished)
             .notes(refusals)
             .notes((*logged_out > 0).then_some(left_out))
-            .notes((*kept > 0).then_some(doubted))
+            .notes((*kept > 0).then_some(evicted))
+            .notes(self.notes_on_earlier_runs())
             .notes((*lapsed > 0).then(|| format!("{lapsed} copies expired before their renewal")))
+    }
+
+    fn notes_on_earlier_runs(&self) -> impl Iterator<Item = String> {
+        let notes = [
+            (
+                self.ended,
+                "copies of an earlier run have ended in Jeton, or are suspended, and stay so. If \
+                 that run was a rehearsal, add --again",
+            ),
+            (
+                self.doubted,
+                "keys were left out, because they may have been logged out since an earlier run. \
+                 If no app has used Jeton, and Redis has lost no data, add --again",
+            ),
+            (
+                self.vanished,
+                "keys have vanished from Redis since an earlier run, and Jeton keeps them. If \
+                 Redis has lost no data, they are logouts: add --delete-vanished",
+            ),
+        ];
+        notes.into_iter().filter(|it| it.0 > 0).map(|(count, text)| format!("{count} {text}"))
     }
 
     /// The last printout of a run, and whether the run has succeeded. `notes` come before its last
@@ -95,10 +128,10 @@ impl Counts {
                     "The import is incomplete: {refused} keys are missing or outdated. {compared}."
                 ),
             )
-        } else if self.kept > 0 {
-            ("UNCERTAIN", format!("{compared}, but may have missed up to {} logouts.", self.kept))
-        } else if self.lapsed > 0 {
-            ("UNCERTAIN", format!("{compared}, and may have lost up to {} sessions.", self.lapsed))
+        } else if let missed @ 1.. = self.kept + self.vanished {
+            ("UNCERTAIN", format!("{compared}, but may have missed up to {missed} logouts."))
+        } else if let lost @ 1.. = self.lapsed + self.doubted {
+            ("UNCERTAIN", format!("{compared}, and may have lost up to {lost} sessions."))
         } else if *in_redis + self.copied + self.there == 0 {
             ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
         } else if *in_jeton == 0 && self.copied == 0 {

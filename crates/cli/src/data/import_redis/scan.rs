@@ -14,7 +14,7 @@ pub struct Selection<'a> {
 }
 
 impl Selection<'_> {
-    fn contains(self, name: &Bytes) -> bool {
+    pub fn contains(self, name: &Bytes) -> bool {
         let begins = |prefix: &String| name.starts_with(prefix.as_bytes());
         (self.prefixes.is_empty() || self.prefixes.iter().any(begins))
             && !self.excepted.iter().any(begins)

@@ -1,0 +1,19 @@
+//! The cluster's time, which may differ from that of this machine.
+
+use jeton_client::UnixMs;
+use jeton_core::ids::{DurationMs, millis};
+use tokio::time::Instant;
+
+/// The cluster's time at an instant.
+#[derive(Clone, Copy)]
+pub struct ClusterClock(pub UnixMs, pub Instant);
+
+impl ClusterClock {
+    pub fn at(self, instant: Instant) -> UnixMs {
+        self.0.plus(DurationMs(millis(instant.duration_since(self.1))))
+    }
+
+    pub fn now(self) -> UnixMs {
+        self.at(Instant::now())
+    }
+}

@@ -1,0 +1,193 @@
+//! Remembers in the cluster which keys were copied, so that a later run revives none of them.
+//!
+//! Each pass adds records with the entries that have changed, and the newest entry of a key counts.
+//! Entries contain only hashes, and no names, users or values.
+//!
+//! A crash leaves the copies of the unfinished pass without entries. A crash while the journal is
+//! shortened leaves some entries twice.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use jeton_client::{KeyDigest, NewRecord, Tenant, UnixMs, digest};
+use sha2::{Digest as _, Sha256};
+
+const KIND: &str = "jeton.import.redis";
+const LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+/// Entries in one record, and records in one response.
+const ENTRIES_MAX: usize = 2_000;
+const RECORDS_MAX: u32 = 16;
+/// The journal is written anew if it has this many records more than twice what it needs.
+const SPARE_RECORDS: usize = 100;
+
+/// An entry as big-endian numbers: name, value, user, end, source, time. 0 stands for none.
+type StoredEntry = [[u8; 8]; 6];
+
+/// A hash of a key's name and of these words, which is the same in every run.
+pub fn hash<W: AsRef<[u8]>>(name: &[u8], words: &[W]) -> u64 {
+    let mut hash = Sha256::new();
+    for word in words.iter().map(AsRef::as_ref).chain([name]) {
+        hash.update((word.len() as u64).to_be_bytes());
+        hash.update(word);
+    }
+    u64::from_be_bytes(*hash.finalize().first_chunk().expect("a SHA-256 has 32 bytes"))
+}
+
+/// What a run has last written to a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Written {
+    pub value: u64,
+    pub subject: Option<u64>,
+    pub ends: Option<UnixMs>,
+}
+
+impl Written {
+    pub fn has_expired(&self, now: UnixMs) -> bool {
+        self.ends.is_some_and(|ends| ends <= now)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Entry {
+    written: Written,
+    /// A hash of the address of its Redis.
+    source: u64,
+    at: UnixMs,
+    /// Whether this run has found the key in Redis.
+    is_met: bool,
+}
+
+impl Entry {
+    fn read(stored: &StoredEntry) -> (u64, Self) {
+        let [name, value, subject, ends, source, at] = stored.map(u64::from_be_bytes);
+        let [subject, ends] = [subject, ends].map(|it| (it != 0).then_some(it));
+        let written = Written { value, subject, ends: ends.map(UnixMs) };
+        (name, Self { written, source, at: UnixMs(at), is_met: false })
+    }
+
+    fn stored(&self, name: u64) -> StoredEntry {
+        let Written { value, subject, ends } = self.written;
+        [name, value, subject.unwrap_or(0), ends.unwrap_or_default().0, self.source, self.at.0]
+            .map(u64::to_be_bytes)
+    }
+}
+
+/// The copies in one database of a tenant.
+pub struct Journal {
+    tenant: Tenant,
+    timeout: Duration,
+    index: KeyDigest,
+    source: u64,
+    /// The addresses under which earlier runs knew this Redis, as far as its keys show that.
+    aliases: HashSet<u64>,
+    entries: HashMap<u64, Entry>,
+    unsaved: Vec<StoredEntry>,
+    records: Vec<KeyDigest>,
+}
+
+impl Journal {
+    /// Reads what earlier runs have noted. `source` is the address of Redis.
+    pub async fn read(tenant: Tenant, db: u8, source: &str, timeout: Duration) -> Result<Self> {
+        let (index, source) = (digest([db]), id(source.as_bytes()));
+        let (mut entries, mut records, mut next) = (HashMap::new(), Vec::new(), None::<String>);
+        loop {
+            let page = tenant.find_records(KIND, index, next.as_deref(), RECORDS_MAX, timeout);
+            let page = page.await.context("the notes of earlier imports can't be read")?.value;
+            for record in page.records {
+                ensure!(
+                    record.value.len().is_multiple_of(size_of::<StoredEntry>()),
+                    "a record of the kind {KIND} is not from an import: delete it"
+                );
+                for (name, new) in record.value.as_chunks().0.as_chunks().0.iter().map(Entry::read)
+                {
+                    let known = entries.entry(name).or_insert(new);
+                    *known = std::cmp::max_by_key(*known, new, |it| it.at);
+                }
+                records.push(record.key);
+            }
+            next = page.next;
+            if next.is_none() {
+                let (aliases, unsaved) = ([source].into(), Vec::new());
+                return Ok(Self {
+                    tenant,
+                    timeout,
+                    index,
+                    source,
+                    aliases,
+                    entries,
+                    unsaved,
+                    records,
+                });
+            }
+        }
+    }
+
+    /// Forgets all earlier runs.
+    pub async fn clear(&mut self) -> Result<()> {
+        self.entries.clear();
+        self.delete_oldest(self.records.len()).await
+    }
+
+    /// What an earlier run has written to a key of Redis. Only the first call for it returns that.
+    pub fn meet(&mut self, name: &[u8]) -> Option<Written> {
+        let entry = self.entries.get_mut(&id(name)).filter(|it| !it.is_met)?;
+        entry.is_met = true;
+        self.aliases.insert(entry.source);
+        Some(entry.written)
+    }
+
+    pub fn has_unmet_keys(&self) -> bool {
+        self.entries.values().any(|it| !it.is_met)
+    }
+
+    /// What an earlier run has copied from this Redis, if the key is no longer there.
+    pub fn unmet(&self, name: &[u8]) -> Option<Written> {
+        let entry = self.entries.get(&id(name))?;
+        (!entry.is_met && self.aliases.contains(&entry.source)).then_some(entry.written)
+    }
+
+    pub fn note(&mut self, name: &[u8], written: Written, now: UnixMs) {
+        let name = id(name);
+        if self.entries.get(&name).is_none_or(|it| it.written != written) {
+            let entry = Entry { written, source: self.source, at: now, is_met: true };
+            self.entries.insert(name, entry);
+            self.unsaved.push(entry.stored(name));
+        }
+    }
+
+    /// Stores what was noted.
+    pub async fn save(&mut self, now: UnixMs) -> Result<()> {
+        let mut replaced = 0;
+        if self.records.len() > 2 * self.entries.len() / ENTRIES_MAX + SPARE_RECORDS {
+            // Redis may have renewed the keys that this run doesn't follow.
+            self.entries.retain(|_, it| !it.is_met || !it.written.has_expired(now));
+            self.unsaved = self.entries.iter().map(|(name, it)| it.stored(*name)).collect();
+            replaced = self.records.len();
+        }
+        for entries in self.unsaved.chunks(ENTRIES_MAX) {
+            let mut key = KeyDigest([0; 16]);
+            getrandom::fill(&mut key.0)?;
+            let record = NewRecord::new(KIND, key).index_key(self.index).lifetime(LIFETIME);
+            let record = record.value(entries.as_flattened().concat());
+            let stored = self.tenant.put_record(record, self.timeout).await;
+            stored.context("the import can't note which keys it has copied")?;
+            self.records.push(key);
+        }
+        self.unsaved = Vec::new();
+        self.delete_oldest(replaced).await
+    }
+
+    async fn delete_oldest(&mut self, count: usize) -> Result<()> {
+        let delete = |key| self.tenant.delete_record(KIND, key, None, self.timeout);
+        for keys in self.records[..count].chunks(SPARE_RECORDS) {
+            futures::future::try_join_all(keys.iter().copied().map(delete)).await?;
+        }
+        self.records.drain(..count);
+        Ok(())
+    }
+}
+
+fn id(name: &[u8]) -> u64 {
+    hash::<&str>(name, &[])
+}
