@@ -49,12 +49,12 @@ pub(crate) use settings::BackupSettings;
 
 /// How often a node checks whether it leads, and whether a round is due.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// The longest time between two rounds.
+/// The usual time between two rounds.
 const ROUND_EVERY: Duration = Duration::from_secs(60);
 /// How often a backup is restored as a trial.
 const TRIAL_EVERY: Duration = Duration::from_secs(24 * 3600);
-/// The pause after a failed one.
-const TRIAL_PAUSE: Duration = Duration::from_secs(3600);
+/// The pause after a failed one, and the longest one after damaged uploads.
+const FAILURE_PAUSE: Duration = Duration::from_secs(3600);
 /// A step of a round gives up after this many backups have failed it.
 const FAILURES_MAX: usize = 3;
 /// The backups whose keys one round checks. Each takes as long as a guess of the passphrase.
@@ -80,19 +80,21 @@ pub(crate) struct Backups {
     inventory: Inventory,
     /// When the next trial is due, and the result of the last one.
     trial: (Instant, Result<(), BackupError>),
+    /// Between two rounds. It grows while uploads are damaged, since a bucket may keep them all.
+    pause: Duration,
 }
 
 impl Backups {
-    /// `None` if the settings name no place. They were checked before.
+    /// `None` if the settings name no place. An error names its setting.
     pub(crate) fn new(
         settings: &BackupSettings,
         data_dir: &Path,
         keys: OperatorKeys,
         metrics: &Arc<Metrics>,
-    ) -> Option<Self> {
+    ) -> Result<Option<Self>, (&'static str, String)> {
         let steps = Steps::new(Arc::clone(metrics));
-        Some(Self {
-            archive: Archive::new(Place::of(settings).ok()??, data_dir, steps.clone()),
+        Ok(Place::of(settings)?.map(|place| Self {
+            archive: Archive::new(place, data_dir, steps.clone()),
             steps,
             metrics: Arc::clone(metrics),
             every: DurationMs::from_secs(settings.every_s),
@@ -101,7 +103,8 @@ impl Backups {
             keys: BackupKeys { passphrase: TypedPassphrase::default(), of_node: keys },
             inventory: Inventory::default(),
             trial: (Instant::now(), Ok(())),
-        })
+            pause: ROUND_EVERY,
+        }))
     }
 
     /// Removes what a crash has left in this data directory.
@@ -125,7 +128,7 @@ impl Backups {
                 let done = done.unwrap_or_else(|_| Err("a step panicked: see its log".to_owned()));
                 let age = done.as_ref().map_or(0, |name| SystemClock.wall().since(name.at).0);
                 let due_in = Duration::from_millis(self.every.0.saturating_sub(age));
-                next = Instant::now() + due_in.min(ROUND_EVERY);
+                next = Instant::now() + due_in.min(self.pause);
                 self.report(done.err());
             }
             sleep(LOOK_EVERY).await;
@@ -143,6 +146,7 @@ impl Backups {
         let recent = self.recent_backup(node).await;
         match &recent {
             Ok(name) => {
+                self.pause = ROUND_EVERY;
                 self.delete_old(*name).await;
                 self.try_to_restore(node, *name).await;
             }
@@ -198,6 +202,7 @@ impl Backups {
         if finding.opens_with_current_key() {
             return Ok(name);
         }
+        self.pause = (2 * self.pause).min(FAILURE_PAUSE);
         // Left there, it would count towards `backup_keep` for the next leader.
         if self.keep > 0
             && let Err(why) = self.archive.remove(name).await
@@ -227,6 +232,8 @@ impl Backups {
         names.retain(|name| self.inventory.finding(*name).is_some_and(Finding::may_open));
         for name in names.into_iter().take(FAILURES_MAX) {
             match self.read_back(node, name).await {
+                // That may make the room that a new backup lacks.
+                Ok(it) if it.opens_with_current_key() => return self.delete_old(name).await,
                 Ok(Finding::Opens { .. }) => return,
                 Ok(_) => {}
                 Err(why) => debug!(why, "an older backup can't be read back"),
@@ -259,7 +266,7 @@ impl Backups {
         if tried.is_ok() {
             self.metrics.backup_trial_ms.store(SystemClock.wall().0, Ordering::Relaxed);
         }
-        let next = Instant::now() + if tried.is_ok() { TRIAL_EVERY } else { TRIAL_PAUSE };
+        let next = Instant::now() + if tried.is_ok() { TRIAL_EVERY } else { FAILURE_PAUSE };
         self.trial = (next, tried.map_err(|why| format!("{name} can't be restored: {why}")));
     }
 
@@ -267,6 +274,9 @@ impl Backups {
         for name in self.inventory.unread().into_iter().take(KEY_CHECKS_MAX) {
             let finding = self.archive.check_key(name, &self.keys).await;
             let finding = finding.inspect_err(|why| debug!(why, "a backup's key can't be checked"));
+            if let Ok(damage @ Finding::Damaged { .. }) = &finding {
+                warn!("the backup {name} {damage}");
+            }
             let is_unreadable = finding.is_err();
             // A bucket's rules may have moved it to an archive. The others come first now.
             self.inventory.note(name, finding.unwrap_or(Finding::Unread(Some(Instant::now()))));

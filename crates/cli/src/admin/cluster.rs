@@ -47,8 +47,8 @@ pub enum ClusterCommand {
     /// Show the cluster's status as the node at the endpoint sees it.
     Status,
     /// Print in one line what is wrong and what to do, for monitoring. Exit code 0 for OK, 1 for a
-    /// warning, 2 if the cluster doesn't serve or rejects writes, 3 if that can't be found out.
-    /// Asks all endpoints, each for at most 5 s.
+    /// warning, 2 if the cluster doesn't serve, rejects writes, or has lost its automatic backups,
+    /// 3 if that can't be found out. Asks all endpoints, each for at most 5 s.
     Check,
     /// Collect what helps to find the cause of a problem: status, settings, metrics, and newest
     /// warnings of all nodes. Without secrets and names of users, but with names of hosts. Needs

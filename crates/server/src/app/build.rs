@@ -70,7 +70,11 @@ impl App {
 
         let metrics = Arc::new(Metrics { started: clock.wall(), ..Metrics::default() });
         let keys = node_config.encryption_keys.clone();
-        let backups = Backups::new(&config.backups(), &config.data_dir, keys, &metrics);
+        let backups = Backups::new(&config.backups(), &config.data_dir, keys, &metrics).map_err(
+            |(key, problem)| config::ConfigError::Invalid {
+                faults: vec![config::Fault { key, problem }],
+            },
+        )?;
         metrics.events.begin(&["integrity", "reuse"]);
         let log = EventLog(metrics.events.clone());
         // A simulation has no threads for it.

@@ -24,6 +24,7 @@ use jeton_server_base::calls::local_state::catch_up;
 use jeton_storage::background;
 use jeton_storage::disk::{Disk as _, RealDisk, check_room, remove_if_exists};
 use jeton_storage::encrypted_backup::HEADER_BYTES;
+use jeton_storage::log::LogOptions;
 use jeton_tls::waiting::aside;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -153,7 +154,8 @@ impl Archive {
         };
         let trial = async {
             let (file, bytes) = self.fetch(node, name).await?;
-            self.check_room(node, &self.scratch, TRIAL_ROOM * bytes).await?;
+            let log = 2 * LogOptions::default().segment_bytes;
+            self.check_room(node, &self.scratch, TRIAL_ROOM * bytes + log).await?;
             let (read, keys) = (file.clone(), keys.clone());
             let restore = move || {
                 background::let_others_first();
@@ -247,13 +249,7 @@ impl Archive {
 
     async fn check_room(&self, node: &Node, dir: &Path, bytes: u64) -> Result<(), BackupError> {
         let (data_dir, needed) = (self.data_dir.clone(), node.needed_space());
-        self.on_disk(dir, move |dir| {
-            let is_shared = dir.metadata()?.dev() == data_dir.metadata()?.dev();
-            let beside = if is_shared { " beside the node's log" } else { "" };
-            check_room(&RealDisk, dir, bytes.saturating_add(if is_shared { needed } else { 0 }))
-                .map_err(|error| io::Error::other(format!("a backup has no room{beside}: {error}")))
-        })
-        .await
+        self.on_disk(dir, move |dir| leave_room(dir, bytes, &data_dir, needed)).await
     }
 
     /// Does short work with a file or folder. An error names it.
@@ -273,6 +269,14 @@ pub(super) fn remove_scratch(data_dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.map_err(|error| io::Error::other(format!("{SCRATCH}: {error}"))),
     }
+}
+
+/// Checks that `bytes` fit into `dir`, and that the data directory then still has what it needs.
+fn leave_room(dir: &Path, bytes: u64, data_dir: &Path, needed: u64) -> io::Result<()> {
+    let is_shared = dir.metadata()?.dev() == data_dir.metadata()?.dev();
+    let beside = if is_shared { " beside the node's log" } else { "" };
+    check_room(&RealDisk, dir, bytes.saturating_add(if is_shared { needed } else { 0 }))
+        .map_err(|error| io::Error::other(format!("a backup has no room{beside}: {error}")))
 }
 
 /// The files in a folder, each with its length and the time of its last change.
@@ -333,4 +337,18 @@ fn beginning(file: &Path) -> io::Result<Vec<u8>> {
     let file = RealDisk.open_to_read(file)?;
     let mut begin = vec![0; file.len()?.min(HEADER_BYTES as u64) as usize];
     file.read_exact_at(&mut begin, 0).map(|()| begin)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_leaves_the_log_its_room_only_on_the_same_file_system() {
+        let dir = &std::env::temp_dir();
+        leave_room(dir, 1, dir, 1).unwrap();
+        leave_room(dir, 1, Path::new("/dev"), u64::MAX).unwrap();
+        let error = leave_room(dir, 1, dir, u64::MAX).unwrap_err();
+        assert!(error.to_string().contains("no room beside the node's log"), "{error}");
+    }
 }

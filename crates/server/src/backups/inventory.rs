@@ -57,7 +57,7 @@ impl fmt::Display for Finding {
             Self::Unread(_) | Self::HasKey => f.write_str("was not read"),
             Self::NeedsKey(Some(key)) => write!(f, "needs the key with the id {key}"),
             Self::NeedsKey(None) => f.write_str("needs another key or passphrase"),
-            Self::Damaged { why, .. } => write!(f, "is damaged: {why}"),
+            Self::Damaged { why, .. } => write!(f, "doesn't open: {why}"),
             Self::Opens { .. } => f.write_str("opens"),
         }
     }

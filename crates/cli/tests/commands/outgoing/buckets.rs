@@ -113,6 +113,19 @@ async fn failed_deletions_are_a_problem_until_deleting_is_left_to_the_bucket() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn keeping_fewer_backups_makes_room_also_while_no_new_one_fits() {
+    let ((storage, url), dir) = (Storage::start().await, tempfile::tempdir().unwrap());
+    let node = backing_up(dir.path(), &url, 9, KEY).await;
+    more(&storage, 2, "PUT ").await;
+    storage.lock().fault = Some(Fault::Refuses("PUT"));
+    node.reports(&["backup_failed"]).await;
+    node.kill().await;
+    let _node = Node::start(dir.path(), &flags(&url, 1), KEY).await;
+    until("old ones are deleted", async || storage.lock().objects.len() == 1).await;
+    assert_eq!(whole(&storage, dir.path()), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_credentials_of_a_role_and_of_a_file_are_renewed() {
     let role = "AWS_WEB_IDENTITY_TOKEN_FILE=secret AWS_ROLE_ARN=role AWS_ENDPOINT_URL_STS=URL/sts";
     let file = "AWS_SHARED_CREDENTIALS_FILE=secret AWS_PROFILE=jeton";
