@@ -7,6 +7,8 @@ use std::net::IpAddr;
 use axum::http::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 
+use super::secrets::has_torn_password;
+
 /// The proxy for an address, if any. `variable` reads the environment.
 pub(super) fn proxy_for(
     uri: &Uri,
@@ -23,14 +25,16 @@ pub(super) fn proxy_for(
     if except == "*" || through("any.invalid").is_none() || is_link_local(uri) {
         return Ok(None);
     }
-    let proxy =
-        through(&proxy).filter(|it| matches!(it.uri().scheme_str(), Some("http" | "https")));
+    let proxy = through(&proxy)
+        .filter(|_| !has_torn_password(&proxy))
+        .filter(|it| matches!(it.uri().scheme_str(), Some("http" | "https")));
     match proxy {
         // For a proxy on another machine, this address would mean that machine.
         proxy if is_loopback(uri) => Ok(proxy.filter(|proxy| is_loopback(proxy.uri()))),
-        None => {
-            Err(io::Error::other(format!("{name} names no HTTP proxy: write http://HOST:PORT")))
-        }
+        None => Err(io::Error::other(format!(
+            "{name} names no HTTP proxy: write http://HOST:PORT, and \
+             percent-encode a password"
+        ))),
         proxy => Ok(proxy),
     }
 }
@@ -66,6 +70,7 @@ mod tests {
             ("ALL_PROXY=proxy", "http://169.254.0.1", "direct"),
             ("ALL_PROXY=127.0.0.1:9", "http://localhost:4318", "http://127.0.0.1:9/"),
             ("ALL_PROXY=socks5://proxy", "https://rp.example", "ALL_PROXY names no HTTP proxy"),
+            ("ALL_PROXY=http://me:p#w@proxy", "https://rp.example", "ALL_PROXY names no"),
             ("HTTPS_PROXY=http://", "https://rp.example", "HTTPS_PROXY names no HTTP proxy"),
         ] {
             let variable = |name: &str| {

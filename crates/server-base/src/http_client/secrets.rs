@@ -19,11 +19,20 @@ pub fn origin(uri: &Uri) -> String {
 
 /// A URL with `…` in place of all that may be a secret.
 pub fn without_secrets(url: &str) -> String {
-    let Some(uri) = url.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some()) else {
+    let is_sound = |uri: &Uri| uri.scheme().is_some() && !has_torn_password(url);
+    let Some(uri) = url.parse().ok().filter(is_sound) else {
         return if url.is_empty() { "" } else { "…" }.to_owned();
     };
     let has_more = uri.path_and_query().is_some_and(|rest| rest != "/");
     format!("{}{}", origin(&uri), if has_more { "/…" } else { "" })
+}
+
+/// Whether a URL may have a password with an unencoded `/`, `?` or `#`. Its beginning would be
+/// taken for the host and port.
+pub(super) fn has_torn_password(url: &str) -> bool {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    rest.split_once(['/', '?', '#'])
+        .is_some_and(|(it, rest)| it.contains(':') && rest.contains('@'))
 }
 
 pub(super) fn host_and_port(uri: &Uri) -> &str {
@@ -47,11 +56,20 @@ pub fn secrets_of<B>(request: &Request<B>) -> Vec<String> {
     let headers = request.headers().iter();
     let headers = headers.filter(|(name, value)| *name == AUTHORIZATION || value.is_sensitive());
     let credentials = headers.filter_map(|(_, value)| value.to_str().ok()?.rsplit(' ').next());
+    let credentials: Vec<&str> = credentials.collect();
+    let decoded = credentials.iter().filter_map(|it| {
+        let basic = String::from_utf8(STANDARD.decode(it).ok()?).ok()?;
+        Some(basic.split_once(':')?.1.to_owned())
+    });
     let password = user_and_password(uri).map(|(user, it)| if it.is_empty() { user } else { it });
     let rest = [Some(uri.path()).filter(|path| *path != "/"), uri.query(), password];
-    let sent = credentials.chain(rest.into_iter().flatten());
+    let sent = credentials.iter().copied().chain(rest.into_iter().flatten());
     let forms = sent.flat_map(|it| [it.into(), percent_decode_str(it).decode_utf8_lossy().into()]);
-    forms.chain(basic_credentials(uri)).filter(|secret: &String| !secret.is_empty()).collect()
+    forms
+        .chain(decoded)
+        .chain(basic_credentials(uri))
+        .filter(|secret: &String| !secret.is_empty())
+        .collect()
 }
 
 /// A server's error without the tokens and `secrets` that it repeats. Their parts are hidden, too:
@@ -84,5 +102,8 @@ mod tests {
         let secrets = secrets_of(&Request::post(url).body(()).unwrap());
         let echo = "no /hook/T0KEN99?key=abc123 for Basic bWU6cEBzcw== (p@ss), bad key abc123";
         assert_eq!(without_tokens(echo, &secrets), "no …?… for Basic … (…), bad key …");
+        assert_eq!(without_secrets("https://me:pa/ss@rp.example"), "…");
+        let request = Request::post("/").header(AUTHORIZATION, "Basic bWU6cEBzcw==").body(());
+        assert_eq!(without_tokens("bad me:p@ss", &secrets_of(&request.unwrap())), "bad me:…");
     }
 }

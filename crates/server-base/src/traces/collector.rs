@@ -69,12 +69,16 @@ impl Collector {
             (None, Some(endpoint)) => endpoint_of(endpoint, option("PROTOCOL"))?,
             (None, None) => return Ok(None),
         };
+        let certificate = option("CERTIFICATE");
+        if let Some((name, _)) = certificate.as_ref().filter(|it| !Path::new(&it.1).is_file()) {
+            return Err(format!("{name} names no file"));
+        }
         let mut resource = pairs(variable("OTEL_RESOURCE_ATTRIBUTES").as_ref())?;
         resource.extend(variable("OTEL_SERVICE_NAME").map(|(_, it)| ("service.name".into(), it)));
         Ok(Some(Self {
             uri,
             headers: headers(option("HEADERS"))?,
-            authorities: option("CERTIFICATE").map_or(authorities.into(), |(_, file)| file.into()),
+            authorities: certificate.map_or(authorities.into(), |(_, file)| file.into()),
             timeout: duration(option("TIMEOUT"), 10_000)?,
             every: duration(variable("OTEL_BSP_SCHEDULE_DELAY"), 1_000)?,
             resource,
