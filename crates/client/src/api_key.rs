@@ -8,10 +8,6 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jeton_core::identity::KeyHash;
 use sha2::{Digest as _, Sha256};
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::service::Interceptor;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
-use tonic::{Request, Status};
 use zeroize::Zeroizing;
 
 use crate::entropy::{Entropy, EntropyError};
@@ -115,38 +111,16 @@ impl KeySource {
         })
     }
 
-    pub(crate) fn show(&self) -> Result<ShowKey, String> {
-        let Some(key) = self.key()? else { return Ok(ShowKey(None)) };
+    /// Returns the value of the header `authorization`.
+    pub(crate) fn show(&self) -> Result<Option<MetadataValue<Ascii>>, String> {
+        let Some(key) = self.key()? else { return Ok(None) };
         let text = Zeroizing::new(format!("Bearer {}", key.reveal()));
         // Letters and digits are valid in a header.
         let mut value = MetadataValue::try_from(text.as_str()).map_err(|e| e.to_string())?;
         value.set_sensitive(true);
-        Ok(ShowKey(Some(value)))
+        Ok(Some(value))
     }
 }
-
-impl ShowKey {
-    /// Returns whether calls carry a key.
-    pub(crate) fn is_some(&self) -> bool {
-        self.0.is_some()
-    }
-}
-
-/// Adds the key to each call.
-#[derive(Clone)]
-pub(crate) struct ShowKey(Option<MetadataValue<Ascii>>);
-
-impl Interceptor for ShowKey {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(key) = &self.0 {
-            request.metadata_mut().insert("authorization", key.clone());
-        }
-        Ok(request)
-    }
-}
-
-/// A connection on which each call carries the key.
-pub(crate) type KeyedChannel = InterceptedService<Channel, ShowKey>;
 
 #[cfg(test)]
 mod tests {

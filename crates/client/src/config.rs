@@ -6,12 +6,17 @@ use std::time::Duration;
 
 use jeton_core::ip::with_brackets;
 use jeton_tls::{ClientTls, Network};
+use parking_lot::RwLock;
+use tonic::metadata::AsciiMetadataValue;
 
 use crate::api_key::{ApiKey, KeySource};
 use crate::builder::setters;
 use crate::entropy::{Entropy, OsEntropy};
 use crate::error::{Error, Violation};
 use crate::tls::Tls;
+
+/// The id of the cluster that a configured endpoint has last reported.
+pub(crate) type KnownCluster = Arc<RwLock<Option<AsciiMetadataValue>>>;
 
 /// Most endpoints that a client is given, and most that it learns.
 pub(crate) const ENDPOINTS_MAX: usize = 64;
@@ -60,9 +65,15 @@ pub struct Config {
     /// The TLS settings after they were checked.
     pub(crate) secured: Option<Arc<ClientTls>>,
     pub(crate) key: KeySource,
+    pub(crate) cluster: KnownCluster,
 }
 
 impl Config {
+    /// Returns whether this is one of the configured endpoints.
+    pub(crate) fn names(&self, uri: &str) -> bool {
+        self.endpoints.iter().any(|endpoint| endpoint == uri)
+    }
+
     /// A client of the cluster that these nodes belong to. Give at least one address of a client
     /// port, as `host:port`. A text may have several, with commas between them.
     pub fn new<I, S>(endpoints: I) -> Self
@@ -87,6 +98,7 @@ impl Config {
             network: None,
             tls: None,
             secured: None,
+            cluster: KnownCluster::default(),
             key: KeySource::None,
         }
     }

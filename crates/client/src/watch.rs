@@ -27,10 +27,10 @@ use tonic::{Code, Status, Streaming};
 use v1::watch_response::Response;
 
 use crate::admin::is_denied;
-use crate::api_key::KeyedChannel;
 use crate::client::tenant::Tenant;
 use crate::entropy;
 use crate::error::Error;
+use crate::transport::headers::KeyedChannel;
 use crate::transport::node;
 
 /// Longest pause after a node that could not be watched. It doubles with every round of all nodes.

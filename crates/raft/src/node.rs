@@ -326,6 +326,14 @@ impl Node {
         self.inner.parts.writes.space().needed_space()
     }
 
+    /// Names the older cluster beside which this one has formed. This one knows none of its logins
+    /// and logouts, so callers must go there. A restored or recovered cluster is no double: the
+    /// older one may be the outdated cluster that it replaces.
+    #[must_use]
+    pub fn why_it_is_a_double(&self) -> Option<Arc<str>> {
+        self.inner.parts.writes.why_it_is_a_double()
+    }
+
     /// Sets the troubles that only the caller can see, until the next call. They appear in
     /// [`Status::problems`] on this node and on all others.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {

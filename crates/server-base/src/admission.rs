@@ -3,7 +3,7 @@
 //! ```text
 //!  gRPC, JSON ─────┐                  1. permission
 //!  OAuth ──────────┼─▶ Requester ─┐   2. limits of the caller and its tenant
-//!  Shared Signals ─┤              ├─▶ 3. the node is not draining              ─▶ Permit
+//!  Shared Signals ─┤              ├─▶ 3. neither draining nor a second cluster ─▶ Permit
 //!  Redis ──────────┘   Action ────┘   4. the audit log can take the action
 //! ```
 //!
@@ -19,8 +19,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use jeton_core::ids::TenantId;
 use jeton_raft::Node;
+use jeton_wire::failure::reason;
 use jeton_wire::{Failure, check};
 use tokio::time::Instant;
+use tonic::Code;
 
 pub use self::action::{Action, Counting};
 use self::permit::AuditEntry;
@@ -102,6 +104,9 @@ impl Admission {
         if !action.is_served_while_draining {
             self.check_not_draining().map_err(Denial::Unavailable)?;
         }
+        if !action.is_operators() {
+            self.check_cluster().map_err(Denial::Unavailable)?;
+        }
         let audit = &self.access.audit;
         let entry = match action.audited_as.filter(|_| audit.is_on()) {
             Some(name) => {
@@ -142,6 +147,13 @@ impl Admission {
         }
         let tenant = tenant.map(check::tenant).transpose()?;
         self.access.check(action.method, caller, tenant.as_ref())
+    }
+
+    /// Fails in a cluster that has formed beside an older one, where a logout would end nothing.
+    pub fn check_cluster(&self) -> Result<(), Failure> {
+        self.node.why_it_is_a_double().map_or(Ok(()), |why| {
+            Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, why.to_string()))
+        })
     }
 
     /// Fails once the node is draining. This is for what needs no caller, such as Redis' `INFO`.

@@ -121,7 +121,7 @@ settings! {
     /// shell command that prints the key. Default []: nothing is encrypted. Make keys random
     /// (openssl rand -base64 32). To replace a key, put the new one first; to turn encryption off,
     /// put "off" first. Remove the old key once `jeton cluster status` shows no files left to
-    /// replace. See docs/operate/encryption.md.
+    /// replace, and no backup needs it. See docs/operate/encryption.md.
     encryption_keys: Vec<String> = Vec::new();
 
     /// Whether the node refuses to start if data_dir has files that are not encrypted, which anyone
@@ -250,8 +250,8 @@ settings! {
     /// node that already belongs to a cluster looks here for members that have moved.
     join: Vec<String> = Vec::new();
 
-    /// Ids of other clusters that may run at addresses in `join`. Default []. If a restored or
-    /// recovered cluster finds an older cluster there that is not listed here, it refuses logins.
+    /// Ids of other clusters that may run at addresses in `join`. Default []. If a cluster finds an
+    /// older one there that is not listed here, it is not ready, and refuses logins.
     other_clusters: Vec<String> = Vec::new();
 
     /// The distance between the nodes: "local" for one region, "regions" for round trips of 40 to

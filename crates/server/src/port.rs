@@ -15,18 +15,20 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::response::IntoResponse;
+use jeton_core::ids::ClusterId;
 use jeton_raft::bootstrap::StartProgress;
 use jeton_server_api::grpc::in_process::ResponseFuture;
 use jeton_server_api::grpc::reflection::REFLECTION;
 use jeton_server_api::grpc::routes::GrpcRoutes;
 use jeton_server_api::http::{HttpRouter, json, paths, probes, server_sent_events};
 use jeton_server_base::calls::{deadline, failures};
-use jeton_wire::Failure;
 use jeton_wire::decode::DEADLINE_MS_MAX;
+use jeton_wire::failure::reason;
+use jeton_wire::{CLUSTER_HEADER, Failure};
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{self, Request, Response};
+use tonic::{Code, Status};
 
 /// Content types of gRPC calls begin with this.
 const GRPC: &[u8] = b"application/grpc";
@@ -34,11 +36,23 @@ const GRPC: &[u8] = b"application/grpc";
 /// Everything that the client port serves.
 #[derive(Clone)]
 pub(crate) struct Port {
+    pub(crate) cluster: ClusterId,
     pub(crate) grpc: GrpcRoutes,
     pub(crate) web: HttpRouter,
 }
 
 impl Port {
+    /// Fails if a request is meant for another cluster, whose member once had this address.
+    pub(crate) fn check_cluster(&self, request: &Request<Body>) -> Result<(), Failure> {
+        let is_own = |named: &[u8]| named.eq_ignore_ascii_case(self.cluster.to_string().as_bytes());
+        if request.headers().get_all(CLUSTER_HEADER).iter().all(|it| is_own(it.as_bytes())) {
+            return Ok(());
+        }
+        let words = "this node belongs to another cluster than the header Jeton-Cluster names: use \
+                     another node";
+        Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, words))
+    }
+
     /// Answers a request with a failure, and counts it like any answer.
     pub(crate) fn refuse(&self, request: &Request<Body>, failure: Failure) -> Response<Body> {
         let answer = refuse(request, failure);

@@ -127,6 +127,8 @@ pub(crate) fn unless_refused<T>(
     done: T,
 ) -> Result<WriteOutcome<T>, Violation> {
     let outcome = match refusal {
+        // An empty message would look like a success.
+        None if position == 0 => return Err(Violation::new("position", "is missing")),
         None => Ok(done),
         Some(pb) => Err(refusal::decode(pb)?),
     };

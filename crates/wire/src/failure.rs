@@ -50,6 +50,8 @@ pub mod reason {
     pub const TOO_LARGE: &str = "TOO_LARGE";
     /// The node has not started yet: it waits for its cluster, or recovers.
     pub const NOT_STARTED: &str = "NOT_STARTED";
+    /// The node belongs to another cluster than the caller means. Use another one.
+    pub const OTHER_CLUSTER: &str = "OTHER_CLUSTER";
     /// The node is shutting down. Use another one.
     pub const SHUTTING_DOWN: &str = "SHUTTING_DOWN";
     /// The node's storage failed and it has stopped.

@@ -62,6 +62,9 @@ pub use check::Violation;
 pub use failure::Failure;
 pub use operation::transaction;
 
+/// The header in which a request may name the only cluster that is to execute it, in hexadecimal.
+pub const CLUSTER_HEADER: &str = "jeton-cluster";
+
 /// The API's description, a `google.protobuf.FileDescriptorSet` with all comments. Reflection
 /// returns it, and the JSON gateway and the OpenAPI document are derived from it.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

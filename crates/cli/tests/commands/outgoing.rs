@@ -6,6 +6,7 @@
 
 mod buckets;
 mod protections;
+mod second_cluster;
 mod storage;
 mod traces;
 
@@ -25,6 +26,7 @@ use super::{PATIENCE, json};
 struct Node {
     process: Child,
     address: String,
+    peer: String,
 }
 
 impl Node {
@@ -45,10 +47,10 @@ impl Node {
         let mut process = process.unwrap();
         until("the node serves", async || {
             assert!(process.try_wait().unwrap().is_none(), "{}", log(dir));
-            log(dir).contains("this node serves")
+            ["this node serves", "an older cluster"].iter().any(|it| log(dir).contains(it))
         })
         .await;
-        Self { process, address }
+        Self { process, address, peer }
     }
 
     async fn kill(mut self) {

@@ -47,10 +47,10 @@ pub use subjects::{Erased, KeptRow, SubjectPage};
 pub use tenants::TenantPage;
 pub use wait_for_all::Pending;
 
-use crate::api_key::KeyedChannel;
 use crate::client::{Calling, Client, Deadline, Make};
 use crate::error::Error;
 use crate::transport::call::Stamp;
+use crate::transport::headers::KeyedChannel;
 use crate::transport::node;
 use crate::transport::retry::Repeat;
 use crate::transport::router::Toward;

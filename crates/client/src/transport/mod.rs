@@ -21,6 +21,7 @@
 
 pub(crate) mod call;
 mod distances;
+pub(crate) mod headers;
 pub(crate) mod hints;
 pub(crate) mod node;
 pub(crate) mod pipe;

@@ -20,9 +20,9 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
 
 use super::call::{Attempt, CallError};
+use super::headers::{Headers, KeyedChannel};
 use super::pipe::{End, Inbox, Pipe};
 use super::unary;
-use crate::api_key::KeyedChannel;
 use crate::config::Config;
 
 /// Largest message that the client accepts. Nodes send at most about one megabyte.
@@ -221,7 +221,8 @@ pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, 
     let dial = dial(endpoint.uri(), config, key.is_some())?;
     let connected = endpoint.connect_with_connector(dial).await;
     let channel = connected.map_err(|error| error_chain(&error))?;
-    Ok(InterceptedService::new(channel, key))
+    let cluster = (!config.names(uri)).then(|| Arc::clone(&config.cluster));
+    Ok(InterceptedService::new(channel, Headers { key, cluster }))
 }
 
 /// Returns how to connect to a node, unless others could read the API key on the way.

@@ -69,7 +69,9 @@ impl Router {
     ///
     /// # Errors
     /// The message of each endpoint.
-    pub async fn connect(config: Config) -> Result<Arc<Self>, String> {
+    pub async fn connect(mut config: Config) -> Result<Arc<Self>, String> {
+        // Other clients may have a clone of this configuration.
+        config.cluster = Arc::default();
         let next = entropy::below(&*config.entropy, config.endpoints.len() as u64) as usize;
         let router = Arc::new(Self {
             hints: Hints::new(&config),
@@ -264,6 +266,12 @@ impl Router {
         request.set_timeout(until.saturating_duration_since(Instant::now()));
         let answered = tokio::time::timeout_at(until, cluster.get_status(request)).await;
         let status = answered.ok()?.ok()?.into_inner();
+        let cluster = jeton_core::text::hex::encode(&status.cluster_id).parse().ok();
+        if self.config.names(&node.uri) {
+            *self.config.cluster.write() = cluster;
+        } else if *self.config.cluster.read() != cluster {
+            return None;
+        }
         self.hints.name_members(
             status.members.iter().filter_map(|member| uri(&member.client_address).ok()),
         );

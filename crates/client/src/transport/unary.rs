@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use super::call::{Attempt, CallError};
 use super::trace;
-use crate::api_key::KeyedChannel;
+use crate::transport::headers::KeyedChannel;
 
 /// Sends one operation.
 ///

@@ -101,8 +101,8 @@ impl HealthMonitor {
              {cluster}"
         );
         let advice = format!(
-            "to keep the older cluster, stop this one, empty its data directories, and add its \
-             nodes there (jeton cluster add --voter); to keep both, set other_clusters to {cluster}"
+            "stop the cluster that lacks your newest logins and logouts, which is the older one if \
+             this one replaces it; to keep both, set other_clusters to {cluster}"
         );
         Some(Trouble::new(TroubleKind::OlderCluster, what, &advice))
     }

@@ -139,6 +139,7 @@ fn place(services: &Services, position: Position, at: UnixMs) -> v1::FeedPositio
 
 /// Checks after a barrier that the tenant exists.
 async fn known(services: &Services, tenant: &TenantId) -> Result<(), Failure> {
+    services.admission.check_cluster()?;
     catch_up(&services.node, Instant::now() + START_TIME).await?;
     match read_state(&services.node, |tables, _| read::tenant(tables, tenant))? {
         Some(_) => Ok(()),
@@ -286,6 +287,7 @@ impl Watcher {
         nonce: u64,
         point: Result<ReadPoint, ReadError>,
     ) -> Result<(), Failure> {
+        self.services.admission.check_cluster()?;
         // Without a quorum there is no answer. So the watcher notices that its data gets stale.
         let Ok(point) = point else { return Ok(()) };
         self.catch_up(point.position).await?;

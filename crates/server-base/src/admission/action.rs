@@ -75,6 +75,10 @@ impl Action {
         }
     }
 
+    pub(super) fn is_operators(self) -> bool {
+        self.method.starts_with("/jeton.admin.") || self.is_served_while_draining
+    }
+
     /// The same action, counted in this way.
     pub fn counted(self, counting: Counting) -> Self {
         Self { counting, ..self }

@@ -30,7 +30,7 @@ pub(super) fn open(
 ) -> Port {
     let dispatcher = &endpoints.dispatcher;
     let services = dispatcher.services();
-    let bytes_max = config.message_bytes_max;
+    let (cluster, bytes_max) = (services.node.cluster(), config.message_bytes_max);
     let outstanding_max = config.pipeline_outstanding_max;
     let room = Arc::new(RequestRoom::new(memory::for_state() / 2, bytes_max));
     let pipelines = Pipelines {
@@ -70,5 +70,5 @@ pub(super) fn open(
         room,
     };
     let others = endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
-    Port { grpc, web: HttpRouter::new(api, config.console, others) }
+    Port { cluster, grpc, web: HttpRouter::new(api, config.console, others) }
 }

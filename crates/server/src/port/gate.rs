@@ -9,7 +9,7 @@
 //! 3. **Web pages**: without access control, requests of foreign web pages are refused
 //!    ([`WebPages`]).
 //! 4. **Start**: a node that has not started reports its status, accepts the request to form a
-//!    cluster, and refuses everything else.
+//!    cluster, and refuses everything else. A started one refuses requests for another cluster.
 //! 5. **Deadline**: a call whose deadline has passed is refused ([`deadline`]).
 //! 6. **Access**: a caller that may call the method in no tenant is refused before its message is
 //!    read.
@@ -87,6 +87,9 @@ impl Gate {
             return refuse(&request, failure);
         }
         let Some(port) = self.open.get() else { return self.answer_before_start(request) };
+        if let Err(failure) = port.check_cluster(&request) {
+            return refuse(&request, failure);
+        }
         if port::is_grpc(&request) && deadline::is_passed(request.headers()) {
             return refuse(&request, deadline::expired());
         }

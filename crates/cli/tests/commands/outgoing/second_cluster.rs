@@ -1,0 +1,31 @@
+//! No cluster takes a call that is meant for another one.
+
+use super::Node;
+use crate::{errors, jeton, json};
+
+#[tokio::test]
+async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let older = Node::start(dirs[0].path(), "", "").await;
+    let younger = Node::start(dirs[1].path(), "", "").await;
+    for node in [&older, &younger] {
+        json("tenant create default", &node.address).await;
+    }
+    let request = "POST /v1/none HTTP/1.1\r\nHost: node\r\nJeton-Cluster: 00\r\n\
+                   Connection: close\r\n\r\n";
+    assert!(younger.send(request).await.contains("OTHER_CLUSTER"));
+    younger.kill().await;
+    let flags = format!("--bootstrap-expect 0 --join {}", older.peer);
+    let younger = Node::start(dirs[1].path(), &flags, "").await;
+    let get = "*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nQUIT\r\n";
+    super::until("it yields", async || younger.send(get).await.starts_with("-CLUSTERDOWN")).await;
+
+    let refused = errors(&jeton("revoke --subject ann --timeout 3s", &younger.address).await);
+    assert!(refused.contains("an older cluster"), "{refused}");
+    assert_eq!(json("tenant list", &younger.address).await.1, 0, "operators are served");
+    for _ in 0..4 {
+        let both = format!("{},{}", younger.address, older.address);
+        json("token create --subject ann --client web", &both).await;
+    }
+    assert_eq!(json("token count --subject ann", &older.address).await.0["families"], 4);
+}
