@@ -288,6 +288,7 @@ class Move(unittest.TestCase):
         old = self.server()
         fill(old, 2500)
         old.sadd("denied", "a")
+        old.save()
         self.follow(old).kill()
         self.new.delete("sess:0")
         self.new.set("sess:1", session("user1", cart=1))
@@ -297,12 +298,44 @@ class Move(unittest.TestCase):
         old.delete("sess:3")
         self.assertEqual(self.ends(self.begin(old, "--once"), "UNCERTAIN")["vanished"], 1)
         self.ends(self.begin(old, "--once", "--delete-vanished"), "IMPORTED")
-        # As if Redis had started from an old snapshot.
-        fill(old, 4)
-        self.assertEqual(self.ends(self.begin(old, "--once"), "UNCERTAIN")["doubted"], 1)
+        os.kill(old.process.pid, signal.SIGKILL)
+        old.process.exit_code()
+        old = self.server(port=old.port)
+        self.assertEqual(self.ends(self.begin(old, "--once"), "UNCERTAIN")["doubted"], 3)
         kept = [session("user1", cart=1).encode(), session(None).encode()]
         self.assertEqual(self.new.mget(f"sess:{n}" for n in range(4)), [None, *kept, None])
         self.assertEqual(self.new.scard("denied"), 2)
+
+    def test_no_copy_of_an_interrupted_run_is_forgotten(self):
+        old = self.server()
+        for stop in (signal.SIGINT, signal.SIGKILL):
+            self.new.flushdb()
+            fill(old, 1500)
+            run = self.begin(old)
+            until(self.new.dbsize)
+            run.send_signal(stop)
+            run.wait(PATIENCE_S)
+            ended = self.new.keys()
+            old.delete(*ended)
+            self.begin(old, "--once", "--delete-vanished").communicate(timeout=PATIENCE_S)
+            self.assertFalse(set(ended) & set(self.new.keys()))
+            if stop == signal.SIGINT:
+                self.assertEqual(self.new.dbsize(), old.dbsize())
+
+    def test_two_runs_end_as_one_would(self):
+        old, suspended = self.server(), ("--tenant", self.tenant, "--subject", "user1")
+        fill(old, 3)
+        old.set("blocked", 1)
+        run = self.follow(old)
+        old.delete("blocked")
+        self.ends(run, "IMPORTED", stop=True)
+        old.set("blocked", 1)
+        old.expire("sess:0", HOUR // 2)
+        self.jeton("suspend", *suspended)
+        self.ends(self.begin(old, "--once"), "IMPORTED")
+        self.jeton("resume", *suspended)
+        self.assertEqual(sorted(self.new.keys()), sorted(old.keys()))
+        self.assertLess(self.new.ttl("sess:0"), HOUR * 0.6)
 
     def test_neither_a_rehearsal_nor_another_redis_hinders_an_import(self):
         old, other = self.server(), self.server()

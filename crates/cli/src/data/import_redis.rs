@@ -9,6 +9,8 @@
 //! doesn't return, and one that ended in Redis ends in the cluster. Nothing is written to Redis.
 
 use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -50,6 +52,8 @@ use target::ClusterTarget;
 
 /// Pause between two passes.
 const PAUSE: Duration = Duration::from_secs(1);
+/// After a signal, the current page may take this long. A later run then knows all its copies.
+const LAST_PAGE_TIME: Duration = Duration::from_secs(5);
 
 /// How long a run that follows Redis waits for the cluster. A new run would know less.
 const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
@@ -150,7 +154,8 @@ pub async fn run(args: InTenant<ImportCommand>, format: Format) -> anyhow::Resul
         }
         (overview.printout(!owners.rules.is_empty(), notes), overview.is_success())
     } else {
-        let mut journal = Journal::read(tenant, db, &place, outage_max).await?;
+        let mut journal =
+            Journal::read(tenant, db, &place, target.clock().await?, outage_max).await?;
         // A rehearsal ends with an empty database.
         if target.ask(&[vec!["RANDOMKEY"]]).await? == [RedisAnswer::Nil] {
             journal.clear().await?;
@@ -184,7 +189,7 @@ async fn copy(
     notes.iter().for_each(|note| say(note));
     say("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
     while timeout(PAUSE, signals.next()).await.is_err() {
-        let mut counts = copier.pass().await?;
+        let mut counts = copier.pass(&AtomicBool::new(false)).await?;
         let is_repeated = counts.refused == all.refused;
         all.add(&counts);
         // Each pass tries them again, and each reason is printed once.
@@ -206,16 +211,20 @@ async fn copy_all(
     all: &mut Counts,
     signals: &mut UnixSignals,
 ) -> anyhow::Result<()> {
-    let passes = async {
-        all.add(&copier.pass().await?);
+    let is_stopped = AtomicBool::new(false);
+    let mut passes = pin!(async {
+        all.add(&copier.pass(&is_stopped).await?);
         let mut repeats = copier.has_lapsed_keys;
         while std::mem::take(&mut repeats) || !copier.has_seen_all() {
-            all.add(&copier.pass().await?);
+            all.add(&copier.pass(&is_stopped).await?);
         }
         Ok(())
+    });
+    let signal = tokio::select! {
+        done = &mut passes => return done,
+        signal = signals.next() => signal,
     };
-    tokio::select! {
-        done = passes => done,
-        signal = signals.next() => bail!("{signal} came before all keys were copied"),
-    }
+    is_stopped.store(true, Ordering::Relaxed);
+    let _ = timeout(LAST_PAGE_TIME, passes).await;
+    bail!("{signal} came before all keys were copied")
 }

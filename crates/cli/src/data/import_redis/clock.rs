@@ -2,7 +2,7 @@
 
 use jeton_client::UnixMs;
 use jeton_core::ids::{DurationMs, millis};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 
 /// The cluster's time at an instant.
 #[derive(Clone, Copy)]
@@ -11,6 +11,11 @@ pub struct ClusterClock(pub UnixMs, pub Instant);
 impl ClusterClock {
     pub fn at(self, instant: Instant) -> UnixMs {
         self.0.plus(DurationMs(millis(instant.duration_since(self.1))))
+    }
+
+    /// A time before this run becomes its beginning.
+    pub fn instant_of(self, time: UnixMs) -> Instant {
+        self.1 + Duration::from_millis(time.since(self.0).0)
     }
 
     pub fn now(self) -> UnixMs {

@@ -12,6 +12,7 @@
 //! | is gone otherwise | is deleted: that is a logout |
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -27,7 +28,7 @@ mod resume;
 
 use super::RedisArgs;
 use super::clock::ClusterClock;
-use super::journal::{Journal, hash};
+use super::journal::{Journal, Stage, hash};
 use super::keys::{Key, command};
 use super::owners::Owners;
 use super::report::{Comparison, Counts};
@@ -131,8 +132,9 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Compares all keys with what was copied, and copies the differences.
-    pub async fn pass(&mut self) -> Result<Counts> {
+    /// Compares all keys with what was copied, and copies the differences. Once `is_stopped` is
+    /// set, it fails after the current page.
+    pub async fn pass(&mut self, is_stopped: &AtomicBool) -> Result<Counts> {
         let now = self.clock.now();
         (self.pass, self.has_lapsed_keys) = (self.pass + 1, false);
         let (mut counts, before) = (Counts::default(), self.source.counters().await?);
@@ -142,6 +144,8 @@ impl<'a> Copier<'a> {
         let copying = async {
             while let Some(page) = scan.next_page(&mut self.source).await? {
                 self.copy(&page, &mut counts).await?;
+                self.note_copies(&page);
+                ensure!(!is_stopped.load(Ordering::Relaxed), "it was stopped");
                 listed += page.listed;
                 (0..page.listed).for_each(|_| progress.done());
             }
@@ -157,13 +161,14 @@ impl<'a> Copier<'a> {
         ensure!(self.short_passes < 3, "Redis has {has} keys, but lists only {listed} of them");
         let (earlier, _) = std::mem::replace(&mut self.earlier, (before.clone(), now));
         let earlier = if is_first { before } else { earlier };
-        self.save().await?;
         // A key that Redis has failed to list is no logout.
         if self.has_seen_all() {
             self.delete(&earlier, &after, &mut counts).await?;
         } else {
             self.earlier.0 = earlier;
         }
+        self.save().await?;
+        self.journal.shorten().await?;
         Ok(counts)
     }
 
@@ -193,6 +198,7 @@ impl<'a> Copier<'a> {
             }
         }
         self.leave_out_logouts(&mut changes, counts).await?;
+        self.note_intents(&changes).await?;
         self.write(&changes, counts).await?;
         // A write sets the end, too.
         moves.retain(|(key, _)| !changes.iter().any(|change| change.key.name == key.name));
@@ -414,11 +420,19 @@ impl<'a> Copier<'a> {
                 now.has_flushed(earlier) || now.may_have_evicted(earlier, key.ends.is_some());
             counts.kept += u64::from(key.is_kept && key.state != CopyState::Missing);
             let is_logout = !key.is_kept && name.len() <= KEY_NAME_BYTES_MAX;
-            deletions.extend(is_logout.then(|| command("DEL", name)));
+            deletions.extend(is_logout.then(|| name.clone()));
             key.is_kept
         });
-        for commands in deletions.chunks(BATCH) {
-            counts.deleted += self.target.numbers(commands).await?.iter().sum::<u64>();
+        self.delete_copies(&deletions, counts).await
+    }
+
+    async fn delete_copies(&mut self, names: &[Bytes], counts: &mut Counts) -> Result<()> {
+        for names in names.chunks(BATCH) {
+            let commands: Vec<_> = names.iter().map(|name| command("DEL", name)).collect();
+            counts.deleted += self.target.numbers(&commands).await?.iter().sum::<u64>();
+            for name in names {
+                self.journal.advance(name, Stage::Copied, Stage::Deleted);
+            }
         }
         Ok(())
     }

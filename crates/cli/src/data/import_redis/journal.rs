@@ -3,15 +3,17 @@
 //! Each pass adds records with the entries that have changed, and the newest entry of a key counts.
 //! Entries contain only hashes, and no names, users or values.
 //!
-//! A crash leaves the copies of the unfinished pass without entries. A crash while the journal is
-//! shortened leaves some entries twice.
+//! A new key gets an entry before it is copied. So a crash leaves no copy without an entry, but up
+//! to a page of [`Stage::Intended`] entries. One while the journal is shortened leaves some twice.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail};
 use jeton_client::{KeyDigest, NewRecord, Tenant, UnixMs, digest};
 use sha2::{Digest as _, Sha256};
+
+use super::clock::ClusterClock;
 
 const KIND: &str = "jeton.import.redis";
 const LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
@@ -21,8 +23,8 @@ const RECORDS_MAX: u32 = 16;
 /// The journal is written anew if it has this many records more than twice what it needs.
 const SPARE_RECORDS: usize = 100;
 
-/// An entry as big-endian numbers: name, value, user, end, source, time. 0 stands for none.
-type StoredEntry = [[u8; 8]; 6];
+/// An entry as big-endian numbers, in the order of [`Entry::read`]. 0 stands for none.
+type StoredEntry = [[u8; 8]; 8];
 
 /// A hash of a key's name and of these words, which is the same in every run.
 pub fn hash<W: AsRef<[u8]>>(name: &[u8], words: &[W]) -> u64 {
@@ -34,12 +36,26 @@ pub fn hash<W: AsRef<[u8]>>(name: &[u8], words: &[W]) -> u64 {
     u64::from_be_bytes(*hash.finalize().first_chunk().expect("a SHA-256 has 32 bytes"))
 }
 
+/// How far a key has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// It may have been copied.
+    Intended = 1,
+    Refused,
+    Copied,
+    /// Redis has deleted it, and so has the import.
+    Deleted,
+}
+
 /// What a run has last written to a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Written {
+    pub stage: Stage,
     pub value: u64,
     pub subject: Option<u64>,
     pub ends: Option<UnixMs>,
+    /// A hash that changes when its Redis restarts or fails over.
+    pub life: Option<u64>,
 }
 
 impl Written {
@@ -59,22 +75,26 @@ struct Entry {
 }
 
 impl Entry {
-    fn read(stored: &StoredEntry) -> (u64, Self) {
-        let [name, value, subject, ends, source, at] = stored.map(u64::from_be_bytes);
-        let [subject, ends] = [subject, ends].map(|it| (it != 0).then_some(it));
-        let written = Written { value, subject, ends: ends.map(UnixMs) };
-        (name, Self { written, source, at: UnixMs(at), is_met: false })
+    fn read(stored: &StoredEntry) -> Option<(u64, Self)> {
+        let [name, stage, value, subject, ends, life, source, at] = stored.map(u64::from_be_bytes);
+        let [subject, ends, life] = [subject, ends, life].map(|it| (it != 0).then_some(it));
+        let stages = [Stage::Intended, Stage::Refused, Stage::Copied, Stage::Deleted];
+        let stage = stages.into_iter().find(|it| *it as u64 == stage)?;
+        let written = Written { stage, value, subject, ends: ends.map(UnixMs), life };
+        Some((name, Self { written, source, at: UnixMs(at), is_met: false }))
     }
 
     fn stored(&self, name: u64) -> StoredEntry {
-        let Written { value, subject, ends } = self.written;
-        [name, value, subject.unwrap_or(0), ends.unwrap_or_default().0, self.source, self.at.0]
+        let Written { stage, value, subject, ends, life } = self.written;
+        let [subject, ends, life] = [subject, ends.map(|it| it.0), life].map(|it| it.unwrap_or(0));
+        [name, stage as u64, value, subject, ends, life, self.source, self.at.0]
             .map(u64::to_be_bytes)
     }
 }
 
 /// The copies in one database of a tenant.
 pub struct Journal {
+    pub clock: ClusterClock,
     tenant: Tenant,
     timeout: Duration,
     index: KeyDigest,
@@ -88,19 +108,26 @@ pub struct Journal {
 
 impl Journal {
     /// Reads what earlier runs have noted. `source` is the address of Redis.
-    pub async fn read(tenant: Tenant, db: u8, source: &str, timeout: Duration) -> Result<Self> {
+    pub async fn read(
+        tenant: Tenant,
+        db: u8,
+        source: &str,
+        clock: ClusterClock,
+        timeout: Duration,
+    ) -> Result<Self> {
         let (index, source) = (digest([db]), id(source.as_bytes()));
         let (mut entries, mut records, mut next) = (HashMap::new(), Vec::new(), None::<String>);
         loop {
             let page = tenant.find_records(KIND, index, next.as_deref(), RECORDS_MAX, timeout);
             let page = page.await.context("the notes of earlier imports can't be read")?.value;
             for record in page.records {
-                ensure!(
-                    record.value.len().is_multiple_of(size_of::<StoredEntry>()),
-                    "a record of the kind {KIND} is not from an import: delete it"
-                );
-                for (name, new) in record.value.as_chunks().0.as_chunks().0.iter().map(Entry::read)
-                {
+                let (numbers, rest) = record.value.as_chunks();
+                let (stored, more) = numbers.as_chunks();
+                let read: Option<Vec<_>> = stored.iter().map(Entry::read).collect();
+                let Some(read) = read.filter(|_| rest.is_empty() && more.is_empty()) else {
+                    bail!("a record of the kind {KIND} is not from this release: delete it");
+                };
+                for (name, new) in read {
                     let known = entries.entry(name).or_insert(new);
                     *known = std::cmp::max_by_key(*known, new, |it| it.at);
                 }
@@ -110,6 +137,7 @@ impl Journal {
             if next.is_none() {
                 let (aliases, unsaved) = ([source].into(), Vec::new());
                 return Ok(Self {
+                    clock,
                     tenant,
                     timeout,
                     index,
@@ -134,7 +162,7 @@ impl Journal {
         let entry = self.entries.get_mut(&id(name)).filter(|it| !it.is_met)?;
         entry.is_met = true;
         self.aliases.insert(entry.source);
-        Some(entry.written)
+        Some(entry.written).filter(|it| it.stage != Stage::Refused)
     }
 
     pub fn has_unmet_keys(&self) -> bool {
@@ -144,27 +172,44 @@ impl Journal {
     /// What an earlier run has copied from this Redis, if the key is no longer there.
     pub fn unmet(&self, name: &[u8]) -> Option<Written> {
         let entry = self.entries.get(&id(name))?;
-        (!entry.is_met && self.aliases.contains(&entry.source)).then_some(entry.written)
+        let may_be_copied = matches!(entry.written.stage, Stage::Intended | Stage::Copied);
+        (may_be_copied && !entry.is_met && self.aliases.contains(&entry.source))
+            .then_some(entry.written)
     }
 
-    pub fn note(&mut self, name: &[u8], written: Written, now: UnixMs) {
-        let name = id(name);
-        if self.entries.get(&name).is_none_or(|it| it.written != written) {
-            let entry = Entry { written, source: self.source, at: now, is_met: true };
+    pub fn note(&mut self, name: &[u8], written: Written) {
+        let (name, now) = (id(name), self.clock.now());
+        let old = self.entries.get(&name);
+        if old.is_none_or(|old| old.written != written) {
+            let at = old.map_or(now, |old| now.max(UnixMs(old.at.0 + 1)));
+            let entry = Entry { written, source: self.source, at, is_met: true };
             self.entries.insert(name, entry);
             self.unsaved.push(entry.stored(name));
         }
     }
 
-    /// Stores what was noted.
-    pub async fn save(&mut self, now: UnixMs) -> Result<()> {
-        let mut replaced = 0;
-        if self.records.len() > 2 * self.entries.len() / ENTRIES_MAX + SPARE_RECORDS {
-            // Redis may have renewed the keys that this run doesn't follow.
-            self.entries.retain(|_, it| !it.is_met || !it.written.has_expired(now));
-            self.unsaved = self.entries.iter().map(|(name, it)| it.stored(*name)).collect();
-            replaced = self.records.len();
+    /// Moves a key on to another stage, if it is in this one.
+    pub fn advance(&mut self, name: &[u8], from: Stage, stage: Stage) {
+        if let Some(old) = self.entries.get(&id(name)).filter(|it| it.written.stage == from) {
+            self.note(name, Written { stage, ..old.written });
         }
+    }
+
+    /// Writes the journal anew if it has far more records than it needs.
+    pub async fn shorten(&mut self) -> Result<()> {
+        let (old, now) = (self.records.len(), self.clock.now());
+        if old <= 2 * self.entries.len() / ENTRIES_MAX + SPARE_RECORDS {
+            return Ok(());
+        }
+        // Redis may have renewed the keys that this run doesn't follow.
+        self.entries.retain(|_, it| !it.is_met || !it.written.has_expired(now));
+        self.unsaved = self.entries.iter().map(|(name, it)| it.stored(*name)).collect();
+        self.save().await?;
+        self.delete_oldest(old).await
+    }
+
+    /// Stores what was noted.
+    pub async fn save(&mut self) -> Result<()> {
         for entries in self.unsaved.chunks(ENTRIES_MAX) {
             let mut key = KeyDigest([0; 16]);
             getrandom::fill(&mut key.0)?;
@@ -175,7 +220,7 @@ impl Journal {
             self.records.push(key);
         }
         self.unsaved = Vec::new();
-        self.delete_oldest(replaced).await
+        Ok(())
     }
 
     async fn delete_oldest(&mut self, count: usize) -> Result<()> {

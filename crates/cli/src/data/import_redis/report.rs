@@ -104,8 +104,9 @@ impl Counts {
             ),
             (
                 self.doubted,
-                "keys were left out, because they may have been logged out since an earlier run. \
-                 If no app has used Jeton, and Redis has lost no data, add --again",
+                "keys are in doubt, because they may have been logged out since an earlier run, or \
+                 Redis may have gone back. If no app has used Jeton, and Redis has lost no data, \
+                 add --again",
             ),
             (
                 self.vanished,
@@ -136,7 +137,7 @@ impl Counts {
             ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
         } else if *in_jeton == 0 && self.copied == 0 {
             ("NONE_ACTIVE", format!("Nothing was imported: {compared}."))
-        } else if in_jeton + self.logged_out < in_redis / 10 {
+        } else if in_jeton + self.logged_out < in_redis / 10 || self.ended > 1 && self.there == 0 {
             ("UNCERTAIN", format!("{compared}. Has the cluster lost its data, or was it flushed?"))
         } else if in_jeton < in_redis {
             ("IMPORTED", format!("{compared}. The others have ended in Jeton, or are suspended."))

@@ -50,7 +50,7 @@ pub struct Shard {
     /// For a replica, which may lag, and which receives evictions like deletions.
     primary: Option<RedisServer>,
     /// Changes if the server gets other data. `None`: the user may not ask.
-    identity: Option<String>,
+    pub identity: Option<String>,
 }
 
 /// All shards.

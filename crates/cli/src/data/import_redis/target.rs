@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use anyhow::bail;
 use bytes::Bytes;
-use jeton_client::{Config, RedisConnection, TenantId};
+use jeton_client::{Config, RedisConnection, TenantId, UnixMs};
 use jeton_core::reply::RedisAnswer;
 use tokio::time::{Instant, sleep, timeout};
+
+use super::clock::ClusterClock;
 
 /// Pause before commands are sent again.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -53,6 +55,19 @@ impl ClusterTarget {
             }
             sleep(PAUSE).await;
         }
+    }
+
+    /// Reads the time to the millisecond. The status has only that of the last write.
+    pub async fn clock(&mut self) -> anyhow::Result<ClusterClock> {
+        let answers = self.ask(&[vec!["TIME"]]).await?;
+        let number = |text| str::from_utf8(text).ok()?.parse::<u64>().ok();
+        if let [RedisAnswer::List(time)] = &answers[..]
+            && let [RedisAnswer::Text(seconds), RedisAnswer::Text(micros)] = &time[..]
+            && let Some((seconds, micros)) = number(seconds).zip(number(micros))
+        {
+            return Ok(ClusterClock(UnixMs(seconds * 1_000 + micros / 1_000), Instant::now()));
+        }
+        bail!("the node doesn't tell its time: {answers:?}")
     }
 
     /// Sends commands that must answer with numbers.

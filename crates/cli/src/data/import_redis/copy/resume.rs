@@ -1,28 +1,56 @@
 //! Continues where earlier runs have stopped.
 //!
-//! Redis may have lost data since then, or have gone back to an older state. So a key that is gone
-//! proves no logout, and a key that has a new user proves no login.
+//! Redis may have lost data since then, so a key that is gone proves no logout. After a restart, it
+//! may also have gone back to an older state, so another value proves no change.
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use jeton_core::reply::RedisAnswer;
-use tokio::time::Instant;
 
-use super::super::journal::Written;
-use super::super::keys::command;
+use super::super::journal::{Stage, Written, hash};
+use super::super::keys::{Key, command};
 use super::super::report::Counts;
 use super::super::scan::Page;
-use super::{Copier, CopyState, KnownKey, user_hash, value_hash};
+use super::{Change, Copier, CopyState, EARLIER, KnownKey, user_hash, value_hash};
 
 impl Copier<'_> {
-    /// Notes the copies for later runs.
-    pub async fn save(&mut self) -> Result<()> {
-        let now = self.clock.now();
-        for (name, key) in self.known.iter().filter(|(_, key)| key.was_there) {
-            let ends = key.copy_ends.map(|ends| self.clock.at(ends));
-            self.journal.note(name, Written { value: key.value, subject: key.subject, ends }, now);
+    /// Notes which keys are about to get their first copies.
+    pub(super) async fn note_intents(&mut self, changes: &[Change<'_>]) -> Result<()> {
+        let is_new = |it: &&Change<'_>| it.old.state == CopyState::Missing && it.old.pass == 0;
+        for Change { key, value, subject, old } in changes.iter().filter(is_new) {
+            let subject = subject.as_ref().map(|it| user_hash(&key.name, it.as_str()));
+            let copy = KnownKey { value: *value, subject, copy_ends: key.ends, ..*old };
+            self.journal.note(&key.name, self.written(&copy, Stage::Intended));
         }
-        self.journal.save(now).await
+        if changes.iter().any(|it| is_new(&it)) { self.save().await } else { Ok(()) }
+    }
+
+    pub(super) fn note_copies(&mut self, page: &Page) {
+        for Key { name, .. } in &page.keys {
+            match self.known.get(name) {
+                Some(key) if key.state == CopyState::Missing => {
+                    self.journal.advance(name, Stage::Intended, Stage::Refused);
+                }
+                Some(key) if key.was_there => {
+                    self.journal.note(name, self.written(key, Stage::Copied));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Stores the notes for later runs.
+    pub async fn save(&mut self) -> Result<()> {
+        self.journal.save().await
+    }
+
+    fn written(&self, key: &KnownKey, stage: Stage) -> Written {
+        let ends = key.copy_ends.map(|ends| self.journal.clock.at(ends));
+        Written { stage, value: key.value, subject: key.subject, ends, life: self.life(key.shard) }
+    }
+
+    fn life(&self, shard: usize) -> Option<u64> {
+        self.source.shards[shard].identity.as_ref().map(|it| hash(b"", &[it]))
     }
 
     /// Takes over what earlier runs knew of these keys.
@@ -31,44 +59,63 @@ impl Copier<'_> {
         let met: Vec<_> = new.filter_map(|it| Some((it, self.journal.meet(&it.name)?))).collect();
         let questions: Vec<_> = met.iter().map(|(key, _)| command("EXISTS", &key.name)).collect();
         for ((key, old), exists) in met.into_iter().zip(self.target.numbers(&questions).await?) {
-            let (value, subject) = key.value.as_ref().map_or((old.value, old.subject), |value| {
-                let subject = self.owners.subject(&key.name, value);
-                (value_hash(key, value), subject.map(|it| user_hash(&key.name, it.as_str())))
-            });
-            let mut known = KnownKey {
-                state: CopyState::Foreign,
-                value: old.value,
-                subject: old.subject,
-                // This makes the pass extend the copy.
-                copy_ends: key.ends.map(|_| Instant::now()),
-                was_there: true,
-                ..self.unknown(key, page.shard)
-            };
-            let is_as_before = value == old.value && !old.has_expired(self.clock.now());
-            let is_login = value != old.value && subject.is_some() && subject != old.subject;
-            let is_new_data = !is_as_before && !self.may_be_session(subject.or(old.subject));
-            if exists == 0 && (is_new_data || self.copies_again) {
-                continue;
+            if let Some(known) = self.resume(key, page.shard, old, exists > 0, counts) {
+                self.known.insert(key.name.clone(), known);
             }
-            if is_login && !self.copies_again {
-                known = KnownKey { value, subject, was_there: false, ..known };
-                counts.doubted += 1;
-            } else if exists > 0 {
-                known.state = CopyState::Copied;
-                counts.there += u64::from(value == old.value);
-            } else if is_as_before {
-                counts.ended += 1;
-            } else {
-                known.was_there = false;
-                counts.doubted += 1;
-            }
-            if value == old.value {
-                // The rules may be newer than the copy.
-                known.subject = subject;
-            }
-            self.known.insert(key.name.clone(), known);
         }
         Ok(())
+    }
+
+    /// Decides about a key of an earlier run. `None`: it counts as new.
+    fn resume(
+        &self,
+        key: &Key,
+        shard: usize,
+        old: Written,
+        has_copy: bool,
+        counts: &mut Counts,
+    ) -> Option<KnownKey> {
+        let (value, subject) = key.value.as_ref().map_or((old.value, old.subject), |value| {
+            let subject = self.owners.subject(&key.name, value);
+            (value_hash(key, value), subject.map(|it| user_hash(&key.name, it.as_str())))
+        });
+        let (clock, is_same) = (self.journal.clock, value == old.value);
+        let is_trusted = self.copies_again || old.life.is_some() && old.life == self.life(shard);
+        // Two runs never measure exactly the same end.
+        let ends = old.ends.map(|it| clock.instant_of(it)).map(|old| {
+            key.ends.filter(|new| old.max(*new) - old.min(*new) < EARLIER).unwrap_or(old)
+        });
+        let as_it_was = KnownKey {
+            state: if has_copy { CopyState::Copied } else { CopyState::Foreign },
+            value: old.value,
+            // The rules may be newer than the copy.
+            subject: if is_same { subject } else { old.subject },
+            ends: ends.filter(|_| is_trusted),
+            copy_ends: ends,
+            was_there: true,
+            ..self.unknown(key, shard)
+        };
+        if has_copy && (is_same || is_trusted) {
+            counts.there += u64::from(is_same);
+            return Some(as_it_was);
+        }
+        if has_copy {
+            counts.doubted += 1;
+            let may_be_logout = old.subject.is_some() && subject.is_none();
+            let unchanged = KnownKey { value, subject, was_there: false, ..as_it_was };
+            return Some(if may_be_logout { as_it_was } else { unchanged });
+        }
+        if self.copies_again || old.stage == Stage::Deleted && is_trusted {
+            return None;
+        }
+        if old.stage == Stage::Copied && is_same && !old.has_expired(clock.now()) {
+            counts.ended += 1;
+            return Some(as_it_was);
+        }
+        self.may_be_session(subject.or(old.subject)).then(|| {
+            counts.doubted += 1;
+            KnownKey { was_there: false, ..as_it_was }
+        })
     }
 
     /// Counts or deletes the copies whose keys have left Redis before their ends, while no run was
@@ -87,17 +134,20 @@ impl Copier<'_> {
             for name in names {
                 if let RedisAnswer::Text(name) = name
                     && self.selection.contains(name)
-                    && self.journal.unmet(name).is_some_and(|it| !it.has_expired(self.clock.now()))
+                    && let Some(old) = self.journal.unmet(name)
+                    && !old.has_expired(self.journal.clock.now())
                 {
-                    deletions.push(command("DEL", name));
+                    // Without an end, it still counts when the operator has decided.
+                    self.journal.note(name, Written { ends: None, ..old });
+                    deletions.push(name.clone());
                 }
             }
             if deletes {
-                counts.deleted += self.target.numbers(&deletions).await?.iter().sum::<u64>();
+                self.delete_copies(&deletions, counts).await?;
             } else {
                 counts.vanished += deletions.len() as u64;
             }
         }
-        Ok(())
+        self.save().await
     }
 }

@@ -21,7 +21,7 @@ const PART_BYTES_MAX: usize = 256 << 10;
 const ENDED: u64 = 0;
 
 /// A row as big-endian numbers, in the order by which it is sorted: both halves of its digest, its
-/// end, its time of issue, a hash of its subject and client, and its place in the file.
+/// end, its time of issue, a hash of its owners, and its place in the file.
 type Mention = [[u8; 8]; 6];
 
 /// Why an active row doesn't count.
@@ -50,7 +50,7 @@ impl Mentions {
                 it.digest,
                 it.expires_at.unwrap_or(NEVER).0,
                 it.issued_at.unwrap_or_default().0,
-                self.owners.hash_one((it.subject.as_str(), it.client.as_str())),
+                self.owners.hash_one((&it.subject, &it.client, &it.device)),
             ),
             RowContent::LeftOut(_, Some(digest)) => (*digest, ENDED, 0, 0),
             RowContent::LeftOut(_, None) => return Ok(()),
@@ -104,7 +104,7 @@ impl Repeats {
             (Some(Overruled::Ended), _) => Ok(RowContent::LeftOut(LeftOut::Revoked, None)),
             (Some(Overruled::Repeated), _) => Ok(RowContent::LeftOut(LeftOut::Repeated, None)),
             (Some(Overruled::OtherOwner), _) => Err("another row has its token with another \
-                subject or client: keep only the right row"
+                subject, client or device: keep only the right row"
                 .to_owned()),
         }
     }
