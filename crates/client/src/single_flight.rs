@@ -13,9 +13,10 @@
 use std::sync::Once;
 use std::time::Duration;
 
+use bytes::Bytes;
 use jeton_core::ids::{Fence, LockName, TenantId};
 use jeton_seal::{Sealer, named};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
 use crate::builder::setters;
@@ -123,8 +124,10 @@ pub enum FlightError<E> {
     Call(#[from] Error),
 }
 
-/// The least time for publishing a result.
-const PUBLISH_TIME: Duration = Duration::from_secs(5);
+/// A caller waits at least this long for its result to be published.
+const PUBLISH_WAIT: Duration = Duration::from_secs(5);
+/// Publishing continues in the background for this long.
+const PUBLISH_TIME: Duration = Duration::from_secs(10 * 60);
 
 impl Tenant {
     /// Does some work only once for all callers that request it at the same time under the same
@@ -193,19 +196,25 @@ impl Tenant {
         let fence = lease.fence();
         let nonce = self.client.random()?;
         let sealed = flight.sealer(self.id(), fence).seal_as(VERSION, &nonce, &done);
-        let name = lease.name().clone();
-        // The others need the result, even if the work took longer than this caller's deadline.
-        let deadline = deadline.max(Deadline::after(PUBLISH_TIME));
-        let published = self.publish_result(name, sealed, flight.result_ttl, true, deadline).await;
-        match published {
+        let publishing = tokio::spawn(self.clone().publish(lease, sealed, flight.result_ttl));
+        let until = deadline.at().max(Instant::now() + PUBLISH_WAIT);
+        if let Ok(Ok(Err(error))) = timeout_at(until, publishing).await {
+            return Err(error.into());
+        }
+        Ok(Landed { result: done, fence, shared: false })
+    }
+
+    /// Keeps the lock until the others can have the result, since they would repeat the work.
+    async fn publish(self, lease: Lease, sealed: Bytes, ttl: Duration) -> Result<(), Error> {
+        match self.publish_result(lease.name().clone(), sealed, ttl, true, PUBLISH_TIME).await {
             Ok(true) => drop(lease.into_name()),
             // No other caller could ever get such a result.
-            Err(error @ Error::InvalidArgument { .. }) => return Err(error.into()),
+            Err(error @ Error::InvalidArgument { .. }) => return Err(error),
             // The work is done and its result is good. Only the other callers did not get it.
             Ok(false) => tracing::debug!("the lease had ended before the result was published"),
             Err(error) => tracing::warn!(?error, "the result was not published"),
         }
-        Ok(Landed { result: done, fence, shared: false })
+        Ok(())
     }
 
     fn open(&self, flight: &SingleFlight, fence: Fence, sealed: &[u8]) -> Result<Landed, Error> {
