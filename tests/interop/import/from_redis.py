@@ -180,6 +180,7 @@ class Move(unittest.TestCase):
         until(lambda: not self.new.exists(*values))
         run.send_signal(signal.SIGCONT)
         self.assertEqual(self.ends(run, "UNCERTAIN", stop=True)["lapsed"], 1)
+        self.assertEqual(self.ends(self.begin(old, "--once"), "UNCERTAIN")["doubted"], 1)
         self.assertEqual(self.new.keys(), [b"counter"])
 
     def test_a_change_of_user_on_either_side_is_not_undone(self):
@@ -281,7 +282,8 @@ class Move(unittest.TestCase):
         old = self.server(port=old.port)
         self.fails(run, "lost the connection")
         old.set("sess:new", session("new"))
-        self.assertEqual(self.ends(self.begin(old, "--once"), "UNCERTAIN")["vanished"], 30)
+        report = self.ends(self.begin(old, "--once"), "UNCERTAIN")
+        self.assertEqual((report["vanished"], report["after_restart"]), (30, 1))
         self.assertEqual(self.new.dbsize(), 31)
 
     def test_a_second_run_undoes_no_logout_and_copies_what_has_changed(self):

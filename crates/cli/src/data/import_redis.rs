@@ -72,7 +72,7 @@ Examples:
 
 It reads Redis, or all shards of a Redis Cluster, and changes nothing there. Its user needs
 ~* +@read +@connection +info +cluster|slots +cluster|nodes. Keys that the tenant already has stay
-until they change in Redis. You can start it again: what has ended in Jeton stays ended.";
+until they change in Redis. A second run continues the first, unless the database is empty.";
 
 /// The stores to import from.
 #[derive(Debug, Subcommand)]
@@ -157,7 +157,9 @@ pub async fn run(args: InTenant<ImportCommand>, format: Format) -> anyhow::Resul
         let mut journal =
             Journal::read(tenant, db, &place, target.clock().await?, outage_max).await?;
         // A rehearsal ends with an empty database.
-        if target.ask(&[vec!["RANDOMKEY"]]).await? == [RedisAnswer::Nil] {
+        if journal.has_unmet_keys() && target.ask(&[vec!["RANDOMKEY"]]).await? == [RedisAnswer::Nil]
+        {
+            say("The database is empty, so what earlier runs have copied is copied again.");
             journal.clear().await?;
         }
         let mut copier = Copier::new(source, target, owners, journal, clock, &redis);
@@ -180,7 +182,12 @@ async fn copy(
     format: Format,
 ) -> anyhow::Result<Counts> {
     let (mut all, mut signals) = (Counts::default(), UnixSignals::stopping()?);
+    let has_restarted = copier.has_redis_restarted() && !args.again;
+    if has_restarted {
+        say("Redis has restarted or failed over since the last run, so it may have lost data.");
+    }
     copy_all(copier, &mut all, &mut signals).await?;
+    all.after_restart = if has_restarted { all.copied } else { 0 };
     copier.find_vanished(args.delete_vanished, &mut all).await?;
     if args.once {
         return Ok(all);

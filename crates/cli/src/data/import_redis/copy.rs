@@ -54,6 +54,8 @@ enum CopyState {
     Copied,
     /// The tenant had it before, or has ended it.
     Foreign,
+    /// Its copy has expired, and must not return.
+    Lapsed,
 }
 
 /// A key of Redis, as it was last seen.
@@ -339,7 +341,9 @@ impl<'a> Copier<'a> {
     /// Decides about a copy that was not there to be changed. `old` is from before this pass.
     fn miss(&mut self, old: &KnownKey, counts: &mut Counts) -> CopyState {
         let has_expired = old.copy_ends.is_some_and(|ends| ends <= Instant::now());
-        if old.state != CopyState::Copied || !has_expired {
+        if old.state != CopyState::Copied {
+            old.state
+        } else if !has_expired {
             CopyState::Foreign
         } else if !self.may_be_session(old.subject) {
             self.has_lapsed_keys = true;
@@ -347,7 +351,7 @@ impl<'a> Copier<'a> {
         } else {
             // An app may have logged it out before that, so it must not return.
             counts.lapsed += 1;
-            CopyState::Foreign
+            CopyState::Lapsed
         }
     }
 
@@ -399,7 +403,10 @@ impl<'a> Copier<'a> {
         counts: &mut Counts,
     ) -> Result<()> {
         let (pass, passed) = (self.pass, Instant::now());
-        self.known.retain(|_, key| key.pass == pass || key.ends.is_none_or(|ends| ends > passed));
+        let has_expired = |key: &KnownKey| key.ends.is_some_and(|ends| ends <= passed);
+        for (name, _) in self.known.extract_if(|_, key| key.pass < pass && has_expired(key)) {
+            self.journal.advance(&name, Stage::Copied, Stage::Deleted);
+        }
         for (shard, (now, earlier)) in now.iter().zip(earlier).enumerate() {
             let keys = || self.known.values().filter(|key| key.shard == shard && !key.is_kept);
             let gone = keys().filter(|key| key.pass < pass).count();

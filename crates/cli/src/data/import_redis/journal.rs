@@ -43,7 +43,7 @@ pub enum Stage {
     Intended = 1,
     Refused,
     Copied,
-    /// Redis has deleted it, and so has the import.
+    /// A run has seen it end in Redis.
     Deleted,
 }
 
@@ -165,16 +165,22 @@ impl Journal {
         Some(entry.written).filter(|it| it.stage != Stage::Refused)
     }
 
+    /// The life of this Redis when a run last copied from it.
+    pub fn last_life(&self) -> Option<u64> {
+        let is_copy = |it: &&Entry| it.source == self.source && it.written.stage == Stage::Copied;
+        self.entries.values().filter(is_copy).max_by_key(|it| it.at)?.written.life
+    }
+
     pub fn has_unmet_keys(&self) -> bool {
         self.entries.values().any(|it| !it.is_met)
     }
 
-    /// What an earlier run has copied from this Redis, if the key is no longer there.
-    pub fn unmet(&self, name: &[u8]) -> Option<Written> {
-        let entry = self.entries.get(&id(name))?;
-        let may_be_copied = matches!(entry.written.stage, Stage::Intended | Stage::Copied);
-        (may_be_copied && !entry.is_met && self.aliases.contains(&entry.source))
-            .then_some(entry.written)
+    /// Whether an earlier run has copied a key from this Redis, and this run has not found it.
+    pub fn has_vanished(&self, name: &[u8]) -> bool {
+        self.entries.get(&id(name)).is_some_and(|it| {
+            let may_be_copied = matches!(it.written.stage, Stage::Intended | Stage::Copied);
+            may_be_copied && !it.is_met && self.aliases.contains(&it.source)
+        })
     }
 
     pub fn note(&mut self, name: &[u8], written: Written) {

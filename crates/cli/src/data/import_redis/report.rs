@@ -26,6 +26,8 @@ pub struct Counts {
     pub doubted: u64,
     /// Copies of earlier runs that stay, although Redis no longer has their keys.
     pub vanished: u64,
+    /// Keys that the first pass has copied from a Redis that has restarted since an earlier run.
+    pub after_restart: u64,
     /// How many keys the last pass has not copied, by prefix and reason.
     pub refused: ByPrefix<BTreeMap<String, u64>>,
 }
@@ -64,7 +66,7 @@ impl Counts {
         });
         let left_out = format!(
             "{logged_out} sessions were left out: their users were revoked in Jeton, and they may \
-             be older than that"
+             be older than that. --issued-at gives them a time"
         );
         let evicted = format!(
             "{kept} keys vanished while Redis evicted keys or emptied a database. Jeton keeps \
@@ -88,6 +90,7 @@ impl Counts {
             .json("ended", self.ended)
             .json("doubted", self.doubted)
             .json("vanished", self.vanished)
+            .json("after_restart", self.after_restart)
             .notes(refusals)
             .notes((*logged_out > 0).then_some(left_out))
             .notes((*kept > 0).then_some(evicted))
@@ -111,7 +114,12 @@ impl Counts {
             (
                 self.vanished,
                 "keys have vanished from Redis since an earlier run, and Jeton keeps them. If \
-                 Redis has lost no data, they are logouts: add --delete-vanished",
+                 Redis has lost no data, they have ended there: add --delete-vanished",
+            ),
+            (
+                self.after_restart,
+                "keys were copied after a restart or failover of Redis. If it has lost writes, it \
+                 has undone logouts itself: revoke the users who have logged out lately",
             ),
         ];
         notes.into_iter().filter(|it| it.0 > 0).map(|(count, text)| format!("{count} {text}"))
@@ -129,10 +137,13 @@ impl Counts {
                     "The import is incomplete: {refused} keys are missing or outdated. {compared}."
                 ),
             )
-        } else if let missed @ 1.. = self.kept + self.vanished {
+        } else if let missed @ 1.. = self.kept + self.vanished + self.after_restart {
             ("UNCERTAIN", format!("{compared}, but may have missed up to {missed} logouts."))
         } else if let lost @ 1.. = self.lapsed + self.doubted {
-            ("UNCERTAIN", format!("{compared}, and may have lost up to {lost} sessions."))
+            (
+                "UNCERTAIN",
+                format!("{compared}, and may have lost up to {lost} sessions or changes."),
+            )
         } else if *in_redis + self.copied + self.there == 0 {
             ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
         } else if *in_jeton == 0 && self.copied == 0 {

@@ -27,6 +27,7 @@ pub struct Counters {
     flushes: u64,
     /// Only a reset of the statistics lowers this.
     commands: u64,
+    was_reset: bool,
     evicts_only_expiring: bool,
 }
 
@@ -35,6 +36,7 @@ impl Counters {
     pub fn may_have_evicted(&self, earlier: &Self, has_end: bool) -> bool {
         let is_spared = !has_end && self.evicts_only_expiring && earlier.evicts_only_expiring;
         self.commands < earlier.commands
+            || self.was_reset != earlier.was_reset
             || !is_spared && (self.evicted.is_none() || self.evicted != earlier.evicted)
     }
 
@@ -172,6 +174,7 @@ impl Shard {
             keys,
             evicted: info.number("evicted_keys"),
             flushes,
+            was_reset: !info.text("cmdstat_config|resetstat").is_empty(),
             commands: info.number("total_commands_processed").unwrap_or(0),
             evicts_only_expiring: ["volatile", "noeviction"]
                 .iter()

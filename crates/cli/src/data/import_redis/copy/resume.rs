@@ -31,7 +31,7 @@ impl Copier<'_> {
                 Some(key) if key.state == CopyState::Missing => {
                     self.journal.advance(name, Stage::Intended, Stage::Refused);
                 }
-                Some(key) if key.was_there => {
+                Some(key) if key.was_there && key.state != CopyState::Lapsed => {
                     self.journal.note(name, self.written(key, Stage::Copied));
                 }
                 _ => {}
@@ -47,6 +47,12 @@ impl Copier<'_> {
     fn written(&self, key: &KnownKey, stage: Stage) -> Written {
         let ends = key.copy_ends.map(|ends| self.journal.clock.at(ends));
         Written { stage, value: key.value, subject: key.subject, ends, life: self.life(key.shard) }
+    }
+
+    /// Whether Redis has restarted or failed over since an earlier run. Ask before the first pass.
+    pub fn has_redis_restarted(&self) -> bool {
+        let mut lives = (0..self.source.shards.len()).map(|shard| self.life(shard));
+        self.journal.last_life().is_some_and(|last| lives.all(|it| it != Some(last)))
     }
 
     fn life(&self, shard: usize) -> Option<u64> {
@@ -118,8 +124,8 @@ impl Copier<'_> {
         })
     }
 
-    /// Counts or deletes the copies whose keys have left Redis before their ends, while no run was
-    /// following. This needs a complete pass first.
+    /// Counts or deletes the copies whose keys have left Redis while no run was following. This
+    /// needs a complete pass first.
     pub async fn find_vanished(&mut self, deletes: bool, counts: &mut Counts) -> Result<()> {
         let mut cursor = self.journal.has_unmet_keys().then(|| Bytes::from("0"));
         while let Some(at) = cursor {
@@ -134,11 +140,8 @@ impl Copier<'_> {
             for name in names {
                 if let RedisAnswer::Text(name) = name
                     && self.selection.contains(name)
-                    && let Some(old) = self.journal.unmet(name)
-                    && !old.has_expired(self.journal.clock.now())
+                    && self.journal.has_vanished(name)
                 {
-                    // Without an end, it still counts when the operator has decided.
-                    self.journal.note(name, Written { ends: None, ..old });
                     deletions.push(name.clone());
                 }
             }
