@@ -142,7 +142,10 @@ impl Client {
                 let message = make(stamp);
                 async move { unary::ask(&node.channel, path, message, stamp.left, attempt).await }
             };
-            self.repeat(toward, repeat, self.config().attempt_timeout, deadline, attempt).await
+            // What can't be repeated has no use for time that is kept for another attempt.
+            let pace =
+                if repeat == Repeat::Never { Duration::MAX } else { self.config().attempt_timeout };
+            self.repeat(toward, repeat, pace, deadline, attempt).await
         })
     }
 

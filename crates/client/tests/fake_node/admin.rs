@@ -28,7 +28,7 @@ struct State {
     failures: Vec<Failure>,
     created: Vec<pb::CreateTenantRequest>,
     added: Vec<pb::AddMemberRequest>,
-    timeouts: Vec<bool>,
+    timeouts: Vec<Option<String>>,
     /// How often the status was asked for.
     asked: usize,
     /// Changes of members are refused, and this address of the leader is named.
@@ -79,7 +79,8 @@ impl FakeAdmin {
 
     fn next_failure<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let mut state = self.0.lock();
-        state.timeouts.push(request.metadata().contains_key("grpc-timeout"));
+        let timeout = request.metadata().get("grpc-timeout").and_then(|it| it.to_str().ok());
+        state.timeouts.push(timeout.map(str::to_owned));
         if state.failures.is_empty() { Ok(()) } else { Err(state.failures.remove(0).into()) }
     }
 }
@@ -253,7 +254,7 @@ async fn a_tenant_is_made_once_however_often_it_is_sent() {
     assert_eq!(state.created[0].request_id, state.created[1].request_id);
     assert_eq!(state.created[0].request_id.len(), 16);
     assert!(state.created[1].age_ms >= state.created[0].age_ms + 30);
-    assert!(state.timeouts.iter().all(|named| *named), "every call names its deadline");
+    assert!(state.timeouts.iter().all(Option::is_some), "every call names its deadline");
 }
 
 #[tokio::test]
@@ -268,6 +269,11 @@ async fn a_change_of_members_is_repeated_only_if_it_did_not_happen() {
     let error = admin.add_member("10.0.0.5:7402", true, SOON).await.unwrap_err();
     assert!(error.outcome_unknown(), "{error}");
     assert_eq!(node.admin.0.lock().added.len(), 3, "not once more");
+
+    admin.add_member("10.0.0.6:7402", true, Duration::from_secs(600)).await.unwrap();
+    let given = node.admin.0.lock().timeouts.pop().flatten().unwrap();
+    let millis = given.strip_suffix('m').and_then(|it| it.parse::<u64>().ok());
+    assert!(millis > Some(500_000), "its only attempt has all the time: {given}");
 }
 
 #[tokio::test]
