@@ -104,7 +104,7 @@ impl Admission {
         if !action.is_served_while_draining {
             self.check_not_draining().map_err(Denial::Unavailable)?;
         }
-        if !action.is_operators() {
+        if !action.is_about_nodes() {
             self.check_cluster().map_err(Denial::Unavailable)?;
         }
         let audit = &self.access.audit;

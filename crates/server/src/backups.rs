@@ -233,8 +233,7 @@ impl Backups {
         for name in names.into_iter().take(FAILURES_MAX) {
             match self.read_back(node, name).await {
                 // That may make the room that a new backup lacks.
-                Ok(it) if it.opens_with_current_key() => return self.delete_old(name).await,
-                Ok(Finding::Opens { .. }) => return,
+                Ok(Finding::Opens { .. }) => return self.delete_old(name).await,
                 Ok(_) => {}
                 Err(why) => debug!(why, "an older backup can't be read back"),
             }

@@ -44,7 +44,9 @@ impl HealthMonitor {
             missed = if older(&met) { 0 } else { missed + 1 };
             {
                 let mut known = self.other_clusters.lock();
-                if missed >= MISSED_MAX || !older(&known) {
+                // An outage of the older cluster must not send its callers to an empty double.
+                let is_double = self.writes.why_it_is_a_double().is_some();
+                if missed >= MISSED_MAX && !is_double || !older(&known) {
                     *known = met;
                 }
             }
@@ -102,7 +104,8 @@ impl HealthMonitor {
         );
         let advice = format!(
             "stop the cluster that lacks your newest logins and logouts, which is the older one if \
-             this one replaces it; to keep both, set other_clusters to {cluster}"
+             this one replaces it, and restart nodes that still report this; to keep both, set \
+             other_clusters to {cluster}"
         );
         Some(Trouble::new(TroubleKind::OlderCluster, what, &advice))
     }

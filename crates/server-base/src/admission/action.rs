@@ -75,8 +75,9 @@ impl Action {
         }
     }
 
-    pub(super) fn is_operators(self) -> bool {
-        self.method.starts_with("/jeton.admin.") || self.is_served_while_draining
+    /// Whether it concerns the nodes themselves, and none of their data.
+    pub(super) fn is_about_nodes(self) -> bool {
+        self.method.starts_with("/jeton.admin.v1.ClusterService/") || self.is_served_while_draining
     }
 
     /// The same action, counted in this way.

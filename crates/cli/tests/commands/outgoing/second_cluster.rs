@@ -22,10 +22,16 @@ async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() 
 
     let refused = errors(&jeton("revoke --subject ann --timeout 3s", &younger.address).await);
     assert!(refused.contains("an older cluster"), "{refused}");
-    assert_eq!(json("tenant list", &younger.address).await.1, 0, "operators are served");
+    let (status, _) = json("cluster status", &younger.address).await;
+    assert!(status.to_string().contains(&younger.peer), "{status}");
     for _ in 0..4 {
         let both = format!("{},{}", younger.address, older.address);
         json("token create --subject ann --client web", &both).await;
     }
     assert_eq!(json("token count --subject ann", &older.address).await.0["families"], 4);
+
+    older.kill().await;
+    // That is longer than a restored cluster remembers an older one.
+    let refused = errors(&jeton("tenant list --timeout 20s", &younger.address).await);
+    assert!(refused.contains("an older cluster"), "{refused}");
 }
