@@ -3,6 +3,7 @@ package jeton
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
@@ -50,7 +51,8 @@ func (t *Tenant) CheckAccess(ctx context.Context, tokens []Claims, options ...Re
 	if err != nil {
 		return nil, err
 	}
-	if len(response.Answers) != len(tokens) {
+	lacksVerdict := func(it *pb.Access) bool { return !it.GetActive() && it.GetDenied() == nil }
+	if len(response.Answers) != len(tokens) || slices.ContainsFunc(response.Answers, lacksVerdict) {
 		return nil, malformed("not every token was judged")
 	}
 	return convert(response.Answers, func(it *pb.Access) *AccessDenied {

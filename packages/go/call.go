@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"iter"
+	"reflect"
 	"strings"
 	"time"
 
@@ -68,14 +69,16 @@ func MaxAge(age time.Duration) ReadOption {
 }
 
 func consistency(options []ReadOption) *pb.Consistency {
-	if len(options) == 0 {
-		return nil
-	}
-	it := new(pb.Consistency)
+	var last *pb.Consistency
 	for _, option := range options {
+		it := new(pb.Consistency)
 		option(it)
+		if last != nil && reflect.TypeOf(it.Level) != reflect.TypeOf(last.Level) {
+			return nil // A request has room for one bound. The default satisfies both.
+		}
+		last = it
 	}
-	return it
+	return last
 }
 
 // pages iterates over a listing. It fetches pages as they are needed.
@@ -119,7 +122,7 @@ func (t *Tenant) send(ctx context.Context, request proto.Message, pace time.Dura
 		if isReused := errors.Is(err, ErrNameReused); isReused && name.decided.Load() {
 			// The context has outlived the change that it named. Only the cluster can tell a repetition from another change.
 			return t.send(unnamed(ctx), request, pace)
-		} else if !isReused && o.name != nil {
+		} else if !isReused && o.name != nil && !errors.Is(err, ErrMalformedResponse) {
 			name.decided.Store(true)
 		}
 	}
@@ -162,8 +165,7 @@ func (c *Client) call(ctx context.Context, o *operation, pace time.Duration) (re
 		response, failed = n.pipe.call(ctx, o)
 		return failed
 	})
-	asked := fieldOf(o.Operation, "request", unwrap(o.Operation, "request")).Number()
-	if err == nil && (response == nil || fieldOf(new(pb.OperationResult), "response", response).Number() != asked) {
+	if err == nil && !responds(response, unwrap(o.Operation, "request")) {
 		return nil, malformed("it is that of another operation")
 	}
 	return response, err
@@ -179,12 +181,8 @@ func (c *Client) withDeadline(ctx context.Context, wait time.Duration) (context.
 	return context.WithTimeout(ctx, timeout)
 }
 
-// refusalIn returns the refusal in a response, if it is one.
+// refusalIn returns the refusal in a response, or an error if the response has no outcome at all.
 func refusalIn(response proto.Message) error {
-	it, ok := response.(interface{ GetRefusal() *pb.Refusal })
-	if !ok || it.GetRefusal() == nil {
-		return nil
-	}
 	position := uint64(0)
 	switch it := response.(type) {
 	case interface{ GetPosition() uint64 }:
@@ -192,24 +190,34 @@ func refusalIn(response proto.Message) error {
 	case interface{ GetRead() *pb.ReadMark }:
 		position = it.GetRead().GetPosition()
 	}
-	return refusalOf(it.GetRefusal(), position)
+	if it, ok := response.(interface{ GetRefusal() *pb.Refusal }); ok && it.GetRefusal() != nil {
+		return refusalOf(it.GetRefusal(), position)
+	}
+	message, isDecided := response.ProtoReflect(), position != 0
+	if outcome := message.Descriptor().Oneofs().ByName("outcome"); outcome != nil {
+		isDecided = message.WhichOneof(outcome) != nil
+	}
+	if !isDecided {
+		return malformed("it has neither a result nor a refusal")
+	}
+	return nil
 }
 
-// fieldOf returns the field of a oneof that has messages of the type of `value`.
-func fieldOf(in proto.Message, oneof protoreflect.Name, value proto.Message) protoreflect.FieldDescriptor {
-	fields := in.ProtoReflect().Descriptor().Oneofs().ByName(oneof).Fields()
-	wanted := value.ProtoReflect().Descriptor()
-	for i := range fields.Len() {
-		if field := fields.Get(i); field.Message() == wanted {
-			return field
-		}
-	}
-	panic("jeton: " + string(wanted.FullName()) + " is not one of " + string(oneof))
+// responds returns whether a response is of the same operation as a request.
+func responds(response, request proto.Message) bool {
+	return string(proto.MessageName(response)) == strings.TrimSuffix(string(proto.MessageName(request)), "Request")+"Response"
 }
 
 // wrap sets a oneof to the field that has messages of the type of `value`.
 func wrap(in proto.Message, oneof protoreflect.Name, value proto.Message) {
-	in.ProtoReflect().Set(fieldOf(in, oneof, value), protoreflect.ValueOfMessage(value.ProtoReflect()))
+	fields := in.ProtoReflect().Descriptor().Oneofs().ByName(oneof).Fields()
+	for i := range fields.Len() {
+		if field := fields.Get(i); field.Message() == value.ProtoReflect().Descriptor() {
+			in.ProtoReflect().Set(field, protoreflect.ValueOfMessage(value.ProtoReflect()))
+			return
+		}
+	}
+	panic("jeton: " + string(proto.MessageName(value)) + " is not one of " + string(oneof))
 }
 
 // unwrap returns the message in a oneof, or nil if there is none that this release knows.

@@ -272,6 +272,9 @@ func refreshWith(token Token, by Presenter, secret [secretBytes]byte, nonce [sea
 			if it.GetSuperseded() != nil {
 				return IssuedToken{}, supersededOf(it)
 			}
+			if it.GetAdopted() != nil && !by.Adopt {
+				return IssuedToken{}, malformed("a successor was adopted without a request for that")
+			}
 			details, winner := cmp.Or(it.GetRotated(), it.GetAdopted()), content
 			if details == nil {
 				var ok bool

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,6 +19,8 @@ type node struct {
 	transport *http.Transport
 	// authorization is the header that it was opened with.
 	authorization string
+	// cluster is the id that a node at a learned address must have. It is empty for a configured address.
+	cluster string
 	// pipe is missing if only streams of their own are needed.
 	pipe *pipe
 	// ctx ends when the node is closed.
@@ -26,12 +29,16 @@ type node struct {
 }
 
 // newNode prepares a connection, which is closed with the context at the latest. It reads certificates and keys anew.
-func newNode(ctx context.Context, config Config, origin string) (*node, error) {
+func (r *router) newNode(ctx context.Context, origin string) (*node, error) {
+	config := r.config
 	authorization, err := config.authorization(origin)
 	if err != nil {
 		return nil, err
 	}
 	n := &node{origin: origin, authorization: authorization}
+	if !slices.Contains(config.Endpoints, origin) {
+		n.cluster, _ = r.cluster.Load().(string)
+	}
 	protocols := new(http.Protocols)
 	n.transport = &http.Transport{
 		DialContext: func(_ context.Context, network, address string) (net.Conn, error) {
@@ -61,10 +68,13 @@ func newNode(ctx context.Context, config Config, origin string) (*node, error) {
 	return n, nil
 }
 
-// Do implements [connect.HTTPClient]. It adds the API key to each request.
+// Do implements [connect.HTTPClient]. It adds the API key and the cluster's id to each request.
 func (n *node) Do(request *http.Request) (*http.Response, error) {
+	request = request.Clone(request.Context())
+	if n.cluster != "" {
+		request.Header.Set("Jeton-Cluster", n.cluster)
+	}
 	if n.authorization != "" {
-		request = request.Clone(request.Context())
 		request.Header.Set("Authorization", n.authorization)
 	}
 	return n.transport.RoundTrip(request)
@@ -80,9 +90,10 @@ func procedure[Req, Res any](n *node, path string) *connect.Client[Req, Res] {
 
 // status is the part of a node's status that the client needs.
 type status struct {
-	Ready    bool   `json:"ready"`
-	LeaderID string `json:"leaderId"`
-	Members  []struct {
+	ClusterID []byte `json:"clusterId"`
+	Ready     bool   `json:"ready"`
+	LeaderID  string `json:"leaderId"`
+	Members   []struct {
 		NodeID        string `json:"nodeId"`
 		ClientAddress string `json:"clientAddress"`
 	} `json:"members"`

@@ -2,11 +2,13 @@ package jeton
 
 import (
 	"context"
+	"encoding/hex"
 	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -33,6 +35,8 @@ type router struct {
 	// connecting has a value while one caller connects for all that wait.
 	connecting chan struct{}
 	scouting   sync.Once
+	// cluster has the id that a configured endpoint reported last, in hexadecimal digits.
+	cluster atomic.Value
 
 	mu      sync.Mutex
 	current *node
@@ -190,7 +194,7 @@ func (r *router) open(ctx context.Context, origin string) (*node, *failure) {
 	if known != nil && known.isOpen() {
 		return known, nil
 	}
-	made, err := newNode(r.ctx, r.config, origin)
+	made, err := r.newNode(r.ctx, origin)
 	if err != nil {
 		return nil, unsent(err.Error())
 	}
@@ -254,6 +258,11 @@ func (r *router) learn(from *node) (leader string) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if id := hex.EncodeToString(found.ClusterID); slices.Contains(r.config.Endpoints, from.origin) {
+		r.cluster.Store(id)
+	} else if id != r.cluster.Load() {
+		return ""
+	}
 	r.known = known
 	return leader
 }

@@ -102,7 +102,7 @@ func (r *router) survey() {
 func (r *router) measure(origin string) distance {
 	ctx, cancel := context.WithTimeout(r.ctx, r.config.ConnectTimeout+r.config.AttemptTimeout)
 	defer cancel()
-	n, err := newNode(ctx, r.config, origin)
+	n, err := r.newNode(ctx, origin)
 	if err != nil {
 		return noDistance()
 	}

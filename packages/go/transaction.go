@@ -69,6 +69,9 @@ func add[A any](b *Branch, it step[A]) *A {
 	b.steps = append(b.steps, func(tenant string) (proto.Message, func(proto.Message) error, error) {
 		request, read, err := it(tenant)
 		return request, func(response proto.Message) (err error) {
+			if !responds(response, request) || refusalIn(response) != nil {
+				return malformed("a step has no result of its own")
+			}
 			*result, err = read(response)
 			return err
 		}, err
@@ -187,6 +190,9 @@ func (t *Tenant) Transact(ctx context.Context, tx *Transaction) (TransactionResu
 
 func stoppedBy(stopped *pb.TransactionStopped, position uint64) error {
 	answer := unwrap(stopped.Answer, "answer")
+	if answer == nil {
+		return malformed("a step has no answer")
+	}
 	err := refusalIn(answer)
 	if rotation, ok := answer.(*pb.RotateResponse); ok && rotation.GetSuperseded() != nil {
 		err = supersededOf(rotation)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"strconv"
 	"sync"
 	"time"
@@ -42,7 +43,7 @@ type Grant struct {
 	// ExpiresAt is the end of the access token. Zero: unknown.
 	ExpiresAt    time.Time
 	RefreshToken string
-	// Rest is what else the token endpoint has answered.
+	// Rest is what else the token endpoint has answered. Members that JSON can't hold are left out.
 	Rest map[string]any
 	// Roots are whose it is: it ends with the logins of its subject, or with a grant that you have named. A refresh keeps them.
 	Roots Roots
@@ -526,9 +527,13 @@ func lockOf(key Digest) string { return vaultKind + "/" + hex.EncodeToString(key
 
 func entryOf(grant *Grant, fence uint64) vaultEntry {
 	entry := vaultEntry{
-		AccessToken: grant.AccessToken, RefreshToken: grant.RefreshToken, Fence: strconv.FormatUint(fence, 10), Rest: grant.Rest,
-		roots: grant.Roots,
+		AccessToken: grant.AccessToken, RefreshToken: grant.RefreshToken, Fence: strconv.FormatUint(fence, 10),
+		Rest: maps.Clone(grant.Rest), roots: grant.Roots,
 	}
+	maps.DeleteFunc(entry.Rest, func(_ string, value any) bool {
+		text, err := json.Marshal(value)
+		return err != nil || json.Unmarshal(text, new(any)) != nil
+	})
 	if !grant.ExpiresAt.IsZero() {
 		entry.ExpiresAt = new(float64(grant.ExpiresAt.UnixMilli()))
 	}

@@ -173,7 +173,7 @@ func (w *watcher) run(ctx context.Context, receive func(feedUpdate) bool) error 
 		} else {
 			endpoint = router.endpoints()[0]
 		}
-		n, err := newNode(ctx, router.config, endpoint)
+		n, err := router.newNode(ctx, endpoint)
 		if err == nil {
 			err = w.runAt(n, func(it feedUpdate) bool {
 				failures = 0

@@ -1,0 +1,55 @@
+package jeton
+
+import (
+	"encoding/json"
+	"errors"
+	"math"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/jeton-store/jeton/packages/go/internal/pb"
+)
+
+func TestAResponseWithoutItsOutcomeIsMalformed(t *testing.T) {
+	fake := newFakeNode(t)
+	client, err := New(Config{Endpoints: []string{fake.address}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	acme, ctx, token := client.Tenant("acme"), t.Context(), Token(strings.Repeat("a", 32))
+	read, adopted := &pb.ReadMark{Position: 7}, &pb.RotateResponse_Adopted{Adopted: new(pb.IssuedToken)}
+	for response, call := range map[proto.Message]func() (any, error){
+		&pb.ValidateResponse{Read: read}:     func() (any, error) { return acme.Validate(ctx, token, "") },
+		&pb.RevokeTokenResponse{Position: 7}: func() (any, error) { return acme.RevokeToken(ctx, token, "web") },
+		&pb.RevokeWhereResponse{}:            func() (any, error) { return acme.LogOut(ctx, "alice", "") },
+		&pb.RotateResponse{Position: 7, Outcome: adopted}: func() (any, error) {
+			return acme.Refresh(ctx, token, Presenter{Client: "web", Successor: token + "b"})
+		},
+	} {
+		fake.answers(func(*pb.Operation) (*pb.OperationResult, error) {
+			result := new(pb.OperationResult)
+			wrap(result, "response", response)
+			return result, nil
+		})
+		if _, err := call(); !errors.Is(err, ErrMalformedResponse) {
+			t.Errorf("%T: %v", response, err)
+		}
+	}
+}
+
+func TestAReadWithBothBoundsIsLinearizable(t *testing.T) {
+	if it := consistency([]ReadOption{AtLeast(7), MaxAge(time.Second)}); it != nil {
+		t.Error(it)
+	}
+}
+
+func TestAnOddMemberCostsNoRefreshToken(t *testing.T) {
+	text, err := json.Marshal(entryOf(&Grant{RefreshToken: "r", Rest: map[string]any{"odd": math.NaN(), "scope": "all"}}, 1))
+	if string(text) != `{"refreshToken":"r","fence":"1","rest":{"scope":"all"}}` {
+		t.Error(string(text), err)
+	}
+}
