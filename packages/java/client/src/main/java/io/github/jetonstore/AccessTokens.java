@@ -26,7 +26,7 @@ public final class AccessTokens {
     return scope.read(
         "RevocationService/CheckAccess",
         new JsonObject().put("tokens", claims),
-        json -> json.objects("answers").stream().map(AccessTokens::access).toList());
+        json -> answers(json.objects("answers"), tokens.length));
   }
 
   /** Revokes a token by its {@code jti} (RFC 7009), until it has expired. */
@@ -43,11 +43,18 @@ public final class AccessTokens {
     return scope.change("RevocationService/TrackAccessToken", request, StatusPlace::of);
   }
 
+  private static List<Access> answers(List<JsonObject> answers, int tokens) {
+    if (answers.size() != tokens) {
+      throw JetonException.malformed("not every token was judged");
+    }
+    return answers.stream().map(AccessTokens::access).toList();
+  }
+
   private static Access access(JsonObject json) {
     if (json.flag("active")) {
       return new Access.Active();
     }
-    JsonObject denied = json.object("denied");
+    JsonObject denied = Step.outcome(json, "denied");
     JsonObject revoked = denied.object("revoked");
     return new Access.Denied(
         denied.constant("basis", Access.Basis.class, "BASIS_"),

@@ -81,18 +81,19 @@ final class Caller implements AutoCloseable {
    */
   JsonObject call(Call call) {
     Retry retry = new Retry(call.isRead());
-    long deadline = MonotonicClock.now() + call.timeoutMs() + call.waitMs();
+    // The wait for a place counts: the cluster judges a refresh by when its caller began.
+    long firstAt = MonotonicClock.now();
     try {
       if (call.waitMs() > 0) {
         // It may last for minutes: callers that could end it must not have to wait for its place.
-        return attempt(call, retry, deadline);
+        return attempt(call, retry, firstAt);
       }
       if (!free.tryAcquire(call.timeoutMs(), TimeUnit.MILLISECONDS)) {
         String message = CALLS_MAX + " calls of this client are unanswered";
         throw new JetonException("OVERLOADED", message, true, true);
       }
       try {
-        return attempt(call, retry, deadline);
+        return attempt(call, retry, firstAt);
       } finally {
         free.release();
       }
@@ -102,8 +103,8 @@ final class Caller implements AutoCloseable {
     }
   }
 
-  private JsonObject attempt(Call call, Retry retry, long deadline) throws InterruptedException {
-    long firstAt = MonotonicClock.now();
+  private JsonObject attempt(Call call, Retry retry, long firstAt) throws InterruptedException {
+    long deadline = firstAt + call.timeoutMs() + call.waitMs();
     while (true) {
       if (closed) {
         throw retry.ended("CLOSED", "the client was closed");

@@ -22,7 +22,8 @@ public final class Families {
   }
 
   private Answer<Family> get(JsonObject request) {
-    return scope.read("TokenService/GetFamily", request, json -> Family.of(json.object("family")));
+    return scope.read(
+        "TokenService/GetFamily", request, json -> Family.of(Step.outcome(json, "family")));
   }
 
   /**
@@ -44,7 +45,9 @@ public final class Families {
   public Answer<Long> count(FamilyFilter filter) {
     JsonObject request = new JsonObject().put("filter", filter.json());
     return scope.read(
-        "TokenService/CountFamilies", request, json -> json.object("count").number("families"));
+        "TokenService/CountFamilies",
+        request,
+        json -> Step.outcome(json, "count").number("families"));
   }
 
   /** Changes a family. Returns its new version. */

@@ -13,7 +13,7 @@ import java.time.Duration;
  */
 public record LockState(String holder, long fence, Duration remaining, long waiters) {
   static LockState of(JsonObject response) {
-    JsonObject json = response.object("lock");
+    JsonObject json = Step.outcome(response, "lock");
     JsonObject held = json.object("held");
     return new LockState(
         held.text("holder"),

@@ -31,7 +31,7 @@ public final class Locks {
       long sentAt = MonotonicClock.now();
       JsonObject response = ask(wanted, Duration.ofMillis(Math.max(0, endsAt - sentAt)));
       Answer<Lease> answer =
-          Step.answer(response, json -> lease(wanted, json.object("granted"), sentAt));
+          Step.answer(response, json -> lease(wanted, Step.outcome(json, "granted"), sentAt));
       if (answer instanceof Answer.Accepted<Lease> granted && granted.value() == null) {
         String message = "the lock was granted, and its lease ended before the answer came";
         answer =
@@ -145,7 +145,8 @@ public final class Locks {
             .put("afterFence", flight.after)
             .put("waitMs", wait);
     JsonObject response = scope.read("LockService/Await", request, wait);
-    return Step.answer(response, json -> json).orElseThrow();
+    return Step.answer(response, json -> Step.having(json, "landed", "flying", "grounded"))
+        .orElseThrow();
   }
 
   private Result open(Flight flight, JsonObject response) {

@@ -8,6 +8,7 @@ import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ThreadLocalRandom;
 
@@ -135,7 +136,9 @@ final class Nodes {
   private synchronized void learn(URI asked, JsonObject status) {
     List<URI> named = new ArrayList<>();
     URI leader = null;
-    for (JsonObject member : status.objects("members")) {
+    String id = status.hex("clusterId");
+    boolean isOwn = transport.expectedCluster.apply(asked).orElse(id).equals(id);
+    for (JsonObject member : isOwn ? status.objects("members") : List.<JsonObject>of()) {
       try {
         URI node = Endpoint.of(member.text("clientAddress"), Endpoint.isSecure(asked.toString()));
         named.add(node);
@@ -148,6 +151,8 @@ final class Nodes {
       }
     }
     if (!onlyEndpoints && !named.isEmpty()) {
+      // A learned address may pass to another cluster.
+      transport.expectedCluster = node -> Optional.of(id).filter(it -> !endpoints.contains(node));
       members = named.stream().filter(transport.credentials::maySendTo).toList();
     }
     // The client may have left that node since, for a reason that its status doesn't show.

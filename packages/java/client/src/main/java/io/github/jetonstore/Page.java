@@ -14,11 +14,11 @@ import java.util.stream.Stream;
 public record Page<T>(List<T> items, String next) {
   /** Reads a response whose page has its items in the member {@code name}. */
   static <T> Function<JsonObject, Page<T>> of(String name, Function<JsonObject, T> item) {
-    return json -> of(json, json.object("page").objects(name).stream().map(item).toList());
+    return json -> of(json, Step.outcome(json, "page").objects(name).stream().map(item).toList());
   }
 
   static <T> Page<T> of(JsonObject response, List<T> items) {
-    return new Page<>(items, response.object("page").text("nextPageToken"));
+    return new Page<>(items, Step.outcome(response, "page").text("nextPageToken"));
   }
 
   /** All items of a listing. Pages are fetched when their first item is needed. */

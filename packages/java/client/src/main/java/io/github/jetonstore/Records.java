@@ -40,7 +40,7 @@ public final class Records {
 
   private Answer<StoredRecord> get(JsonObject request) {
     return scope.read(
-        "RecordService/GetRecord", request, json -> StoredRecord.of(json.object("record")));
+        "RecordService/GetRecord", request, json -> StoredRecord.of(Step.outcome(json, "record")));
   }
 
   /**
@@ -71,7 +71,9 @@ public final class Records {
   private Answer<StoredRecord> lookUp(JsonObject request, Digest guesser) {
     request.put("guesser", guesser.expose());
     return scope.change(
-        "RecordService/LookUpRecord", request, json -> StoredRecord.of(json.object("record")));
+        "RecordService/LookUpRecord",
+        request,
+        json -> StoredRecord.of(Step.outcome(json, "record")));
   }
 
   /** Deletes a record. Returns whether there was one. The store remembers if it was consumed. */

@@ -6,7 +6,7 @@ import java.time.Instant;
 /** A revocation by criteria. It is in force even while its sweep still marks what it revoked. */
 public record RevocationProgress(Instant at, String reason, boolean sweeping) {
   static RevocationProgress of(JsonObject response) {
-    JsonObject json = response.object("revocation");
+    JsonObject json = Step.outcome(response, "revocation");
     boolean sweeping = json.has("sweep") && !json.object("sweep").has("doneAtUnixMs");
     return new RevocationProgress(json.instant("atUnixMs"), json.text("reason"), sweeping);
   }

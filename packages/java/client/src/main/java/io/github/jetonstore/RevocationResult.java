@@ -14,6 +14,7 @@ public enum RevocationResult {
   UNRECOGNIZED;
 
   static RevocationResult of(JsonObject response) {
-    return response.constant("result", RevocationResult.class, "REVOCATION_RESULT_");
+    return Step.having(response, "result")
+        .constant("result", RevocationResult.class, "REVOCATION_RESULT_");
   }
 }

@@ -30,7 +30,7 @@ public final class Revocations {
     JsonObject request = where.json().copy().put("tenant", scope.tenant()).put("dryRun", true);
     return Step.answer(
         scope.ask("RevocationService/RevokeWhere", request, Duration.ZERO),
-        json -> Matched.of(json.object("matched")));
+        json -> Matched.of(Step.outcome(json, "matched")));
   }
 
   /**
@@ -39,7 +39,8 @@ public final class Revocations {
    */
   public List<String> waitForAll(long position, Duration wait) {
     JsonObject request = new JsonObject().put("position", position).put("waitMs", wait);
-    return scope.ask("RevocationService/WaitForAll", request, wait).objects("pending").stream()
+    JsonObject response = scope.ask("RevocationService/WaitForAll", request, wait);
+    return Step.having(response, "pending").objects("pending").stream()
         .map(node -> node.text("clientAddr"))
         .toList();
   }

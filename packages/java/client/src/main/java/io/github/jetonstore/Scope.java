@@ -10,7 +10,7 @@ import java.util.function.LongFunction;
 /**
  * Whose data calls are about, and how they are made. All responses pass through it.
  *
- * @param requestId of the next change; null: a random one
+ * @param requestId of every change; null: a random one
  * @param consistency of reads; null: they see all that was acknowledged
  */
 record Scope(
@@ -26,7 +26,7 @@ record Scope(
   private static final Set<String> TROUBLES =
       Set.of("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST");
 
-  /** The same without an id for the next change, or rules for reads. */
+  /** The same without an id for changes, or rules for reads. */
   Scope plain() {
     return new Scope(caller, tenant, isStrict, timeout, null, null);
   }
@@ -45,13 +45,14 @@ record Scope(
     return new Scope(caller, tenant, isStrict, timeout, requestId, consistency);
   }
 
-  Scope withConsistency(JsonObject consistency) {
-    return new Scope(caller, tenant, isStrict, timeout, requestId, consistency);
+  Scope withBound(String name, Object value) {
+    JsonObject bounds = consistency == null ? new JsonObject() : consistency.copy();
+    return new Scope(caller, tenant, isStrict, timeout, requestId, bounds.put(name, value));
   }
 
   /** Performs a step by itself. */
   <T> Answer<T> perform(Step<T> step) {
-    Step.Plan<T> plan = step.plan.apply(tenant);
+    Step.Plan<T> plan = step.plan(this);
     return change(step.method, plan.request(), plan.value());
   }
 
@@ -62,7 +63,8 @@ record Scope(
 
   /** Reads something that the node may wait for. */
   JsonObject read(String method, JsonObject request, Duration wait) {
-    if (consistency != null) {
+    // A request has room for one bound. The default satisfies both.
+    if (consistency != null && consistency.members().size() == 1) {
       request.put("consistency", consistency);
     }
     return ask(method, request.put("tenant", tenant), wait);

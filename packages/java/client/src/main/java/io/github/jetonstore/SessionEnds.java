@@ -11,7 +11,7 @@ import java.time.Instant;
  */
 public record SessionEnds(Instant expiresAt, Instant idleExpiresAt) {
   static SessionEnds of(JsonObject response) {
-    JsonObject json = response.object("created");
+    JsonObject json = Step.outcome(response, "created");
     return new SessionEnds(json.instant("expiresAtUnixMs"), json.instant("idleExpiresAtUnixMs"));
   }
 }

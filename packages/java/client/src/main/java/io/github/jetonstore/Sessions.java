@@ -21,7 +21,7 @@ public final class Sessions {
     return scope.read(
         "SessionService/GetSession",
         new JsonObject().put("session", session),
-        json -> Session.of(json.object("session")));
+        json -> Session.of(Step.outcome(json, "session")));
   }
 
   /** Restarts the idle lifetime. Returns the session's version. */

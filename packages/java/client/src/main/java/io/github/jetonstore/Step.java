@@ -22,8 +22,9 @@ public final class Step<T> {
 
   final String method;
 
-  /** Generates and seals what it needs for a tenant. */
-  final Function<String, Plan<T>> plan;
+  private final Function<String, Plan<T>> plan;
+  private Scope lastScope;
+  private Plan<T> lastPlan;
 
   private Step(String method, Function<String, Plan<T>> plan) {
     this.method = method;
@@ -143,7 +144,7 @@ public final class Step<T> {
   public static Step<ConsumedRecord> consume(Consumption consumption) {
     JsonObject request = new JsonObject().put("record", consumption.json().copy());
     return simple(
-        "RecordService/Consume", request, json -> ConsumedRecord.of(json.object("first")));
+        "RecordService/Consume", request, json -> ConsumedRecord.of(outcome(json, "first")));
   }
 
   /** Checks that a proof is presented for the first time, as {@link Records#seenOnce}. */
@@ -162,14 +163,28 @@ public final class Step<T> {
     return simple(
         "SessionService/TouchSession",
         change.json(),
-        json -> json.object("touched").number("version"));
+        json -> outcome(json, "touched").number("version"));
   }
 
   /** Ends a session, as {@link Sessions#end}. */
   public static Step<SessionEnd> endSession(String session, String reason) {
     JsonObject request = new JsonObject().put("session", session).put("reason", reason);
     return simple(
-        "SessionService/EndSession", request, json -> SessionEnd.of(json.object("ended")));
+        "SessionService/EndSession", request, json -> SessionEnd.of(outcome(json, "ended")));
+  }
+
+  /** Generates and seals what it needs. A repetition under the same id must be the same request. */
+  synchronized Plan<T> plan(Scope scope) {
+    if (scope.requestId() == null) {
+      return plan.apply(scope.tenant());
+    }
+    if (lastScope == null
+        || !Arrays.equals(lastScope.requestId(), scope.requestId())
+        || !lastScope.tenant().equals(scope.tenant())) {
+      lastPlan = plan.apply(scope.tenant());
+      lastScope = scope;
+    }
+    return lastPlan;
   }
 
   /** Its member in a transaction. */
@@ -186,7 +201,23 @@ public final class Step<T> {
       Refusal refusal = RefusalReader.read(response.object("refusal"));
       return new Answer.Refused<>(refusal, position);
     }
+    if (position == 0) {
+      throw JetonException.malformed("it has neither a position nor a refusal");
+    }
     return new Answer.Accepted<>(value.apply(response), position);
+  }
+
+  /** The member that a response must have, unless it is a refusal. */
+  static JsonObject outcome(JsonObject response, String name) {
+    return having(response, name).object(name);
+  }
+
+  /** Returns a response if it has one of these members. */
+  static JsonObject having(JsonObject response, String... names) {
+    if (Arrays.stream(names).noneMatch(response::has)) {
+      throw JetonException.malformed("it lacks the member " + String.join(" or ", names));
+    }
+    return response;
   }
 
   private static <T> Step<T> simple(
@@ -205,16 +236,20 @@ public final class Step<T> {
     JsonObject successor =
         new JsonObject().put("secretDigest", Hashes.firstHalf(secret)).put("seal", sealed);
     request.put("token", token.presented()).put("successor", successor);
-    return new Plan<>(request, response -> rotated(response, seal, secret, next));
+    return new Plan<>(request, response -> rotated(request, response, seal, secret, next));
   }
 
   private static <T> Rotation<T> rotated(
-      JsonObject response, Seal seal, byte[] secret, BiFunction<byte[], JsonObject, T> next) {
+      JsonObject request,
+      JsonObject response,
+      Seal seal,
+      byte[] secret,
+      BiFunction<byte[], JsonObject, T> next) {
     if (response.has("superseded")) {
       return new Rotation.Superseded<>(response.object("superseded").number("headGeneration"));
     }
     if (!response.has("replayed")) {
-      boolean adopted = response.has("adopted");
+      boolean adopted = request.has("losers") && response.has("adopted");
       return new Rotation.Next<>(
           adopted ? Rotation.How.ADOPTED : Rotation.How.ROTATED,
           issued(response, adopted ? "adopted" : "rotated", issued -> next.apply(secret, issued)));
@@ -230,10 +265,7 @@ public final class Step<T> {
 
   private static <T> IssuedToken<T> issued(
       JsonObject response, String name, Function<JsonObject, T> token) {
-    if (!response.has(name)) {
-      throw JetonException.malformed("it has neither token nor refusal");
-    }
-    JsonObject issued = response.object(name);
+    JsonObject issued = outcome(response, name);
     return new IssuedToken<>(
         token.apply(issued),
         issued.hex("familyId"),

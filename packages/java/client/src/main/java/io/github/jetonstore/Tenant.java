@@ -57,8 +57,10 @@ public final class Tenant {
   }
 
   /**
-   * The next change has this id: 16 random bytes. If its outcome is unknown, repeat it with the
-   * same id within 10 minutes, and it happens once. Each change needs an id of its own.
+   * Every change through the returned view has this id, 16 random bytes, so use the view for one
+   * change. If its outcome is unknown, repeat it within 10 minutes, and it happens once. Repeat a
+   * transaction with the same {@link Step} objects. {@link Tokens#issue} draws another family each
+   * time: to repeat that, use {@link Step#issue} in a transaction.
    */
   public Tenant withRequestId(byte[] requestId) {
     if (requestId.length != Scope.ID_BYTES) {
@@ -72,12 +74,12 @@ public final class Tenant {
    * Reads see at least this position, such as your own write. Default: all that was acknowledged.
    */
   public Tenant readingFrom(long position) {
-    return new Tenant(scope.withConsistency(new JsonObject().put("atLeastPosition", position)));
+    return new Tenant(scope.withBound("atLeastPosition", position));
   }
 
   /** Reads may see data of at most this age, up to a minute. Then each node answers by itself. */
   public Tenant readingWithin(Duration age) {
-    return new Tenant(scope.withConsistency(new JsonObject().put("boundedMaxAgeMs", age)));
+    return new Tenant(scope.withBound("boundedMaxAgeMs", age));
   }
 
   /** Refresh tokens. */

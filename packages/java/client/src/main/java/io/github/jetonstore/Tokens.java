@@ -54,7 +54,8 @@ public final class Tokens {
   /** The same for a token at hand. */
   public Answer<Family> validate(Token token) {
     JsonObject request = new JsonObject().put("token", token.presented());
-    return scope.read("TokenService/Validate", request, json -> Family.of(json.object("active")));
+    return scope.read(
+        "TokenService/Validate", request, json -> Family.of(Step.outcome(json, "active")));
   }
 
   /** Confirms that the client has received a token: its predecessor soon loses its grace. */

@@ -43,7 +43,7 @@ public final class Transaction {
 
     /** What each step did, it did at the position of all. */
     Answer<?> answer(JsonObject response, long position) {
-      JsonObject own = response.object(step.name()).put("position", position);
+      JsonObject own = Step.outcome(response, step.name()).put("position", position);
       return Step.answer(own, plan.value());
     }
   }
@@ -73,7 +73,7 @@ public final class Transaction {
       Refusal refusal = refusal(stopper.answer(stopped.object("answer"), position));
       return new TransactionResult.Stopped(refusal, stopper.step(), unmet, position);
     }
-    List<JsonObject> answers = response.object("done").objects("answers");
+    List<JsonObject> answers = Step.outcome(response, "done").objects("answers");
     if (answers.size() != branch.size()) {
       throw JetonException.malformed("not every step of the transaction was answered");
     }
@@ -86,7 +86,7 @@ public final class Transaction {
   }
 
   private static List<Planned> plan(List<Step<?>> steps, Scope scope) {
-    return steps.stream().map(step -> new Planned(step, step.plan.apply(scope.tenant()))).toList();
+    return steps.stream().map(step -> new Planned(step, step.plan(scope))).toList();
   }
 
   private static Refusal refusal(Answer<?> answer) {

@@ -1,6 +1,7 @@
 package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
+import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.net.ConnectException;
 import java.net.URI;
@@ -14,6 +15,7 @@ import java.net.http.HttpResponse.BodyHandlers;
 import java.net.http.HttpResponse.BodySubscribers;
 import java.nio.channels.UnresolvedAddressException;
 import java.time.Duration;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
@@ -21,6 +23,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.function.Function;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLException;
 import javax.net.ssl.SSLHandshakeException;
@@ -30,10 +33,16 @@ final class Transport {
   /** The node's own answer to a deadline is worth waiting for. */
   private static final long LAST_WORD_MS = 50;
 
+  /** What nodes accept by default. */
+  private static final int MESSAGE_BYTES = 4 << 20;
+
   final Credentials credentials;
   private final Duration connectTimeout;
   private final Set<CompletableFuture<?>> unanswered = ConcurrentHashMap.newKeySet();
   private volatile HttpClient http;
+
+  /** The id of the cluster that a node must belong to. Empty: any. */
+  volatile Function<URI, Optional<String>> expectedCluster = node -> Optional.empty();
 
   Transport(Credentials credentials, Duration connectTimeout) {
     this.credentials = credentials;
@@ -56,6 +65,11 @@ final class Transport {
   /** Sends a call to a node, and waits so long for the answer. */
   Reply post(URI node, String path, byte[] body, long ms) throws InterruptedException {
     HttpRequest.Builder request = posting(body, ms);
+    ByteArrayInputStream unsent = new ByteArrayInputStream(body);
+    if (body.length > MESSAGE_BYTES) {
+      request.POST(
+          BodyPublishers.fromPublisher(BodyPublishers.ofInputStream(() -> unsent), body.length));
+    }
     CallerSpan.addTo(request);
     CompletableFuture<HttpResponse<byte[]>> sent =
         send(node, path, request, BodyHandlers.ofByteArray());
@@ -64,6 +78,13 @@ final class Transport {
     } catch (TimeoutException e) {
       return Reply.lost(node + " didn't answer in time", true);
     } catch (CancellationException | ExecutionException e) {
+      if (e.getCause() instanceof IOException
+          && 0 < unsent.available()
+          && unsent.available() < body.length) {
+        // The JDK drops a response that comes during the upload. No node executes half a request.
+        String why = node + " stopped reading a request of " + body.length + " bytes: send less";
+        return new Reply(413, new JsonObject().put("reason", "TOO_LARGE").put("detail", why));
+      }
       return lost(node, e instanceof ExecutionException ? e.getCause() : e);
     } finally {
       sent.cancel(true);
@@ -98,6 +119,7 @@ final class Transport {
     } catch (UnknownHostException e) {
       return CompletableFuture.failedFuture(e);
     }
+    expectedCluster.apply(node).ifPresent(id -> request.header("Jeton-Cluster", id));
     credentials.apiKey().ifPresent(key -> request.header("Authorization", "Bearer " + key));
     CompletableFuture<HttpResponse<T>> sent = http.sendAsync(request.build(), body);
     unanswered.add(sent);

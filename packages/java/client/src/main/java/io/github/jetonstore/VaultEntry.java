@@ -24,13 +24,24 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
   byte[] write() {
     Map<String, Object> json = new LinkedHashMap<>();
     json.put("accessToken", tokens.accessToken());
-    // 0 would read as a token without an end.
+    // Release 0.2.0 reads 0 as a token without an end.
     json.put(
         "expiresAt", tokens.expiresAt().map(at -> Math.max(1, at.toEpochMilli())).orElse(null));
     json.put("refreshToken", tokens.refreshToken().orElse(null));
     json.put("fence", Long.toUnsignedString(fence));
-    json.put("rest", tokens.rest().isEmpty() ? null : tokens.rest());
+    Map<String, Object> rest = new LinkedHashMap<>(tokens.rest());
+    rest.entrySet().removeIf(member -> !isJson(member));
+    json.put("rest", rest.isEmpty() ? null : rest);
     return Json.write(json);
+  }
+
+  /** An odd member of a response must not cost its refresh token. */
+  private static boolean isJson(Map.Entry<String, Object> member) {
+    try {
+      return Json.read(Json.write(Map.of("rest", Map.ofEntries(member)))) != null;
+    } catch (RuntimeException | StackOverflowError e) {
+      return false;
+    }
   }
 
   /**
@@ -54,7 +65,7 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     UpstreamTokens tokens =
         new UpstreamTokens(
             json.text("accessToken"),
-            json.optionalInstant("expiresAt"),
+            Optional.of(json.instant("expiresAt")).filter(at -> json.has("expiresAt")),
             Optional.of(json.text("refreshToken")),
             json.object("rest").members());
     return new VaultEntry(tokens, json.number("fence"), roots);

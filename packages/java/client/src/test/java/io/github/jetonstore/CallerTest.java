@@ -3,6 +3,7 @@ package io.github.jetonstore;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -23,6 +24,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.io.TempDir;
 
 /** What is repeated, where, and what the caller learns. */
@@ -82,6 +84,57 @@ class CallerTest {
       assertEquals(9, answer.position());
       assertThrows(RefusedException.class, answer::orElseThrow);
       assertEquals(1, node.requests.size());
+    }
+  }
+
+  @Test
+  void aResponseWithoutItsOutcomeIsMalformed() throws Exception {
+    OpaqueToken token = OpaqueToken.random();
+    Reply adopted = new Reply(200, "{\"position\":\"7\",\"adopted\":{}}");
+    Reply foreign = new Reply(200, "{\"status\":\"ok\"}");
+    try (FakeNode node = new FakeNode(request -> request.has("subject") ? foreign : adopted);
+        JetonClient client = client(node).build()) {
+      Tenant acme = client.tenant("acme");
+      List<Executable> calls =
+          List.of(
+              () -> acme.logOut("alice"),
+              () -> acme.tokens().validate(token),
+              () -> acme.tokens().revoke(token, "web"),
+              () -> acme.tokens().refresh(token, OpaqueToken.random(), new RefreshContext("web")),
+              () -> acme.access().check(AccessClaims.of("alice", "web")),
+              () -> acme.locks().acquire("nightly"),
+              () -> acme.revocations().waitForAll(7, Duration.ZERO));
+      for (Executable call : calls) {
+        assertEquals("MALFORMED_RESPONSE", assertThrows(JetonException.class, call).reason());
+      }
+    }
+  }
+
+  @Test
+  void aTransactionKeepsItsSecretsUnderOneRequestId() throws Exception {
+    Step<?> refresh =
+        Step.refresh(OpaqueToken.random(), OpaqueToken.random(), new RefreshContext("web"));
+    Transaction both = new Transaction().then(refresh, Step.issue(new NewFamily("alice", "web")));
+    try (FakeNode node = new FakeNode(request -> problem(500, "INTERNAL", ""));
+        JetonClient client = client(node).build()) {
+      for (byte[] id : List.of(new byte[16], new byte[16], RandomBytes.draw(16))) {
+        Tenant named = client.tenant("acme").withRequestId(id);
+        assertThrows(JetonException.class, () -> named.transact(both));
+      }
+      assertEquals(node.requests.get(0).list("then"), node.requests.get(1).list("then"));
+      assertNotEquals(node.requests.get(0).list("then"), node.requests.get(2).list("then"));
+    }
+  }
+
+  @Test
+  void aReadWithBothBoundsIsLinearizable() throws Exception {
+    try (FakeNode node = new FakeNode(request -> DONE);
+        JetonClient client = client(node).build()) {
+      Tenant bounded = client.tenant("acme").readingFrom(7);
+      bounded.readingWithin(Duration.ofSeconds(1)).position();
+      bounded.position();
+      assertFalse(node.requests.get(0).has("consistency"));
+      assertEquals(7, node.requests.get(1).object("consistency").number("atLeastPosition"));
     }
   }
 
@@ -244,7 +297,9 @@ class CallerTest {
   @Test
   void aLostLeaseStopsItsHolder() throws Exception {
     Reply granted =
-        new Reply(200, "{\"granted\":{\"fence\":\"3\",\"ttlMs\":\"300\",\"waited\":true}}");
+        new Reply(
+            200,
+            "{\"position\":\"1\",\"granted\":{\"fence\":\"3\",\"ttlMs\":\"300\",\"waited\":true}}");
     AtomicBoolean renewed = new AtomicBoolean();
     Reply kept = new Reply(200, "{\"position\":\"1\",\"lost\":[]}");
     Reply lost = new Reply(200, "{\"position\":\"1\",\"lost\":[0]}");
