@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -22,6 +23,7 @@ from opentelemetry import trace
 
 import jeton
 from jeton._transport import blocking
+from jeton._transport.pipeline import Pipeline, Request, Slot
 from jeton._transport.scout import Scout
 from jeton.sync import Client
 
@@ -91,7 +93,9 @@ def test_callers_of_one_process_share_a_request(face: Face) -> None:
             began.append(None)
             return found
 
-    def rotated(_: Any) -> Any:
+    def rotated(operation: Any) -> Any:
+        if operation.HasField("validate"):
+            return {"validate": v1("ValidateResponse")(active={})}
         # Not before everybody waits.
         while len(began) < 50:
             time.sleep(0.001)
@@ -110,7 +114,24 @@ def test_callers_of_one_process_share_a_request(face: Face) -> None:
     with FakeNode(rotated) as node:
         client = face.client(node.endpoint, attempt_timeout=30, timeout=30)
         face.run(story())
-        assert len(node.operations) == 1
+        assert sum(it.HasField("rotate") for it in node.operations) == 1
+
+
+def test_an_answer_without_an_outcome_is_malformed() -> None:
+    with FakeNode(lambda it: {it.WhichOneof("request"): {}}) as node, Client(node.endpoint) as it:
+        acme = it.tenant("acme")
+        for call in (acme.log_out, acme.acquire, acme.end_session, acme.get_session):
+            with pytest.raises(jeton.ProtocolError):
+                call("alice")
+
+
+def test_an_unknown_field_of_a_result_is_skipped() -> None:
+    pipeline = Pipeline(Mock(), lambda: None)
+    slot = Slot(Request(b"\x2a", b"", None, b""), 0.0, lambda: None)
+    pipeline.submit(slot)
+    result = b"\x08\x01" + b"\x2a\x02ok" + b"\xf8\x7f\x01"
+    pipeline.received(bytes([10, len(result)]) + result)
+    assert slot.answer == b"ok"
 
 
 def test_a_client_outlives_its_event_loop() -> None:

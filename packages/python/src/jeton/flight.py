@@ -12,7 +12,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from jeton import _sealing as sealing
-from jeton._operations.asker import unless_refused
+from jeton._operations.asker import given, unless_refused
 from jeton._wire import messages as m
 from jeton.errors import DeadlineExceeded, Error, invalid, mistyped
 from jeton.locks import Guard, Lease, acquire, give_back
@@ -113,6 +113,7 @@ async def await_landing(
     answer = await tenant._ask(m.AWAIT, m.AwaitRequest(), max(0.001, timeout), pace=pace, rest=rest)
     seen = unwrap(unless_refused(answer, lambda: answer.landed))
     if seen is None:
+        given(answer.flying or answer.grounded, "outcome")
         return None
     result = sealing.flight(tenant.name, lock, seen.fence, secret).open(seen.sealed_result)
     return Landed(result, seen.fence, shared=True)

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from jeton import _sealing as sealing
 from jeton._clock import uptime
-from jeton._operations.asker import unless_refused
+from jeton._operations.asker import given, unless_refused
 from jeton._wire import messages as m
 from jeton._wire.codec import Operation
 from jeton.errors import Error, LeaseLost
@@ -257,7 +257,7 @@ async def acquire(
             if answer.refusal.code is RefusalCode.LOST and uptime() < ends:
                 continue
             return Refusal.of(answer.refusal)
-        grant = answer.granted or m.LockGrant()
+        grant = given(answer.granted, "grant")
         lease_name = m.LeaseName(lock=lock, holder=name, fence=grant.fence)
         lease = Lease(tenant, lease_name, grant.ttl_ms / 1000, asked)
         is_old = grant.waited or uptime() - asked > lease._ttl / _OLD_PART
@@ -280,7 +280,7 @@ async def _ask_for(
     # An attempt lasts as long as the wait: asking again would only find the same place.
     pace = wait + tenant._core.settings.attempt_timeout
     try:
-        return await tenant._ask(m.ACQUIRE, request, wait + extra, request_id, pace)
+        return await tenant._ask(m.ACQUIRE, request, wait + extra, request_id, pace=pace)
     except BaseException as error:
         if not isinstance(error, Error) or not error.outcome_known:
             _tidy(tenant, m.WITHDRAW, m.WithdrawRequest(lock=request.lock, acquire_id=request_id))

@@ -83,6 +83,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         message: Q,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
+        began: float | None = None,
         pace: float | None = None,
         rest: Callable[[], bytes] | None = None,
     ) -> R:
@@ -93,11 +94,15 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
             name = sealing.draw(16) if request_id is None else as_bytes(request_id, "request_id")
             if len(name) != 16:
                 raise invalid("request_id", f"has {len(name)} bytes: it must have exactly 16")
-        request = Request(operation.key, self._head, name, rest or message.encode())
+        request = Request(
+            operation.key, self._head, name, rest or message.encode(), began or monotonic()
+        )
         try:
             data = await self._core.state.router.call(request, request.first + seconds, pace)
             answer = _decoded(operation.decode, data)
             refusal = getattr(answer, "refusal", None)
+            if refusal is None and getattr(answer, "position", None) == 0:
+                raise ProtocolError("the answer has neither a position nor a refusal")
             if refusal is not None and refusal.code.name in _OWN_TROUBLE:
                 trouble = Error(refusal.message)
                 trouble.reason = refusal.code.name
@@ -114,12 +119,22 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         work: Callable[[], Awaitable[Refreshed]],
         timeout: Seconds | None,
     ) -> Refreshed:
-        key = self.name, self._is_strict, key
-        answer, is_shared = await self._core.state.sharing.share(key, work, self._seconds(timeout))
+        seconds, began = self._seconds(timeout), monotonic()
+        share = self._core.state.sharing.share
+        answer, is_shared = await share((self.name, self._is_strict, key), work, seconds)
+        if not is_shared or not isinstance(answer, Issued):
+            return answer
+        # The shared answer may be older than a logout that came before this call.
+        left = max(0.001, began + seconds - monotonic())
+        try:
+            state = await self.validate(answer.token, timeout=left)
+        except Error as error:
+            error.outcome_known = False
+            raise
+        if isinstance(state, Refusal) and state.code.name != "SPENT":
+            return state
         # Of all callers that get one successor, one has rotated.
-        if is_shared and isinstance(answer, Issued):
-            return replace(answer, replayed=True)
-        return answer
+        return replace(answer, replayed=True)
 
     async def log_out(
         self, subject: str, *, reason: str = "", timeout: Seconds | None = None

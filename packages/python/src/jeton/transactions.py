@@ -6,7 +6,7 @@ from collections.abc import Coroutine, Generator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from jeton._operations.asker import Key, key_digest
+from jeton._operations.asker import Key, given, key_digest
 from jeton._operations.families import Families
 from jeton._operations.records import Records
 from jeton._operations.revocations import Revocations
@@ -111,6 +111,7 @@ class Steps(Families, Sessions, Records, Revocations):
         message: Q,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
+        began: float | None = None,
     ) -> R:
         answer: R = await _Question(operation, message)
         return answer
@@ -178,7 +179,7 @@ async def transact(
             if not isinstance(refused, (Refusal, Superseded)):
                 raise ProtocolError("a transaction was stopped by what was not refused")
             return Stopped(answer.position, place, refused, answer.unmet)
-        done = answer.done.answers if answer.done is not None else []
+        done = given(answer.done, "outcome").answers
         if len(done) != len(branch.operations):
             raise ProtocolError("there are not as many answers as operations")
         answers = tuple(branch.finish(place, it) for place, it in enumerate(done))

@@ -41,8 +41,9 @@ class Asker(ABC):
         message: Q,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
+        began: float | None = None,
     ) -> R:
-        """The answer to an operation. `message` has neither tenant nor name."""
+        """Calls an operation. `message` has no tenant or name. Time counts from `began`."""
 
     def _list(
         self,

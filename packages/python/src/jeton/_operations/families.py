@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from time import monotonic
 
 from jeton import _sealing as sealing
 from jeton._operations.asker import (
@@ -199,7 +200,7 @@ class Families(Asker):
             losers=m.Losers.ADOPT if adopt else m.Losers.UNSPECIFIED,
         )
         successor = _opaque(successor, "successor")
-        rotate = partial(self._rotate, shown, request, successor, timeout, request_id)
+        rotate = partial(self._rotate, shown, request, successor, timeout, request_id, monotonic())
         if successor is not None or adopt or request_id is not None:
             return await rotate()
         return await self._shared((shown, encoded(client, "client"), binding), rotate, timeout)
@@ -220,6 +221,7 @@ class Families(Asker):
         successor: OpaqueToken | None,
         timeout: Seconds | None,
         request_id: bytes | None,
+        began: float,
     ) -> Refreshed:
         own: bytes | OpaqueToken
         client = request.client
@@ -231,7 +233,7 @@ class Families(Asker):
             seal = sealing.opaque(self.name, token.digest, client, token._bytes)
         sealed = seal.close(own._bytes if isinstance(own, OpaqueToken) else own)
         request.successor = m.Successor(secret_digest=_digest(own), seal=sealed)
-        answer = await self._ask(m.ROTATE, request, timeout, request_id)
+        answer = await self._ask(m.ROTATE, request, timeout, request_id, began)
         if answer.superseded is not None:
             return Superseded(answer.superseded.head_generation, answer.position)
         if answer.refusal is not None:

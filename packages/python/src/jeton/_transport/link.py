@@ -39,11 +39,15 @@ class Link(ABC):
         headers = [(b"user-agent", f"jeton-python/{__version__}".encode())]
         if shown.authorization is not None:
             headers.append((b"authorization", shown.authorization))
+        if settings.cluster and address not in settings.addresses:
+            headers.append((b"jeton-cluster", settings.cluster.hex().encode()))
         self.address = address
         self.settings = settings
         self.shown = shown
         self.http = Connection("https" if shown.context else "http", str(address), headers)
         self.pipeline: Pipeline | None = None
+        self.is_met = False
+        """Whether the node was asked for its cluster and members."""
         self.broken = ""
         """Why it is over, once it is."""
 

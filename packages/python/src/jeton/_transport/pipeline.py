@@ -32,6 +32,8 @@ OPERATION_BYTES_MAX = 4 * 1024 * 1024 - 1024
 """Larger than the largest message that nodes accept by default."""
 _TAKEN_BYTES = 128 * 1024
 """Every node takes messages of so many bytes."""
+_TAG, _FAILURE = b"\x08", b"\x12"
+"""What these fields of a result begin with."""
 
 
 def _trace_parent() -> bytes:
@@ -183,20 +185,14 @@ class Pipeline(Sink):
                 self._answer(result)
 
     def _answer(self, result: bytes) -> None:
-        tag = kind = 0
-        body = b""
-        for key, value in fields(result):
-            if key == 8:
-                tag = value
-            else:
-                kind, body = key, value
-        slot = self.slots.get(tag)
+        parts = {varint(key): value for key, value in fields(result)}
+        slot = self.slots.get(parts.get(_TAG, 0))
         if slot is None:
             return
-        if kind == 18:
-            self._settle(slot, Failed(Failure.of_operation(body)))
-        elif varint(kind) == slot.request.key:
-            self._settle(slot, body)
+        if _FAILURE in parts:
+            self._settle(slot, Failed(Failure.of_operation(parts[_FAILURE])))
+        elif slot.request.key in parts:
+            self._settle(slot, parts[slot.request.key])
         else:
             raise WireError("an answer is of another kind than the question")
 

@@ -32,8 +32,6 @@ from jeton.errors import DeadlineExceeded
 
 _SEEK_EVERY = 1.0
 """How often the client looks for a better node."""
-_MEET_EVERY = 60.0
-"""How often a new connection is used to learn the members."""
 _REPORT_EVERY = 5.0
 """How often the log says that one node was left."""
 
@@ -52,7 +50,6 @@ class Router:
         self._shelter = Shelter(runtime)
         self._scout = Scout(runtime, settings)
         self._seek_at = 0.0
-        self._meet_at = 0.0 if settings.members else inf
         self._reported: dict[Address, float] = {}
         self.is_closed = False
 
@@ -74,14 +71,14 @@ class Router:
 
         The first attempt may take `pace` seconds. Raises `errors.Error`.
         """
-        link, tried = self._current, None
+        link, tried, now = self._current, None, monotonic()
         pace = pace or self.settings.attempt_timeout
         # Most calls need no more than this.
         if link is not None and link.is_open:
             try:
-                answer = await link.call(request, min(request.first + pace, deadline))
+                answer = await link.call(request, min(now + pace, deadline))
             except CallError as error:
-                tried = request.first, link, error
+                tried = now, link, error
             else:
                 self._seek_if_due(link)
                 return answer
@@ -105,7 +102,8 @@ class Router:
 
     async def meet(self, link: Link, end: float) -> None:
         """Learns the other members from a new connection, in case its node fails."""
-        if monotonic() >= self._meet_at:
+        if self.settings.members and not link.is_met:
+            link.is_met = True
             await self._learn_members(link, end)
 
     def report(self, address: Address, why: object) -> None:
@@ -326,10 +324,13 @@ class Router:
             status = await link.status(until)
         except CallError:
             return None
+        if status.members and link.address in self.settings.addresses:
+            self.settings.cluster = status.cluster_id
+        if not status.members or status.cluster_id != self.settings.cluster:
+            return None
         addresses = {}
         for member in status.members:
             with suppress(ValueError):
                 addresses[member.node_id] = Address.parse(member.client_address)
         self.hints.name_members(addresses.values())
-        self._meet_at = max(self._meet_at, monotonic() + _MEET_EVERY)
         return addresses.get(status.leader_id)

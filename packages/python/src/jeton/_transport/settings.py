@@ -67,6 +67,8 @@ class Settings:
     keep_alive: float
     members: bool = True
     prefer_leader: bool | None = None
+    cluster: bytes = b""
+    """The id that a configured endpoint reported last. Nodes at learned addresses must have it."""
 
     def shown(self, address: Address) -> Shown:
         """What a connection to this address is made with now.

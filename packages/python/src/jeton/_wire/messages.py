@@ -8028,21 +8028,25 @@ class BadRequest(Message):
 class GetStatusResponse(Message):
     """See ClusterService.GetStatus."""
 
-    __slots__ = ('leader_id', 'members', 'ready', )
+    __slots__ = ('cluster_id', 'leader_id', 'members', 'ready', )
 
     def __init__(
         self,
         *,
+        cluster_id: bytes = b"",
         leader_id: int = 0,
         members: list[Member] | None = None,
         ready: bool = False,
     ) -> None:
+        self.cluster_id = cluster_id
         self.leader_id = leader_id
         self.members = members if members is not None else []
         self.ready = ready
 
     def encode(self) -> bytes:
         out = bytearray()
+        if self.cluster_id:
+            put_bytes(out, b"\x0a", self.cluster_id, 'cluster_id')
         if self.leader_id:
             put_number(out, b"\x18", self.leader_id, 'leader_id')
         for in_members in self.members:
@@ -8055,7 +8059,9 @@ class GetStatusResponse(Message):
     def decode(cls, data: bytes) -> GetStatusResponse:
         self = cls()
         for key, value in fields(data):
-            if key == 24:
+            if key == 10:
+                self.cluster_id = value
+            elif key == 24:
                 self.leader_id = value
             elif key == 66:
                 self.members.append(Member.decode(value))
