@@ -274,12 +274,12 @@ export class Vault {
         }
         // The shared read may be older than a revocation that came before this call.
         const left = { signal, timeoutMs: Math.max(1, until - now()) };
-        if ((await this.#read(this.#pepper.digest(name), left)).entry?.fence === answer.fence) {
+        if ((await this.#read(this.#key(name), left)).entry?.fence === answer.fence) {
           return tokenOf(answer);
         }
       }
     } catch (error) {
-      const unsaved = this.#shared.unsaved.get(this.#place(this.#pepper.digest(name)));
+      const unsaved = this.#shared.unsaved.get(this.#place(this.#key(name)));
       throw unsaved !== undefined && error instanceof JetonError
         ? new UnsavedError(error, issuedOf(unsaved.made))
         : error;
@@ -291,7 +291,7 @@ export class Vault {
    * for a refresh that is under way, and replaces its result.
    */
   async put(name: string, tokens: UpstreamTokens, options: PutOptions = {}): Promise<void> {
-    const key = this.#pepper.digest(name);
+    const key = this.#key(name);
     const { signal } = options;
     const until = this.#scope.deadlineOf(options);
     const leftMs = until - now();
@@ -311,7 +311,7 @@ export class Vault {
 
   /** Forgets what is kept under a name. Other processes use what they remember for up to a minute. */
   async delete(name: string, options?: CallOptions): Promise<void> {
-    await this.#replace(name, step.deleteRecord(this.#kind, this.#pepper.digest(name)), options);
+    await this.#replace(name, step.deleteRecord(this.#kind, this.#key(name)), options);
   }
 
   /** Changes the record, and removes those that were stored with older secrets. */
@@ -324,12 +324,12 @@ export class Vault {
       if (this.#older.length === 0) {
         accepted(await this.#scope.change(change, options));
       } else {
-        const places = this.#older.map((older) => older.#pepper.digest(name));
+        const places = this.#older.map((older) => older.#key(name));
         const removals = places.map((place) => step.deleteRecord(this.#kind, place));
         const done = await transact(this.#scope, { steps: [change, ...removals] }, options);
         accepted(done.outcome === "stopped" ? (done.answer as Refused) : done);
       }
-      this.#shared.unsaved.delete(this.#place(this.#pepper.digest(name)));
+      this.#shared.unsaved.delete(this.#place(this.#key(name)));
     } finally {
       // A change that has failed may have happened, too.
       this.#writes++;
@@ -350,7 +350,7 @@ export class Vault {
     let entry: Entry | undefined;
     try {
       const options = isUsable ? { timeoutMs: REREAD_MS } : left();
-      ({ entry } = await this.#read(this.#pepper.digest(name), options));
+      ({ entry } = await this.#read(this.#key(name), options));
     } catch (error) {
       if (isUsable && error instanceof JetonError && error.retriable) {
         return known;
@@ -375,7 +375,7 @@ export class Vault {
     not: string | undefined,
     left: () => CallOptions,
   ): Promise<Entry> {
-    const key = this.#pepper.digest(name);
+    const key = this.#key(name);
     let { fence: after, roots } = entry ?? { fence: 0n };
     for (;;) {
       let cause: unknown;
@@ -443,7 +443,7 @@ export class Vault {
    */
   async #move(name: string, { fence }: Lease): Promise<boolean> {
     for (const older of this.#older) {
-      const place = older.#pepper.digest(name);
+      const place = older.#key(name);
       if ((await older.#read(place)).entry === undefined) {
         continue;
       }
@@ -456,7 +456,7 @@ export class Vault {
         }
         const { entry } = await older.#read(place);
         if (entry !== undefined) {
-          const put = this.#record(this.#pepper.digest(name), { ...entry, fence }, undefined);
+          const put = this.#record(this.#key(name), { ...entry, fence }, undefined);
           const madeFrom = { kind: this.#kind, key: place };
           await this.#replace(name, step.putRecord({ ...put, madeFrom }));
           await this.#mark();
@@ -536,7 +536,7 @@ export class Vault {
 
   /** Records once that this secret is in use. */
   async #mark(): Promise<void> {
-    const key = this.#pepper.digest(MARKER);
+    const key = this.#key(MARKER);
     if (isFirst(this.#shared.marked, this.#place(key))) {
       const marker = { kind: this.#kind, key, indexKeys: [MARKERS] };
       await this.#records.put(marker, { timeoutMs: REREAD_MS }).catch(() => undefined);
@@ -546,13 +546,13 @@ export class Vault {
   /** Warns once if other secrets have stored entries, and none of this vault's secrets has. */
   async #doubtSecret(left: () => CallOptions): Promise<void> {
     if (
-      !isFirst(this.#shared.sought, this.#place(this.#pepper.digest(MARKER))) ||
+      !isFirst(this.#shared.sought, this.#place(this.#key(MARKER))) ||
       (await this.#records.newest(this.#kind, MARKERS, left())).outcome !== "found"
     ) {
       return;
     }
     for (const vault of [this, ...this.#older]) {
-      const marker = await this.#records.get(this.#kind, vault.#pepper.digest(MARKER), left());
+      const marker = await this.#records.get(this.#kind, vault.#key(MARKER), left());
       if (marker.outcome === "found") {
         return;
       }
@@ -592,6 +592,13 @@ export class Vault {
       throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true });
     }
     return accepted(acquired).lease;
+  }
+
+  #key(name: string): Digest {
+    if (/\p{Cs}/u.test(name)) {
+      throw invalid({ field: "name", problem: "has half of a surrogate pair: it is no Unicode" });
+    }
+    return this.#pepper.digest(name);
   }
 
   #lock(key: Digest): string {
@@ -666,7 +673,17 @@ function complete(tokens: UpstreamTokens): UpstreamTokens {
     ...tokens,
     expiresAt: Number.isNaN(expiresAt.getTime()) ? undefined : expiresAt,
     refreshToken: tokens.refreshToken === "" ? undefined : (tokens.refreshToken ?? undefined),
+    rest: tokens.rest ? Object.fromEntries(Object.entries(tokens.rest).filter(isJson)) : undefined,
   };
+}
+
+/** An odd member of a response, such as a bigint or a cycle, must not cost its refresh token. */
+function isJson(member: [string, unknown]): boolean {
+  try {
+    return isText(JSON.stringify(member));
+  } catch {
+    return false;
+  }
 }
 
 /** An entry as the upstream server has issued it. */

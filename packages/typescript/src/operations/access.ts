@@ -145,12 +145,12 @@ function claimsOf(claims: AccessClaims): WireClaims {
 }
 
 function accessOf({ verdict }: WireAccess): Access {
-  if (verdict?.$case === "active") {
+  if (verdict?.$case === "active" && verdict.value) {
     return { verdict: "active" };
   }
-  const { basis, revoked } = verdict?.value ?? {};
+  const { basis, revoked } = verdict?.$case === "denied" ? verdict.value : {};
   if (basis === undefined || revoked === undefined) {
-    throw malformed("a denial names no revocation");
+    throw malformed("a token is neither active nor revoked");
   }
   return {
     verdict: "denied",

@@ -6,7 +6,7 @@
 import { blank, isMissing, usable } from "../arguments.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type { TransactOperation } from "../generated/jeton/v1/transaction.js";
-import type { Consistency, Refusal } from "../generated/jeton/v1/types.js";
+import type { Consistency, ReadMark, Refusal } from "../generated/jeton/v1/types.js";
 import { refusalOf, refused, type Refused } from "../refusal.js";
 import type { CallOptions } from "../transport/call-options.js";
 import type { Caller, Way } from "../transport/caller.js";
@@ -28,6 +28,8 @@ export type Asked<K extends Kind> = Omit<RequestOf<K>, "tenant" | "request" | "c
 
 /** The fields in which a response may carry its decision. */
 interface Decision {
+  readonly position?: bigint;
+  readonly read?: ReadMark | undefined;
   readonly outcome?: { readonly $case: string; readonly value: unknown } | undefined;
   readonly refusal?: Refusal | undefined;
 }
@@ -181,8 +183,7 @@ export class Scope {
     options: ReadOptions,
     found: (value: Granted<ResponseOf<K>>) => A,
   ): Promise<(A & ReadAt) | Refused> {
-    const response = await this.read(kind, request, options);
-    const { read, outcome } = response as Decision & { read?: Parameters<typeof readAt>[0] };
+    const { read, outcome }: Decision = await this.read(kind, request, options);
     const at = readAt(read);
     return decided({ position: at.position, outcome }, (value) => {
       return { ...found(value as Granted<ResponseOf<K>>), ...at };
@@ -208,6 +209,9 @@ export class Scope {
     const whole = Object.assign(request, { tenant: this.tenant }) as RequestOf<K>;
     const response = await this.caller.call(kind, whole, way);
     const refusal = refusalIn(response);
+    if (refusal === undefined && !isDecided(response)) {
+      throw malformed("it has neither a result nor a refusal");
+    }
     const { code = "", message = "" } = refusal === undefined ? {} : refusalOf(refusal);
     if (OWN_FAULTS.includes(code)) {
       // The cluster no longer knows whether it has performed a request that is stale.
@@ -246,23 +250,29 @@ export function decided<R extends Decision & { readonly position: bigint }, cons
   return granted(value as Granted<R>, response.position);
 }
 
+/** A response without outcomes shows by its position that the cluster has decided. */
+function isDecided(response: Decision): boolean {
+  const { outcome, read, position = read?.position } = response;
+  return Boolean("outcome" in response ? outcome : position);
+}
+
 function refusalIn({ outcome, refusal }: Decision): Refusal | undefined {
   return outcome?.$case === "refusal" ? (outcome.value as Refusal) : refusal;
 }
 
-/** How fresh a read must be, as protobuf has it. */
+/** How fresh a read must be, as protobuf has it. That has room for one bound, and its default satisfies both. */
 export function consistency({ atLeast, maxAgeMs }: ReadOptions): Consistency | undefined {
-  if (atLeast !== undefined) {
+  if (atLeast !== undefined && maxAgeMs === undefined) {
     return { level: { $case: "atLeastPosition", value: atLeast } };
   }
-  if (maxAgeMs !== undefined) {
+  if (maxAgeMs !== undefined && atLeast === undefined) {
     return { level: { $case: "boundedMaxAgeMs", value: BigInt(Math.floor(maxAgeMs)) } };
   }
   return undefined;
 }
 
 /** Where an answer was read. */
-export function readAt(read: { position: bigint; ageMs?: bigint | undefined } | undefined): ReadAt {
+export function readAt(read: ReadMark | undefined): ReadAt {
   const { position = 0n, ageMs } = read ?? {};
   return { position, ageMs: ageMs === undefined ? undefined : Number(ageMs) };
 }

@@ -1,7 +1,8 @@
 /** Refresh tokens: issuing, exchanging, checking and revoking them. */
 
 import { isMissing } from "../arguments.js";
-import { invalid } from "../error.js";
+import { now } from "../clock.js";
+import { invalid, JetonError } from "../error.js";
 import type { PresentedToken } from "../generated/jeton/v1/types.js";
 import type { Refused } from "../refusal.js";
 import { OpaqueToken } from "../tokens/opaque-token.js";
@@ -41,7 +42,7 @@ export function touch(token: AnyToken): Step<Done<"confirmed">, "touch"> {
 /** Issues, exchanges, checks and revokes refresh tokens. */
 export class Tokens {
   readonly #scope: Scope;
-  readonly #sharing = new Sharing<Refreshed>();
+  readonly #sharing = new Sharing<Refreshed>({ stops: true });
 
   /** @internal */
   constructor(scope: Scope) {
@@ -83,13 +84,23 @@ export class Tokens {
     }
     const { client, binding: keys, device, ip } = context;
     const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip];
+    const until = this.#scope.deadlineOf(options);
     const { answer, first } = await this.#sharing.ask(
       JSON.stringify(key),
-      this.#scope.deadlineOf(options),
+      until,
       options.signal,
-      async (deadline) => await this.#scope.change(step, {}, { deadline }),
+      async (deadline, signal) => await this.#scope.change(step, { signal }, { deadline }),
     );
-    return !first && answer.outcome === "rotated" ? { ...answer, outcome: "replayed" } : answer;
+    if (first || !("token" in answer)) {
+      return answer;
+    }
+    // The shared answer may be older than a logout that came before this call.
+    const left = { signal: options.signal, timeoutMs: Math.max(1, until - now()) };
+    const state = await this.validate(answer.token, left).catch((error: unknown) => {
+      throw error instanceof JetonError ? Object.assign(error, { outcomeKnown: false }) : error;
+    });
+    const hasEnded = state.outcome === "refused" && state.refusal.code !== "SPENT";
+    return hasEnded ? state : { ...answer, outcome: "replayed" };
   }
 
   /** Checks whether a token is the newest one of an active family. Never detects reuse. */

@@ -72,6 +72,8 @@ export class Connection {
   readonly #session: http2.ClientHttp2Session;
   /** What shows who calls. */
   readonly #authorization: string | undefined;
+  /** The id of the cluster that the node must belong to. Empty: any. */
+  #cluster = "";
   /** Why it is of no more use, once so. */
   #why: string | undefined;
   #receivedAt = now();
@@ -90,7 +92,12 @@ export class Connection {
    *
    * @throws Error with the reason, if the node doesn't answer in time.
    */
-  static async open(origin: string, settings: Settings, background = false): Promise<Connection> {
+  static async open(
+    origin: string,
+    settings: Settings,
+    background = false,
+    cluster = "",
+  ): Promise<Connection> {
     const shown = authorization(settings);
     if (shown !== undefined && settings.tls === undefined && !isLocal(origin)) {
       throw new Error("the API key would be sent unencrypted: set tls, too");
@@ -103,6 +110,7 @@ export class Connection {
       createConnection: () => socket,
     });
     const connection = new Connection(origin, session, shown);
+    connection.#cluster = cluster;
     const ms = settings.connectTimeoutMs;
     let stop = ignore;
     await new Promise<void>((resolve) => {
@@ -152,6 +160,7 @@ export class Connection {
       ":path": path,
       "content-type": "application/grpc",
       te: "trailers",
+      ...(this.#cluster !== "" && { "jeton-cluster": this.#cluster }),
     };
     if (timeoutMs !== undefined) {
       headers["grpc-timeout"] = `${String(Math.max(1, Math.floor(timeoutMs)))}m`;

@@ -9,6 +9,7 @@
 
 import { now, sleep, within } from "../clock.js";
 import { origin, type Settings } from "../settings.js";
+import { hex, NO_BYTES } from "../values.js";
 import { unlimited } from "./call-options.js";
 import { Connection, failureIn, wordsOf } from "./connection.js";
 import { askStatus, Distances } from "./distances.js";
@@ -45,6 +46,8 @@ export class Router {
   readonly #opening = new Map<string, Promise<Opened>>();
   /** When the log last reported each node. */
   readonly #loggedAt = new Map<string, number>();
+  /** The id that a configured endpoint reported last. */
+  #cluster = "";
   #current: Node | undefined;
   #switching: Promise<Opened> | undefined;
   readonly #closed = new AbortController();
@@ -74,6 +77,12 @@ export class Router {
   connect(): Promise<Opened> {
     this.#switching ??= this.#switch().finally(() => (this.#switching = undefined));
     return this.#switching;
+  }
+
+  /** Makes a connection. At a learned address, which may have passed to another cluster, only ours serves it. */
+  dial(origin: string, background = false): Promise<Connection> {
+    const cluster = this.settings.endpoints.includes(origin) ? "" : this.#cluster;
+    return Connection.open(origin, this.settings, background, cluster);
   }
 
   /** Returns the node at the leader's address, or nothing if it doesn't answer within `ms`. */
@@ -207,7 +216,7 @@ export class Router {
     }
     let connection: Connection | undefined;
     try {
-      connection = await Connection.open(origin, this.settings);
+      connection = await this.dial(origin);
       const pipe = await Pipe.open(connection, this.settings.connectTimeoutMs);
       this.closed.throwIfAborted();
       const node = { connection, pipe };
@@ -256,10 +265,12 @@ export class Router {
   async askForMembers(connection: Connection): Promise<string> {
     const ms = this.settings.connectTimeoutMs;
     const status = await askStatus(connection, ms, this.closed).catch(() => undefined);
-    if (status === undefined) {
+    const { members = [], leaderId, clusterId = NO_BYTES } = status ?? {};
+    const isConfigured = this.settings.endpoints.includes(connection.origin);
+    if (members.length === 0 || (!isConfigured && hex(clusterId) !== this.#cluster)) {
       return "";
     }
-    const { members, leaderId } = status;
+    this.#cluster = hex(clusterId);
     const origins = members.map(({ clientAddress }) => this.#originOf(clientAddress));
     this.hints.nameMembers(origins.filter((origin) => origin !== ""));
     return this.#originOf(members.find(({ nodeId }) => nodeId === leaderId)?.clientAddress);

@@ -23,7 +23,7 @@ import {
   type FeedPosition,
   type RevocationEvent,
 } from "../generated/jeton/v1/watch.js";
-import { Connection, failureIn, StreamEnd, wordsOf } from "../transport/connection.js";
+import { failureIn, StreamEnd, wordsOf, type Connection } from "../transport/connection.js";
 import { framed } from "../transport/frames.js";
 import type { Router } from "../transport/router.js";
 import { copy } from "../values.js";
@@ -89,7 +89,7 @@ export async function* watched(
     const [origin = ""] = router.hints.candidates(now());
     let connection: Connection | undefined;
     try {
-      connection = await Connection.open(origin, router.settings, background);
+      connection = await router.dial(origin, background);
       let askedAt = -Infinity;
       if (needsSnapshot) {
         const snapshot = await snapshotOf(connection, options);

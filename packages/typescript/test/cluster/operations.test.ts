@@ -118,7 +118,9 @@ test("what is no token is refused as a forged one is", async () => {
 
 test("calls for one token within one process share one request", async () => {
   const { tokens, families } = await tenant("sharing");
-  const { token, familyId } = accepted(await tokens.issue({ subject: "alice", client: "web" }));
+  const { token, familyId } = accepted(
+    await tokens.issue({ subject: "alice", client: "web", graceMs: 0 }),
+  );
   const answers = await Promise.all(
     Array.from({ length: 100 }, async () =>
       accepted(await tokens.refresh(token, { client: "web" })),
@@ -130,6 +132,34 @@ test("calls for one token within one process share one request", async () => {
   // Objects that are the same were made from one answer.
   assert.equal(new Set(answers.map((answer) => "token" in answer && answer.token)).size, 1);
   assert.equal(accepted(await families.get(familyId)).family.generation, 1n);
+});
+
+test("half a surrogate pair names nobody, and stops no logout as its reason", async () => {
+  const acme = await tenant("halves");
+  const [half, other, invalid] = ["bob\ud83d", "bob\ufffd", { reason: "INVALID_REQUEST" }];
+  const family = { subject: other, client: "web", attributes: { agent: half } };
+  const { token } = accepted(await acme.tokens.issue(family));
+  await assert.rejects(acme.logOut(half), invalid);
+  await assert.rejects(acme.revocations.suspend({ subject: half }), invalid);
+  await assert.rejects(acme.sessions.create({ session: "s", subject: half }), invalid);
+  await assert.rejects(acme.vault({ secret: Buffer.alloc(16) }).delete(half), invalid);
+  assert.equal((await acme.tokens.validate(token)).outcome, "active");
+  await acme.logOut(other, { reason: half });
+  assert.equal((await acme.tokens.validate(token)).outcome, "refused");
+});
+
+test("a member that JSON can't hold costs no refresh token", async () => {
+  const vault = (await tenant("odd")).vault({ secret: Buffer.alloc(16) });
+  const odd = { accessToken: "a1", refreshToken: "r1", rest: { id: 1n, scope: "all" } };
+  const not = await vault.get("host", () => Promise.resolve(odd));
+  await vault.get(
+    "host",
+    (old) => {
+      assert.deepEqual([old?.refreshToken, old?.rest], ["r1", { scope: "all" }]);
+      return Promise.resolve({ accessToken: "a2" });
+    },
+    { not },
+  );
 });
 
 test("opaque tokens rotate, are replayed, and adopted", async () => {
