@@ -136,10 +136,15 @@ class Performance:
                     proxy.switch(step["mode"])
                     proxy.delay_s = step.get("delay_ms", 0) / 1000
             case "replace_cluster":
-                node = await self._nodes.enter_async_context(Node())
+                node = self._replacement = await self._nodes.enter_async_context(Node())
                 await node.command(step["command"])
                 for proxy in self._proxies:
                     proxy.node = node.address
+            case "reuse_address":
+                stranger = await self._nodes.enter_async_context(Node())
+                self._replacement.proxy.switch("cut")
+                self._replacement.proxy.node = stranger.address
+                self._replacement.proxy.switch("pass")
             case "upstream":
                 self._upstream.behave(step)
             case "upstream_saw":
