@@ -217,7 +217,7 @@ func TestAllExpiredRecordsAreCollectedUnderARequestID(t *testing.T) {
 	node.answers(func(o *pb.Operation) (*pb.OperationResult, error) {
 		id := string(o.GetCollectExpired().Request.Id)
 		if known[id] == nil {
-			known[id] = &pb.CollectExpiredResponse{Count: 1000, More: len(known) == 0}
+			known[id] = &pb.CollectExpiredResponse{Position: 7, Count: 1000, More: len(known) == 0}
 		}
 		return &pb.OperationResult{Response: &pb.OperationResult_CollectExpired{CollectExpired: known[id]}}, nil
 	})

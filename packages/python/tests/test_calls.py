@@ -419,7 +419,7 @@ def test_large_messages_pass_both_ways(face: Face) -> None:
 
     def answer(operation: Any) -> Any:
         assert operation.update_family.payload == payload
-        return {"update_family": v1("UpdateFamilyResponse")(version=len(payload))}
+        return {"update_family": v1("UpdateFamilyResponse")(position=1, version=len(payload))}
 
     def large(operation: Any) -> Any:
         found = v1("Family")(family_id=FAMILY, payload=payload)

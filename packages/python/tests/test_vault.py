@@ -42,7 +42,7 @@ class Shelf:
 
     def on_put_record(self, it: Any) -> Any:
         if it.index_keys:  # The marker.
-            return v1("PutRecordResponse")()
+            return v1("PutRecordResponse")(position=1)
         version = 0 if self.record is None else self.record[0]
         if it.WhichOneof("when") is not None and it.version != version:
             return v1("PutRecordResponse")(refusal=v1("Refusal")(code=VERSION_MISMATCH))
@@ -60,18 +60,18 @@ class Shelf:
             return v1("AcquireResponse")(refusal=v1("Refusal")(code=HELD))
         self.holder = next(self._fences)
         grant = v1("LockGrant")(fence=self.holder, ttl_ms=it.ttl_ms)
-        return v1("AcquireResponse")(granted=grant)
+        return v1("AcquireResponse")(position=1, granted=grant)
 
     def on_renew(self, _: Any) -> Any:
-        return v1("RenewResponse")()
+        return v1("RenewResponse")(position=1)
 
     def on_release(self, _: Any) -> Any:
         self.holder = 0
-        return v1("ReleaseResponse")()
+        return v1("ReleaseResponse")(position=1)
 
     def on_publish(self, it: Any) -> Any:
         self.published, self.holder = (it.lease.fence, it.sealed_result), 0
-        return v1("PublishResponse")()
+        return v1("PublishResponse")(position=1)
 
     def on_await(self, it: Any) -> Any:
         if self.published is not None and self.published[0] > it.after_fence:

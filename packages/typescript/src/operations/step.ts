@@ -5,8 +5,9 @@
 
 import { blank, isMissing, usable } from "../arguments.js";
 import { invalid, JetonError, malformed } from "../error.js";
+import type { ReadMark } from "../generated/jeton/v1/token.js";
 import type { TransactOperation } from "../generated/jeton/v1/transaction.js";
-import type { Consistency, ReadMark, Refusal } from "../generated/jeton/v1/types.js";
+import type { Consistency, Refusal } from "../generated/jeton/v1/types.js";
 import { refusalOf, refused, type Refused } from "../refusal.js";
 import type { CallOptions } from "../transport/call-options.js";
 import type { Caller, Way } from "../transport/caller.js";

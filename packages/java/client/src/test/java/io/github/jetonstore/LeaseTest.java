@@ -25,7 +25,7 @@ class LeaseTest {
             String ms = exchange.getRequestHeaders().getFirst("Jeton-Deadline-Ms");
             renewal.complete(
                 JsonObject.read(exchange.getRequestBody().readAllBytes()).put("ms", ms));
-            FakeNode.respond(exchange, "{}");
+            FakeNode.respond(exchange, "{\"position\":\"1\"}");
           });
       Transport transport =
           new Transport(new Credentials(null, null, null, null), Duration.ofSeconds(30));

@@ -24,7 +24,8 @@ class RevokeWhereTest {
   void recordsAndRedisKeysAreCounted(boolean exact) throws Exception {
     String answer =
         """
-        {"matched": {"families": "1", "sessions": "2", "exact": %b,
+        {"position": "7",
+         "matched": {"families": "1", "sessions": "2", "exact": %b,
                      "records": "3", "redisKeys": "4", "othersExact": %b}}"""
             .formatted(exact, !exact);
     try (FakeNode node = new FakeNode(request -> new FakeNode.Reply(200, answer));
