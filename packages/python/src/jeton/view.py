@@ -114,8 +114,6 @@ class Marks:
         names = claims.subject, claims.client, claims.device, claims.session
         for mask in tuple(self._masks):
             chosen = tuple(name if wanted else "" for name, wanted in zip(names, mask, strict=True))
-            if any(wanted and not name for name, wanted in zip(chosen, mask, strict=True)):
-                continue
             mark = self._marks.get(("cutoff", *chosen))
             if mark is None or claims.family in mark.change.except_families:
                 continue

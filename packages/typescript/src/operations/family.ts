@@ -117,7 +117,6 @@ export interface Family {
 
 /** The request that creates a family, by default with the id `drawn`. What is not named keeps protobuf's default. */
 export function creation(
-  tenant: string,
   family: NewFamily,
   drawn: Uint8Array,
   secretDigest: Uint8Array,
@@ -126,7 +125,6 @@ export function creation(
   const { familyId, cap } = usable(family, "family");
   return {
     ...CreateFamilyRequest.decode(NO_BYTES),
-    tenant,
     familyId: familyId === undefined ? drawn : familyBytes(familyId),
     secretDigest,
     subject: family.subject,

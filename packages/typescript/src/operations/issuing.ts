@@ -47,7 +47,7 @@ export function issue(
   return {
     plan: (tenant, requestId) => {
       const { id, secret } = draw(requestId);
-      const request = creation(tenant, family, id, firstHalf(secret), false);
+      const request = creation(family, id, firstHalf(secret), false);
       return {
         kind: "createFamily",
         request,
@@ -66,9 +66,9 @@ export function issueOpaque(
 ): Step<FamilyIssued<OpaqueToken> | Refused, "createFamily"> {
   const draw = drawing(() => drawn ?? randomBytes(FAMILY_BYTES));
   return {
-    plan: (tenant, requestId) => ({
+    plan: (_, requestId) => ({
       kind: "createFamily",
-      request: creation(tenant, family, draw(requestId), first.digest(), true),
+      request: creation(family, draw(requestId), first.digest(), true),
       answer: (response) => created(response, () => first),
     }),
   };

@@ -16,13 +16,9 @@ interface Mark {
   readonly atMs: number;
   /** From then on it can matter to no access token. */
   readonly untilMs: number;
-  /** What was in force is taken back: kept until then, so that nothing older brings it back. */
-  readonly over: boolean;
-  /** A cutoff that leaves something alone. */
-  readonly sparing: Cutoff | undefined;
+  /** The end of a suspension is a mark, too: kept until then, so that nothing older brings it back. */
+  readonly change: Change;
 }
-
-type Cutoff = Extract<Change, { change: "cutoff" }>;
 
 /** The names that a cutoff may name, in the order of their bits. */
 const NAMES = ["subject", "client", "device", "session"] as const;
@@ -68,15 +64,14 @@ export class Marks {
         this.#isWhole = false;
         continue;
       }
-      const [key, cause, sparing] = this.#named(change);
+      const [key, cause] = this.#named(change);
       // A suspension lasts until it is ended. A suspended family gets no new access tokens, and its older ones have
       // expired by then.
       const lasts = change.change === "suspended" && !key.startsWith(suspended({ familyId: "" }));
       const untilMs = lasts ? Infinity : endsMs;
       const known = this.#marks.get(key);
       if (known === undefined || known.position <= position) {
-        const over = change.change === "resumed";
-        this.#marks.set(key, { cause, position, atMs, untilMs, over, sparing });
+        this.#marks.set(key, { cause, position, atMs, untilMs, change });
       }
     }
   }
@@ -150,20 +145,19 @@ export class Marks {
       const named = NAMES.filter((_, bit) => mask & (1 << bit));
       if (named.every((name) => claims[name])) {
         const names = NAMES.map((name) => (named.includes(name) ? (claims[name] ?? "") : ""));
-        const cutoff = this.#find(keyOf("cutoff", ...names));
-        found.push(cutoff?.sparing && spares(cutoff.sparing, claims) ? undefined : cutoff);
+        found.push(this.#find(keyOf("cutoff", ...names)));
       }
     }
-    return first(found.filter((mark) => mark !== undefined && hits(mark)));
+    return first(found.filter((mark) => mark !== undefined && hits(mark) && !spares(mark, claims)));
   }
 
   #find(key: string): Mark | undefined {
     const found = this.#marks.get(key);
-    return found === undefined || found.over ? undefined : found;
+    return found?.change.change === "resumed" ? undefined : found;
   }
 
-  /** What a change is about, why, and what it leaves alone. */
-  #named(change: Exclude<Change, { change: "unrecognized" }>): [string, RevocationCause, Cutoff?] {
+  /** What a change is about, and why. */
+  #named(change: Exclude<Change, { change: "unrecognized" }>): [string, RevocationCause] {
     switch (change.change) {
       case "familyRevoked":
         return [keyOf("family", change.familyId), change.cause];
@@ -172,9 +166,7 @@ export class Marks {
       case "cutoff": {
         const names = NAMES.map((name) => change[name] ?? "");
         this.#masks.add(names.reduce((mask, name, bit) => (name ? mask | (1 << bit) : mask), 0));
-        const key = keyOf("cutoff", ...names);
-        const isSparing = change.exceptFamilyIds.length + change.exceptSessions.length > 0;
-        return isSparing ? [key, "CUTOFF", change] : [key, "CUTOFF"];
+        return [keyOf("cutoff", ...names), "CUTOFF"];
       }
       case "reauthenticationRequired":
         return [keyOf("reauthentication", change.subject), "REAUTHENTICATION"];
@@ -201,15 +193,14 @@ function suspended(what: Suspendable): string {
   return keyOf("suspended", ...root);
 }
 
-function spares({ exceptFamilyIds, exceptSessions }: Cutoff, claims: AccessClaims): boolean {
-  const familyId = claims.familyId?.toLowerCase();
-  return exceptFamilyIds.includes(familyId ?? "") || exceptSessions.includes(claims.session ?? "");
+function spares({ change }: Mark, { familyId, session }: AccessClaims): boolean {
+  return (
+    change.change === "cutoff" &&
+    (change.exceptFamilyIds.includes(familyId?.toLowerCase() ?? "") ||
+      change.exceptSessions.includes(session ?? ""))
+  );
 }
 
 function first(marks: readonly (Mark | undefined)[]): Mark | undefined {
-  return marks.reduce(
-    (first, mark) =>
-      mark === undefined || (first !== undefined && first.position <= mark.position) ? first : mark,
-    undefined,
-  );
+  return marks.filter((it) => it !== undefined).sort((a, b) => Number(a.position - b.position))[0];
 }

@@ -134,7 +134,7 @@ class Pipeline(Sink):
 
     def flush(self) -> None:
         """Sends what waits, unless the node has no room."""
-        while self._queue and not self._stream.pending and self.is_open:
+        while self.has_more:
             now = monotonic()
             operations: list[bytes] = []
             size = 0

@@ -44,8 +44,6 @@ class Again:
     """Whether to leave the node, if there is another one."""
     leader: str | None = None
     """The leader's address in the failure: call it if that is allowed."""
-    leader_pause: float = 0.0
-    """Seconds to wait before that."""
 
 
 class Retry:
@@ -78,9 +76,10 @@ class Retry:
         self._end = min(now + self._pace * (1 << min(self._timeouts, 16)), self.deadline)
         return self._end
 
-    def followed(self) -> None:
-        """The next attempt goes where the failure pointed."""
+    def hop(self, pause: float) -> float:
+        """The next attempt goes where the failure pointed. Returns the pause before it."""
         self._hops += 1
+        return pause if self._hops > 1 else 0.0
 
     def judge(self, error: CallError, now: float) -> Again:
         """What to do after an attempt that ended `now`.
@@ -123,7 +122,6 @@ class Retry:
                 raise
             again = Again(max(0.0, self.deadline - now), elsewhere=True)
         again.leader = hint
-        again.leader_pause = again.pause if self._hops else 0.0
         return again
 
     def _again(self, at_least: float, elsewhere: bool, why: str, now: float) -> Again:

@@ -150,8 +150,7 @@ class Router:
             if again.leader is not None and link is not None:
                 leader = await self._follow(again.leader, link, retry.deadline)
             if leader is not None:
-                retry.followed()
-                pause = again.leader_pause
+                pause = retry.hop(pause)
             if link is not None and (leader is not None or again.elsewhere):
                 self._leave(link, error)
             if pause:

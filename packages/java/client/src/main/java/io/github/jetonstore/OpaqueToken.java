@@ -65,14 +65,4 @@ public final class OpaqueToken extends Token {
   JsonObject presented() {
     return new JsonObject().put("opaqueDigest", digest());
   }
-
-  @Override
-  public boolean equals(Object other) {
-    return other instanceof OpaqueToken token && Digest.of(text).equals(Digest.of(token.text));
-  }
-
-  @Override
-  public int hashCode() {
-    return text.hashCode();
-  }
 }

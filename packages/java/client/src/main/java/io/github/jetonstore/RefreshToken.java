@@ -3,7 +3,6 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import io.github.jetonstore.sealing.Hashes;
 import java.nio.ByteBuffer;
-import java.security.MessageDigest;
 import java.util.Arrays;
 import java.util.Base64;
 import java.util.HexFormat;
@@ -90,16 +89,5 @@ public final class RefreshToken extends Token {
         .put("generation", generation())
         .put("secretDigest", Hashes.firstHalf(secret()))
         .put("mac", Arrays.copyOfRange(bytes, 63, BYTES));
-  }
-
-  /** Takes the same time, whatever differs. */
-  @Override
-  public boolean equals(Object other) {
-    return other instanceof RefreshToken token && MessageDigest.isEqual(bytes, token.bytes);
-  }
-
-  @Override
-  public int hashCode() {
-    return Arrays.hashCode(bytes);
   }
 }

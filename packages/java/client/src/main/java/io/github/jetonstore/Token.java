@@ -24,6 +24,17 @@ public abstract sealed class Token permits RefreshToken, OpaqueToken {
   /** What the cluster receives: digests, never the secret. */
   abstract JsonObject presented();
 
+  /** Takes the same time, whatever differs. */
+  @Override
+  public boolean equals(Object other) {
+    return other instanceof Token token && Digest.of(expose()).equals(Digest.of(token.expose()));
+  }
+
+  @Override
+  public int hashCode() {
+    return expose().hashCode();
+  }
+
   /** Its class alone. */
   @Override
   public final String toString() {
