@@ -9,6 +9,7 @@ test("a revocation counts records and Redis keys", async (t) => {
   for (const exact of [false, true]) {
     const flags = { exact, othersExact: !exact };
     const value = RevokeWhereResponse.decode(new Uint8Array());
+    value.position = 7n;
     value.matched = { families: 1n, sessions: 2n, records: 3n, redisKeys: 4n, ...flags };
     const fake = await FakeNode.start(() => ({ $case: "revokeWhere", value }));
     const client = await connect({ endpoints: [fake.address] });
