@@ -263,8 +263,8 @@ impl ImportReport {
         }
         note(
             self.logged_out > 0 && self.lacks_times,
-            "Tokens without a time of issue count as older than every logout. --issued-at gives \
-             them a time."
+            "Tokens without a time of issue count as older than every logout and restore. If all \
+             of them are really newer, --issued-at gives them a time."
                 .to_owned(),
         );
         for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::Client) {
