@@ -16,8 +16,8 @@ const (
 	resultTTL = 30 * time.Second
 	// resultBytesMax is 64 KiB without the size of a seal.
 	resultBytesMax = 65_495
-	// publishTimeout is the least time for handing over a result that is there.
-	publishTimeout = 5 * time.Second
+	// A caller waits publishWait for its result to be published. Publishing continues in the background for publishTimeout.
+	publishWait, publishTimeout = 5 * time.Second, 10 * time.Minute
 )
 
 // Flight says how callers share work. Secret is required.
@@ -81,9 +81,10 @@ func (t *Tenant) SingleFlight(
 func (t *Tenant) fly(
 	ctx context.Context, lease *Lease, flight Flight, work func(context.Context, *Lease) ([]byte, error),
 ) (FlightResult, error) {
+	var published chan error
 	defer func() {
 		// Without a result, the others are next.
-		if lease.Held() {
+		if published == nil && lease.Held() {
 			lease.giveBack()
 		}
 	}()
@@ -109,16 +110,29 @@ func (t *Tenant) fly(
 		TtlMs:        uint64(cmp.Or(flight.ResultTTL, resultTTL).Milliseconds()),
 		Release:      true,
 	}
-	publishing, cancel := context.WithTimeout(context.WithoutCancel(ctx), publishTimeout)
-	defer cancel()
-	switch _, err := t.send(publishing, request, 0); {
-	case err == nil:
-		lease.end(ErrLeaseLost)
-	case errors.Is(err, ErrInvalidRequest):
-		return FlightResult{}, err
+	published = make(chan error, 1)
+	go func() { published <- t.publish(ctx, lease, request) }()
+	select {
+	case err := <-published:
+		// After other errors, the work is done all the same. The others repeat it.
+		if errors.Is(err, ErrInvalidRequest) {
+			return FlightResult{}, err
+		}
+	case <-time.After(publishWait):
 	}
-	// After other errors, the work is done all the same. The others repeat it.
 	return FlightResult{Result: result, Fence: lease.Fence}, nil
+}
+
+// publish keeps the lock until the others can have the result, since they would repeat the work.
+func (t *Tenant) publish(ctx context.Context, lease *Lease, request *pb.PublishRequest) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), publishTimeout)
+	defer cancel()
+	_, err := t.send(ctx, request, 0)
+	if err != nil {
+		lease.giveBack()
+	}
+	lease.end(ErrLeaseLost)
+	return err
 }
 
 func (t *Tenant) land(lock string, flight Flight, it *pb.FlightResult) (FlightResult, error) {

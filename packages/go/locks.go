@@ -168,7 +168,7 @@ func (l *Lease) keep(sentAt time.Duration) {
 		err := l.renew(ctx)
 		cancel()
 		switch {
-		case err == nil:
+		case err == nil && l.Held(): // A late response must not revive the lease.
 			l.extend(sentAt)
 			next = sentAt + l.TTL/3
 		case errors.Is(err, ErrLost):
