@@ -68,9 +68,23 @@ final class Caller implements AutoCloseable {
     }
   }
 
-  /** The same after a while. */
+  /** Runs a task in the background, even if the client is closed. */
+  void runAlways(Runnable task) {
+    try {
+      background.execute(task);
+    } catch (RejectedExecutionException e) {
+      CompletableFuture.runAsync(task);
+    }
+  }
+
+  /** Runs a task after a while, unless the client is closed by then. */
   void later(long ms, Runnable task) {
-    CompletableFuture.delayedExecutor(Math.max(1, ms), TimeUnit.MILLISECONDS, this::run)
+    laterAlways(ms, () -> run(task));
+  }
+
+  /** Runs a task after a while, even if the client is closed. */
+  void laterAlways(long ms, Runnable task) {
+    CompletableFuture.delayedExecutor(Math.max(1, ms), TimeUnit.MILLISECONDS, this::runAlways)
         .execute(task);
   }
 

@@ -123,6 +123,13 @@ public final class Lease implements AutoCloseable {
     }
   }
 
+  /** The work is done: a later loss must not interrupt what its thread does next. */
+  synchronized void forgetListeners() {
+    if (!ended) {
+      listeners.clear();
+    }
+  }
+
   /** Renews it when a third of its time has passed, for as long as it is held. */
   void keep() {
     long now = MonotonicClock.now();
@@ -134,7 +141,7 @@ public final class Lease implements AutoCloseable {
       next = Math.min(dueAt, until) - now;
     }
     if (next > 0) {
-      scope.caller().later(Math.min(next, LOOK_EVERY_MS), this::keep);
+      scope.caller().laterAlways(Math.min(next, LOOK_EVERY_MS), this::keep);
     } else if (isHeld() && renew(now)) {
       keep();
     } else if (end()) {
@@ -148,9 +155,13 @@ public final class Lease implements AutoCloseable {
       if (!renewWith(scope.withTimeout(remaining().plusMillis(1)))) {
         return false;
       }
-      renewed(sentAt);
+      synchronized (this) {
+        // A late response must not revive the lease.
+        check();
+        renewed(sentAt);
+      }
     } catch (JetonException e) {
-      // It is still held, and there may be time to try again.
+      // If it is still held, there may be time to try again.
       synchronized (this) {
         dueAt = MonotonicClock.now() + Math.max(1, ttlMs / 30);
       }
@@ -173,7 +184,7 @@ public final class Lease implements AutoCloseable {
   }
 
   /** Returns whether this call has ended it. No listener is added from then on. */
-  private synchronized boolean end() {
+  synchronized boolean end() {
     boolean isFirst = !ended;
     ended = true;
     return isFirst;

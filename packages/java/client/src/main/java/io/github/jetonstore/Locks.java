@@ -4,14 +4,16 @@ import io.github.jetonstore.Flight.Result;
 import io.github.jetonstore.json.JsonObject;
 import io.github.jetonstore.sealing.Seal;
 import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 
 /** Locks that end by themselves, and work that one caller does for all. */
 public final class Locks {
   /** A grant that took longer than a tenth of its lease is renewed before it is used. */
   private static final int OLD_PART = 10;
 
-  /** A result that was worked for is handed over for at least this long. */
-  private static final Duration PUBLISH = Duration.ofSeconds(5);
+  /** How long a caller waits for its result to be published. That continues in the background. */
+  private static final long PUBLISH_WAIT_MS = 5_000;
 
   private final Scope scope;
 
@@ -60,11 +62,7 @@ public final class Locks {
     while (true) {
       Answer<Lease> acquired = acquire(new NewLease(flight.lock).ttl(flight.ttl));
       if (acquired instanceof Answer.Accepted<Lease> granted) {
-        try (Lease lease = granted.value()) {
-          // Another flight may have landed between the question and the grant.
-          JsonObject landed = await(flight, Duration.ZERO);
-          return landed.has("landed") ? open(flight, landed) : fly(flight, lease, work);
-        }
+        return fly(flight, granted.value(), work);
       }
       if (!acquired.isRefusedWith(Refusal.Code.HELD)) {
         acquired.orElseThrow();
@@ -119,23 +117,46 @@ public final class Locks {
 
   private <E extends Exception> Result fly(Flight flight, Lease lease, Flight.Work<E> work)
       throws E {
-    byte[] result = work.run(lease);
-    lease.check();
-    byte[] sealed = seal(flight, lease.fence()).seal(result, RandomBytes::draw);
-    JsonObject request =
-        new JsonObject()
-            .put("lease", lease.name)
-            .put("sealedResult", sealed)
-            .put("ttlMs", flight.keep);
+    CompletableFuture<JetonException> publishing = null;
     try {
-      scope.withTimeout(PUBLISH).change("LockService/Publish", request, Duration.ZERO);
-    } catch (JetonException e) {
-      if (e.reason().equals("INVALID_REQUEST") || e.reason().equals("TOO_LARGE")) {
-        throw new JetonException("INVALID_REQUEST", e.getMessage(), e);
+      // Another flight may have landed between the question and the grant.
+      JsonObject landed = await(flight, Duration.ZERO);
+      if (landed.has("landed")) {
+        return open(flight, landed);
       }
-      // Only the others don't get it: they do the work again.
+      byte[] result = work.run(lease);
+      lease.forgetListeners();
+      // Late work is published, too: the lease may have ended only by this process's clock.
+      boolean isLate = !lease.isHeld();
+      JsonObject request = new JsonObject().put("lease", lease.name).put("ttlMs", flight.keep);
+      request.put("sealedResult", seal(flight, lease.fence()).seal(result, RandomBytes::draw));
+      publishing =
+          CompletableFuture.supplyAsync(() -> publish(lease, request), scope.caller()::runAlways);
+      JetonException e =
+          publishing.copy().completeOnTimeout(null, PUBLISH_WAIT_MS, TimeUnit.MILLISECONDS).join();
+      if (e != null && (e.reason().equals("INVALID_REQUEST") || e.reason().equals("TOO_LARGE"))) {
+        throw new JetonException("INVALID_REQUEST", e.getMessage(), e);
+      } else if (e != null && isLate) {
+        lease.check();
+      }
+      return new Result(result, lease.fence(), false);
+    } finally {
+      if (publishing == null) {
+        lease.close();
+      }
     }
-    return new Result(result, lease.fence(), false);
+  }
+
+  /** Keeps the lock until the others can have the result. Returns why they can't, or null. */
+  private JetonException publish(Lease lease, JsonObject request) {
+    try (lease) {
+      Scope patient = scope.withTimeout(Caller.TIMEOUT_MAX);
+      patient.change("LockService/Publish", request.put("release", true), it -> it).orElseThrow();
+      lease.end();
+      return null;
+    } catch (JetonException e) {
+      return e;
+    }
   }
 
   private JsonObject await(Flight flight, Duration wait) {

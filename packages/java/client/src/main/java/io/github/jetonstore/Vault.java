@@ -282,6 +282,9 @@ public final class Vault {
       return VaultEntry.failed(e.getCause());
     } catch (RuntimeException | InterruptedException | TimeoutException e) {
       return VaultEntry.failed(e);
+    } finally {
+      // The loss of the lease is no failure to publish: the caller starts another flight.
+      lease.check();
     }
   }
 

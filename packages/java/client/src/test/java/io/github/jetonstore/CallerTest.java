@@ -318,6 +318,38 @@ class CallerTest {
     }
   }
 
+  /** Grants each lock for 2 s, and has no result of a flight. */
+  private static FakeNode granting() throws Exception {
+    String body = "{'position':'1','granted':{'fence':'3','ttlMs':'2000'},'grounded':true}";
+    return new FakeNode(request -> new Reply(200, body.replace('\'', '"')));
+  }
+
+  @Test
+  void aHolderLearnsOfItsLossAfterTheClientIsClosed() throws Exception {
+    CountDownLatch stopped = new CountDownLatch(1);
+    try (FakeNode node = granting();
+        JetonClient client = client(node).build()) {
+      client.tenant("acme").locks().acquire("l").orElseThrow().onLost(stopped::countDown);
+    }
+    stopped.await();
+  }
+
+  @Test
+  void finishedWorkIsPublishedAfterALossAndAnInterrupt() throws Exception {
+    Flight.Work<RuntimeException> work =
+        lease -> {
+          lease.end();
+          Thread.currentThread().interrupt();
+          return new byte[1];
+        };
+    try (FakeNode node = granting();
+        JetonClient client = client(node).build()) {
+      client.tenant("acme").locks().singleFlight(new Flight("l", new byte[16]), work);
+      assertTrue(Thread.interrupted());
+      assertTrue(node.requests.stream().anyMatch(request -> request.has("sealedResult")));
+    }
+  }
+
   @Test
   void aHostWithAnUnderscoreIsNotTrustedByItsIpAddress() {
     URI node = Endpoint.of("auth_jeton_1:7401", true);
