@@ -243,6 +243,28 @@ def test_one_of_a_hundred_refreshes(nodes: Cluster, issuer: Issuer) -> None:
     asyncio.run(story())
 
 
+def test_an_exchange_outlasts_its_lease_and_the_wait_for_others(
+    nodes: Cluster, issuer: Issuer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("jeton.fastapi.guard._REFRESHING", 5.0)
+    client = jeton.Client(nodes.endpoints)
+
+    async def refresh(_: str) -> dict[str, Any]:
+        for ref in client._core.state.keeper._leases:
+            if lease := ref():
+                lease._end()
+        await asyncio.sleep(5.5)
+        return {"access_token": issuer.sign(sub="erin"), "refresh_token": "new"}
+
+    async def story() -> None:
+        more: Any = {"cookie": "at", "refresh_cookie": "rt", "refresh": refresh}
+        guard = Guard(client.tenant("acme"), issuer.keys(), issuer=ISSUER, audience="api", **more)
+        async with client, browser(application(guard), rt="slow") as web:
+            assert (await web.get("/me")).cookies["rt"] == "new"
+
+    asyncio.run(story())
+
+
 def test_new_cookies_replace_those_of_the_login(issuer: Issuer) -> None:
     def header(**options: Any) -> str:
         tenant = jeton.Client().tenant("acme")

@@ -145,6 +145,17 @@ def test_a_thread_learns_in_the_end_that_its_lease_was_lost(nodes: Cluster) -> N
             assert not lease.is_held
 
 
+def test_work_is_published_if_its_lease_ended_only_by_the_own_clock(nodes: Cluster) -> None:
+    def work(lease: Any) -> bytes:
+        lease._it._until = 0.0
+        return b"first"
+
+    with Client(nodes.endpoints) as client:
+        acme, lock = client.tenant("acme"), name("flight")
+        assert acme.single_flight(lock, bytes(16), work).result == b"first"
+        assert acme.single_flight(lock, bytes(16), work).shared
+
+
 def test_one_does_the_work_for_all(face: Face, nodes: Cluster) -> None:
     async def story(acme: jeton.Tenant) -> None:
         lock, flights = name("flight"), []

@@ -20,6 +20,7 @@ import jeton
 import jeton.asgi
 import jeton.sync
 import jeton.wsgi
+from jeton._refreshes import refresh_request
 
 pytest.importorskip("httpx")
 
@@ -65,6 +66,14 @@ def expect_the_rules(ask: Ask, logins: Logins) -> None:
         assert time.monotonic() < deadline
         time.sleep(0.05)
     assert ask(newest, credentials())[0] == 400
+
+
+def test_only_the_resource_may_be_repeated() -> None:
+    headers = {"content-type": "application/x-www-form-urlencoded"}
+    body = b"grant_type=refresh_token&refresh_token=t&resource=b&resource=a"
+    request = refresh_request(headers, body, None)
+    assert request and request.presented("web").asked == "resource=a resource=b"
+    assert refresh_request(headers, body + b"&refresh_token=u", None) is None
 
 
 def test_an_asgi_server(nodes: Cluster, logins: Logins) -> None:

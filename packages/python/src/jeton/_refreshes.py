@@ -22,6 +22,7 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from math import inf
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
@@ -38,7 +39,7 @@ GRACE = 30.0
 """How long an answer is repeated."""
 _GRACE_MAX = 3600.0
 TIMEOUT = 20.0
-"""How long a caller waits for another one's answer, and how long that may take to be stored."""
+"""How long a caller waits for another one's answer, and for its own to be stored."""
 FORM_BYTES_MAX = 64 * 1024
 """The longest request that is looked at."""
 
@@ -141,7 +142,7 @@ class Refreshes:
 
         core = self._tenant._core
         # Threads can't be interrupted, and may hold what only they can use.
-        return await (whole() if core.runtime.loop() is None else core.state.shelter.run(whole))
+        return await (core.state.shelter.run(whole, inf) if core.runtime.loop() else whole())
 
     async def respond(
         self, shown: Presented, endpoint: Callable[[], Awaitable[tuple[int, bytes]]]
@@ -174,7 +175,7 @@ class TokenRequest:
     headers: Mapping[str, str] = field(repr=False)
     """By their names in lower case."""
     form: Mapping[str, str] = field(repr=False)
-    """The parameters in its body."""
+    """The parameters in its body. Several values of `resource` are joined by spaces."""
     native: Any = field(repr=False)
     """The scope of ASGI, or the environment of WSGI."""
 
@@ -196,6 +197,9 @@ def refresh_request(headers: Mapping[str, str], body: bytes, native: Any) -> Tok
         pairs = parse_qsl(body.decode("ascii"), keep_blank_values=True, errors="strict")
     except ValueError:
         return None
+    # RFC 8707 lets a client repeat this one parameter.
+    if resources := [value for name, value in pairs if name == "resource"]:
+        pairs = [it for it in pairs if it[0] != "resource"] + [("resource", " ".join(resources))]
     form = dict(pairs)
     if len(form) != len(pairs) or form.get("grant_type") != "refresh_token":
         return None

@@ -7,6 +7,7 @@ callers know, for example the expired token that all of them hold.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -20,6 +21,9 @@ from jeton.model import RefusalCode, Refused, Seconds, ms, unwrap
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
+
+_PUBLISHING = 600.0
+"""How long publishing continues in the background."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,13 +58,16 @@ async def fly(
     try:
         async with Guard(found):
             result = await work(found)
-        if not isinstance(result, bytes | bytearray | memoryview):
-            raise mistyped("result", result, "bytes")
-        error = await land(tenant, found, secret, result, result_ttl, tenant._seconds(None))
+            if not isinstance(result, bytes | bytearray | memoryview):
+                raise mistyped("result", result, "bytes")
+            is_late = not found.is_held and not found._is_released
+            error = await land(tenant, found, secret, result, result_ttl, tenant._seconds(None))
     finally:
         await give_back(found)
     if error is not None and error.reason in ("INVALID_REQUEST", "TOO_LARGE"):
         raise invalid("result", f"can't be shared with the other callers: {error}")
+    if error is not None and is_late:
+        found.check()
     return Landed(result, found.fence, shared=False)
 
 
@@ -125,18 +132,29 @@ async def land(
     """Publishes a result for the waiting callers, and releases the lock in the same step.
 
     The work is done, and its result is valid even if they don't receive it: so an error is
-    returned, not raised.
+    returned, not raised. After `timeout`, publishing continues in the background with the lock.
     """
     sealed = sealing.flight(tenant.name, lease.lock, lease.fence, secret).close(result)
     request = m.PublishRequest(
         lease=lease._name, sealed_result=sealed, ttl_ms=ms(ttl), release=True
     )
-    try:
-        answer = await tenant._ask(m.PUBLISH, request, timeout)
-        unwrap(unless_refused(answer, lambda: None))
-    except Error as error:
-        await give_back(lease)
-        return error
+    done = tenant._core.runtime.signal()
+    errors: list[Error] = []
+
+    async def publish() -> None:
+        try:
+            answer = await tenant._ask(m.PUBLISH, request, _PUBLISHING)
+            unwrap(unless_refused(answer, lambda: None))
+        except Error as error:
+            errors.append(error)
+            with suppress(Error):
+                await lease.release()
+        finally:
+            lease._end()
+            done.set()
+
+    # The lease is still renewed, but `give_back` and `Guard` leave it alone from here on.
     lease._is_released = True
-    lease._end()
-    return None
+    tenant._core.runtime.start(publish, "jeton-publishing")
+    await done.wait(timeout)
+    return errors[0] if errors else None

@@ -32,6 +32,7 @@ import json
 from asyncio import current_task
 from contextvars import ContextVar
 from functools import partial
+from math import inf
 from time import time
 from typing import Any, TypeVar
 
@@ -157,7 +158,7 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
             finally:
                 await give_back(lease)
 
-        return await core.state.shelter.run(work)
+        return await core.state.shelter.run(work, inf)
 
     provider.load_refresh_token = load_once  # type: ignore[method-assign]
     provider.exchange_refresh_token = exchange_once  # type: ignore[method-assign]

@@ -23,6 +23,7 @@ import json
 import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from math import inf
 from time import monotonic
 from typing import Any
 
@@ -33,9 +34,12 @@ from fastapi.requests import HTTPConnection
 from fastapi.security import SecurityScopes
 from fastapi.security.base import SecurityBase
 
-from jeton.errors import Error, InvalidRequest, Violation
+from jeton import flight
+from jeton._refreshes import GRACE
+from jeton.errors import Error, InvalidRequest, Violation, encoded
 from jeton.fastapi.cookies import Cookies, cookies_of
 from jeton.fastapi.keys import FetchFailed, Keys, KeySource
+from jeton.locks import TTL, give_back
 from jeton.model import Claims, Seconds, ms
 from jeton.tenant import Tenant
 from jeton.tokens import digest
@@ -54,7 +58,7 @@ _TOLERANCE = 5.0
 _ASKING = 1.0
 """How long the cluster may take where the view can't decide."""
 _REFRESHING = 15.0
-"""How long a refresh may take, in any process."""
+"""How long a request waits for the refresh of another one. Its own refresh has no limit."""
 _SECRET_BYTES_MIN = 16
 _LOG_EVERY = 10.0
 _log = logging.getLogger("jeton")
@@ -254,7 +258,7 @@ class Guard(SecurityBase):
             state = self._tenant._core.state
             tokens, _ = await state.sharing.share(
                 ("refresh", self._tenant.name, old),
-                lambda: state.shelter.run(lambda: self._exchange(old), _REFRESHING),
+                lambda: state.shelter.run(lambda: self._exchange(old), inf),
                 _REFRESHING,
             )
         except Exception as error:
@@ -272,25 +276,25 @@ class Guard(SecurityBase):
 
         Clients in other languages do the same, under the same name.
         """
-        refresh = self._refresh
-        assert refresh is not None
-
-        async def work(_: object) -> bytes:
-            answer = await refresh(old)
-            if not answer:
-                raise _RefreshRefused
-            return json.dumps(dict(answer)).encode()
-
-        name = f"guard/{digest(old).hex()}"
+        assert self._refresh is not None
+        tenant, name = self._tenant, f"guard/{digest(old).hex()}"
         # The issuer chooses the length. Whoever can guess a short token needn't open the result.
-        secret = old.ljust(_SECRET_BYTES_MIN, "\0")
+        secret = encoded(old.ljust(_SECRET_BYTES_MIN, "\0"))
+        found = await flight.join(tenant, name, secret, ttl=TTL, after=0, timeout=_REFRESHING)
+        if isinstance(found, flight.Landed):
+            # Clients in other languages may have published that there are no tokens.
+            shared: dict[str, Any] | None = json.loads(found.result)
+            return shared
         try:
-            landed = await self._tenant.single_flight(name, secret, work, timeout=_REFRESHING)
-        except _RefreshRefused:
-            return None
-        # Clients in other languages may have published that there are no tokens.
-        answer: dict[str, Any] | None = json.loads(landed.result)
-        return answer
+            # Once the exchange has begun, it continues even if the lease is lost.
+            found.check()
+            # A refusal is not published: the next caller asks the issuer again.
+            if tokens := dict(await self._refresh(old) or {}):
+                result = json.dumps(tokens).encode()
+                await flight.land(tenant, found, secret, result, GRACE, tenant._seconds(None))
+            return tokens or None
+        finally:
+            await give_back(found)
 
     def _unavailable(self, words: str, cause: Exception) -> HTTPException:
         """The refusal of a token that can't be checked. Only the log gets the cause."""
@@ -298,10 +302,6 @@ class Guard(SecurityBase):
             self._logged = monotonic()
             _log.warning("the guard responds with 503, since %s: %r", words, cause)
         return HTTPException(503, f"{words} at the moment", {"retry-after": "1"})
-
-
-class _RefreshRefused(Exception):
-    """The issuer refused. That is not published: the next caller asks it again."""
 
 
 def _denied(status: int, error: str | None, words: str) -> HTTPException:
