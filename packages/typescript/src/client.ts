@@ -29,8 +29,8 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Closes all connections; outstanding calls fail. Refreshes of a vault are finished first, since their new tokens
-   * would be lost otherwise.
+   * Closes all connections; outstanding calls fail. Refreshes of a vault, a guard or `refreshOnce` are finished
+   * first, since their new tokens would be lost otherwise.
    */
   close(): void {
     void this[Symbol.asyncDispose]();

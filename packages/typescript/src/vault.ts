@@ -417,6 +417,8 @@ export class Vault {
               this.#finishing(key, this.#refresh(key, kept, refresh, lease));
             return textOf(await lease.whileHeld(begin));
           } catch (error) {
+            // The refresh may still be running, and a published failure would free its lock.
+            lease.signal.throwIfAborted();
             cause = error;
             return JSON.stringify({ failed: kindOf(error) });
           }

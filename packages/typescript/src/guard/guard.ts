@@ -13,6 +13,7 @@
 import type { IncomingHttpHeaders } from "node:http";
 
 import { invalid, type Violation } from "../error.js";
+import { LASTING } from "../locks/locks.js";
 import { Sharing } from "../operations/sharing.js";
 import type { Tenant } from "../tenant.js";
 import { digest } from "../tokens/digest.js";
@@ -88,7 +89,7 @@ export interface Denied {
 
 /** The time limit for the cluster's answer if the view can't decide. */
 const ASK_MS = 1_000;
-/** The time limit for a refresh, in any process. */
+/** How long a request waits for the refresh of another one. Its own refresh has no limit. */
 const REFRESH_MS = 15_000;
 /** The shortest secret of a single flight. */
 const SECRET_BYTES_MIN = 16;
@@ -244,8 +245,12 @@ export class Guard {
       return undefined;
     }
     const name = hex(digest(old).expose());
-    const { answer: tokens } = await this.#refreshing
-      .ask(name, now() + REFRESH_MS, undefined, () => this.#exchange(name, old, refresh))
+    let own: Promise<TokenResponse | undefined> | undefined;
+    const shared = this.#refreshing
+      .ask(name, now() + REFRESH_MS, undefined, () => (own = this.#exchange(name, old, refresh)))
+      .then(({ answer }) => answer);
+    const tokens = await shared
+      .catch(() => own ?? shared)
       .catch(this.#unavailable("the token can't be refreshed at the moment"));
     if (tokens === undefined) {
       return undefined;
@@ -266,7 +271,8 @@ export class Guard {
   ): Promise<TokenResponse | undefined> {
     const { locks } = this.#options.tenant;
     // The issuer chooses the length. Whoever can guess a short token has no need to open the result.
-    const options = { secret: old.padEnd(SECRET_BYTES_MIN, "\0"), timeoutMs: REFRESH_MS };
+    const secret = old.padEnd(SECRET_BYTES_MIN, "\0");
+    const options = { secret, timeoutMs: REFRESH_MS, [LASTING]: true };
     const refused = new Error("the issuer refused: the next caller asks it again");
     try {
       const { result } = await locks.singleFlight(`guard/${name}`, options, async () => {

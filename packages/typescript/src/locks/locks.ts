@@ -1,6 +1,6 @@
 /** Locks that end by themselves, with fences and queues, and work that one does for all. */
 
-import { now } from "../clock.js";
+import { now, sleep, within } from "../clock.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type { AcquireResponse, AwaitResponse, LeaseName } from "../generated/jeton/v1/lock.js";
 import { decided, type ReadAt, type ReadOptions, type Scope } from "../operations/step.js";
@@ -21,8 +21,14 @@ const SECRET_BYTES_MIN = 16;
 const OLD_PART = 0.1;
 /** The time limit for withdrawing a request that no caller waits for. */
 const WITHDRAW_MS = 5_000;
-/** A result that was worked for is handed over at least for this long, however late it is. */
-const PUBLISH_MS = 5_000;
+/** A caller waits at least this long for its result to be published. */
+const PUBLISH_WAIT_MS = 5_000;
+/** Publishing continues in the background for this long, in the first half of each round. */
+const [PUBLISH_MS, ROUND_MS] = [600_000, 3_000];
+/** A closing client waits for lasting work until this long after its start. */
+const LASTING_MS = 60_000;
+/** An option of a flight that only this library can set. @internal */
+export const LASTING = Symbol("lasting");
 
 /** Options for acquiring a lock. */
 export interface AcquireOptions extends CallOptions {
@@ -64,6 +70,8 @@ export interface FlightOptions extends CallOptions {
   readonly resultTtlMs?: number | undefined;
   /** Only a result of a later flight than this one: for callers that have found it stale. */
   readonly after?: bigint | undefined;
+  /** The work spends a token: its caller waits for it even without the lease, and so does `close`. @internal */
+  readonly [LASTING]?: boolean;
 }
 
 /** The result of work that was done once for all. */
@@ -179,21 +187,38 @@ export class Locks {
       const acquired = accepted(await this.acquire(lock, { ttlMs, timeoutMs, signal }));
       if (acquired.outcome === "granted") {
         const { lease } = acquired;
+        const publish = async (made: string | Uint8Array): Promise<Landed> => {
+          const result = Buffer.from(bytesOf(made, "the result"));
+          const place = flightPlace(this.#scope.tenant, lock, lease.fence, secret);
+          const sealed = seal(place, result, randomBytes(NONCE_BYTES));
+          const waitMs = Math.max(deadline - now(), PUBLISH_WAIT_MS);
+          await within(this.#publish(lease, sealed, Math.max(1, resultTtlMs), waitMs), waitMs);
+          return { result, fence: lease.fence, shared: false };
+        };
         try {
           // Another flight may have landed between the asking and the grant.
           const seen = await this.#await(lock, after, 0, { timeoutMs, signal });
           if (seen.$case === "landed") {
+            void lease.release().catch(() => false);
             return landed(seen.value);
           }
-          const made = await lease.whileHeld(async () => await work(lease));
-          const result = Buffer.from(bytesOf(made, "the result"));
-          const place = flightPlace(this.#scope.tenant, lock, lease.fence, secret);
-          const sealed = seal(place, result, randomBytes(NONCE_BYTES));
-          await this.#publish(lease, sealed, Math.max(1, resultTtlMs), deadline);
-          return { result, fence: lease.fence, shared: false };
-        } finally {
-          // Does nothing if it was given back with the result; else the others are next.
+          const { landing } = await lease.whileHeld(async () => {
+            const working = Promise.resolve(work(lease));
+            // Late work is published, too: the lease may have ended only by this process's clock.
+            const landing = working.then(publish);
+            const over = landing.catch(() => undefined);
+            if (options[LASTING] === true) {
+              this.#delayClose(within(over, LASTING_MS, { background: true }));
+            } else {
+              await working;
+            }
+            return { landing };
+          });
+          return await landing;
+        } catch (error) {
+          // Without a result, the others are next.
           void lease.release().catch(() => false);
+          throw error;
         }
       }
       const leftMs = deadline - now();
@@ -211,6 +236,13 @@ export class Locks {
         throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true });
       }
     }
+  }
+
+  /** Unlike `finishFirst`, this delays no signal: a busy token endpoint always has unfinished work. */
+  #delayClose(work: Promise<unknown>): void {
+    const { unfinished } = this.#scope.caller;
+    unfinished.add(work);
+    void work.then(() => unfinished.delete(work));
   }
 
   async #ask(
@@ -276,25 +308,35 @@ export class Locks {
   };
 
   /** Sends a result to the waiting callers, and releases the lock. The work is done anyway. */
-  async #publish(lease: Lease, sealed: Uint8Array, ttlMs: number, deadline: number): Promise<void> {
+  async #publish(lease: Lease, sealed: Uint8Array, ttlMs: number, waitMs: number): Promise<void> {
     const request = {
       lease: lease.name,
       sealedResult: sealed,
       ttlMs: whole(ttlMs, "resultTtlMs") ?? 0n,
       release: true,
     };
-    const until = Math.max(deadline, now() + PUBLISH_MS);
-    try {
-      const { refusal } = await this.#scope.send("publish", request, {}, { deadline: () => until });
-      if (refusal === undefined) {
-        lease.lose("the lock was given back with the result");
+    const until = now() + PUBLISH_MS;
+    for (let timeoutMs = waitMs; now() < until; timeoutMs = ROUND_MS / 2) {
+      try {
+        const { refusal } = await this.#scope.send("publish", request, { timeoutMs });
+        if (refusal === undefined) {
+          lease.lose("the lock was given back with the result");
+        }
+        break;
+      } catch (error) {
+        const { reason, message, violations, retriable, outcomeKnown } = error as JetonError;
+        if (["INVALID_REQUEST", "TOO_LARGE"].includes(reason)) {
+          void lease.release().catch(() => false);
+          throw new JetonError("INVALID_REQUEST", message, { violations });
+        }
+        if (reason === "CLOSED" || (outcomeKnown && !retriable)) {
+          break;
+        }
       }
-    } catch (error) {
-      if (error instanceof JetonError && ["INVALID_REQUEST", "TOO_LARGE"].includes(error.reason)) {
-        throw new JetonError("INVALID_REQUEST", error.message, { violations: error.violations });
-      }
-      // Only the other callers don't get the result: one of them repeats the work.
+      // A call keeps the process running. All flights pause at the same time, so that it can end.
+      await sleep(ROUND_MS - (now() % ROUND_MS), { background: true });
     }
+    void lease.release().catch(() => false);
   }
 
   async #await(

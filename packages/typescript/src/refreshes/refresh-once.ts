@@ -12,6 +12,7 @@
  */
 
 import { invalid } from "../error.js";
+import { LASTING } from "../locks/locks.js";
 import type { Tenant } from "../tenant.js";
 import { firstHalf } from "../tokens/digest.js";
 import type { CallOptions } from "../transport/call-options.js";
@@ -97,7 +98,13 @@ export async function refreshOnce<T extends object>(
     }
   }
   let own: Promise<T | undefined> | undefined;
-  const flight = { secret: secretOf(refreshToken), resultTtlMs, timeoutMs, signal };
+  const flight = {
+    secret: secretOf(refreshToken),
+    resultTtlMs,
+    timeoutMs,
+    signal,
+    [LASTING]: true,
+  };
   try {
     const { result, shared } = await tenant
       .strict()
@@ -117,6 +124,6 @@ export async function refreshOnce<T extends object>(
       throw error;
     }
   }
-  // Even if the lock was lost: the server has exchanged the token, and only this call has its answer.
+  // Even if it can't be shared: the server has exchanged the token, and only this call has its answer.
   return await own;
 }

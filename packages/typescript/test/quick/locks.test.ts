@@ -2,8 +2,10 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { connect } from "../../src/index.js";
+import { Guard } from "../../src/guard/guard.js";
+import { connect, refreshOnce } from "../../src/index.js";
 import type { Operation } from "../../src/generated/jeton/v1/pipeline.js";
+import { FakeFeed } from "../support/fake-feed.js";
 import { FakeNode, type Answer } from "../support/fake-node.js";
 import { FakeVault } from "../support/fake-vault.js";
 import { until } from "../support/until.js";
@@ -67,4 +69,38 @@ test("a lease is lost if the machine was suspended for longer", async (t) => {
     client.close();
     await fake.stop();
   }
+});
+
+test("work that outlasts its lease is published, and its tokens reach their caller", async (t) => {
+  const fake = await FakeNode.start(new FakeVault().answer);
+  fake.feed = new FakeFeed();
+  const client = await connect({ endpoints: [fake.address] });
+  t.after(async () => {
+    client.close();
+    await fake.stop();
+  });
+  const tenant = client.tenant("acme");
+  const tokens = { access_token: "a", refresh_token: "new" };
+  const waiting: ((it: typeof tokens) => void)[] = [];
+  const refresh = (): Promise<typeof tokens> => new Promise((done) => waiting.push(done));
+  const cookies = { cookie: "at", refreshCookie: "rt", refresh };
+  const guard = new Guard({ tenant, keys: { keys: [] }, issuer: "i", audience: "a", ...cookies });
+  const judged = guard.judge({ headers: { cookie: "rt=old" } });
+  const once = refreshOnce(tenant, { refreshToken: "old", client: "web" }, refresh);
+  await until("both exchanges have begun", () => waiting.length === 2);
+  const work = async (): Promise<string> => (await refresh()).access_token;
+  const bare = tenant.locks.singleFlight("l", { secret: new Uint8Array(16) }, work);
+  await until("the work has begun", () => waiting.length === 3);
+  const wall = Date.now.bind(Date);
+  t.mock.method(Date, "now", () => wall() + 200_000);
+  await assert.rejects(bare, { reason: "LEASE_LOST" });
+
+  const closed = client[Symbol.asyncDispose]();
+  for (const done of waiting.reverse()) {
+    done(tokens);
+  }
+  await closed;
+  assert.equal(fake.operations.filter(({ request }) => request?.$case === "publish").length, 3);
+  assert.match((await judged).cookies.join(), /rt=new/u);
+  assert.equal(await once, tokens);
 });

@@ -219,17 +219,15 @@ test("what could not be saved is saved before anything is refreshed", async () =
   });
 });
 
-test("putting tokens takes no longer than it may, however often it has to wait", async () => {
+test("putting tokens takes no longer than it may, however often it has to wait", async (t) => {
   await shared(async (store, vault) => {
-    const never = (): Promise<never> => new Promise(() => undefined);
-    const refreshing = vault({ refreshTimeoutMs: 350 }).get("t", never);
-    const failed = assert.rejects(refreshing);
-    await until("it is being refreshed", () => store.isLocked);
     store.beforePut = (): Answer => "silence";
     const began = performance.now();
-    await assert.rejects(vault().put("t", { accessToken: "a" }, { timeoutMs: 600 }));
-    const ms = performance.now() - began;
-    assert(ms > 500 && ms < 800, `it took ${String(ms)} ms`);
-    await failed;
+    const putting = vault().put("t", { accessToken: "a" }, { timeoutMs: 120_000 });
+    // By the client's clock, the wait for the lock takes all but a second.
+    const wall = Date.now.bind(Date);
+    t.mock.method(Date, "now", () => wall() + (store.isLocked ? 119_000 : 0));
+    await assert.rejects(putting, { retriable: true });
+    assert(performance.now() - began < 25_000);
   });
 });
