@@ -389,6 +389,20 @@ pub fn tenants<T: ReadTables>(
     Ok(found.into_iter().map(|(id, tenant)| tenant.view(id)).collect())
 }
 
+/// Returns whether any tenant has a family, a session, a record or a Redis key.
+///
+/// # Errors
+/// [`TablesError`] if the store below failed.
+pub fn has_logins<T: ReadTables>(tables: &T) -> Result<bool, TablesError> {
+    use keys::kind::{FAMILY, RECORD, REDIS_KEY, SESSION};
+    for (from, to) in [FAMILY, SESSION, RECORD, REDIS_KEY].map(keys::all) {
+        if !tables.scan(&from, &to, 1)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Evaluates a rotation by the same rule as apply, without changing anything. The caller has
 /// verified the token's mac, and has read the tenant from the same `tables`.
 ///

@@ -18,7 +18,7 @@ use jeton_core::command::{Command, Operation, Part};
 use jeton_core::ids::TenantId;
 use jeton_core::read::{DecodedTenants, RotationRead};
 use jeton_core::reply::{Refusal, Reply};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -50,7 +50,8 @@ pub(crate) struct Writes {
     /// changed.
     turned_away: AtomicBool,
     /// Why this cluster accepts no logins; `None` if it does.
-    logins_refused: RwLock<Option<Arc<str>>>,
+    logins_refused: Mutex<Option<Arc<str>>>,
+    is_double: AtomicBool,
     /// Cache of the tenants that rotations look up.
     tenants: Mutex<DecodedTenants>,
     /// Since the start: batches proposed here, their commands, and rotations answered together.
@@ -74,7 +75,8 @@ impl Writes {
             settling: Mutex::default(),
             to_settle: Notify::new(),
             turned_away: AtomicBool::new(false),
-            logins_refused: RwLock::default(),
+            logins_refused: Mutex::default(),
+            is_double: AtomicBool::new(false),
             tenants: Mutex::default(),
             batches: 0.into(),
             commands: 0.into(),
@@ -99,7 +101,7 @@ impl Writes {
             sink.reply(tag, Err(ProposeError::NotServing { why }));
             return;
         }
-        let refused = is_login(&command.operation).then(|| self.logins_refused.read().clone());
+        let refused = is_login(&command.operation).then(|| self.logins_refused.lock().clone());
         if let Some(why) = refused.flatten() {
             sink.reply(tag, Err(ProposeError::OlderCluster { why }));
             return;
@@ -204,14 +206,14 @@ impl Writes {
     }
 
     /// Refuses logins for this reason from now on; `None` accepts them again.
-    pub(crate) fn refuse_logins(&self, why: Option<Arc<str>>) {
-        *self.logins_refused.write() = why;
+    pub(crate) fn refuse_logins(&self, why: Option<Arc<str>>, is_double: bool) {
+        self.is_double.store(is_double, Ordering::Relaxed);
+        *self.logins_refused.lock() = why;
     }
 
     /// See [`crate::Node::why_it_is_a_double`].
     pub(crate) fn why_it_is_a_double(&self) -> Option<Arc<str>> {
-        let why = self.logins_refused.read().clone();
-        why.filter(|_| self.replica.progress().base.load(Ordering::Acquire) == 0)
+        self.is_double.load(Ordering::Relaxed).then(|| self.logins_refused.lock().clone())?
     }
 
     /// Wakes the batcher, which may have been waiting for the clocks of a majority.

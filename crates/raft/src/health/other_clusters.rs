@@ -53,9 +53,15 @@ impl HealthMonitor {
             // Another member may have found one.
             let all = self.troubles(&self.replica.leadership());
             let older = all.into_iter().find(|(_, it)| it.kind == TroubleKind::OlderCluster);
-            self.writes.refuse_logins(older.map(|(_, it)| it.what.into()));
+            let is_double = older.is_some() && self.has_nothing_to_lose();
+            self.writes.refuse_logins(older.map(|(_, it)| it.what.into()), is_double);
             sleep(CHECK_EVERY).await;
         }
+    }
+
+    fn has_nothing_to_lose(&self) -> bool {
+        self.replica.progress().base.load(Ordering::Acquire) == 0
+            && matches!(self.replica.with_view(|rows, _| read::has_logins(rows)), Ok(Ok(false)))
     }
 
     async fn probe_join_addresses(&self, calls: &JoinClient) -> Vec<Trouble> {

@@ -35,3 +35,21 @@ async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() 
     let refused = errors(&jeton("tenant list --timeout 20s", &younger.address).await);
     assert!(refused.contains("an older cluster"), "{refused}");
 }
+
+#[tokio::test]
+async fn an_older_cluster_locks_no_user_of_the_younger_one_out() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let stray = Node::start(dirs[0].path(), "", "").await;
+    let real = Node::start(dirs[1].path(), "", "").await;
+    for node in [&stray, &real] {
+        json("tenant create default", &node.address).await;
+    }
+    json("token create --subject ann --client web", &real.address).await;
+    real.kill().await;
+    let flags = format!("--bootstrap-expect 0 --join {}", stray.peer);
+    let real = Node::start(dirs[1].path(), &flags, "").await;
+    real.reports(&["older_cluster"]).await;
+    assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
+    stray.kill().await;
+    real.reports(&[]).await;
+}
